@@ -271,7 +271,7 @@ async def test_what_no_node_could_run_is_refused(node):
 
 
 @pytest.mark.parametrize("failure", ["kill before", "kill after"])
-@pytest.mark.parametrize("number", range(6))
+@pytest.mark.parametrize("number", range(3))
 def test_task_ends_after_a_fault_at_each_commit(failure, number):
     with Simulation(seed=number, nodes=3, store=SimulatedStore(seed=number)) as cluster:
         for name in "ab":

@@ -21,7 +21,7 @@ from django.urls import get_resolver
 from django.utils import timezone, translation
 
 from zmqcluster.core import is_in_durable
-from zmqcluster.django.execution import execute
+from zmqcluster.django.execution import Execution
 from zmqcluster.django.framework import (
     BaseTaskBackend,
     Task,
@@ -169,7 +169,7 @@ def _execute_in_test(alias: str, result_id: str, request: Record, progress: Reco
     """On a node, a task does not have the language and the time zone of its caller."""
     translation.deactivate()
     timezone.deactivate()
-    return execute(alias, result_id, request, progress)
+    return Execution(result_of(alias, result_id, request, progress), request, progress).run().entries
 
 
 @receiver(setting_changed)

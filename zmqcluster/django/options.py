@@ -9,7 +9,8 @@ from typing import Any
 from django.db import connections
 from django.utils.module_loading import import_string
 
-from zmqcluster.django.worker import limit_name, task_workers
+from zmqcluster.django.worker import QueueRules, limit_name, task_workers
+from zmqcluster.durable.jobs.api import check_tries
 from zmqcluster.durable.limits.limit import Limit
 from zmqcluster.errors import ConfigError
 from zmqcluster.program.background import Background
@@ -24,6 +25,7 @@ from zmqcluster.stores.row_store import RowStore
 __all__ = ["Options"]
 
 NAMES = ("STORE", "CLIENT", "LIMITS", "KEEP_RESULTS_S")
+OF_LIMIT = ("running", "rate")
 RUNNING = 10  # of a queue. Each running task may have a connection to the database
 KEEP_RESULTS_S = 7 * 86_400
 NO_STORE = (
@@ -46,8 +48,11 @@ class Options:
     def __init__(self, alias: str, queues: Collection[str], options: Mapping[str, Any]) -> None:
         if unknown := [name for name in options if name not in NAMES]:
             raise ConfigError(f"there is no option {unknown[0]!r}: the options are {', '.join(NAMES)}")
-        self.workers = task_workers(alias, _checked_period(options.get("KEEP_RESULTS_S", KEEP_RESULTS_S)))
-        self.children: list[Part] = [*_limits(queues, options.get("LIMITS", {})), self.workers]
+        keep_results_s = _checked_period(options.get("KEEP_RESULTS_S", KEEP_RESULTS_S))
+        limits = _checked_limits(queues, options.get("LIMITS", {}))
+        rules = tuple((queue, _rules(queue, limits[queue])) for queue in sorted(limits))
+        self.workers = task_workers(alias, keep_results_s, rules)
+        self.children: list[Part] = [*_limits(queues, limits), self.workers]
         if "CLIENT" in options:
             self.client = _project_client(options)
         else:
@@ -74,7 +79,7 @@ def _checked_period(period_s: object) -> float | None:
     raise ConfigError(f"KEEP_RESULTS_S is None or a number of seconds above 0, not {period_s!r}")
 
 
-def _limits(queues: Collection[str], limits: object) -> list[Limit]:
+def _checked_limits(queues: Collection[str], limits: object) -> Mapping[str, Mapping[str, Any]]:
     if not queues:
         raise ConfigError('each queue is a limit that the nodes run, so QUEUES must list them, as in ["default"]')
     if not isinstance(limits, Mapping):
@@ -82,10 +87,30 @@ def _limits(queues: Collection[str], limits: object) -> list[Limit]:
     for queue, settings in limits.items():
         if queue not in queues:
             raise ConfigError(f"LIMITS has the queue {queue!r}, which is not in QUEUES")
-        if not isinstance(settings, Mapping) or settings.keys() - {"running", "rate"}:
-            raise ConfigError(f'the limit of {queue!r} is a dict with "running" or "rate", not {settings!r}')
+        if not isinstance(settings, Mapping) or settings.keys() - {*OF_LIMIT, *QueueRules._fields}:
+            names = '"running", "rate", "retries" or "timeout_s"'
+            raise ConfigError(f"the limit of {queue!r} is a dict with {names}, not {settings!r}")
+    return limits
+
+
+def _limits(queues: Collection[str], limits: Mapping[str, Mapping[str, Any]]) -> list[Limit]:
     running = 1 if any(map(_refuses_second_writer, connections.settings.values())) else RUNNING
-    return [Limit(limit_name(queue), **{"running": running, **limits.get(queue, {})}) for queue in sorted(queues)]
+    made = []
+    for queue in sorted(queues):
+        given = {name: value for name, value in limits.get(queue, {}).items() if name in OF_LIMIT}
+        made.append(Limit(limit_name(queue), **{"running": running, **given}))
+    return made
+
+
+def _rules(queue: str, settings: Mapping[str, Any]) -> QueueRules:
+    rules = QueueRules(**{name: value for name, value in settings.items() if name not in OF_LIMIT})
+    try:
+        check_tries(rules.retries, rules.timeout_s, None)
+    except ConfigError as error:
+        raise ConfigError(f"in the limit of {queue!r}, {error}") from None
+    if rules.timeout_s == 0:
+        raise ConfigError(f"in the limit of {queue!r}, timeout_s=0 would fail each task: None is no time limit")
+    return rules
 
 
 def _refuses_second_writer(database: Mapping[str, Any]) -> bool:

@@ -2,7 +2,7 @@
 
     request     path, arguments, queue, priority, run_after, enqueued_at            never changes
     progress    status, worker_ids, started_at, last_attempted_at, finished_at,     empty until the first attempt
-                and return_value or error
+                earlier_errors, and return_value or error
 
 Both are plain dicts, so a release may add entries. Times are Unix seconds; arguments and return values are JSON text.
 """
@@ -12,8 +12,10 @@ from __future__ import annotations
 import inspect
 import json
 import re
-from collections.abc import Mapping, Sequence
+import sys
+from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
+from functools import lru_cache
 from typing import Any
 
 from django.conf import settings
@@ -26,12 +28,14 @@ from zmqcluster.runtime.django_private import set_return_value
 
 __all__ = [
     "ID", "INDEX_PARTS", "Record",
-    "check_arguments", "errors_of", "index_key", "new_request", "now_s", "result_of", "time_of", "to_json",
-    "with_attempt",
+    "awaiting_retry", "check_arguments", "errors_of", "imported_task", "index_key", "new_request", "now_s", "result_of",
+    "time_of", "to_json", "with_attempt",
 ]
 
 ID = re.compile("[0-9a-f]{32}")
 JSON_BYTES_MAX = 1_000_000  # leaves room in the result of a step
+EARLIER_ERRORS_MAX = 10
+SIGNATURES_MAX = 1_024
 NOT_A_TASK = "{!r} is no task of this release: define it with @task from {}, at the top level of an importable module"
 
 INDEX_PARTS = {"status": str, "queue": str, "function": str, "enqueued_us": int}
@@ -65,6 +69,12 @@ def with_attempt(progress: Record, worker_id: str) -> Record:
     }
 
 
+def awaiting_retry(progress: Record, error: Record) -> Record:
+    """Return the progress of a task whose try has failed, and which will have another."""
+    errors = [*progress.get("earlier_errors", ()), error]
+    return progress | {"status": "READY", "earlier_errors": errors[-EARLIER_ERRORS_MAX:]}
+
+
 def errors_of(progress: Record) -> list[Record]:
     """Return the errors of a task's tries, the oldest first. Each has a "class" and a "traceback"."""
     errors = list(progress.get("earlier_errors", ()))
@@ -78,12 +88,16 @@ def index_key(request: Record, progress: Record) -> tuple[str, str, str, int] | 
     return progress.get("status", "READY"), request["queue"], request["path"], round(request["enqueued_at"] * 1e6)
 
 
-def result_of(alias: str, result_id: str, request: Record, progress: Record) -> TaskResult[..., Any]:
-    """Raises InvalidTask if this release lacks the task or its queue."""
+def result_of(
+    alias: str, result_id: str, request: Record, progress: Record, task: Task[..., Any] | None = None
+) -> TaskResult[..., Any]:
+    """Raises InvalidTask if this release lacks the task or its queue. Without ``task``, that is imported."""
+    task = task or _find_task(request["path"])
+    queue = request["queue"]
+    priority = request["priority"]
     run_after = time_of(request["run_after"])
-    task = _find_task(request["path"]).using(
-        backend=alias, queue_name=request["queue"], priority=request["priority"], run_after=run_after
-    )
+    if (task.backend, task.queue_name, task.priority, task.run_after) != (alias, queue, priority, run_after):
+        task = task.using(backend=alias, queue_name=queue, priority=priority, run_after=run_after)
     args, kwargs = json.loads(request["arguments"])
     errors = errors_of(progress)
     result = TaskResult(
@@ -108,9 +122,14 @@ def check_arguments(task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[s
     """Raise TypeError unless they fit. A decorator may supply arguments, so only the outermost function counts."""
     context = [None] if task.takes_context else []
     try:
-        inspect.signature(task.func, follow_wrapped=False).bind(*context, *args, **kwargs)
+        _signature_of(task.func).bind(*context, *args, **kwargs)
     except TypeError as error:
         raise TypeError(f"the arguments do not fit {task.module_path}: {error}") from None
+
+
+@lru_cache(SIGNATURES_MAX)
+def _signature_of(function: Callable[..., Any]) -> inspect.Signature:
+    return inspect.signature(function, follow_wrapped=False)
 
 
 def to_json(what: str, value: object) -> str:
@@ -130,6 +149,13 @@ def now_s() -> float:
 
 def time_of(unix_s: float | None) -> datetime | None:
     return None if unix_s is None else datetime.fromtimestamp(unix_s, UTC if settings.USE_TZ else None)
+
+
+def imported_task(path: str) -> Task[..., Any] | None:
+    """Return a task whose module is imported already. This runs no code of the program, so it never blocks."""
+    module, _, name = path.rpartition(".")
+    found = getattr(sys.modules.get(module), "__dict__", {}).get(name)
+    return found if issubclass(type(found), Task) else None
 
 
 def _find_task(path: str) -> Task[..., Any]:

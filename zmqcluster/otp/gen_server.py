@@ -124,6 +124,7 @@ class GenServer(Starter):
     _handle_class: ClassVar[Any] = None
     _durable: ClassVar[Durability | None] = None
     _has_jobs: ClassVar[bool] = False  # set by ``@job``
+    _observes_jobs: ClassVar[bool] = False  # see JobObserver
     _on_action = staticmethod(apply_action)  # (server, message, action), after a handler returned one
     _on_exception = staticmethod(end_with_error)  # (server, message, error), after a handler raised
     _saved: Any  # only in a durable server, where it belongs to ``_durable``

@@ -24,6 +24,7 @@ __all__ = [
     "NodeScope",
     "StepScope",
     "WorkScope",
+    "name_work",
     "report_failure",
     "report_job_failure",
     "scope_of_caller",
@@ -114,6 +115,12 @@ class NodeScope:
 def scope_of_caller() -> WorkScope | None:
     """Return the scope that the calling code uses; None unless Sentry is initialised."""
     return WorkScope.of_caller() if _is_initialised() else None
+
+
+def name_work(name: str) -> None:
+    """Give the running step's errors this name, which Sentry calls their transaction."""
+    if WORK_SCOPE.get() is not None:
+        sys.modules["sentry_sdk"].Scope.get_current_scope().set_transaction_name(name, source="task")
 
 
 def report_failure(error: BaseException) -> None:

@@ -95,8 +95,14 @@ class JobFilter(NamedTuple):
         impossible = () if self.signal is None else ("failed", "running")
         return [each for each in STATUSES if self.status in (None, each) and each not in impossible]
 
-    def matches(self, job: JobInfo) -> bool:
-        is_method = not self.methods or job.name in self.methods
+    @property
+    def indexed_methods(self) -> tuple[str, ...]:
+        """The methods by which the index finds the matches. It does not have the titles of jobs, which have a dot."""
+        return () if any("." in name for name in self.methods) else self.methods
+
+    def matches(self, job: JobInfo, method: str = "") -> bool:
+        """``method`` is that of the job, whose name may be a title."""
+        is_method = not self.methods or job.name in self.methods or method in self.methods
         return is_method and self.status in (None, job.status) and self.signal in (None, *job.signals)
 
 
@@ -129,13 +135,13 @@ async def jobs_of_worker(store: Store, key: Key, state: bytes | None, wanted: Jo
     if wanted.status != "failed":
         for job_id, record in records.items():
             info = info_of(job_id, record)
-            if wanted.matches(info):
+            if wanted.matches(info, record.name):
                 yield SavedJob(reader, info, record, None)
     if has_failed:
         async for encoded_id, row in reader.scan(FAILED, ALL_IDS):
             failure = FailedJob.of(row)
             info = info_of_failed(encoded_id.decode(), failure)
-            if wanted.matches(info):
+            if wanted.matches(info, failure.record.name):
                 yield SavedJob(reader, info, failure.record, failure)
 
 
@@ -178,7 +184,7 @@ class JobIndex:
     async def _prefixes(self, status: str, wanted: JobFilter) -> list[bytes]:
         """Return the prefixes of the keys that can match, in order."""
         first = status_prefix(status)
-        of_methods = sorted(first + name_hash(method) for method in wanted.methods)
+        of_methods = sorted(first + name_hash(method) for method in wanted.indexed_methods)
         if wanted.signal is None:
             return of_methods or [first]
         if not of_methods:
@@ -250,7 +256,7 @@ class JobSearch:
         try:
             async for job in jobs_of_worker(self._store, Key(self._kind, name), saved.state, wanted):
                 signal = wanted.signal or min(job.info.signals, default="")
-                if key in (SCANNED, RUNNING, entry_key(job.info.status, job.info.name, signal)):
+                if key in (SCANNED, RUNNING, entry_key(job.info.status, job.record.name, signal)):
                     yield job
         except DecodeError as error:
             log.warning("%s %r is corrupt, and its jobs are not listed: %s", self._kind, name, error)

@@ -61,7 +61,7 @@ from zmqcluster.runtime.sentry import report_job_failure
 
 __all__ = [
     "CurrentJob", "JobMethod",
-    "check_tries", "current_job", "current_steps", "job", "sleep", "step", "step_key", "wait",
+    "check_tries", "current_job", "current_steps", "end_as_failed", "job", "sleep", "step", "step_key", "wait",
 ]
 
 log = logging.getLogger("zmqcluster.durable")
@@ -244,7 +244,7 @@ class JobMethod(JobFunction, Generic[P, R_co]):
                 if isinstance(attempt.ending, Failure):
                     tracer.fail(attempt.ending.error_type, attempt.ending.text)
 
-        to = tracing.Destination("job", attempt.key, self.name, attempt.id, attempt.number)
+        to = tracing.Destination("job", attempt.key, attempt.name, attempt.id, attempt.number)
         await tracer.process(to, attempt.trace, run)
 
     def _failure_of(self, steps: Steps, error: BaseException) -> Failure | None:
@@ -271,11 +271,22 @@ class JobMethod(JobFunction, Generic[P, R_co]):
                 log.error(FAILED, *attempt.key, self.name, attempt.id, exc_info=error)
 
         report_job_failure(error, names, log_failure)
-        kind, key = attempt.key
-        reason = Crashed(error_type, text, "".join(traceback.format_exception(error)), error)
-        telemetry.emit("zmqcluster.job.failed", pid=current_pid(), kind=kind, key=key, job=self.name, reason=reason)
-        tries_count = steps.history.tries_counts.get(names[0], 0) + 1 if names else 0
-        return Failure(error_type, text, [*map(encode_name, names)], tries_count, encode_name(steps.reaction_to(error)))
+        return _ending_for(steps, error, error_type, text, names)
+
+
+def end_as_failed(steps: Steps, error: BaseException, step_name: str) -> None:
+    """Fail the running job with the error of a step, which the caller has logged. The job's code then returns."""
+    steps.attempt.end(_ending_for(steps, error, type(error).__name__, text_of(error), [step_name]))
+
+
+def _ending_for(steps: Steps, error: BaseException, error_type: str, text: str, names: list[str]) -> Failure:
+    """Emit the event of a failed job, and return the ending of its attempt. ``names`` are the steps that caused it."""
+    kind, key = steps.attempt.key
+    reason = Crashed(error_type, text, "".join(traceback.format_exception(error)), error)
+    name = steps.attempt.name
+    telemetry.emit("zmqcluster.job.failed", pid=current_pid(), kind=kind, key=key, job=name, reason=reason)
+    tries_count = steps.history.tries_counts.get(names[0], 0) + 1 if names else 0
+    return Failure(error_type, text, [*map(encode_name, names)], tries_count, encode_name(steps.reaction_to(error)))
 
 
 async def _load(attempt: Attempt, record: JobRecord) -> tuple[bytes, dict[str, bytes]]:

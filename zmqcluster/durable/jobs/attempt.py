@@ -32,8 +32,8 @@ from zmqcluster.runtime.process import process_info, send, spawn
 
 __all__ = [
     "ASK", "CALL", "CAST", "LEND", "RELEASE", "SAVE", "SAVE_ALL",
-    "Attempt", "AttemptEnded", "Failure", "Grant", "HasTerms", "JobFunction", "OpenSteps", "Pause", "Permits", "Step",
-    "Terms", "held", "terms_of",
+    "Attempt", "AttemptEnded", "Failure", "Grant", "HasTerms", "JobFunction", "JobObserver", "OpenSteps", "Pause",
+    "Permits", "Step", "Terms", "held", "terms_of",
 ]
 
 # Typed methods that ``@job`` adds to its class. Their first arguments are the job's id and the attempt's number.
@@ -293,6 +293,25 @@ class JobFunction:
         raise NotImplementedError
 
 
+class JobObserver(Protocol):
+    """A server of this package that stands for one job, and sets ``_observes_jobs``.
+
+    These methods run in the handler that changes the job, so what they change needs no commit of its own. They must not
+    raise. The server's letters run no code of the program, and it is forgotten although its job has failed.
+    """
+
+    def _job_title(self) -> str:
+        """Return the name under which people see the job, in place of that of its method. It contains a dot."""
+        ...
+
+    def _on_job_resumed(self, record: JobRecord) -> None: ...
+
+    def _on_job_permitted(self, record: JobRecord, attempt: Attempt) -> None:
+        """Note that the attempt gets the permit of its whole job."""
+
+    def _on_job_ended(self, ending: Outcome | Failure, attempt: Attempt | None) -> None: ...
+
+
 class Pool(Protocol):
     """The attempts of a node. Only an attempt that has one of its slots may run a step."""
 
@@ -334,6 +353,8 @@ class Attempt:
 
     Attributes:
         state: that of its server; None while the server restarts.
+        name: that under which people see its job.
+        handover: what it and a JobObserver give each other.
         trace: that of its job, if the program traces.
         steps: runs its steps, while the job's code runs.
         signals: the committed signals that the job has not taken, by the name of the step that waits for each.
@@ -350,8 +371,9 @@ class Attempt:
 
     __slots__ = (
         "__weakref__", "_held_casts", "_origin", "_pid", "answered_s", "closing", "closing_by_s", "cls", "ending",
-        "function", "grants", "has_exited", "id", "is_draining", "is_launched", "is_over", "key", "kind", "last_rows",
-        "life", "loop", "number", "pool", "received", "signals", "state", "steps", "trace", "writer",
+        "function", "grants", "handover", "has_exited", "id", "is_draining", "is_launched", "is_over", "key", "kind",
+        "last_rows", "life", "loop", "name", "number", "pool", "received", "signals", "state", "steps", "trace",
+        "writer",
     )
 
     def __init__(
@@ -364,10 +386,13 @@ class Attempt:
         origin: bytes | JobRecord,
         is_draining: bool,
         trace: str,
+        name: str,
     ) -> None:
         self.state: SavedState | None = state
         self.pool = pool
         self.function = function
+        self.name = name
+        self.handover: Any = None
         self.id = job_id
         self.number = number
         self._origin = origin

@@ -227,7 +227,7 @@ def _cancel(server: Any, name: str, job_id: str | None) -> None:
 
 
 def _list(server: Any, name: str) -> list[JobInfo]:
-    return [job for job in infos_of(server._saved.extra_fields) if _is_of_method(type(server), job.name, name)]
+    return infos_of(server._saved.extra_fields, partial(_is_of_method, type(server), method=name))
 
 
 def _ended(server: Any, job: JobInfo) -> Any:

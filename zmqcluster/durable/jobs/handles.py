@@ -206,7 +206,7 @@ class BoundJob(Generic[P, R_co]):
     def unfinished(self) -> builtins.list[JobInfo]:
         """Return the jobs of this method that have not ended, the oldest first. Callers use ``list``."""
         state = self._own_state("unfinished", f"write await worker.{self._method.name}.list()")
-        return [job for job in infos_of(state.extra_fields) if self._is_own(job.name)]
+        return infos_of(state.extra_fields, self._is_own)
 
     def _is_own(self, name: str) -> bool:
         return name == self._method.name or name in self._method.names

@@ -34,6 +34,7 @@ from zmqcluster.durable.jobs.attempt import (
     Attempt,
     Failure,
     JobFunction,
+    JobObserver,
     Pause,
     Terms,
     held,
@@ -69,7 +70,7 @@ from zmqcluster.durable.jobs.suspects import (
 )
 from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.feature import Feature
-from zmqcluster.durable.state.saved_state import ASLEEP, SavedState
+from zmqcluster.durable.state.saved_state import ASLEEP, SavedState, own_server
 from zmqcluster.durable.state.state_format import JOBS, NEVER_MS, TIMEOUTS
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.durable.state.workers_interface import NODE_WORKERS
@@ -144,6 +145,7 @@ class ServerJobs(Feature):
         self._attempts: dict[str, Attempt] = {}  # by the id of their job
         self._is_new = False  # it has loaded jobs, and has not looked at them yet
         self._is_moving = False
+        self._is_observed = state.fields.cls._observes_jobs
         writer = current_writer()
         self._limits = writer.limits
         self._index_entries = writer.indexes.job_entries(state)
@@ -155,7 +157,12 @@ class ServerJobs(Feature):
 
     @property
     def keeps_state(self) -> bool:
-        return FAILED in self._state.extra_fields
+        return FAILED in self._state.extra_fields and not self._is_observed
+
+    @property
+    def _observer(self) -> JobObserver:
+        observer: JobObserver = own_server()
+        return observer
 
     @property
     def attempts(self) -> dict[str, Attempt]:
@@ -260,8 +267,10 @@ class ServerJobs(Feature):
         job_id = hash64(f"{rows.life} {count} {now_ms}".encode()).to_bytes(8).hex()  # a restore repeats the count
         job = Job.start(state.extra_fields, job_id, function.name, now_ms, needs_permit=terms is not None)
         self.put_row(job, b"", arguments)
+        if self._is_observed:
+            job.set_title(self._observer._job_title())
         if tracing.tracer:
-            trace = tracing.tracer.send(tracing.Destination("job", state.store_key, function.name, job_id))
+            trace = tracing.tracer.send(tracing.Destination("job", state.store_key, job.shown_name, job_id))
             if trace:
                 job.set_trace(trace)
 
@@ -303,6 +312,9 @@ class ServerJobs(Feature):
             self._pause(job, held(f"{cls.__qualname__} has no job {job.name!r}"))
             return
         job.resume(now_ms)
+        if self._is_observed:
+            job.set_title(self._observer._job_title())  # release 0.3 starts it without one
+            self._observer._on_job_resumed(job)
         if is_trial(job, cls, self._state.writer.calm_ms()):
             job.put_on_trial()
         self._begin_attempt(function, job, job.snapshot())
@@ -316,9 +328,15 @@ class ServerJobs(Feature):
         state = self._state
         writes = state.pending_rows().writes()
         trace = "" if tracing.tracer is None else job.trace
-        attempt = Attempt(state, self._node_jobs, function, job.id, job.attempt, origin, self._is_moving, trace)
+        name = job.shown_name if self._is_observed else function.name
+        attempt = Attempt(state, self._node_jobs, function, job.id, job.attempt, origin, self._is_moving, trace, name)
         self._attempts[job.id] = attempt
         writes.callbacks.append(partial(self._node_jobs.on_committed, attempt))
+
+    def on_permitted(self, job: Job, attempt: Attempt) -> None:
+        """Note that this commit gives an attempt the permit of its whole job."""
+        if self._is_observed:
+            self._observer._on_job_permitted(job, attempt)
 
     # --- saving steps
 
@@ -507,7 +525,7 @@ class ServerJobs(Feature):
         delay_ms = job.wake_ms - now_ms
         if is_given_up:
             self.end(job, Failure("Interrupted", KILLS % job.losses, [], 0, b""), None)
-            about = (*state.store_key, job.name, job.id, job.losses)
+            about = (*state.store_key, job.shown_name, job.id, job.losses)
             state.pending_rows().writes().callbacks.append(partial(log.error, GIVEN_UP, *about))
             return
         if is_counted and job.losses >= LENDING_LOSSES and job.has_permits:
@@ -517,8 +535,8 @@ class ServerJobs(Feature):
 
     def _warn(self, text: str, job: Job, *arguments: object) -> None:
         state = self._state
-        if state.writer.may_log((state.store_key.kind, job.name, text)):
-            log.warning(text, *state.store_key, job.name, job.id, *arguments)
+        if state.writer.may_log((state.store_key.kind, job.shown_name, text)):
+            log.warning(text, *state.store_key, job.shown_name, job.id, *arguments)
 
     # --- the end of a job
 
@@ -528,6 +546,8 @@ class ServerJobs(Feature):
         writes = state.pending_rows().writes()
         outcome = Outcome(job.name, "failed", ending[:2]) if isinstance(ending, Failure) else ending
         job.finish(state.extra_fields)
+        if self._is_observed:
+            self._observer._on_job_ended(ending, attempt)
         if not job.is_plain:
             for step in (*job.permits, *job.reservations):
                 self._permits_with(job, attempt).release(step)

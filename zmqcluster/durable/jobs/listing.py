@@ -6,7 +6,7 @@ inline, which means in its record, and later ones are in the store's table.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
@@ -46,7 +46,7 @@ def info_of(job_id: str, record: JobRecord) -> JobInfo:
     has_wake_time = record.status != "running" and record.wake_ms < NEVER_MS
     job = JobInfo(
         id=job_id,
-        name=record.name,
+        name=record.shown_name,
         status=record.shown_status,
         attempt=record.attempt,
         started_ms=record.started_ms,
@@ -78,9 +78,9 @@ def info_of_failed(job_id: str, failed: FailedJob) -> JobInfo:
     )
 
 
-def infos_of(entries: Mapping[str, Any]) -> list[JobInfo]:
-    """Describe the unfinished jobs of a running server, whose state has these ``zc.*`` entries."""
-    return [info_of(job_id, record) for job_id, record in records_of(entries).items()]
+def infos_of(entries: Mapping[str, Any], is_wanted: Callable[[str], bool]) -> list[JobInfo]:
+    """Describe the unfinished jobs with a wanted method, of a running server whose state has these ``zc.*`` entries."""
+    return [info_of(job_id, record) for job_id, record in records_of(entries).items() if is_wanted(record.name)]
 
 
 def jobs_in(state: bytes | None) -> list[JobInfo]:

@@ -239,7 +239,7 @@ class Drain:
         """Return the time that each draining attempt has left, by its name for the log. The oldest is first."""
         now_s = self._scheduler.loop.time()
         return {
-            "a step of the job {} ({}) of {} {!r}".format(each.function.name, each.id, *each.key): deadline_s - now_s
+            "a step of the job {} ({}) of {} {!r}".format(each.name, each.id, *each.key): deadline_s - now_s
             for each, deadline_s in reversed(self._deadlines_s.items())
         }
 
@@ -262,7 +262,7 @@ class Drain:
         ended = [each for each, deadline_s in self._deadlines_s.items() if each.has_exited or deadline_s <= now_s]
         late = [each for each in ended if each in self._running and not each.is_over]
         if late:
-            log.warning(INTERRUPTED, *late[0].key, late[0].function.name, late[0].id, len(late))
+            log.warning(INTERRUPTED, *late[0].key, late[0].name, late[0].id, len(late))
         for attempt in ended:
             del self._deadlines_s[attempt]
             attempt.drain(at_once=True)

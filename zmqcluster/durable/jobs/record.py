@@ -98,6 +98,7 @@ _WAITERS = "waiters"  # [[kind, key, id]] of the suspended jobs that wait for it
 _ERRORS = "errors"  # [[Unix time in ms, class, text]] of its failures before a retry
 _LOST = "lost"  # its RepeatedLosses
 _TRIAL = "trial"  # the number of the attempt whose loss gives it up
+_TITLE = "title"  # the name under which people see it, if that is not the one of its method
 _TRACE = "trace"  # of the handler that has started it
 
 Status = Literal["running", "sleeping", "suspended", "interrupted", "waiting"]
@@ -138,6 +139,12 @@ class JobRecord:
     def name(self) -> str:
         """The name of the job's method."""
         name: str = self._fields[_NAME]
+        return name
+
+    @property
+    def shown_name(self) -> str:
+        """The name in listings and logs: that of its method, or the title that a JobObserver has given it."""
+        name: str = self._details.get(_TITLE) or self._fields[_NAME]
         return name
 
     @property
@@ -535,6 +542,9 @@ class Job(JobRecord):
         """Let a job that ``was_held`` use the steps that it had then, whatever their arguments were."""
         details = self._own_details()
         details[_ACCEPTED] = max(details[_HELD_AT], self.accepted_number)
+
+    def set_title(self, title: str) -> None:
+        self._own_details()[_TITLE] = title
 
     def set_trace(self, trace: str) -> None:
         self._own_details()[_TRACE] = trace

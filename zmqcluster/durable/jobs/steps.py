@@ -170,6 +170,16 @@ class Steps:
         except DecodeError as error:
             await self.hold(f"the result of its step {name!r} cannot be read: {error}")
 
+    async def run_last(self, name: str, call: StepFunction) -> Any:
+        """As ``run``, for a step after which the job ends without an ``await``. The job's end stands for the step's."""
+        if name in self.history.steps:
+            return await self.run(name, call)
+        step = self._open_step(name, fingerprint(call.arguments))
+        try:
+            return await self._run_tries(step, call)
+        finally:
+            self._close_step(step)
+
     async def _run_tries(self, step: Step, call: StepFunction) -> Any:
         """Call the step's function until it returns, or raises an error that is not retried."""
         attempt = self.attempt
@@ -255,8 +265,8 @@ class Steps:
         delay_ms = self._delay_ms(step, call, error, count, now_ms)
         tries = Tries(count, now_ms + delay_ms, first_ms, type(error).__name__, text_of(error))
         attempt.pool.count(attempt.kind, "step_retried")
-        if attempt.writer.may_log((attempt.kind, attempt.function.name, tries.error_type, RETRIED)):
-            about = (*attempt.key, step.name, attempt.function.name, attempt.id)
+        if attempt.writer.may_log((attempt.kind, attempt.name, tries.error_type, RETRIED)):
+            about = (*attempt.key, step.name, attempt.name, attempt.id)
             log.warning(RETRIED, *about, count, call.retries + 1, delay_ms // 1000, tries.error_type, tries.text)
         return tries
 
@@ -267,8 +277,8 @@ class Steps:
             chosen_ms = None if call.backoff is None else chosen_delay_ms(call.backoff, error, number)
         except Exception:
             chosen_ms = None
-            if attempt.writer.may_log((attempt.kind, attempt.function.name, BAD_BACKOFF)):
-                log.exception(BAD_BACKOFF, *attempt.key, step.name, attempt.function.name, attempt.id)
+            if attempt.writer.may_log((attempt.kind, attempt.name, BAD_BACKOFF)):
+                log.exception(BAD_BACKOFF, *attempt.key, step.name, attempt.name, attempt.id)
         if chosen_ms is not None:
             return chosen_ms
         # A step in an ``except`` clause of the job has the error of an earlier step as the context of its own.
@@ -412,8 +422,8 @@ class Steps:
             raise UsageError(f"a job has at most {STEPS_MAX} steps, and {name!r} did not run: start a new job")
         if size_bytes >= STEPS_BYTES_MAX:
             raise UsageError(f"the steps of a job store at most {STEPS_BYTES_MAX} bytes, and {name!r} did not run")
-        if not self._has_warned and attempt.writer.may_log((attempt.kind, attempt.function.name, HALF_FULL)):
-            about = (*attempt.key, attempt.function.name, attempt.id)
+        if not self._has_warned and attempt.writer.may_log((attempt.kind, attempt.name, HALF_FULL)):
+            about = (*attempt.key, attempt.name, attempt.id)
             log.warning(HALF_FULL, *about, steps_count, size_bytes, STEPS_MAX, STEPS_BYTES_MAX)
         self._has_warned = True
 

@@ -200,6 +200,8 @@ class ServerPermits:
         self._job.put_permit(step, permit._replace(status=JobSide.TAKEN))
         grant = Grant(permit.limit, pace, permit.ticket if permit.status == JobSide.KEPT else "")
         self._attempt.grants[step] = grant
+        if step == WHOLE_JOB:
+            self._state.feature(ServerJobs).on_permitted(self._job, self._attempt)
         self._state.pending_rows().writes().callbacks.append(partial(self._attempt.on_granted, step, grant))
 
     def release(self, step: str) -> None:

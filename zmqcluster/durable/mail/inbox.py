@@ -530,6 +530,8 @@ class Inbox(Feature):
             delivery.mark()
         elif DELIVERING in state.extra_fields or abs(self._writer.clock.unix_ms() - time_of(delivery.letter)) < NEW_MS:
             return True
+        if not delivery.is_counted and state.fields.cls._observes_jobs:  # its handlers are ours, and kill no node
+            return True
         state.extra_fields[DELIVERING] = True
         if len(self._letters) >= PAGE_LETTERS_MAX and not self.is_bulk:
             del self._letters[: len(self._letters) - PAGE_LETTERS_MAX + 1]

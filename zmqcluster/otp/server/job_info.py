@@ -36,7 +36,7 @@ class JobInfo:
     """A job. Times are Unix times in ms.
 
     Attributes:
-        name: that of its method.
+        name: that of its method; for a Django task, the path of its function.
         status: "running"; "sleeping" in ``zc.sleep``; "suspended" in ``zc.wait``; "retrying" a step; "interrupted" by a
             loss or a shutdown; "waiting" for a release that can run it, and ``problem`` says why; "failed"; or,
             for ``handle_job_ended``, "cancelled".
