@@ -21,6 +21,7 @@ async def recruit(name):
 """
 TESTS = """
 from datetime import timedelta
+from django.contrib.auth.models import User
 from django.test import TestCase
 from django.utils import timezone
 from shop.tasks import welcome
@@ -28,6 +29,10 @@ from shop.tasks import welcome
 class Tests(TestCase):
     def test_join(self):
         self.assertContains(self.client.get("/status/" + self.client.get("/join/ada").text), "welcomed ada")
+
+    def test_admin_reaches_no_store(self):
+        self.client.force_login(User.objects.create_superuser("root"))
+        self.assertContains(self.client.get("/admin/zmqcluster/task/"), "NodeMixin")
 
     async def test_later(self):
         result = await welcome.using(run_after=timezone.now() + timedelta(days=1)).aenqueue(1)
@@ -231,7 +236,7 @@ def test_task_calls_a_worker_and_both_enqueue(project: Project, flags: list[str]
 
 def test_tests_of_the_project_reach_no_store(project: Project) -> None:
     project.append("tests.py", TESTS)
-    assert "Found 2 test(s)" in project.manage("test", "shop.tests")
+    assert "Found 3 test(s)" in project.manage("test", "shop.tests")
     assert not (project.folder / "tasks.db").exists()
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-PAGES = ("web/shared", "lab/page", "dashboard/page")
+PAGES = ("web/shared", "lab/page", "dashboard/page", "django/templates/admin/zmqcluster")
 PACKED_BYTES_MAX = 100_000
 FETCH = """
 import re

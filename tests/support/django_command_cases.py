@@ -1,14 +1,13 @@
-"""Cases of tests/unit/test_django_commands.py. Importing this file sets Django up."""
+"""Cases of tests/unit/test_django_operators.py: the management commands."""
 
 import os
 import sys
 
-import django
 import pytest
-from django.conf import settings
 from django.core.management import CommandError, call_command, execute_from_command_line
 from django.test import override_settings
 
+import tests.support.django_site  # noqa: F401
 import zmqcluster as zc
 from zmqcluster.django.unhosted import JOIN_S, warn_of_unhosted
 from zmqcluster.monitoring.open_work.repair_commands import limit_commands
@@ -16,8 +15,6 @@ from zmqcluster.own_command import python_arguments, set_python_arguments
 from zmqcluster.testing import Simulation
 
 PASSWORD = "correct-horse"
-settings.configure(INSTALLED_APPS=["zmqcluster.django"])
-django.setup()
 
 
 class Hook(zc.GenServer, durable="hooks"):

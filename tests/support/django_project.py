@@ -53,6 +53,10 @@ class Project:
         self._processes: list[subprocess.Popen[bytes]] = []
         self._port = 0
 
+    @property
+    def address(self) -> str:
+        return f"http://127.0.0.1:{self._port}"
+
     def append(self, name: str, text: str) -> None:
         with (self.folder / "shop" / name).open("a", encoding="utf-8") as file:
             print(text, file=file)

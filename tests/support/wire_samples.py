@@ -56,6 +56,7 @@ from zmqcluster.wire.udp_probe import UdpProbe, encode_udp_probe
 A, B = "a@10.0.0.1:7100", "b@10.0.0.2:7100"
 INCARNATION = 450_000_000_000_007
 EPOCH = 0x1122_3344_5566_7788
+NEED_A_PROGRAM = ("__main__", "django.models", "django.admin")  # these cannot just be imported
 DEMO = "zmqcluster.demo"
 PART_SAMPLE_BYTES = 64  # the sample has only the beginning of a part
 
@@ -177,7 +178,7 @@ def as_lines() -> list[str]:
 def message_lines() -> list[str]:
     """Return tag and fields of every message type of the package, but not of its demo, one per line, sorted."""
     for module in pkgutil.walk_packages(zmqcluster.__path__, "zmqcluster."):
-        if not module.name.endswith("__main__") and not module.name.startswith(DEMO):
+        if not module.name.endswith(NEED_A_PROGRAM) and not module.name.startswith(DEMO):
             with contextlib.suppress(ImportError):  # of an extra that is not installed
                 import_module(module.name)
     types = [(each.cls.__module__, each) for each in MESSAGE_TYPES_BY_TAG.values()]
