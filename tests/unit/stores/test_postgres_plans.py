@@ -49,6 +49,9 @@ class CountingStore(PostgresStore):
     async def _fetch(self, *statements: Statement, attempts_count: int = 1) -> list[Row]:
         return await self._fetch_on(self._client, *statements)
 
+    async def _read_on(self, client: PostgresClient, *statements: Statement) -> list[Row]:
+        return await self._fetch_on(client, *statements)
+
     async def _fetch_on(self, client: PostgresClient, *statements: Statement) -> list[Row]:
         *first, last = statements
         answers = await client.transact(PAGES, *first, last._replace(sequels=()), *last.sequels, PAGES)

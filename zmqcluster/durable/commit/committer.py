@@ -6,9 +6,10 @@
 A *change* is the new state of one server, with the rows and letters that it has written. A *load* reads the state of a
 server that starts. A *query* is any other read, such as a page of rows or of an inbox.
 
-A node sends its store one request at a time, so a load or a query sees all changes that were made before it. While the
-store is unreachable, the committer retries and the servers keep running. Their callers wait until their calls time
-out, or are refused if the backlog is too large (native/process/durable_backlog.pxi).
+A node sends its store one request at a time, so a load or a query sees all changes that were made before it. If the
+store ``shares_round_trips``, the loads and queries between two commits are sent together. While the store is
+unreachable, the committer retries and the servers keep running. Their callers wait until their calls time out, or are
+refused if the backlog is too large (native/process/durable_backlog.pxi).
 
 If the store refuses a change because another instance of the server has committed one, this instance is *stale*, and
 stops. A *revision check* asks the store the same question without saving anything. It runs before each reply while the
@@ -24,6 +25,7 @@ native/process/commit_tracker.pxi.
 
     Committer      the queue of changes and loads, and one pass over it
     StoreQueries   the queue of queries
+    FirstPage      the letters that are read together with the state of a server that starts for them
     StoreStage     how far the store is migrated, as this node knows it
     LoadBatches    how many states one request loads
     Staleness      the periods in which a server of this node may have a second instance elsewhere
@@ -36,7 +38,8 @@ import logging
 import math
 import time
 from collections import deque
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Generator, Hashable, Sequence
+from contextlib import contextmanager
 from functools import partial
 from typing import Any, Protocol, TypeVar, cast
 
@@ -59,7 +62,7 @@ from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.process import send
 from zmqcluster.runtime.wall_clock import wall_clock
-from zmqcluster.stores.row_store import RowChange, RowStore, Stage
+from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowChange, RowStore, Stage
 from zmqcluster.stores.sql_store import RowLocked
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack, Saved, Store
 
@@ -69,6 +72,7 @@ __all__ = [
     "ROWS_MAX",
     "SETTLE_S",
     "Committer",
+    "FirstPage",
     "LoadBatches",
     "Receiver",
     "Staleness",
@@ -122,6 +126,7 @@ class Committer(ChangeQueue):
     Attributes:
         row_store: the same store, for use unless ``stage`` is NO_ROWS.
         followed: the callbacks that were passed to ``follow``.
+        started_s: when the node began to use its store.
         kinds_with_rows: the kinds of servers whose rows this node helps to sweep.
         trusted_from_s: before this time, each reply waits for a revision check.
         awake_until_s: if the clock passes this time, the node was paused.
@@ -145,12 +150,13 @@ class Committer(ChangeQueue):
         self._awake = awake
         self._is_woken = False  # whether a Wake is in the mailbox
         self._locked = LockedChanges(self.wake)
-        self.queries = StoreQueries(self.requests, self._locked, self.wake, ROWS_MAX)
+        self.queries = StoreQueries(self.requests, self._locked, self.wake, ROWS_MAX, _shared_reads_of(store))
         self.stages = StoreStage(store, self.queries, self.now_s)
         self._no_changes = self._batch([], [])
         self._unanswered = self._no_changes  # the changes of the open request
         self._checking: list[CommitTracker] = []  # the servers of the open request that have no change
         self._loads: list[Load] = []
+        self._first_pages: dict[Key, FirstPage] = {}
         self._is_loading = False  # whether loads that have left ``_loads`` wait for the store
         self._load_batches = LoadBatches(ROWS_MAX)
         self.load_s = 0.0  # how long the last batch of loads has kept commits waiting
@@ -162,7 +168,7 @@ class Committer(ChangeQueue):
         self.followed: dict[Key, Callable[[Any, Any], None]] = {}
         self.trusted_from_s = -math.inf
         self.awake_until_s = math.inf
-        self._started_s = self.now_s()
+        self.started_s = self.now_s()
         self._staleness = None if node().links is None else Staleness(self, node())
         self._logged = RateLimit()
 
@@ -172,7 +178,7 @@ class Committer(ChangeQueue):
 
     def calm_ms(self) -> int:
         """Return for how long this node has run without seeing the loss of another."""
-        since_s = self._started_s if self._staleness is None else max(self._started_s, self._staleness.peer_lost_s)
+        since_s = self.started_s if self._staleness is None else max(self.started_s, self._staleness.peer_lost_s)
         return round((self.now_s() - since_s) * 1000)
 
     def misses_node_without_signs(self) -> bool:
@@ -223,6 +229,15 @@ class Committer(ChangeQueue):
         loaded: asyncio.Future[Saved] = asyncio.get_running_loop().create_future()
         self.load(key, loaded)
         return loaded
+
+    @contextmanager
+    def reading_first_page(self, key: Key, count_max: int) -> Generator[FirstPage]:
+        """Within the block, a load of ``key`` also reads its first letters, if that takes no further round trip."""
+        first = self._first_pages[key] = FirstPage(count_max)
+        try:
+            yield first
+        finally:
+            del self._first_pages[key]
 
     def submit(self, change: Change) -> asyncio.Future[bool]:
         """Add a change that no server has made to the next transaction. The result says whether it was accepted."""
@@ -474,8 +489,7 @@ class Committer(ChangeQueue):
             part = [each for each in wanted if not self._locked.defers(each[0], partial(self.load, *each))]
         if not part:
             return
-        load = getattr(self.store, "load_each", self.store.load)
-        found = await self.requests.ask(load, [key for key, _ in part])
+        found = await self._read_states([key for key, _ in part])
         self._load_batches.on_loaded(len(part), self.now_s() - began_s)
         left_bytes = STARTED_BYTES_MAX
         for (_, loaded), saved in zip(part, found, strict=True):
@@ -494,6 +508,49 @@ class Committer(ChangeQueue):
         if 1 < started_count <= FEW_STARTS:  # when some of these servers have a change, wait briefly for the others
             self._defers_commit = lambda: 0 < self.queued_count < started_count
 
+    async def _read_states(self, keys: list[Key]) -> list[Saved | Exception]:
+        """Return the states. The selected queries and the first pages of these servers share the round trip."""
+        load = getattr(self.store, "load_each", self.store.load)
+        if not self.queries.shared_reads:
+            return await self.requests.ask(load, keys)
+        wanted = [key for key in keys if key in self._first_pages] if self.stage is not Stage.NO_ROWS else []
+        firsts = [self._first_pages[key] for key in wanted]
+        reads: list[Read] = [(load, keys)]
+        if wanted:
+            now_ms = self.clock.unix_ms()
+            ranges = [InboxRange(key, now_ms, first.count_max) for key, first in zip(wanted, firsts, strict=True)]
+            reads.append((self.row_store.read_mail, ranges))
+        asked_s = self.now_s()
+        found, *mail = await self.queries.answer_together(reads)
+        pages = mail[0] if mail and found is not None else None  # a page must not be older than its state
+        for position, first in enumerate(firsts):
+            first.on_loaded(None if pages is None else pages[position], asked_s)
+        return await self.requests.ask(load, keys) if found is None else found
+
+
+def _shared_reads_of(store: Store) -> list[Request[Any, Any]]:
+    """Return the methods of a store that only read, if their concurrent calls take one round trip."""
+    if not getattr(store, "shares_round_trips", False):
+        return []
+    if not isinstance(store, RowStore):
+        return [store.load]
+    return [store.load, store.read_rows, store.count_rows, store.read_mail]
+
+
+class FirstPage:
+    """The first letters of a server that starts. ``page`` was read with its latest load, at ``asked_s``, or is None."""
+
+    __slots__ = ("asked_s", "count_max", "page")
+
+    def __init__(self, count_max: int) -> None:
+        self.count_max = count_max
+        self.page: Page[Letter] | None = None
+        self.asked_s = -math.inf
+
+    def on_loaded(self, page: Page[Letter] | None, asked_s: float) -> None:
+        self.page = page
+        self.asked_s = asked_s
+
 
 class Receiver(Protocol[T_contra]):
     """Waits for one answer of the store: an ``asyncio.Future``, or a cheaper equivalent."""
@@ -506,6 +563,7 @@ class Receiver(Protocol[T_contra]):
 
 
 Load = tuple[Key, Receiver[Saved]]
+Read = tuple[Request[Any, Any], list[Any]]  # a request that changes nothing, and its rows
 Waiting = dict[Request[Any, Any], list[tuple[Any, Receiver[Any]]]]
 
 
@@ -518,11 +576,18 @@ class StoreQueries:
     Args:
         wake: tells the committer that a query waits.
         count_max: the most queries in one request.
+        shared_reads: the requests that are sent at the same moment, because they then share a round trip.
     """
 
     def __init__(
-        self, requests: StoreRequests, locked: LockedChanges, wake: Callable[[], None], count_max: int
+        self,
+        requests: StoreRequests,
+        locked: LockedChanges,
+        wake: Callable[[], None],
+        count_max: int,
+        shared_reads: Sequence[Request[Any, Any]] = (),
     ) -> None:
+        self.shared_reads = shared_reads
         self._requests = requests
         self._locked = locked
         self._wake = wake
@@ -556,6 +621,8 @@ class StoreQueries:
 
     async def answer(self) -> None:
         """Send the selected queries. If this is interrupted, the next call sends those that have no answer."""
+        if self.shared_reads and len(self._taken) > 1:
+            await self.answer_together([])
         self.is_answering = True
         for request, queries in self._taken.items():
             if self._locked:
@@ -567,19 +634,45 @@ class StoreQueries:
         self._taken = {}
         self.is_answering = False
 
+    async def answer_together(self, reads: list[Read]) -> list[list[Any] | None]:
+        """Try ``reads`` in one round trip with the selected queries that can share it. See ``try_together``.
+
+        Return the answers to ``reads``. The queries that get none are left to ``answer``.
+        """
+        parts: Waiting = {}
+        for request in filter(self._taken.__contains__, self.shared_reads):
+            queries = self._taken[request]
+            queries[:] = [each for each in queries if not each[1].done() and not self._defers(request, *each)]
+            if queries:
+                parts[request] = queries[: self._count_max]
+        if len(reads) + len(parts) < 2:
+            return [None] * len(reads)
+        own_reads = [(request, [query for query, _ in part]) for request, part in parts.items()]
+        self.is_answering = bool(parts)
+        answers = await self._requests.try_together(reads + own_reads)
+        for (request, part), results in zip(parts.items(), answers[len(reads) :], strict=True):
+            if results is not None:
+                del self._taken[request][: len(part)]
+                _hand_out(part, results)
+        self.is_answering = False
+        return answers[: len(reads)]
+
     def _defers(self, request: Request[R, T], query: R, answer: Receiver[T]) -> bool:
         """Return whether a query must wait for a locked change of its server. If so, it is added again later."""
         return self._locked.defers(key_of(query), partial(self.add, request, query, answer))
 
     async def _send(self, request: Request[R, T], queries: list[tuple[R, Receiver[T]]]) -> None:
-        results = await self._requests.ask(request, [query for query, _ in queries])
-        for (_, answer), result in zip(queries, results, strict=True):
-            if answer.done():
-                continue  # its process was cancelled
-            if isinstance(result, Exception):
-                answer.set_exception(result)
-            else:
-                answer.set_result(result)
+        _hand_out(queries, await self._requests.ask(request, [query for query, _ in queries]))
+
+
+def _hand_out(queries: list[tuple[R, Receiver[T]]], results: list[T | Exception]) -> None:
+    for (_, answer), result in zip(queries, results, strict=True):
+        if answer.done():
+            continue  # its process was cancelled
+        if isinstance(result, Exception):
+            answer.set_exception(result)
+        else:
+            answer.set_result(result)
 
 
 class StoreStage:
@@ -604,6 +697,15 @@ class StoreStage:
         if self._store is not None:
             self.present = await self._store.stage()
         return [self.present] * len(requests)
+
+    async def has_rows(self) -> bool:
+        """Whether the store has the tables of rows and mail. If that is not known yet, wait until it has been read."""
+        if self.present is Stage.NO_ROWS:
+            await self._queries.ask(self._update_if_no_rows, None)
+        return self.present is not Stage.NO_ROWS
+
+    async def _update_if_no_rows(self, requests: list[None]) -> list[Stage]:
+        return await self.update(requests) if self.present is Stage.NO_ROWS else [self.present] * len(requests)
 
     def refresh(self) -> asyncio.Future[Stage]:
         """Run ``update`` with the node's next requests."""

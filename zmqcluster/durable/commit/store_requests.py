@@ -1,7 +1,8 @@
 """Requests to the store, and their retries: an outage is waited out, and a row that fails is isolated from the others.
 
 A *request* is a function of the store that takes a list of rows, such as keys or changes, and returns an answer for
-each. A node sends one request at a time. What happens after an error depends on its cause:
+each. A node sends one request at a time, except for the first try of reads that share a round trip. What happens after
+an error depends on its cause:
 
     OSError ──────────────────────────────────> an outage: retry until the store answers
     TimeoutError ──> probe ──it fails too─────> an outage
@@ -25,7 +26,7 @@ import logging
 import math
 import time
 from collections.abc import Awaitable, Callable, Hashable, Iterator, Sequence
-from typing import Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from zmqcluster.core import CommitTracker, find_unconfirmed
 from zmqcluster.errors import ConfigError, StoreTimeout
@@ -141,6 +142,19 @@ class StoreRequests:
             if self._is_late:
                 self._is_late = False
                 self._on_late(False)
+
+    async def try_together(self, reads: list[tuple[Request[Any, Any], list[Any]]]) -> list[list[Any] | None]:
+        """Begin requests that change nothing at the same moment, and return the answers of each.
+
+        None stands for a request that has failed or was not sent. Pass it to ``ask``, which finds the cause.
+        """
+        if self._breaker or self._failure:
+            return [None] * len(reads)
+        outcomes = await self.ask(_gather, reads)
+        return [
+            outcome if isinstance(outcome, list) and len(outcome) == len(rows) else None
+            for outcome, (_, rows) in zip(outcomes, reads, strict=True)
+        ]
 
     async def _ask_past_breaker(self, request: Request[R, T], rows: list[R]) -> list[T | Exception]:
         """Send the rows that the breaker lets pass. The others get StoreTimeout at once."""
@@ -295,6 +309,10 @@ class StoreRequests:
         if self._asked_ms is not None and self._late_count == round(SLOW_S / LATE_S):
             log.warning(SLOW, self._store, SLOW_S)
             self._on_problem(self.problem())
+
+
+async def _gather(reads: list[tuple[Request[Any, Any], list[Any]]]) -> list[object]:
+    return [*await asyncio.gather(*(request(rows) for request, rows in reads), return_exceptions=True)]
 
 
 def key_of(row: object) -> Hashable:

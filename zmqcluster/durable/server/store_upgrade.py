@@ -33,7 +33,7 @@ from zmqcluster.runtime.lifecycle.first_process import fail_program
 from zmqcluster.runtime.old_nodes import find_old_nodes
 from zmqcluster.runtime.process import spawn
 from zmqcluster.stores.row_store import RowStore, Stage
-from zmqcluster.stores.sql_store import SqlStore
+from zmqcluster.stores.sql_store import Schema, SqlStore
 from zmqcluster.stores.store import Change, Key, Store
 
 __all__ = ["StoreUpgrade", "change_to_upgraded", "is_of_old_release"]
@@ -77,12 +77,16 @@ class StoreUpgrade:
             spawn(self._refuse_old_nodes, "")  # there is nothing to migrate, so no load waits for it
             return
         is_format_1 = stages.may_have_rows and stages.present is not Stage.UPGRADED
-        is_old = is_format_1
-        if not is_old and isinstance(store, SqlStore):
-            is_old = await self._requests.ask(_read_ages, [self._store]) == [True]
+        schema = None
+        if not is_format_1 and isinstance(store, SqlStore):
+            (answer,) = await self._requests.ask(_read_schemas, [store])
+            schema = answer if isinstance(answer, Schema) else None
+        is_old = is_format_1 or (schema is not None and schema.applied_count < OLDEST_RELEASE_COUNT)
         if is_old and await self._refuse_old_nodes(OTHER_STORE + own_command("upgrade", "--force")):
             return
-        if isinstance(store, SqlStore):
+        if schema is not None and schema.applied_count == schema.known_count:
+            spawn(self._repair)
+        elif isinstance(store, SqlStore):
             migrated = asyncio.get_running_loop().create_future()
             spawn(self._migrate, store, migrated)
             await asyncio.wait([migrated], timeout=START_S)
@@ -133,9 +137,9 @@ async def is_of_old_release(store: Store) -> bool:
     return isinstance(store, SqlStore) and (await store.schema()).applied_count < OLDEST_RELEASE_COUNT
 
 
-async def _read_ages(stores: list[Store]) -> list[bool]:
-    """Run ``is_of_old_release`` as a request to the store, which is retried during an outage."""
-    return [await is_of_old_release(each) for each in stores]
+async def _read_schemas(stores: list[SqlStore]) -> list[Schema]:
+    """Read the schema as a request to the store, which is retried during an outage."""
+    return [await each.schema() for each in stores]
 
 
 async def change_to_upgraded(stores: list[RowStore]) -> list[Stage]:

@@ -7,7 +7,7 @@ so it may be lost or repeated: a periodic *scan* of the store finds all that is 
     a hint ──> is not due yet ──> a timer, or the scan
        ├──> the worker runs here ──> it reads its inbox; when it exits, that is checked once more
        ├──> it or its shard runs on another node ──> that node's waker, in one message for each turn of the event loop
-       ├──> it sleeps ──> it is started
+       ├──> it sleeps ──> it is started; on this node its first letters are read together with its state
        └──> this node cannot start it ──> a peer that can
 
 Each node has a ``Waker`` for each kind that it runs or sends letters to. Its parts are ``InboxScan``, which finds the
@@ -16,8 +16,9 @@ inboxes with due letters; ``StartBackoff``, for workers that fail to start; and 
 Two processes drive the waker while its ``Workers`` run on this node. ``WakerServer`` takes the hints of other nodes,
 and reacts to nodes that come and go. ``DueScan`` finds the workers that have due work in the store.
 
-The scan runs every 5 s, because any node may have written to the store. The store of tests reports its commits, so in
-virtual time the scans that would find nothing are skipped, and a year passes quickly.
+The scan runs every 5 s, because any node may have written to the store. All kinds of a node scan at the same moments,
+so that their queries can share a round trip. The store of tests reports its commits, so in virtual time the scans that
+would find nothing are skipped, and a year passes quickly.
 
 A shard starts without its workers. Its node therefore scans at once, one time for all shards that start together, and
 also starts the workers that are due before the next scan: their timers have ended with them.
@@ -36,7 +37,8 @@ from typing import Any
 from zmqcluster.core import LocalMessage, at_end, current_scheduler, hash64
 from zmqcluster.core import self as current_pid
 from zmqcluster.durable.cleanup.retention import DeadlineBackfill
-from zmqcluster.durable.mail.inbox import AT_EXIT, Inbox, MailHint
+from zmqcluster.durable.commit.committer import FirstPage
+from zmqcluster.durable.mail.inbox import AT_EXIT, CONFIRMED_S, PAGE_LETTERS_MAX, Inbox, MailHint
 from zmqcluster.durable.state.agenda import BACKOFF_MS_MAX, backoff_ms
 from zmqcluster.durable.state.peer_requests import ask_hosts
 from zmqcluster.durable.state.state_writer import awake_servers, current_writer
@@ -49,13 +51,14 @@ from zmqcluster.errors import InboxFull, NoQuorum, Overloaded, StartFailed, Usag
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.gen_server import GenServer
+from zmqcluster.protocol.aligned_timers import until_multiple
 from zmqcluster.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.runtime.current_node import is_connected, node
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import monitor, receive, register, send, send_after, spawn_link
 from zmqcluster.runtime.wall_clock import wall_clock
-from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowChange, RowStore, Stage
+from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowChange, RowStore
 from zmqcluster.stores.store import Key
 
 __all__ = ["PREFIX", "SCAN_S", "WAKERS", "InboxScan", "NodeWakers", "Waker", "WakerServer", "on_mail", "waker_of"]
@@ -358,9 +361,16 @@ class Waker:
             self._scheduler.spawn(self._start(name))
 
     async def _start(self, name: str) -> None:
-        """Start one worker in a process of its own, record a failure, and repeat the hint that asked for the start."""
+        """Start one worker in a process of its own, record a failure, and pass on the hints that it has missed."""
+        due_ms = self._starting[name]
+        self._starting[name] = NO_HINT  # from now on it has the hints that its first page may not cover
+        first = None
         try:
-            problem = await self._try_to_start(name)
+            if due_ms == NO_HINT:
+                problem = await self._try_to_start(name, is_hinted=False)
+            else:
+                with current_writer().reading_first_page(Key(self.kind, name), PAGE_LETTERS_MAX) as first:
+                    problem = await self._try_to_start(name, is_hinted=True)
         except Exception as error:
             problem = error
         if problem is None:
@@ -372,12 +382,25 @@ class Waker:
             self._is_overloaded |= isinstance(problem, Overloaded)
             if current_writer().may_log((self.kind, NOT_STARTED)):
                 log.warning(NOT_STARTED, self.kind, name, problem)
-        due_ms = self._starting.pop(name)
+        if first is not None and self._hand_over(name, first):
+            due_ms = NO_HINT
+        due_ms = max(due_ms, self._starting.pop(name))
         if due_ms != NO_HINT:
             self.hint(name, due_ms)
         self._start_next()
 
-    async def _try_to_start(self, name: str) -> object:
+    def _hand_over(self, name: str, first: FirstPage) -> bool:
+        """Give a worker the letters that were read with its state. Return False if it must read them itself."""
+        state = self._servers.find(name)
+        if first.page is None or state is None or state.find(Inbox) is not None:  # it may have handled these
+            return False
+        is_recent = self._scheduler.loop.time() - first.asked_s <= CONFIRMED_S  # else ``init`` or the store was slow
+        if not is_recent or not at_end(state.pid, AT_EXIT, partial(self._on_exit, name)):
+            return False
+        state.feature(Inbox).set_result(first.page)
+        return True
+
+    async def _try_to_start(self, name: str, *, is_hinted: bool) -> object:
         """Start a worker, with retries. Return why that has failed, or None.
 
         A start that waits for the store times out, and is repeated.
@@ -390,7 +413,7 @@ class Waker:
                 return None
             try:
                 await self.starter.start(name)
-                if self._starting[name] == NO_HINT:
+                if not is_hinted and self._starting[name] == NO_HINT:
                     return None  # its alarm may have ended it already
             except Overloaded:
                 raise
@@ -469,7 +492,7 @@ class InboxScan:
         """Run the query once. Return False if the store is unreachable, which others report."""
         writer = current_writer()
         try:
-            if writer.stage is Stage.NO_ROWS and await store.stage() is Stage.NO_ROWS:
+            if not await writer.stages.has_rows():
                 return True
             counts = {name: count async for name, count in store.inboxes(self._kind, writer.clock.unix_ms())}
         except (OSError, TimeoutError):
@@ -642,6 +665,7 @@ class WakerServer(GenServer):
 
 SCAN_S = 5.0  # the longest delay of a sleeping worker's alarm
 PROBE_S = 1.0  # the interval while probing for another cluster
+EARLY_S_MAX = 0.002  # by which a timer may fire before its time
 GATHER_S = 0.02  # from the start of a shard to the scan, which covers the shards that start meanwhile
 
 
@@ -687,7 +711,7 @@ class DueScan:
 
         self._directory.subscribe_to_new_keys(on_new_keys)
         scanned_s = now_s()
-        next_s = scanned_s + SCAN_S
+        next_s = self._next_shared_s(scanned_s)
         soon_s = scanned_s + GATHER_S if self._directory.shards_count else math.inf
         while True:
             left_s = max(0.0, min(next_s, soon_s) - now_s())
@@ -733,13 +757,18 @@ class DueScan:
             return now_s + PROBE_S
         first_due_ms = getattr(self._writer.store, "first_due_ms", None)
         if self._is_store_lost or not self._is_watching or first_due_ms is None or not self._watch_listed():
-            return now_s + SCAN_S
+            return self._next_shared_s(now_s)
         due_ms = first_due_ms(self._waker.kind)
         if due_ms is None:
             return math.inf
         if node().links is not None:  # a simulation may set the clock
-            return now_s + SCAN_S
+            return self._next_shared_s(now_s)
         return _on_schedule(now_s, now_s + (due_ms - self._writer.clock.unix_ms()) / 1000)
+
+    def _next_shared_s(self, now_s: float) -> float:
+        """Return when all kinds of this node scan next. If that is more than SCAN_S away, scan halfway there too."""
+        left_s = until_multiple(now_s - self._writer.started_s, SCAN_S)
+        return now_s + (left_s if left_s <= SCAN_S + EARLY_S_MAX else left_s / 2)
 
     async def _scan(self, *, is_periodic: bool) -> None:
         self._waker.begin_scan(is_periodic=is_periodic)

@@ -10,13 +10,14 @@ from __future__ import annotations
 import asyncio
 import math
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from zmqcluster.stores.postgres.connection import Connection, Statement
 from zmqcluster.stores.postgres.failures import Rejected, Unfinished
 from zmqcluster.stores.postgres.primary import PrimarySearch
 from zmqcluster.stores.postgres.schema import prepare_tables
+from zmqcluster.stores.postgres.shared_reads import SharedReads
 from zmqcluster.stores.postgres.url import PostgresUrl
 from zmqcluster.stores.postgres.values import Row
 
@@ -39,15 +40,16 @@ REFUSED = re.compile(
 
 
 class PostgresClient:
-    """Connects at the first transaction, and at the next one after a failure."""
+    """Connects at the first transaction, and at the next one after a failure. ``reads`` shares transactions."""
 
     def __init__(self, url: PostgresUrl, only_reads: Callable[[], bool] = lambda: False) -> None:
         self.quickest_commit_s = math.inf  # on this connection; the store measures it
-        self.has_rows = False  # whether the store has seen the table of rows on this connection
+        self.has_rows = False  # whether the tables of rows and mail were seen on this connection
         self._url = url
         self._only_reads = only_reads
         self._connection: Connection | None = None
         self._turn = asyncio.Lock()
+        self.reads = SharedReads(self._turn, self._transact_in_turn, self.close)
         self._was_connected = False
         self._needed: set[str] = set()  # the statements whose ``is_needed`` has ever had a row
         self._watch: asyncio.TimerHandle | asyncio.Task[None] | None = None
@@ -55,21 +57,7 @@ class PostgresClient:
     async def transact(self, *statements: Statement) -> list[list[Row]]:
         """See ``Connection.transact``."""
         async with self._turn:
-            is_prepared = self._connection is not None
-            connection = self._connection = self._connection or await self._connect()
-            self._watch = asyncio.get_running_loop().call_later(LATE_S, self._on_late, connection)
-            connection.silence_s_max = ANSWER_S_MAX
-            try:
-                if not is_prepared:
-                    await prepare_tables(connection, only_reads=self._only_reads())
-                    is_prepared = self._was_connected = True
-                return await self._transact(connection, statements)
-            except BaseException as error:
-                if not (is_prepared and isinstance(error, Rejected | Unfinished) and connection.is_idle):
-                    self.close()
-                raise
-            finally:
-                self._watch.cancel()
+            return await self._transact_in_turn(statements)
 
     def close(self) -> None:
         connection, self._connection = self._connection, None
@@ -78,7 +66,24 @@ class PostgresClient:
         if connection is not None:
             connection.close()
 
-    async def _transact(self, connection: Connection, statements: tuple[Statement, ...]) -> list[list[Row]]:
+    async def _transact_in_turn(self, statements: Sequence[Statement]) -> list[list[Row]]:
+        is_prepared = self._connection is not None
+        connection = self._connection = self._connection or await self._connect()
+        self._watch = asyncio.get_running_loop().call_later(LATE_S, self._on_late, connection)
+        connection.silence_s_max = ANSWER_S_MAX
+        try:
+            if not is_prepared:
+                self.has_rows = await prepare_tables(connection, only_reads=self._only_reads())
+                is_prepared = self._was_connected = True
+            return await self._transact(connection, statements)
+        except BaseException as error:
+            if not (is_prepared and isinstance(error, Rejected | Unfinished) and connection.is_idle):
+                self.close()
+            raise
+        finally:
+            self._watch.cancel()
+
+    async def _transact(self, connection: Connection, statements: Sequence[Statement]) -> list[list[Row]]:
         sent = [each if each.text in self._needed else each.is_needed or each for each in statements]
         try:
             answers = await connection.transact(*sent)

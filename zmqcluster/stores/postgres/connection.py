@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Mapping, Sequence
+from itertools import count
 from typing import NamedTuple
 
 import psycopg
@@ -24,7 +25,7 @@ from zmqcluster.stores.postgres.failures import Rejected, Unfinished, error_for
 from zmqcluster.stores.postgres.values import Row, Value, encode, rows_in, type_of
 from zmqcluster.transport.fork_cleanup import close_on_fork
 
-__all__ = ["Connection", "Rejected", "Statement"]
+__all__ = ["ROWS_PER_TURN", "Connection", "Rejected", "Statement"]
 
 
 class Statement(NamedTuple):
@@ -56,6 +57,7 @@ IN_EACH_COMMIT = {each.text for each in (BEGIN, SETTINGS, ALLOW_OPEN_POLICIES, R
 BINARY, FATAL_ERROR, PIPELINE_SYNC = pq.Format.BINARY, pq.ExecStatus.FATAL_ERROR, pq.ExecStatus.PIPELINE_SYNC
 # The end of a request waits in the buffers of kernels and proxies, where its progress cannot be seen.
 BUFFERED_BYTES_MAX, LINK_BYTES_PER_S_MIN = 4 * 1024 * 1024, 32 * 1024
+ROWS_PER_TURN = 1_000  # after so many, the event loop has a turn before the rows of the next statement are decoded
 DRAIN_S = 0.002  # see ``_receive``
 STANDBY = "the server is a standby, whose states may be stale; target_session_attrs=any in the URL allows reading them"
 UNREPLICATED = "a commit was cancelled while it waited for a synchronous standby, so a failover may undo it"
@@ -73,6 +75,7 @@ class Connection:
         self._closed_because = ""
         self.is_direct = False  # a pooler announces a process id of its own
         self._prepared: dict[str, bytes] = {}  # names by SQL; planning takes longer than saving one state
+        self._numbers = count()  # for these names
         self._pq = pq.PGconn.connect_start(make_conninfo("", **parameters).encode())
         sources: set[str] = set()  # functions of the server that have sent a warning: its text depends on the locale
         self._pq.notice_handler = lambda notice: sources.add(_field(notice, pq.DiagnosticField.SOURCE_FUNCTION))
@@ -111,10 +114,9 @@ class Connection:
         """
         settings = self._settings
         transaction = [BEGIN, *settings, *statements, *_ending_of(statements)]
-        failed = await self._prepare(transaction) if self.is_direct else None
         self._warning_sources.clear()
-        results = [] if failed else await self._exchange(transaction)
-        if failed := failed or _failed(results):
+        results = await self._exchange(transaction)
+        if failed := _failed(results):
             error = _error_of(failed)
             if self._pq.transaction_status == pq.TransactionStatus.INERROR:
                 await self._exchange([ROLLBACK])
@@ -125,7 +127,7 @@ class Connection:
         if "SyncRepWaitForLSN" in self._warning_sources:  # PostgreSQL reports such a commit as a success
             raise OSError(UNREPLICATED)
         self._note_server(results[1])
-        return list(map(rows_in, results[1 + len(settings) :][: len(statements)]))
+        return await _decoded(results[1 + len(settings) :][: len(statements)])
 
     async def execute(self, statement: Statement) -> None:
         """Run a statement that cannot be part of a transaction. Raises as ``transact``."""
@@ -148,29 +150,19 @@ class Connection:
         if settings.get_value(0, 1) != b"\0" and self._needs_primary:
             raise OSError(STANDBY)
 
-    async def _prepare(self, statements: Sequence[Statement]) -> PGresult | None:
-        """Prepare the statements of each commit, and those with parameters. Return the result that failed, if any."""
-        for statement in statements:
-            if statement.text not in self._prepared and (statement.values or statement.text in IN_EACH_COMMIT):
-                name = b"zmqcluster_%d" % len(self._prepared)
-                results = await self._exchange([*self._settings, statement], last_as=name)  # it may wait for a lock
-                if failed := _failed(results):
-                    return failed
-                self._prepared[statement.text] = name
-        return None
-
-    async def _exchange(self, statements: list[Statement], last_as: bytes = b"") -> list[PGresult]:
-        """Return the result of each statement. With ``last_as`` the last one is only prepared, under that name."""
+    async def _exchange(self, statements: list[Statement]) -> list[PGresult]:
+        """Return the result of each statement, which is in its position unless one has failed."""
         results: list[PGresult] = []
         is_busy, get_result = self._pq.is_busy, self._pq.get_result
         try:
-            silence_s = self._send(statements, last_as)
+            silence_s, preparing = self._send(statements)
             await self._receive(silence_s, silence_s)
-            for _ in range(2 * len(statements) + 1):  # None follows each result
+            for _ in range(2 * (len(statements) + len(preparing)) + 1):  # None follows each result
                 if is_busy():
                     await self._receive(silence_s, DRAIN_S)
                 if (result := get_result()) is not None:
                     if result.status == PIPELINE_SYNC:
+                        self._note_prepared(preparing, results)
                         return results
                     results.append(result)
             problem = "the server closed the connection"
@@ -179,23 +171,38 @@ class Connection:
         last_words = (_field(result, pq.DiagnosticField.MESSAGE_PRIMARY) for result in results)
         raise Unfinished(next(filter(None, last_words), problem))
 
-    def _send(self, statements: list[Statement], last_as: bytes) -> float:
-        """Pass the statements to libpq. Return how long the socket may then be silent."""
+    def _send(self, statements: list[Statement]) -> tuple[float, dict[int, str]]:
+        """Pass the statements to libpq. Those of each commit, and those with parameters, are prepared at first use.
+
+        Return how long the socket may then be silent, and the SQL that is prepared, by the position of that result.
+        """
         silence_s, sent_bytes = self.silence_s_max, 0
-        for statement in statements[:-1] if last_as else statements:
+        preparing: dict[int, str] = {}
+        for position, statement in enumerate(statements):
             text, values, fields, formats = statement.text, statement.values, None, None
             silence_s += statement.extra_s
             if values:
                 fields, formats = [encode(value) for value in values], [BINARY] * len(values)
                 sent_bytes += sum(map(len, fields))
-            if name := self._prepared.get(text):
+            name = self._prepared.get(text)
+            if name is None and self.is_direct and (values or text in IN_EACH_COMMIT):
+                name = self._prepared[text] = b"zmqcluster_%d" % next(self._numbers)
+                preparing[position + len(preparing)] = text
+                self._pq.send_prepare(name, text.encode(), list(map(type_of, values)))
+            if name:
                 self._pq.send_query_prepared(name, fields, formats, BINARY)
             else:
                 self._pq.send_query_params(text.encode(), fields, list(map(type_of, values)), formats, BINARY)
-        if last_as:
-            self._pq.send_prepare(last_as, statements[-1].text.encode(), list(map(type_of, statements[-1].values)))
         self._pq.pipeline_sync()
-        return silence_s + min(sent_bytes, BUFFERED_BYTES_MAX) // LINK_BYTES_PER_S_MIN
+        return silence_s + min(sent_bytes, BUFFERED_BYTES_MAX) // LINK_BYTES_PER_S_MIN, preparing
+
+    def _note_prepared(self, preparing: dict[int, str], results: list[PGresult]) -> None:
+        """Remove the results of successful preparations, which outlast a rollback, and forget the other names."""
+        for position, text in reversed(preparing.items()):
+            if results[position].status == pq.ExecStatus.COMMAND_OK:
+                del results[position]
+            else:
+                del self._prepared[text]
 
     async def _receive(self, silence_s: float, pause_s: float) -> None:
         """Send and read until there is a result. Raises Unfinished if the socket is not ready for ``silence_s``.
@@ -248,6 +255,18 @@ def _ending_of(statements: Sequence[Statement]) -> list[Statement]:
         sequels += statement.sequels
         fires_triggers |= statement.fires_triggers
     return [*sequels, RUN_DEFERRED, COMMIT] if fires_triggers else [*sequels, COMMIT]
+
+
+async def _decoded(results: list[PGresult]) -> list[list[Row]]:
+    answers: list[list[Row]] = []
+    rows_count = 0
+    for result in results:
+        if rows_count >= ROWS_PER_TURN:
+            rows_count = 0
+            await asyncio.sleep(0)
+        answers.append(rows_in(result))
+        rows_count += len(answers[-1])
+    return answers
 
 
 def _field(result: PGresult, field: pq.DiagnosticField) -> str:

@@ -1,13 +1,12 @@
 """The methods of ``IndexStore`` on PostgreSQL.
 
-A connection serves one request at a time. Finds, counts and the backfill therefore each open one of their own at their
-first use, so that they delay neither commits nor each other.
+A connection serves one transaction at a time. Finds, counts and the backfill therefore each open one of their own at
+their first use, so that they delay neither commits nor each other. Concurrent reads share one: see shared_reads.py.
 """
 
 from __future__ import annotations
 
 import json
-from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Sequence
 
 from zmqcluster.errors import ConfigError
@@ -19,6 +18,7 @@ from zmqcluster.stores.postgres.connection import Statement
 from zmqcluster.stores.postgres.entry_writes import swap_catalog
 from zmqcluster.stores.postgres.failures import Rejected
 from zmqcluster.stores.postgres.row_queries import is_full
+from zmqcluster.stores.postgres.schema import HAS_ROWS
 from zmqcluster.stores.postgres.statement_parts import BY_INDEX, REPLICATED, REPLICATED_READ
 from zmqcluster.stores.postgres.values import TEXT, Array, Row, Value
 from zmqcluster.stores.row_store import Page
@@ -31,14 +31,16 @@ COUNTED_MAX = 100_000  # states; more are estimated
 COUNT_EXTRA_S = 50.0  # beyond the time of any request
 
 
-class PostgresIndexes(ABC):
+class PostgresIndexes:
     """A base of ``PostgresStore``."""
 
     def __init__(self, new_client: Callable[[], PostgresClient]) -> None:
+        self._client = new_client()  # for commits, and the reads of workers
         self._finds, self._counts, self._backfill = new_client(), new_client(), new_client()
 
     async def has_indexes(self) -> bool:
-        return await self._fetch(Statement(index_queries.HAS_INDEX)) == [(True,)] and await self._has_rows()
+        has_index = await self._read_on(self._client, Statement(index_queries.HAS_INDEX)) == [(True,)]
+        return has_index and await self._has_rows()
 
     async def read_index(self, wanted: IndexRange) -> tuple[str | None, Page[Hit]]:
         comparison, first, end = _bounds_of(wanted)
@@ -51,7 +53,7 @@ class PostgresIndexes(ABC):
 
     async def count_index(self, wanted: IndexRange) -> tuple[str | None, int]:
         query = Statement(index_queries.COUNT, wanted[:4], COUNT_EXTRA_S)
-        [(catalog, count)] = await self._fetch_on(self._counts, REPLICATED, *limited(query))
+        [(catalog, count)] = await self._read_on(self._counts, REPLICATED, *limited(query))
         return _text_of(catalog), count
 
     async def catalogs(self, kinds: list[str] | None = None) -> dict[str, str]:
@@ -59,7 +61,8 @@ class PostgresIndexes(ABC):
         if not await self._has_rows():
             return {}
         of_kinds = Statement(index_queries.CATALOGS, [Array(TEXT, kinds or [])])
-        rows = await self._fetch(BY_INDEX, Statement(index_queries.ALL_CATALOGS) if kinds is None else of_kinds)
+        query = Statement(index_queries.ALL_CATALOGS) if kinds is None else of_kinds
+        rows = await self._read_on(self._client, BY_INDEX, query)
         return {kind: catalog.decode() for kind, catalog in rows if catalog is not None}
 
     async def write_catalog(
@@ -89,19 +92,27 @@ class PostgresIndexes(ABC):
                 yield name
 
     async def close(self) -> None:
-        for client in (self._finds, self._counts, self._backfill):
+        clients = (self._client, self._finds, self._counts, self._backfill)
+        for client in clients:
             client.close()
+        for client in clients:
+            await client.reads.close()
 
-    @abstractmethod
-    async def _fetch(self, *statements: Statement) -> list[Row]:
-        """As ``_fetch_on``, on the connection of the commits."""
-
-    @abstractmethod
     async def _has_rows(self) -> bool:
         """Whether the table of rows exists, and this role may use it."""
+        client = self._client
+        client.has_rows = client.has_rows or await self._read_on(client, HAS_ROWS) == [(True,)]
+        return client.has_rows
 
     async def _query_on(self, client: PostgresClient, text: str, *values: Value) -> list[Row]:
-        return await self._fetch_on(client, REPLICATED_READ, BY_INDEX, Statement(text, values))
+        return await self._read_on(client, REPLICATED_READ, BY_INDEX, Statement(text, values))
+
+    async def _read_on(self, client: PostgresClient, *statements: Statement) -> list[Row]:
+        """As ``_fetch_on``, for statements that change nothing, and so may share their transaction."""
+        try:
+            return await client.reads.read(*statements)
+        except Rejected as error:
+            raise ConfigError(f"{self!r}: {error}") from None
 
     async def _fetch_on(self, client: PostgresClient, *statements: Statement) -> list[Row]:
         try:

@@ -33,6 +33,7 @@ _CHECK = f"""IF {_may("SELECT", "stage")} AND {_may("SELECT", "mail")} AND NOT {
 END IF"""
 _MARK = f"""IF {_may("SELECT", "stage")} AND {_may("INSERT", "stage")} AND {_may("DELETE", "stage")}
     AND current_setting('transaction_read_only') = 'off'
+    AND (SELECT coalesce(max(format), 0) FROM zmqcluster_store) <= {FORMAT}
 THEN
     IF {IS_UPGRADED} AND NOT {IS_MARKED} THEN
         INSERT INTO zmqcluster_stage VALUES ('upgraded') ON CONFLICT DO NOTHING;

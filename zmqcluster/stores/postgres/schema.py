@@ -29,6 +29,7 @@ MAY_CREATE = Statement("""
 SELECT has_schema_privilege(relnamespace, 'CREATE') AND current_setting('transaction_read_only') = 'off'
 FROM pg_class WHERE oid = 'zmqcluster_state'::regclass
 """)
+APPLIED_COUNT = Statement(migration_sql.APPLIED_COUNT)
 PRESENT_FORMAT = Statement("SELECT coalesce(max(format), 0) FROM zmqcluster_store")
 # A tool that drops the tables it does not know leaves our function. One snapshot shows both or neither of a new store.
 WAS_DROPPED = Statement("""
@@ -46,20 +47,46 @@ ADVICE = (
 )
 
 
-async def applied_count(fetch: Callable[[Statement], Awaitable[list[Row]]]) -> int | None:
-    """Return how many migrations the store has; None if it has no table of states. Raises OSError and Rejected."""
-    [(has_states, has_store, has_rows)] = await fetch(TABLES)
-    found = (await fetch(PRESENT_FORMAT))[0][0] if has_store else 0
+async def applied_count(transact: Callable[..., Awaitable[list[list[Row]]]], *, has_tables: bool = False) -> int | None:
+    """Return how many migrations the store has; None if it has no table of states. Raises OSError and Rejected.
+
+    Args:
+        has_tables: all tables are known to exist, which saves a round trip.
+    """
+    has_states, has_store, has_rows = (True, True, True) if has_tables else (await transact(TABLES))[0][0]
+    if not has_store:
+        return 0 if has_states else None
+    [(found,)], [(count,)] = await transact(PRESENT_FORMAT, APPLIED_COUNT)
+    _check_format(found)
+    if not has_states:
+        return None
+    return int(count) if has_rows else 1
+
+
+def _check_format(found: int) -> None:
     if found > FORMAT:
         raise Rejected(f"it was written by a later release of zmqcluster: its format is {found}", "")
-    if not (has_states and has_store and has_rows):
-        return int(has_store) if has_states else None
-    return int((await fetch(Statement(migration_sql.APPLIED_COUNT)))[0][0])
 
 
-async def prepare_tables(connection: Connection, *, only_reads: bool) -> None:
-    """Create a new store, or the tables that an older one lacks, and check the format. Raises OSError and Rejected."""
-    count = await applied_count(connection.fetch)
+async def prepare_tables(connection: Connection, *, only_reads: bool) -> bool:
+    """Create a new store, or the tables that an older one lacks, and check the format. Raises OSError and Rejected.
+
+    Return whether this role may use the tables of rows and mail.
+    """
+    [tables] = await connection.fetch(TABLES)
+    if not all(tables):
+        await _create_tables(connection, only_reads=only_reads)
+    check = Statement(leftover_mail.CHECK if only_reads else leftover_mail.CHECK_AND_MARK)
+    [(found,)], [(has_rows,)], _ = await connection.transact(PRESENT_FORMAT, HAS_ROWS, check)
+    _check_format(found)
+    if found == FORMAT and not has_rows:  # the replies of ``once`` are in them
+        advice = "Grant it the rights of docs/guides/postgresql.md"
+        raise Rejected(f"its tables for rows and mail are missing, or this role has no rights on them. {advice}", "")
+    return bool(has_rows)
+
+
+async def _create_tables(connection: Connection, *, only_reads: bool) -> None:
+    count = await applied_count(connection.transact)
     if not count and only_reads:
         raise Rejected(f"it {NO_TABLES}", "")
     if count is None and await connection.fetch(WAS_DROPPED) == [(True,)]:
@@ -75,8 +102,3 @@ async def prepare_tables(connection: Connection, *, only_reads: bool) -> None:
             await connection.transact(Statement(migration_sql.create_base(count)))
         except Rejected as error:  # such as when another role has just created them
             log.warning("the tables for rows and mail were not created: %s", error)
-    [(found,)], [(has_rows,)] = await connection.transact(PRESENT_FORMAT, HAS_ROWS)
-    if found == FORMAT and not has_rows:  # the replies of ``once`` are in them
-        advice = "Grant it the rights of docs/guides/postgresql.md"
-        raise Rejected(f"its tables for rows and mail are missing, or this role has no rights on them. {advice}", "")
-    await connection.transact(Statement(leftover_mail.CHECK if only_reads else leftover_mail.CHECK_AND_MARK))

@@ -32,7 +32,7 @@ from zmqcluster.stores.postgres.indexes import PostgresIndexes
 from zmqcluster.stores.postgres.mail_location import find_mail_table
 from zmqcluster.stores.postgres.migrator import Migrator
 from zmqcluster.stores.postgres.row_queries import is_full, size_of
-from zmqcluster.stores.postgres.schema import HAS_ROWS, IDENTITY, NEW_IDENTITY, STAGE, applied_count
+from zmqcluster.stores.postgres.schema import IDENTITY, NEW_IDENTITY, STAGE, applied_count
 from zmqcluster.stores.postgres.statement_parts import (
     BY_INDEX,
     LETTER_TYPES,
@@ -63,6 +63,7 @@ KEY_TYPES = (TEXT, TEXT)
 INBOX_TYPES = (*KEY_TYPES, BIGINT, BIGINT, BYTEA)
 LIMIT_EXCEEDED = "54000"
 AFTER_RESTORE = Statement("LOCK TABLE zmqcluster_state IN ROW SHARE MODE")  # no commit of a node conflicts with it
+STAGE_AND_IDENTITY = Statement(f"SELECT ({STAGE.text}), EXISTS ({IDENTITY.text})")
 LOCK_WAIT = "SELECT set_config('lock_timeout', $1, true)"
 # OFFSET keeps it a lookup of each key: a join may read the whole index.
 OF_KEYS = """unnest($1, $2) AS k(kind, name),
@@ -93,12 +94,12 @@ class PostgresStore(PostgresIndexes, SqlStore):
     """The database at ``url``. Its tables are created at the first use. Raises ConfigError for an invalid URL."""
 
     forget_step = FORGET_STEP
+    shares_round_trips = True
 
     def __init__(self, url: str) -> None:
         self._url = PostgresUrl(url)
         new_client = partial(PostgresClient, self._url, lambda: self.only_reads)
         super().__init__(new_client)
-        self._client = new_client()
         self._migrator = Migrator(self._url)
         self._saves_count = 0
         self._short_locks_until_s = 0.0
@@ -208,9 +209,12 @@ class PostgresStore(PostgresIndexes, SqlStore):
 
     async def due(self, kind: str, until_ms: int) -> AsyncIterator[str]:
         last = (0, "")
-        while page := await self._fetch(BY_INDEX, Statement(DUE, (kind, until_ms, *last, PAGE_ROWS))):
+        while True:
+            page = await self._read_on(self._client, BY_INDEX, Statement(DUE, (kind, until_ms, *last, PAGE_ROWS)))
             for _, name in page:
                 yield name
+            if len(page) < PAGE_ROWS:
+                return
             last = page[-1]
 
     async def states(self, kind: str, after: str = "") -> AsyncIterator[tuple[str, Saved]]:
@@ -226,15 +230,12 @@ class PostgresStore(PostgresIndexes, SqlStore):
         """Return the kinds that have a state, and perhaps those that had one."""
         return [kind for (kind,) in await self._query(STATE_KINDS)]
 
-    async def close(self) -> None:
-        self._client.close()
-        await super().close()
-
     # --- the schema
 
     async def schema(self) -> Schema:
         try:
-            return Schema(await applied_count(self._fetch) or 0, len(MIGRATIONS))
+            count = await applied_count(self._client.transact, has_tables=self._client.has_rows)
+            return Schema(count or 0, len(MIGRATIONS))
         except Rejected as error:
             raise ConfigError(f"{self!r}: {error}") from None
 
@@ -247,16 +248,16 @@ class PostgresStore(PostgresIndexes, SqlStore):
     # --- rows and mail
 
     async def stage(self) -> Stage:
-        if not self.only_reads:
-            await self.identity()  # which decides whether empty tables are a new store
-        if await self._fetch(HAS_ROWS) != [(True,)]:
+        if not await self._has_rows():
+            if not self.only_reads:
+                await self.identity()
             return Stage.NO_ROWS
         mark = [] if self.only_reads else [Statement(leftover_mail.CHECK_AND_MARK)]
-        return Stage((await self._fetch(REPLICATED, *mark, STAGE))[0][0])
-
-    async def _has_rows(self) -> bool:
-        self._client.has_rows = self._client.has_rows or await self._fetch(HAS_ROWS) == [(True,)]
-        return self._client.has_rows
+        [(stage, has_identity)] = await self._fetch(REPLICATED, *mark, STAGE_AND_IDENTITY)
+        if not has_identity and not self.only_reads:
+            await self.identity()  # which decides whether empty tables are a new store
+            [(stage,)] = await self._fetch(REPLICATED, *mark, STAGE)
+        return Stage(stage)
 
     async def change_stage(self, old: Stage, new: Stage) -> Stage:
         rows = await self._fetch(REPLICATED, Statement(migration_sql.change_stage(old, new)), STAGE)
@@ -374,7 +375,7 @@ class PostgresStore(PostgresIndexes, SqlStore):
 
     async def _read(self, *statements: Statement) -> list[Row]:
         """Return the rows of a query when the synchronous standbys have them: its commit follows all it has seen."""
-        return await self._fetch(REPLICATED_READ, *statements)
+        return await self._read_on(self._client, REPLICATED_READ, *statements)
 
     async def _fetch(self, *statements: Statement, attempts_count: int = 3) -> list[Row]:
         """Commit the statements, and return the rows of the last. Raises OSError if a retry may succeed."""
