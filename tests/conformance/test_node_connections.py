@@ -27,6 +27,7 @@ from zmqcluster.protocol.session.handshake import (
     BROADCASTS,
     FORGETS,
     HIDDEN,
+    LETTERS,
     MESH,
     PICK,
     WATCH,
@@ -216,7 +217,7 @@ def test_connect_to_one_of_two_connected_nodes_then_connected_to_both(cluster: M
         ["NodeUp a", "NodeUp c"],
         ["NodeUp a", "NodeUp b"],
     ]
-    common = (BROADCASTS, ARGUMENTS, PICK, ALIVE, FORGETS)
+    common = (BROADCASTS, ARGUMENTS, PICK, ALIVE, FORGETS, LETTERS)
     assert b.terms(C) == Terms(1, tuple(sorted((MESH, *CAPABILITIES, WATCH, *common))))
 
 
@@ -642,7 +643,7 @@ def test_session_up_and_down_then_structured_log_records(
         "node_type": "visible",
         "incarnation": 2,
         "version": 1,
-        "capabilities": (MESH, *CAPABILITIES, WATCH, BROADCASTS, ARGUMENTS, PICK, ALIVE, FORGETS),
+        "capabilities": (MESH, *CAPABILITIES, WATCH, BROADCASTS, ARGUMENTS, PICK, ALIVE, FORGETS, LETTERS),
         "links": ("tcp://10.0.0.2:7100",),
     }
     assert down.items() >= {"event": "node.down", "node": A, "peer": B, "reason": "left"}.items()
@@ -652,6 +653,7 @@ def test_capabilities_of_one_node_only_then_not_agreed_on(cluster: MemoryCluster
     one = cluster.node(A)
     other = cluster.node(B, hidden=True)
     assert cluster.run(one.connect(B))
-    assert one.terms(B) == Terms(1, tuple(sorted((*CAPABILITIES, BROADCASTS, ARGUMENTS, PICK, ALIVE, FORGETS))))
+    common = (*CAPABILITIES, BROADCASTS, ARGUMENTS, PICK, ALIVE, FORGETS, LETTERS)
+    assert one.terms(B) == Terms(1, tuple(sorted(common)))
     assert one.terms(C) is None
     assert HIDDEN in other.capabilities

@@ -17,6 +17,7 @@ from zmqcluster.protocol.session.handshake import (
     DIALS,
     FORGETS,
     HIDDEN,
+    LETTERS,
     MESH,
     PICK,
     REQUIRED,
@@ -54,7 +55,7 @@ def new_incarnation() -> int:
 
 def capabilities_of(*, hidden: bool, connect_all: bool) -> tuple[str, ...]:
     """Return the capabilities of a node with these options, without those of its store."""
-    common = (BROADCASTS, ARGUMENTS, PICK, ALIVE, FORGETS)
+    common = (BROADCASTS, ARGUMENTS, PICK, ALIVE, FORGETS, LETTERS)
     if hidden:
         return (HIDDEN, *REQUIRED, *common)
     return (MESH, *REQUIRED, WATCH, *common) if connect_all else (*REQUIRED, *common)

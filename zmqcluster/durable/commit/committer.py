@@ -92,6 +92,7 @@ COMMITS_MAX = 200  # the latest commits, which the dashboard sums up
 DEFER_TURNS_MAX = 8  # turns of the event loop for which ``defer_commit`` can delay a commit
 FEW_STARTS = 32  # so many loaded servers commit their first changes together; more overlap with their commits
 LETTERS_PER_TURN = 8  # see ``_gather_changes``: the fewest that a turn of the event loop is expected to handle
+CHAINED_COMMITS = 4  # see ``on_letters_carried``: the grant, the beginning of a job, its step, and its end
 GATHER_S_MAX = 0.025  # longest delay of a commit by ``_gather_changes``
 END_PAUSE_S = 0.002  # between two commits of a node that stops
 ROWS_MAX = 1_000  # in one request: PostgreSQL's driver holds the loop for 25 ms with them
@@ -165,6 +166,7 @@ class Committer(ChangeQueue):
         self._on_mail: Callable[[list[RowChange]], None] | None = None
         self._defers_commit: Callable[[], bool] | None = None
         self._letters_count = 0  # letters read, and changes with letters committed, since the last pass began
+        self._chained_count = 0  # passes that are left of a chain of commits
         self.followed: dict[Key, Callable[[Any, Any], None]] = {}
         self.trusted_from_s = -math.inf
         self.awake_until_s = math.inf
@@ -268,6 +270,13 @@ class Committer(ChangeQueue):
         """An inbox has read so many letters. The next commit gives their handlers time to run first."""
         self._letters_count += count
 
+    def on_letters_carried(self) -> None:
+        """A permit changes hands, in a chain of commits. Each of them waits for the reactions to the one before.
+
+        Otherwise an unrelated change would start the next request just before, and the chain would wait for that.
+        """
+        self._chained_count = CHAINED_COMMITS
+
     def defer_commit(self, is_early: Callable[[], bool]) -> None:
         """Delay the next commit for a few turns of the event loop while ``is_early()``, which saves a second one."""
         self._defers_commit = is_early
@@ -320,7 +329,11 @@ class Committer(ChangeQueue):
         self._letters_count = 0
         # A store with a ``batch_count`` commits in parts, and the servers already run during each part.
         if turns_count and not hasattr(self.store, "batch_count"):
-            await self._gather_changes(turns_count)
+            await self._gather_changes(turns_count, GATHER_S_MAX)
+        elif self._chained_count and self.commits:
+            self._chained_count -= 1
+            began_s, ended_s, _ = self.commits[-1]  # a change that comes too late loses the time of one commit
+            await self._gather_changes(DEFER_TURNS_MAX, min(ended_s - began_s, GATHER_S_MAX))
         # The loads and queries are selected before the commit, so that it includes all changes that preceded them.
         loads = self._loads
         self._loads = []
@@ -345,10 +358,10 @@ class Committer(ChangeQueue):
                 return
             await asyncio.sleep(0)
 
-    async def _gather_changes(self, turns_max: int) -> None:
+    async def _gather_changes(self, turns_max: int, wait_s_max: float) -> None:
         """Let the ready processes run, so that a server commits its letters and its next calls as one change."""
         scheduler = current_scheduler()
-        until_s = self.now_s() + GATHER_S_MAX
+        until_s = self.now_s() + wait_s_max
         await asyncio.sleep(0)  # the scheduler's turn that runs this process asks for the next turn only at its end
         for _ in range(turns_max):
             turns_before = scheduler.turns

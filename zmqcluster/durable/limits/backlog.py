@@ -33,6 +33,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import lru_cache
 from hashlib import blake2b
+from itertools import chain, zip_longest
 from typing import Any, NamedTuple
 
 from zmqcluster.durable.limits.protocol import Request, request_of, time_of_ticket
@@ -113,6 +114,21 @@ class Backlog:
             if not was_wrong:
                 return head
         return None
+
+    def upcoming(self, count_max: int) -> Iterator[Request]:
+        """Yield the requests that will probably be next, in their order, as far as they are in memory."""
+        first = self._ready.cached_keys("", 1)
+        if not first:
+            return
+        rank = first[0][:RANK_LENGTH]
+        after_cursor = self._ready.cached_keys(_key_after(rank + self._cursors.get(rank, "")), count_max)
+        turns = dict.fromkeys([*after_cursor, *self._ready.cached_keys(rank, count_max)])
+        groups = [key[RANK_LENGTH:] for key in turns if key.startswith(rank)][:count_max]
+        rounds_count = count_max // len(groups)
+        queues = [self._waiting.cached_values(group + rank, rounds_count) for group in groups]
+        for fields in chain.from_iterable(zip_longest(*queues)):
+            if fields is not None:
+                yield request_of(fields)
 
     async def oldest_ms(self) -> int | None:
         """Return the Unix time at which the oldest request was made, or None if no request waits."""
@@ -198,6 +214,10 @@ class CachedTable:
         """Return the first keys from ``start`` on that are in memory."""
         index = bisect_left(self._keys, start)
         return self._keys[index : index + count_max]
+
+    def cached_values(self, prefix: str, count_max: int) -> list[Any]:
+        """Return the values of the first keys with the prefix that are in memory."""
+        return [self._values[key] for key in self.cached_keys(prefix, count_max) if key.startswith(prefix)]
 
     def has_head(self, prefix: str) -> bool:
         """Return whether the first AHEAD_ROWS entries with the prefix are known without a read."""

@@ -10,6 +10,9 @@ instance that answers may be stale.
 The restore of a backup takes back the holder, and gives each state a revision above that of the current time. A worker
 with such a revision takes the grant only after the store has confirmed this instance of the limit again.
 
+A worker that sleeps costs its grant two reads: the check that it still has the job, and its load. ``Lookahead`` starts
+the workers whose turns are near while the holders still run, with a *probe*: a call with a grant that no job takes.
+
 A worker that cannot start cannot release its permits, so the courier *revokes* them: it rewrites the worker's stored
 state with a compare-and-swap. An instance that has loaded the state before is then stale, and a later one has no such
 tickets, so a grant that is still in flight begins nothing. The jobs that were waiting become due, and ask again when
@@ -23,7 +26,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import IntEnum
@@ -41,20 +44,20 @@ from zmqcluster.durable.mail.letter import CLOCK, new_body, new_letter
 from zmqcluster.durable.state.peer_requests import answers_of_all
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_format import TIMEOUTS
-from zmqcluster.durable.state.state_writer import AWAKE, current_writer
-from zmqcluster.durable.workers.call import NotHosted, call_job, stored_jobs
+from zmqcluster.durable.state.state_writer import AWAKE, awake_servers, current_writer
+from zmqcluster.durable.workers.call import NotHosted, call_job, is_running, stored_jobs
 from zmqcluster.errors import CallTimeout, ClusterError, DecodeError, RemoteError, RestartsExceeded, StartFailed
 from zmqcluster.exits import Crashed, TimedOut
 from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
-from zmqcluster.runtime.process import send
+from zmqcluster.runtime.process import send, spawn
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.row_store import Letter
 from zmqcluster.stores.sql_rows import REVISION_BITS
 from zmqcluster.stores.store import Key, Saved
 
 __all__ = [
-    "ANSWER_S", "Courier", "Presence", "Report",
+    "ANSWER_S", "Courier", "Lookahead", "Presence", "Report",
     "is_ordered", "letter_to_limit", "permit_of", "presence_of", "request_for", "revoke_permits", "worker_of",
 ]
 
@@ -65,6 +68,9 @@ PAUSE_S_MAX = 5.0
 SPENT_CHECK_S = 1.0  # from a delivery to the question whether its try has begun; less for a rate with a short period
 ANSWER_S = 10.0  # the timeout of a question to all members
 PATIENCE_DOUBLINGS_MAX = 4  # of the time that a start may take
+PROBE = -1  # no job takes a grant with this number
+AHEAD_MAX = 128  # workers that are started before their turns
+AHEAD_S_MAX = 10.0  # how long before
 UNDELIVERED = "the job %s of %s %r holds a permit of the limit %r, and cannot be told: %r"
 FAILING: NodeKey[dict[str, float]] = NodeKey("limits.failing")  # by kind: since when no call has found its worker
 
@@ -132,20 +138,25 @@ class Courier:
         self._hangs_since_s: float | None = None  # all calls since then have timed out
         self._failing = current_scheduler().node_local.setdefault(FAILING, {})
 
-    async def deliver(self, is_unspent: Callable[[Request], bool]) -> None:
-        """Repeat the call until there is a phase to report, or the limit no longer waits for one."""
+    async def deliver(self, is_unspent: Callable[[Request], bool], on_called: Callable[[], None]) -> None:
+        """Repeat the call until there is a phase to report, or the limit no longer waits for one.
+
+        ``on_called`` is called after the first call, unless that has found a phase.
+        """
         while is_unspent(self._request):
             phase = await self._revoke_if_stalled() or await self._call(self._request)
             if phase is not None:
                 send(self._limit.pid, Report(self._request, phase))
                 return
+            if self._is_first_call:
+                on_called()
             await asyncio.sleep(self._pause_s)
             self._is_first_call = False
             self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
 
     async def probe(self) -> None:
         """Free the slot of a spent grant if its worker cannot start."""
-        request = self._request._replace(number=-1)  # no job takes a grant with this number
+        request = self._request._replace(number=PROBE)
         phase = await self._call(request)
         while phase is None and self._hangs_since_s is not None and self._hung_ms() < STALLED_MS:
             await asyncio.sleep(PAUSE_S_MAX)  # the call was refused at once, because too many starts are slow
@@ -174,7 +185,7 @@ class Courier:
             if isinstance(cause, CallTimeout) and not writer.problem():  # in an outage no worker starts
                 self._hangs_since_s = since_s
         try:
-            if cannot_start or await self._start_hangs(is_probe=request.number < 0):
+            if cannot_start or await self._start_hangs(is_probe=request.number == PROBE):
                 return await self._revoke()
         except (ClusterError, OSError) as error:
             self._warn(error)
@@ -187,6 +198,8 @@ class Courier:
         timed out. A mistake costs little: the job keeps its turn, and asks again.
         """
         if not self._is_first_call or not is_ordered(self._limit.key):
+            return None
+        if local_presence([self._worker]) == [Presence.ACTIVE]:
             return None
         now_ms = self._limit.writer.clock.unix_ms()
         with suppress(ClusterError, OSError):  # the call meets the same problem, and reports it
@@ -277,6 +290,58 @@ class Courier:
             log.warning(UNDELIVERED, self._request.job_id, *self._worker, self._limit.key, str(error))
 
 
+class Lookahead:
+    """Starts the workers whose turns will come before they would sleep again, to judge by the last holder.
+
+    Before the first release it starts one for each slot. It starts them in batches, which share their reads. A wrong
+    guess costs a start, and changes nothing in the limit.
+
+    Args:
+        upcoming: yields up to so many requests of the backlog, in the probable order of their grants.
+    """
+
+    def __init__(self, upcoming: Callable[[int], Iterator[Request]]) -> None:
+        self._upcoming = upcoming
+        self._held_s: float | None = None  # for how long the last holder has had its slot
+        self._tickets: set[str] = set()  # of the last batch
+        self._left_count = 0  # grants until that batch is used up
+        self._starts_count = 0  # that are under way
+
+    def on_freed(self, held_s: float) -> None:
+        self._held_s = held_s
+
+    def on_granted(self) -> None:
+        self._left_count -= 1
+
+    def start_workers(self, slots_count: int) -> None:
+        """Begin the next batch, unless the last one has a worker left for each slot. Call it while all are taken."""
+        if self._left_count >= min(slots_count, AHEAD_MAX // 2):
+            return
+        count_max = min(slots_count, AHEAD_MAX) if self._held_s is None else AHEAD_MAX
+        tickets = set()
+        for position, request in enumerate(self._upcoming(count_max)):
+            servers = awake_servers(request.kind)
+            wait_s = (position // slots_count + 1) * (self._held_s or 0.0)
+            # A class that has reached its ``max_awake`` would put other workers to sleep for this one.
+            if wait_s >= min(servers.sleep_after_s, AHEAD_S_MAX) or servers.evicted_count:
+                break
+            tickets.add(request.ticket)
+            is_started = request.ticket in self._tickets or is_running(worker_of(request))
+            if not is_started and self._starts_count < AHEAD_MAX:
+                self._starts_count += 1
+                spawn(self._start, request)
+        self._tickets = tickets
+        self._left_count = len(tickets)
+
+    async def _start(self, request: Request) -> None:
+        try:
+            with suppress(ClusterError, OSError):  # the courier of its grant meets the same problem, and reports it
+                probe = tuple(request._replace(number=PROBE))
+                await call_job(worker_of(request), request.job_id, GRANT, probe, tuple(Pace()), 0)
+        finally:
+            self._starts_count -= 1
+
+
 # --- revocation
 
 
@@ -338,7 +403,7 @@ async def presence_of(workers: list[Key]) -> list[Presence]:
 
 
 @remote(name="zmqcluster.workers:presence")
-def local_presence(keys: list[tuple[str, str]]) -> list[int]:
+def local_presence(keys: Sequence[tuple[str, str]]) -> list[int]:
     """Return the presence of each worker on this node."""
     node_local = current_scheduler().node_local
     jobs = node_local.get(NODE_JOBS)

@@ -11,6 +11,7 @@ A *permit* occupies a slot of a limit, for one step or for a whole job. A *grant
 
 Rules:
 - Only the server's handlers change a permit. Each change commits together with its letter to the limit.
+- The usual letters are *carried* by their hints, so the limit need not read them. See ``_may_carry_release``.
 - A grant lives in the memory of one attempt. An attempt that finds none asks again, and the permit keeps its slot.
 - The commit of a try's end frees the step's permit. Only a cancelled step needs a call for that.
 - A job gives its own permit back while all its steps wait for a retry, and takes it again before the next try.
@@ -43,6 +44,7 @@ from zmqcluster.durable.limits import recovery
 from zmqcluster.durable.limits.delivery import is_ordered, letter_to_limit, request_for
 from zmqcluster.durable.limits.protocol import GRANT, Answer, JobSide, Pace, Request, new_ticket, time_of_ticket
 from zmqcluster.durable.limits.settings import is_limit, key_of_limit
+from zmqcluster.durable.mail.inbox import CarriedLetter
 from zmqcluster.durable.mail.letter import CLOCK
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_format import NEVER_MS
@@ -164,6 +166,7 @@ class ServerPermits:
         """Make sure that a grant comes. Return the Unix time at which to call this again if none has come."""
         job = self._job
         now_ms = self._state.writer.clock.unix_ms()
+        is_first_letter = job.is_plain or job.attempt == 0
         permit = job.permit(step)
         if permit is None or permit.limit != terms.limit:
             reserved = job.reservations.get(step)
@@ -178,7 +181,9 @@ class ServerPermits:
             permit = permit._replace(status=JobSide.REQUESTED, number=permit.number + 1)
         elif now_ms < _recheck_ms(permit):
             return _recheck_ms(permit)
-        self._send("ask_again" if permit.sent_ms else "ask", step, permit)
+        # In an ordered limit, a request must not pass that of an earlier job whose hint is late. A read finds both.
+        is_carried = is_first_letter and not is_ordered(permit.limit)
+        self._send("ask_again" if permit.sent_ms else "ask", step, permit, is_carried=is_carried)
         permit = permit._replace(sent_ms=now_ms)
         job.put_permit(step, permit)
         return _recheck_ms(permit)
@@ -206,9 +211,12 @@ class ServerPermits:
 
     def release(self, step: str) -> None:
         """Give a permit back, withdraw its request, or end its reservation. Nothing happens if the step has none."""
-        for permit in (self._pop_permit(step), self._job.pop_reservation(step)):
-            if permit is not None:
-                self._send("release", step, permit)
+        permit = self._pop_permit(step)
+        reservation = self._job.pop_reservation(step)
+        if permit is not None:
+            self._send("release", step, permit, is_carried=self._may_carry_release(permit))
+        if reservation is not None:
+            self._send("release", step, reservation)
 
     def lend(self, step: str) -> None:
         """Give a permit back until the step's next try. In an ordered limit, keep the turn of its group."""
@@ -218,7 +226,17 @@ class ServerPermits:
         keeps_turn = is_ordered(permit.limit)
         if keeps_turn:
             self._job.put_reservation(step, permit)
-        self._send("release", step, permit, keeps_turn=keeps_turn)
+        self._send("release", step, permit, keeps_turn=keeps_turn, is_carried=self._may_carry_release(permit))
+
+    def _may_carry_release(self, permit: Permit) -> bool:
+        """Return whether the limit has handled all earlier letters about a permit that the job has just removed.
+
+        A grant shows that it has handled the request, and all before it. The request must not have been repeated.
+        """
+        was_repeated = permit.number > 0 or permit.sent_ms > time_of_ticket(permit.ticket)
+        if permit.is_requested or was_repeated:
+            return False
+        return all(other.limit != permit.limit for other in self._job.permits.values())
 
     def _pop_permit(self, step: str) -> Permit | None:
         permit = self._job.pop_permit(step)
@@ -272,7 +290,9 @@ class ServerPermits:
         if whole is not None and whole.status == JobSide.KEPT:
             self.grant(WHOLE_JOB, whole, Pace())
 
-    def _send(self, method: str, step: str, permit: Permit, *, keeps_turn: bool = False) -> None:
+    def _send(
+        self, method: str, step: str, permit: Permit, *, keeps_turn: bool = False, is_carried: bool = False
+    ) -> None:
         """Add a letter to the limit to this commit."""
         state = self._state
         request = request_for(state.store_key, self._job.id, step, permit)
@@ -280,7 +300,7 @@ class ServerPermits:
         clock = state.extra_fields.setdefault(CLOCK, [0, 0])
         now_ms = state.writer.clock.unix_ms()
         letter = letter_to_limit(permit.limit, method, request, rows.life, clock, now_ms, keeps_turn=keeps_turn)
-        rows.writes().send(letter)
+        rows.writes().send(CarriedLetter._make(letter) if is_carried else letter)
 
 
 def _recheck_ms(permit: Permit) -> int:

@@ -15,13 +15,14 @@ from __future__ import annotations
 
 from collections import Counter
 from dataclasses import field
+from functools import partial
 from itertools import islice
 from typing import Any, NamedTuple
 
 from zmqcluster.core import UndroppableMessage, current_scheduler
 from zmqcluster.durable.alarms.alarms import cancel_alarm, get_alarm, set_alarm
 from zmqcluster.durable.limits.backlog import Backlog, Reservation, Reservations
-from zmqcluster.durable.limits.delivery import Courier, Report
+from zmqcluster.durable.limits.delivery import Courier, Lookahead, Report
 from zmqcluster.durable.limits.protocol import (
     RESERVE,
     TRANSITIONS,
@@ -153,6 +154,7 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
         self._state = own_state("Limit")
         self._name = self._state.store_key.kind.removeprefix(KIND_PREFIX)
         self._backlog = Backlog(self.waiting, self.ready, self.arrivals, self.cursors)
+        self._lookahead = Lookahead(self._backlog.upcoming)
         self._holders = Holders(self.holders)
         self._reservations = Reservations(self.waiting)
         self._timer: Ref | None = send_after(0, self._state.pid, GrantsDue())
@@ -300,6 +302,7 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
             if renewing is None:
                 await self._backlog.take(request)
                 self.backlog_count -= 1
+                self._lookahead.on_granted()
                 self._end_reservation(request)
             since_ms = now_ms if renewing is None else renewing.since_ms
             self._holders.put(Holder(request, since_ms, LimitSide.OFFERED))
@@ -338,7 +341,14 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
         window = self._window
         pace = Pace() if window is None else Pace(window.interval_ms(request.cost), window.burst_ms)
         courier = Courier(self._state, request, pace, is_new=is_new)
-        self._state.pending_rows().writes().callbacks.append(lambda: spawn(courier.deliver, self._is_unspent))
+        deliver = partial(spawn, courier.deliver, self._is_unspent, self._look_ahead)
+        self._state.pending_rows().writes().callbacks.append(deliver)
+
+    def _look_ahead(self) -> None:
+        """Start the next workers if all slots are taken. A grant has just arrived, so their reads do not delay it."""
+        holders_count = len(self._holders.by_ticket)
+        if holders_count and holders_count == self._settings["running"] and self._state.is_awake:
+            self._lookahead.start_workers(holders_count)
 
     def _is_unspent(self, request: Request) -> bool:
         """Return whether this instance still waits to learn what has become of the request's grant."""
@@ -383,6 +393,7 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
         if self._is_full(holder.request.group):
             self._backlog.reopen(holder.request.group)
         self._holders.remove(holder.request.ticket)
+        self._lookahead.on_freed((self._now_ms() - holder.since_ms) / 1000)
 
     async def _withdraw(self, request: Request) -> None:
         if await self._backlog.contains(request):

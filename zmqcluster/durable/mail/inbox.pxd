@@ -38,7 +38,7 @@ cdef _text_of(error)
 
 @cython.final
 cdef class Inbox(Feature):
-    cdef object _state, _writer, _paused_until_s
+    cdef object _state, _writer, _paused_until_s, _read_until_id
     cdef list _letters
     cdef dict _held, _misfits
     cdef bint _is_yielding, _is_hinted, _is_waiting, _was_full
@@ -56,6 +56,7 @@ cdef class Inbox(Feature):
     @cython.locals(others_count=Py_ssize_t)
     cdef _ask_for_turns(self)
     cdef _read(self)
+    cdef _add(self, letters)
     cpdef _resume(self)
     cdef _rest(self)
 

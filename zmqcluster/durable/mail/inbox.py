@@ -25,6 +25,9 @@ note that an attempt has begun: a later instance that finds it knows that the at
 A page is read only when the one before is handled, and the query follows the commit of that. So no page has a letter
 whose deletion is in flight. Each read begins at the first id, and leaves out the senders whose first letter waits.
 
+A hint may bring a ``CarriedLetter``, which saves the read. The inbox takes it only if its id is above all that it has
+read, and no read is under way or due. The store has the last word: it refuses a commit that consumes a letter again.
+
 A retry commits its mark first. A first attempt does not, because that would cost a commit for each letter. Instead, a
 server commits DELIVERING, a mark for its whole inbox, before it handles letters that are no longer new, and removes it
 when the inbox is empty. A successor that finds it marks each letter of one page. So only new letters come in large
@@ -38,6 +41,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator
 from functools import partial
+from operator import attrgetter
 from types import CoroutineType
 from typing import Any
 
@@ -58,7 +62,7 @@ from zmqcluster.core import (
     new_tuple,
 )
 from zmqcluster.durable.commit.pending_rows import LIFE, WriteSet
-from zmqcluster.durable.mail.letter import FORMAT, Body, body_of, post_body, short_id, time_of, with_body
+from zmqcluster.durable.mail.letter import FORMAT, Body, body_of, letter_id, post_body, short_id, time_of, with_body
 from zmqcluster.durable.once.once import call_once
 from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.agenda import (
@@ -82,7 +86,7 @@ from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.row_store import InboxRange, Letter, Page, Stage
 from zmqcluster.stores.store import Key
 
-__all__ = ["AT_EXIT", "Delivery", "Inbox", "InboxTurn", "MailHint", "pause_inbox"]
+__all__ = ["AT_EXIT", "CarriedLetter", "Delivery", "Inbox", "InboxTurn", "MailHint", "pause_inbox"]
 
 log = logging.getLogger("zmqcluster.durable")
 
@@ -282,6 +286,12 @@ AT_EXIT = f"{STATE_WRITER}.inbox"  # key of the ``at_end`` with which the sender
 MALFORMED = "%s %r: a malformed message from %s %r is parked: %s"
 
 
+class CarriedLetter(Letter):
+    """A letter without a delay that its hint may carry: its sender knows that it follows none that is unhandled."""
+
+    __slots__ = ()
+
+
 class MailHint(UndroppableMessage):
     """Message to a durable server: its inbox may have letters. It may be lost or repeated."""
 
@@ -291,6 +301,7 @@ class InboxTurn(UndroppableMessage):
 
 
 TURN = InboxTurn()
+_id_of = attrgetter("id")
 
 
 class Inbox(Feature):
@@ -303,6 +314,8 @@ class Inbox(Feature):
         self.is_bulk = False  # it reads large pages, and handles many letters as one message
         self._was_full = False  # its last page, so the next one may be large
         self._letters: list[Letter] = []  # the next is the last
+        # No letter with a higher id has been read, by this instance or an earlier one.
+        self._read_until_id = letter_id(state.writer.clock.unix_ms() + 1, 0, 0)
         self._held: dict[Key, int] = {}  # senders whose first letter waits, and until when
         self._misfits: dict[Key, int] = {}  # by sender: how often this release could not handle that letter
         self._is_yielding = False  # at the last mark that it has found
@@ -346,6 +359,17 @@ class Inbox(Feature):
         """As ``on_hint``, for a committed letter without a delay. A read that has not been sent yet will find it."""
         if not self._is_waiting or self._prepared is not None or self._writer.queries.is_answering:
             self.on_hint()
+
+    def on_carried(self, letters: list[Letter]) -> None:
+        """Take committed letters in place of a page, or else read the inbox. No letter may be passed twice."""
+        letters.sort(key=_id_of)
+        needs_read = self._is_waiting or self._is_hinted or bool(self._held) or self._paused_until_s is not None
+        has_room = len(self._letters) + len(letters) <= BULK_LETTERS_MAX
+        if needs_read or not has_room or letters[0].id <= self._read_until_id:
+            self.on_letter()
+        else:
+            self._add(letters)
+            self._ask_for_turns()
 
     def _needs_check(self) -> bool:
         state = self._state
@@ -419,13 +443,19 @@ class Inbox(Feature):
 
     def set_result(self, page: Page[Letter]) -> None:
         if self._paused_until_s is None or self._writer.now_s() >= self._paused_until_s:
-            self._letters[:0] = page.items[::-1]
+            self._add(page.items)
             self._is_hinted = self._is_hinted or page.may_have_more
             self._was_full = len(self._letters) >= PAGE_LETTERS_MAX
-            self._writer.on_letters_read(len(page.items))
-            if self.is_bulk:
-                self._writer.defer_commit(partial(bool, self._letters))
+        if page.items and page.items[-1].id > self._read_until_id:
+            self._read_until_id = page.items[-1].id
         self._resume()
+
+    def _add(self, letters: list[Letter]) -> None:
+        """Queue letters, which are sorted by id, and let the next commit wait for their handlers."""
+        self._letters[:0] = letters[::-1]
+        self._writer.on_letters_read(len(letters))
+        if self.is_bulk:
+            self._writer.defer_commit(partial(bool, self._letters))
 
     def set_exception(self, _: BaseException) -> None:
         self._resume()  # the committer has logged it, and the next scan brings a hint

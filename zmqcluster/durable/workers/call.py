@@ -101,7 +101,7 @@ from zmqcluster.native.error_copies import RefusedCopy
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp import erpc
 from zmqcluster.otp.streams.method import BoundStream, StreamMethod
-from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.current_node import is_connected, node
 from zmqcluster.runtime.fairness import let_others_run
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.overload import report_overload
@@ -115,6 +115,7 @@ __all__ = [
     "WorkerCall",
     "call_job",
     "handle_template",
+    "is_running",
     "start_for_call",
     "stored_jobs",
     "wake_job",
@@ -639,7 +640,11 @@ async def stored_jobs(worker: Key) -> dict[str, JobRecord]:
 
 async def call_job(worker: Key, job_id: str, method: str, *arguments: Any) -> Any:
     """Call an idempotent method through a node that has the ``Workers``. Return None if the store has no such job."""
-    replies = await call_if_hosted(*worker, job_id, method, arguments)
+    shard_node = _node_of_remote_shard(worker)
+    replies = []
+    if shard_node is not None:  # only that node knows whether the worker runs, and can do without asking the store
+        replies = await erpc.call(shard_node, call_if_hosted, *worker, job_id, method, arguments, timeout_s=TIMEOUT_S)
+    replies = replies or await call_if_hosted(*worker, job_id, method, arguments)
     if replies:
         return replies[0]
     if job_id not in await stored_jobs(worker):
@@ -654,14 +659,33 @@ async def call_job(worker: Key, job_id: str, method: str, *arguments: Any) -> An
     return answer.value[0]
 
 
+def is_running(worker: Key) -> bool:
+    """Return whether this node knows an instance of a worker. It knows none in the shards of other nodes."""
+    starter = _starter_of(worker.kind)
+    return starter is not None and starter.layout.find(worker.name) is not None
+
+
+def _node_of_remote_shard(worker: Key) -> str | None:
+    """Return the connected peer that has the shard of a worker, unless this node knows an instance."""
+    starter = _starter_of(worker.kind)
+    if starter is None or starter.layout.find(worker.name) is not None:
+        return None
+    home = starter.layout.node_of(worker.name)
+    return home if home is not None and home != current_scheduler().node and is_connected(home) else None
+
+
+def _starter_of(kind: str) -> WorkerStarter | None:
+    waker = current_scheduler().node_local.get(WAKERS, {}).get(kind)
+    return None if waker is None else waker.starter
+
+
 @remote(name="zmqcluster.workers:call_job")
 async def call_if_hosted(kind: str, key: str, job_id: str, method: str, arguments: tuple[Any, ...]) -> list[Any]:
     """Call a method for a job.
 
     Return the reply in a list, which is empty if this node does not have the ``Workers``.
     """
-    waker = current_scheduler().node_local.get(WAKERS, {}).get(kind)
-    starter = None if waker is None else waker.starter
+    starter = _starter_of(kind)
     if starter is None or not hasattr(starter.server, method):
         return []
     pid = starter.layout.find(key)

@@ -1,8 +1,8 @@
 """Waker: starts the sleeping workers of one kind for their alarms, letters and jobs, and tells them of new letters.
 
-A *letter* is a stored message. A *hint* tells a worker to read its inbox. It is a name and a time, never the message,
-so it may be lost or repeated: a periodic *scan* of the store finds all that is due. The keys in ``start=`` of the
-``Workers`` are due at every scan.
+A *letter* is a stored message. A *hint* tells a worker to read its inbox. It is a name and a time, and may be lost
+or repeated: a periodic *scan* of the store finds all that is due. The keys in ``start=`` of the ``Workers`` are due at
+every scan. A ``CarriedLetter`` goes along with the first hint for it, if its worker runs, and is dropped on any detour.
 
     a hint ──> is not due yet ──> a timer, or the scan
        ├──> the worker runs here ──> it reads its inbox; when it exits, that is checked once more
@@ -38,7 +38,7 @@ from zmqcluster.core import LocalMessage, at_end, current_scheduler, hash64
 from zmqcluster.core import self as current_pid
 from zmqcluster.durable.cleanup.retention import DeadlineBackfill
 from zmqcluster.durable.commit.committer import FirstPage
-from zmqcluster.durable.mail.inbox import AT_EXIT, CONFIRMED_S, PAGE_LETTERS_MAX, Inbox, MailHint
+from zmqcluster.durable.mail.inbox import AT_EXIT, CONFIRMED_S, PAGE_LETTERS_MAX, CarriedLetter, Inbox, MailHint
 from zmqcluster.durable.state.agenda import BACKOFF_MS_MAX, backoff_ms
 from zmqcluster.durable.state.peer_requests import ask_hosts
 from zmqcluster.durable.state.state_writer import awake_servers, current_writer
@@ -53,6 +53,7 @@ from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.protocol.aligned_timers import until_multiple
 from zmqcluster.protocol.node_events import NodeDown, NodeUp
+from zmqcluster.protocol.session.handshake import LETTERS
 from zmqcluster.runtime.current_node import is_connected, node
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.overload import report_overload
@@ -88,20 +89,27 @@ def waker_of(kind: str) -> Waker:
 def on_mail(changes: list[RowChange]) -> None:
     """Send the hints for the letters of one transaction. See ``Committer.subscribe_to_mail``."""
     waker = None
+    carried: dict[Key, list[Letter]] = {}
     for change in changes:
         replaced = change.rows.consumed and set(change.rows.consumed)  # by their receiver, which knows of them
-        for to, letter_id, _, due_ms, _ in change.rows.sent:
+        for letter in change.rows.sent:
+            to, letter_id, _, due_ms, _ = letter
             if waker is None or waker.kind != to.kind:
                 waker = waker_of(to.kind)
             if due_ms is None:
                 waker.parked_count += 1
             elif letter_id not in replaced:
                 waker.sent_count += 1
+                if type(letter) is CarriedLetter:
+                    carried.setdefault(to, []).append(letter)
+                    continue
                 inbox = None if due_ms else waker.open_inbox(to.name)
                 if inbox is None:
                     waker.hint(to.name, due_ms)
                 else:
                     inbox.on_letter()
+    for to, letters in carried.items():  # last, so that they pass no other letter of this transaction
+        waker_of(to.kind).carry(to.name, letters)
 
 
 class NodeWakers:
@@ -255,6 +263,33 @@ class Waker:
         if not self._hints:
             self._scheduler.loop.call_soon(self._deliver, context=self._scheduler.context)
         _add(self._hints, name, due_ms)
+
+    def carry(self, name: str, letters: list[Letter]) -> None:
+        """Hint a worker at letters that were just committed, and pass them along if it runs."""
+        if name in self._hints:  # they must not pass the letters of that hint
+            return
+        inbox = self.open_inbox(name)
+        if inbox is not None:
+            inbox.on_carried(letters)
+            current_writer().on_letters_carried()
+            return
+        home, _ = self._whereis(name)
+        links = node().links
+        terms = None if links is None or home is None else links.up.get(home)
+        if home is None or terms is None or LETTERS not in terms.capabilities or len(letters) > HINTS_AT_ONCE:
+            self.hint(name)
+        else:
+            fields = [(letter.id, *letter.sender, letter.body) for letter in letters]
+            self._scheduler.offer_internal((PREFIX + self.kind, home), (name, fields))  # else the scan finds them
+
+    def on_carried(self, name: str, fields: list[tuple[bytes, str, str, bytes]]) -> None:
+        """Take a hint with letters from another node."""
+        inbox = self.open_inbox(name)
+        if inbox is None or name in self._hints:
+            self.on_forwarded({name: 0})
+        else:
+            to = Key(self.kind, name)
+            inbox.on_carried([Letter(to, letter_id, Key(kind, key), 0, body) for letter_id, kind, key, body in fields])
 
     def on_forwarded(self, hints: dict[str, int]) -> None:
         """Take the hints of another node, according to whose registry these workers or their shards run here."""
@@ -652,6 +687,8 @@ class WakerServer(GenServer):
         match message:
             case dict():
                 self._waker.on_forwarded(message)
+            case (str() as name, list() as fields):
+                self._waker.on_carried(name, fields)
             case NodeDown() | Joined():
                 self._waker.begin_scan(is_periodic=False)
                 self._plan_search()

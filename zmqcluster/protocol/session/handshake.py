@@ -70,6 +70,7 @@ ARGUMENTS = "arguments"  # converts the arguments of commands by their annotatio
 PICK = "pick"  # reads the message ``groups.profile``: see cluster/groups/protocol/picker.py
 ALIVE = "alive"  # its contested servers commit signs of life: see durable/state/rivals.py
 FORGETS = "forgets"  # answers the announcement of a ``forget``: see durable/state/state_writer.py
+LETTERS = "letters"  # takes hints that carry their letters: see durable/workers/waker.py
 CLIENT = "client"  # runs no workers and no cluster supervisor, see program/client.py. Its peers need not have it
 DIALS = "dials"  # may be unreachable, and dials the nodes that a RELAY frame names: see runtime/connections/relay/
 DUPLEX = "duplex"  # only in the HELLO of such a peer, over tcp

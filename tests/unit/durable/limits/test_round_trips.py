@@ -1,0 +1,193 @@
+"""How many serial round trips to the store a permit takes, and the letters that hints carry to save one.
+
+Each request to the store takes TRIP_S of virtual time, so a time divided by that counts the requests in a row.
+"""
+
+import asyncio
+from itertools import pairwise
+
+import pytest
+
+import zmqcluster as zc
+from zmqcluster.durable.limits.settings import key_of_limit
+from zmqcluster.durable.workers.waker import Waker, waker_of
+from zmqcluster.runtime import node_identity
+from zmqcluster.stores.memory import MemoryStore
+from zmqcluster.stores.store import Key
+from zmqcluster.testing import Simulation
+
+KIND = "counted tasks"
+TRIP_S = 0.05
+WORK_S = 0.3
+
+
+class Queue:
+    """A limit with one slot on ``hosts``, and jobs of one step. ``spans`` has the key and the times of each step."""
+
+    def __init__(self, cluster, hosts, on, *, shards=None, sleeps=False, **settings):
+        self.cluster, self.limit, self.spans = cluster, zc.Limit("one", running=1, **settings), []
+        self.started = []
+        job_limit, step_limit = (self.limit, None) if on == "job" else (None, self.limit)
+        queue = self
+
+        class Task(zc.GenServer, durable=KIND):
+            sleep_after_s = 2 if sleeps else None
+
+            def init(self):
+                queue.started.append(zc.own_key())
+
+            @zc.job(limit=job_limit)
+            async def run(task):
+                await zc.step("work", queue.work, limit=step_limit)
+
+        self.tasks = zc.Workers(Task, shards=shards)
+        for host in hosts:
+            cluster.start(host, type("Program", (zc.Supervisor,), {"children": [self.limit, self.tasks]}))
+        self.run(30)  # until the nodes trust their instances, each reply waits for the store
+
+    async def work(self):
+        began_s = self.cluster.loop.time()
+        await asyncio.sleep(WORK_S)
+        self.spans.append((zc.own_key(), began_s, self.cluster.loop.time()))
+
+    def run(self, seconds):
+        self.cluster.run_ms(seconds * 1000)
+
+    def ask(self, function, *arguments, **keywords):
+        return self.cluster.run_on("a", lambda: function(*arguments, **keywords))
+
+    def fill(self, count):
+        """Pause the limit, and start jobs. Their attempts end meanwhile, and their workers sleep if they can."""
+        self.ask(self.limit.set, running=0)
+        for number in range(count):
+            self.ask(self.tasks[str(number)].run.start)
+        self.run(8)
+
+    def pid_of(self, key):
+        return self.ask(lambda: waker_of(key.kind).starter.layout.find(key.name))
+
+    def key_on_another_node(self):
+        """Return the key of an awake worker that does not share a node with the limit."""
+        for number in range(20):
+            self.ask(self.tasks[str(number)].run.start)
+        self.run(15)
+        self.spans.clear()
+        home = self.pid_of(key_of_limit("one")).node
+        return next(key for key in map(str, range(20)) if self.pid_of(Key(KIND, key)).node != home)
+
+    def handoffs(self):
+        return [round((later[1] - earlier[2]) / TRIP_S) for earlier, later in pairwise(self.spans)]
+
+
+def cluster_of(hosts):
+    return Simulation(nodes=list(hosts), store=MemoryStore(delay_s=TRIP_S))
+
+
+@pytest.mark.parametrize("sleeps", [False, True], ids=["awake", "asleep"])
+@pytest.mark.parametrize("hosts, shards", [("a", None), ("abc", None), ("abc", 6)])
+@pytest.mark.parametrize("on, trips_count", [("step", 3), ("job", 4)])
+def test_handoff(on, trips_count, hosts, shards, sleeps):
+    """The commits of the release, the grant and the beginning. A whole job first commits its last step."""
+    with cluster_of(hosts) as cluster:
+        queue = Queue(cluster, hosts, on, shards=shards, sleeps=sleeps)
+        queue.fill(12)
+        queue.ask(queue.limit.reset)
+        queue.run(10)
+    handoffs = queue.handoffs()
+    assert len(handoffs) == 11
+    # Every 5 s each node makes requests of its own, such as the check of its revisions, which a handoff may meet.
+    assert sorted(handoffs)[:8] == [trips_count] * 8, handoffs
+    assert len(queue.started) <= 24, "a worker is started for its job, and once more for its turn"
+
+
+@pytest.mark.parametrize("hosts", ["a", "abc"])
+@pytest.mark.parametrize("on, trips_count", [("step", 4), ("job", 3)])
+def test_first_permit_of_a_lone_job(on, trips_count, hosts):
+    """The commits of the request, the grant and the beginning. A step asks after the commit of its job's start."""
+    counts = []
+    with cluster_of(hosts) as cluster:
+        queue = Queue(cluster, hosts, on)
+        queue.fill(4)
+        queue.ask(queue.limit.reset)
+        queue.run(5)
+        for key in "0123":
+            began_s = cluster.loop.time()
+            queue.ask(queue.tasks[key].run.start)
+            queue.run(1)
+            counts.append(round((queue.spans[-1][1] - began_s) / TRIP_S))
+    assert counts == [trips_count] * 4
+
+
+def test_workers_of_long_holders_are_not_started_ahead(monkeypatch):
+    """They would sleep again before their turns. Only the first guess is made without knowing that."""
+    monkeypatch.setattr(f"{__name__}.WORK_S", 8)
+    with cluster_of("a") as cluster:
+        queue = Queue(cluster, "a", "job", sleeps=True)
+        queue.fill(4)
+        queue.started.clear()
+        queue.ask(queue.limit.reset)
+        queue.run(40)
+    assert queue.started == ["0", "1", "1", "2", "3"]
+
+
+def test_looking_ahead_starts_no_forgotten_worker():
+    with cluster_of("a") as cluster:
+        queue = Queue(cluster, "a", "job", sleeps=True)
+        queue.fill(4)
+        for key in "12":
+            queue.ask(zc.forget, KIND, key)
+        queue.started.clear()
+        queue.ask(queue.limit.reset)
+        queue.run(10)
+        assert queue.started == [key for key, _, _ in queue.spans] == ["0", "3"]
+        assert cluster.store.rows[Key(KIND, "1")][1].state is None
+
+
+def delay_carried_hints(monkeypatch, delays_s):
+    """Delay the next hints with letters that arrive from other nodes."""
+    on_carried = Waker.on_carried
+
+    def on_carried_later(waker, *arguments):
+        asyncio.get_running_loop().call_later(delays_s.pop(0) if delays_s else 0, on_carried, waker, *arguments)
+
+    monkeypatch.setattr(Waker, "on_carried", on_carried_later)
+
+
+def test_letters_that_the_scan_has_found_are_not_applied_again_by_their_late_hints(monkeypatch):
+    with cluster_of("abc") as cluster:
+        queue = Queue(cluster, "abc", "job")
+        key = queue.key_on_another_node()
+        limit_pid = queue.pid_of(key_of_limit("one"))
+        delays_s = [20, 20]  # the request, and the release
+        delay_carried_hints(monkeypatch, delays_s)
+        queue.ask(queue.tasks[key].run.start)
+        queue.run(40)
+        status = queue.ask(queue.limit.status)
+        assert not delays_s and (len(queue.spans), status.holders, status.backlog) == (1, 0, 0)
+        # The store would refuse to consume a letter twice, and so end this instance.
+        assert queue.pid_of(key_of_limit("one")) == limit_pid
+
+
+def test_job_of_an_ordered_limit_does_not_pass_one_whose_hint_is_lost(monkeypatch):
+    with cluster_of("abc") as cluster:
+        queue = Queue(cluster, "abc", "job", running_per_group=1, ordered=True)
+        key = queue.key_on_another_node()
+        with monkeypatch.context() as patch:
+            patch.setattr(Waker, "on_carried", lambda *_: None)
+            patch.setattr(Waker, "on_forwarded", lambda *_: None)
+            queue.ask(queue.tasks[key].run.start)
+            queue.run(0.1)
+        queue.ask(queue.tasks["later"].run.start)
+        queue.run(10)
+    assert [name for name, _, _ in queue.spans] == [key, "later"]
+
+
+def test_node_without_the_capability_gets_plain_hints(monkeypatch):
+    monkeypatch.setattr(node_identity, "LETTERS", "no letters")
+    monkeypatch.delattr(Waker, "on_carried")
+    with cluster_of("abc") as cluster:
+        queue = Queue(cluster, "abc", "step")
+        queue.fill(12)
+        queue.ask(queue.limit.reset)
+        queue.run(10)
+    assert len(queue.spans) == 12 and sorted(queue.handoffs())[5] <= 4
