@@ -102,6 +102,34 @@ groups:
         annotations:
           summary: "{{ $labels.kind }} has {{ $value }} parked messages"
           runbook_url: docs/reference/metrics.md#zmqclustermailparked
+      - alert: ZmqclusterMailHeld
+        expr: max by (job, kind) (max_over_time(zmqcluster_stored_letters{status="held"}[2m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.kind }} has {{ $value }} job starts or messages that its release cannot handle"
+          runbook_url: docs/reference/metrics.md#zmqclustermailheld
+      - alert: ZmqclusterWorkOverdue
+        expr: |
+          max by (job, kind) (max_over_time(zmqcluster_stored_letters{status="overdue"}[2m]) or max_over_time(zmqcluster_overdue_work[2m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.kind }} has jobs, messages or alarms that are overdue"
+          runbook_url: docs/reference/metrics.md#zmqclusterworkoverdue
+      - alert: ZmqclusterWorkUnknown
+        expr: zmqcluster_work_count_late_seconds > 300
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has been unable to count the work in its store for {{ $value | humanizeDuration }}"
+          runbook_url: docs/reference/metrics.md#zmqclusterworkunknown
+      - alert: ZmqclusterNoNode
+        expr: absent(zmqcluster_node_info)
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "no node can be scraped, so the work in the store may wait unseen"
+          runbook_url: docs/reference/metrics.md#zmqclusternonode
       - alert: ZmqclusterLimitBacklog
         expr: max by (job, limit) (max_over_time(zmqcluster_limit_oldest_wait_seconds[5m])) > 900
         labels: {severity: warning}

@@ -223,6 +223,11 @@ def figures() -> dict[str, list[float]]:
             of("monitoring.shown_values.VALUE_BYTES_MAX") / 1024,
             of("monitoring.shown_values.TEXT_CHARS_MAX"),
         ],
+        "messages of one kind that are counted": [of("monitoring.open_work.waiting_mail.COUNTED_MAX")],
+        "due messages of one kind": [
+            of(f"monitoring.open_work.waiting_mail.{name}") for name in ("SAMPLED_MAX", "INBOXES_MAX")
+        ],
+        "workers of one kind that are read": [of("monitoring.open_work.overdue_work.STATES_MAX")],
         "events on the dashboard": [of("dashboard.merged_events.EVENTS_MAX")],
         "history of": [of("dashboard.cluster_history.SAMPLES_MAX"), of("dashboard.call_history.SPAN_MS") / 1000],
         "methods whose calls": [of("constants.CALL_METHODS_MAX")],

@@ -4,7 +4,7 @@
     GET node?name=...   the supervision trees and the longest queues of a node
     GET find?text=...   where children of cluster supervisors run, and sleeping workers with this key
     GET worker?kind=...&key=...     one worker
-    GET jobs            the first failed, held, retrying and suspended jobs of each kind, and its parked mail
+    GET jobs            the first jobs and letters of each kind and status: see monitoring/open_work/survey.py
 
 All endpoints are read-only.
 """
@@ -100,7 +100,7 @@ async def _answer(asked: Any) -> Response:
 async def _jobs(watch: Watch) -> dict[str, Any]:
     kinds = await watch.open_work.ask("work lists", STORE_S_MAX) if await watch.reachable_members() else []
     if not kinds:
-        return {"problem": "No node that answers runs durable servers."}
+        return {"problem": "No node that answers runs durable servers, or has a store with any."}
     return {"kinds": kinds, "clock_ms": time.time_ns() // 1_000_000}
 
 

@@ -1,4 +1,7 @@
-"""OpenWork: asks for the jobs and parked mail of each kind. They are in the store, so one host of a kind answers."""
+"""OpenWork: asks for the jobs and the mail of each kind. They are in the store, so one node answers for a kind.
+
+That is a host of the kind if there is one. The store also has kinds that nobody hosts, and any node counts those.
+"""
 
 from __future__ import annotations
 
@@ -31,23 +34,50 @@ class OpenWork:
 
     async def ask(self, request: str, timeout_s: float) -> list[Fields]:
         """Return the answer for each kind: see monitoring/open_work/answers.py."""
-        kinds = {each["kind"] for node in self._nodes.values() for each in node.get("kinds", ())}
-        kinds.update(kind for node in self._nodes.values() for kind in node.get("surveyed", ()))
-        return await asyncio.gather(*(self._ask(request, kind, timeout_s) for kind in sorted(kinds)))
+        hosted = {each["kind"] for node in self._nodes.values() for each in node.get("kinds", ())}
+        hosted.update(kind for node in self._nodes.values() for kind in node.get("surveyed", ()))
+        readers = [name for name, each in self._nodes.items() if each.get("surveys_any")]
+        listing = await self._ask_one(readers, ("work kinds",), timeout_s) if readers else {}
+        kinds = sorted({*hosted, *listing.get("stored", ())})
+        answers = await asyncio.gather(*(self._ask(request, kind, readers, timeout_s) for kind in kinds))
+        found = [{"kind": kind, "is_hosted": kind in hosted, **each} for kind, each in zip(kinds, answers, strict=True)]
+        if problem := _problem_of(listing):
+            found.append({"kind": "", "is_hosted": False, "problem": problem})
+        return found
 
-    async def _ask(self, request: str, kind: str, timeout_s: float) -> Fields:
-        hosts = {name: each for name, each in self._nodes.items() if kind in each.get("surveyed", ())}
-        if not hosts:
-            return {"kind": kind, "problem": "its nodes have no store"}
-        host = min(hosts, key=lambda name: (bool(hosts[name]["trouble"]), not hosts[name]["allows_values"], name))
-        incidents = sum(each["surveyed"][kind] for each in hosts.values())
+    async def _ask(self, request: str, kind: str, readers: list[str], timeout_s: float) -> Fields:
+        hosts = [name for name, each in self._nodes.items() if kind in each.get("surveyed", ())]
+        incidents = sum(self._nodes[name]["surveyed"][kind] for name in hosts)
+        # A host of 0.3.0 counts no mail but the parked one, so it is the last choice.
+        able = [name for name in hosts if name in readers] or readers or hosts
+        if not able:
+            return {"problem": "its nodes have no store"}
+        return await self._ask_one(able, (request, kind, incidents), timeout_s)
+
+    async def _ask_one(self, names: list[str], request: tuple[Any, ...], timeout_s: float) -> Fields:
+        def rank(name: str) -> tuple[bool, ...]:
+            node = self._nodes[name]
+            return bool(node.get("trouble")), not node.get("surveyed"), not node.get("allows_values")
+
+        name = min(sorted(names), key=rank)
         try:
-            return {"kind": kind, **await inspect.ask_about_workers(host, (request, kind, incidents), timeout_s)}
+            return await inspect.ask_about_workers(name, request, timeout_s)
         except ClusterError:
-            return {"kind": kind, "problem": f"{host} does not answer"}
+            return {"problem": f"{name} does not answer"}
+
+
+def _problem_of(answer: Fields) -> str:
+    age_s = answer.get("age_s", 0.0)
+    return str(answer.get("problem", f"they were last counted {age_s / 60:.0f} min ago" if age_s > AGE_S_MAX else ""))
 
 
 def _row(answer: Fields) -> WorkRow:
-    age_s = answer.get("age_s", 0.0)
-    problem = answer.get("problem", f"they were last counted {age_s / 60:.0f} min ago" if age_s > AGE_S_MAX else "")
-    return WorkRow(answer["kind"], answer.get("counts", {}), answer.get("tries", 0), problem, answer.get("limit"))
+    return WorkRow(
+        answer["kind"],
+        answer.get("counts", {}),
+        answer.get("tries", 0),
+        _problem_of(answer),
+        answer.get("limit"),
+        answer.get("lower_bounds", []),
+        answer["is_hosted"],
+    )

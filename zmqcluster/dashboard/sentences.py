@@ -42,9 +42,14 @@ LONG_WAIT_S = 900  # for a limit; as in the alert ZmqclusterLimitBacklog
 OPEN_WORK = {
     "failed": ("One job has failed", "jobs have failed"),
     "held": ("One job is held", "jobs are held"),
+    "held mail": ("One job or message is held before its start", "jobs or messages are held before their start"),
     "parked": ("One message is parked", "messages are parked"),
+    "overdue mail": ("One job or message is overdue to start", "jobs or messages are overdue to start"),
+    "overdue": ("One job or alarm is overdue", "jobs or alarms are overdue"),
     "retrying": ("One job is retrying a step", "jobs are retrying a step"),
 }
+MAY_PASS = ("overdue mail", "overdue", "retrying")  # without a repair
+NEED_A_HOST = ("queued mail", "overdue mail", "overdue", "retrying", "suspended")
 COUNT = re.compile(r"had ([\d,]+) ")  # in the event of an overload
 GIVEN_UP = "supervisor.child_failed"
 MOMENTARY = ("stalled", "suspect")  # states that a busy machine often has for a fraction of a second
@@ -82,6 +87,7 @@ def sentences(
         *_of_nodes([*nodes, *(each for each in clients if each.state in ("up", "stalled"))]),
         *_of_cuts(nodes, edges),
         *_of_stores(stores),
+        *_of_unhosted(work),
         *_of_work(work),
         *_of_limits(work),
         *_of_kinds(kinds),
@@ -195,13 +201,21 @@ def _of_stores(stores: Sequence[StoreRow]) -> Iterator[Sentence]:
         yield Sentence("look", "The store is slow:", more)
 
 
+def _of_unhosted(work: Sequence[WorkRow]) -> Iterator[Sentence]:
+    if kinds := [_brief(each.kind) for each in work if not each.is_hosted and any(map(each.counts.get, NEED_A_HOST))]:
+        more = "work waits in the store until a node starts its Workers, as with --app."
+        yield Sentence("bad", f"No node runs {listed(kinds, NAMES_MAX)}:", more, "#jobs")
+
+
 def _of_work(work: Sequence[WorkRow]) -> Iterator[Sentence]:
     for status, (one, many) in OPEN_WORK.items():
         rows = [each for each in work if each.counts.get(status) and (status != "retrying" or each.tries >= TRIES_MIN)]
         if count := sum(each.counts[status] for each in rows):
             what = one if count == 1 else f"{count:,} {many}"
+            if any(status in each.lower_bounds for each in rows):
+                what = f"At least {what[0].lower()}{what[1:]}"
             kinds = listed([_brief(each.kind) for each in rows], NAMES_MAX)
-            yield Sentence("look" if status == "retrying" else "bad", what, f"in {kinds}.", "#jobs")
+            yield Sentence("look" if status in MAY_PASS else "bad", what, f"in {kinds}.", "#jobs")
 
 
 def _of_limits(work: Sequence[WorkRow]) -> Iterator[Sentence]:
@@ -216,7 +230,7 @@ def _of_limits(work: Sequence[WorkRow]) -> Iterator[Sentence]:
 
 def _of_unknown_work(work: Sequence[WorkRow]) -> Iterator[Sentence]:
     if rows := [each for each in work if each.problem]:
-        kinds = listed([_brief(each.kind) for each in rows], NAMES_MAX)
+        kinds = listed([_brief(each.kind) for each in rows if each.kind] or ["the store"], NAMES_MAX)
         yield Sentence("look", f"The jobs and mail of {kinds} are unknown:", f"{rows[0].problem}.")
 
 

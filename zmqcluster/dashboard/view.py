@@ -120,13 +120,18 @@ class KindRow:
 
 @dataclass(frozen=True, slots=True)
 class WorkRow:
-    """The jobs of a kind by status, and its "parked" mail. With a ``problem`` the counts are missing or old."""
+    """The open work of a kind by status: see monitoring/open_work/survey.py.
+
+    With a ``problem`` the counts are missing or old. A row without a kind says that the kinds themselves are unknown.
+    """
 
     kind: str
     counts: dict[str, int]
     tries: int  # of a step that is being retried
     problem: str
     limit: dict[str, Any] | None = None  # if the kind is that of one: see monitoring/open_work/answers.py
+    lower_bounds: list[str] = field(default_factory=list)  # the statuses of which there may be more
+    is_hosted: bool = True  # by any member
 
 
 @dataclass(slots=True)

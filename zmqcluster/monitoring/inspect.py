@@ -443,11 +443,14 @@ async def _reply_with_diagnosis(target: str, caller: Call) -> None:
 
 async def _reply_about_workers(request: tuple[Any, ...], caller: Call) -> None:
     if request == ("store",) and STATE_WRITER not in current_scheduler().node_local and not children_counts():
-        reply(caller, {"kinds": [], "store": None})  # each poll asks this, also of programs without workers
-        return
-    from zmqcluster.monitoring.worker_requests import answer  # slow to import, unless the program has workers
+        fields: dict[str, Any] = {"kinds": [], "store": None}  # each poll asks this, also of programs without workers
+    else:
+        from zmqcluster.monitoring.worker_requests import answer  # slow to import, unless the program has workers
 
-    reply(caller, await answer(request))
+        fields = await answer(request)
+    if request == ("store",):
+        fields["surveys_any"] = hasattr(own_node().store, "letters")  # it can count the work of any kind
+    reply(caller, fields)
 
 
 async def _reply_with_arguments(request: tuple[Any, ...], caller: Call) -> None:

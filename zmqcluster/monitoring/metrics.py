@@ -34,7 +34,8 @@ from zmqcluster.durable.jobs.record import JOBS
 from zmqcluster.durable.workers.waker import WAKERS, Waker
 from zmqcluster.monitoring.open_work.saved_limit import SavedLimit
 from zmqcluster.monitoring.open_work.survey import COUNTED, Survey
-from zmqcluster.monitoring.open_work.surveys import surveys_of
+from zmqcluster.monitoring.open_work.surveys import Surveys, hosted_kinds, kind_lists_of, surveys_of
+from zmqcluster.monitoring.open_work.waiting_mail import DELAYED, HELD, OVERDUE, QUEUED
 from zmqcluster.monitoring.worker_counts import KindCounts, kind_counts
 from zmqcluster.node_local import ScopedKeys
 from zmqcluster.otp.registry_table import TABLES
@@ -266,8 +267,19 @@ def _queued_jobs(node: Node) -> Iterable[Sample]:
     return [] if jobs is None else [Sample((), len(jobs.queued))]
 
 
+def _surveys_by_kind(node: Node) -> list[Surveys]:
+    """Those of the kinds that this node hosts, and of all others in the store: they may have no host at all."""
+    kinds = set(hosted_kinds(node.scheduler))
+    if hasattr(node.store, "letters"):
+        lists = kind_lists_of(node.scheduler)
+        lists.refresh_soon()
+        if (found := lists.last) is not None:
+            kinds.update(found.kinds)
+    return [surveys_of(node.scheduler, kind) for kind in sorted(kinds)]
+
+
 def _surveys(node: Node) -> Iterator[Survey]:
-    for surveys in surveys_of(node.scheduler).values():
+    for surveys in _surveys_by_kind(node):
         surveys.refresh_soon()
         if (survey := surveys.last) is not None:
             yield survey
@@ -280,6 +292,19 @@ def _stored_jobs(node: Node) -> Iterable[Sample]:
 
 def _parked_letters(node: Node) -> Iterable[Sample]:
     return [Sample((each.kind,), each.counts["parked"]) for each in _surveys(node)]
+
+
+def _stored_letters(node: Node) -> Iterable[Sample]:
+    statuses = {"held": HELD, "overdue": OVERDUE, "queued": QUEUED, "delayed": DELAYED}
+    return [Sample((each.kind, label), each.counts[key]) for each in _surveys(node) for label, key in statuses.items()]
+
+
+def _overdue_work(node: Node) -> Iterable[Sample]:
+    return [Sample((each.kind,), each.counts["overdue"]) for each in _surveys(node) if each.limit is None]
+
+
+def _count_late_s(node: Node) -> float:
+    return max(each.late_s for each in (kind_lists_of(node.scheduler), *_surveys_by_kind(node)))
 
 
 def _job_events(node: Node) -> Iterable[Sample]:
@@ -469,6 +494,25 @@ METRICS: tuple[Metric, ...] = (
         ("kind",),
         "Parked messages in the store. All nodes report the same: take the max.",
         _parked_letters,
+    ),
+    Metric(
+        "zmqcluster_stored_letters",
+        "gauge",
+        ("kind", "status"),
+        "Messages and job starts that are held, overdue, queued or delayed. All nodes report the same: take the max.",
+        _stored_letters,
+    ),
+    Metric(
+        "zmqcluster_overdue_work",
+        "gauge",
+        ("kind",),
+        "Jobs and alarms that should have run a minute ago. All nodes report the same: take the max.",
+        _overdue_work,
+    ),
+    _of_node(
+        "zmqcluster_work_count_late_seconds",
+        "For how long the counting of jobs and messages in the store has been running or failing.",
+        _count_late_s,
     ),
     Metric(
         "zmqcluster_jobs",

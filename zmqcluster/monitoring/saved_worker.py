@@ -11,7 +11,7 @@ import heapq
 import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from zmqcluster.core import decode
 from zmqcluster.durable.commit.pending_rows import LIFE
@@ -43,7 +43,7 @@ from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.row_store import Letter, RowStore, Stage
 from zmqcluster.stores.store import Key, Saved
 
-__all__ = ["load_saved", "saved_worker", "shown_job", "shown_letter"]
+__all__ = ["SavedAlarm", "load_saved", "saved_alarms", "saved_worker", "shown_job", "shown_letter"]
 
 T = TypeVar("T")
 Fields = dict[str, Any]
@@ -69,18 +69,14 @@ async def saved_worker(key: Key, values: ShownValues) -> Fields:
     """
     saved, writer = await load_saved(key), current_writer()
     entries = {} if saved.state is None else noted_entries(saved.state)
-    own: Fields = {
-        name: decode_or_keep(entries[name])
-        for name in (LIFE, ROWS, FAILED, ALARMS, REPEATS, *RETRIES.values(), *MARKS.values())
-        if name in entries
-    }
-    alarms = _alarms(own, entries.get(TIMEOUTS))
+    own = _decoded(entries, LIFE, ROWS, FAILED)
+    alarms = [] if saved.state is None else saved_alarms(saved.state)
     found: Fields = {
         "size_bytes": None if saved.state is None else len(saved.state),
         "version": saved.version,
         "hidden_by": values.hidden_by,
         "attributes": [await _attribute(*each, values) for each in entries.items() if not is_internal(each[0])],
-        "alarms": alarms[:LISTED_MAX],
+        "alarms": [each._asdict() for each in alarms[:LISTED_MAX]],
         "alarms_count": len(alarms),
         "collections": [],
         "jobs": [],
@@ -113,23 +109,37 @@ async def _attribute(name: str, encoded: bytes, values: ShownValues) -> Fields:
     return {"name": name, "size_bytes": len(encoded), "value": values.value(encoded, name)}
 
 
-def _alarms(own: Fields, timeouts: bytes | None) -> list[Fields]:
-    """Return the alarms, and the timeouts of a state machine without their content; the earliest first."""
+class SavedAlarm(NamedTuple):
+    """An alarm, or a timeout of a state machine. After a failure ``due_ms`` is the time of its retry."""
+
+    name: str
+    due_ms: int
+    first_due_ms: int
+    every_ms: int | None
+    failures: int
+    losses: int
+
+
+def saved_alarms(state: bytes) -> list[SavedAlarm]:
+    """Return the alarms, and the timeouts without their content; the earliest first. Raises DecodeError."""
+    entries = noted_entries(state)
+    own = _decoded(entries, ALARMS, REPEATS, *RETRIES.values(), *MARKS.values())
     due = [(due_ms, name, ALARMS) for name, due_ms in own.get(ALARMS, {}).items()]
-    parts = split_parts(timeouts) if timeouts else []
+    parts = split_parts(entries[TIMEOUTS]) if TIMEOUTS in entries else []
     contents: Any = zip(map(decode_or_keep, parts[::2]), map(decode_or_keep, parts[1::2]), strict=True)
     due += [(each[0], name, TIMEOUTS) for name, each in contents if isinstance(each, tuple) and not is_internal(name)]
     repeats = own.get(REPEATS, {})
-    return [
-        {
-            "name": sendable(name),
-            "due_ms": due_ms,
-            "every_ms": repeats[name][1] if table == ALARMS and name in repeats else None,
-            "failures": attempts_of(own, table, name, due_ms)[1],
-            "losses": _losses_of(own, table, name, due_ms),
-        }
-        for due_ms, name, table in sorted(due)
-    ]
+    alarms = []
+    for due_ms, name, table in sorted(due):
+        first_due_ms, failures = attempts_of(own, table, name, due_ms)
+        every_ms = repeats[name][1] if table == ALARMS and name in repeats else None
+        losses = _losses_of(own, table, name, due_ms)
+        alarms.append(SavedAlarm(sendable(name), due_ms, first_due_ms, every_ms, failures, losses))
+    return alarms
+
+
+def _decoded(entries: dict[str, bytes], *names: str) -> Fields:
+    return {name: decode_or_keep(entries[name]) for name in names if name in entries}
 
 
 def _losses_of(own: Fields, table: str, name: str, due_ms: int) -> int:
@@ -239,5 +249,5 @@ async def shown_letter(letter: Letter, values: ShownValues) -> Fields:
         "attempts": found.attempts,
         "retry_ms": found.retry_ms,
         "problem": values.error(found.problem),
-        "commands": letter_commands(letter.to, short_id(letter)) if found.status == "parked" else [],
+        "commands": letter_commands(letter, found),
     }

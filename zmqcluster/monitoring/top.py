@@ -41,8 +41,23 @@ OVERLOAD_SHOWN = 5
 NAMES_MAX = 4
 ANSWER_S_MAX = 5.0
 CHARACTERS_MAX = 60  # of a label
+UNKNOWN_INCIDENTS = -1
 NEW_LINE = "\n"
 PROCESS_COLUMNS = ("PROCESS", "NAME", "STATUS", "QUEUED", "MEMORY", "LINKS", "CURRENT")
+WORK = {
+    "failed": "failed jobs",
+    "held": "held jobs",
+    "held mail": "held messages",
+    "parked": "parked messages",
+    "overdue mail": "overdue messages",
+    "overdue": "overdue jobs and alarms",
+    "retrying": "retrying jobs",
+    "suspended": "suspended jobs",
+    "queued mail": "queued messages",
+    "delayed mail": "delayed messages",
+}
+
+Fields = dict[str, Any]
 
 
 class NodeSnapshot(NamedTuple):
@@ -54,6 +69,7 @@ class NodeSnapshot(NamedTuple):
     events: Sequence[Event] = ()  # the oldest first
     overload: Sequence[OverloadInfo] = ()  # the largest count first
     kinds: Sequence[KindCounts] = ()
+    work: Sequence[Fields] = ()  # of each kind in the whole cluster: see open_work/answers.py
 
 
 TakeSnapshot = Callable[[Order], Awaitable[NodeSnapshot]]  # with the processes in this order
@@ -114,9 +130,23 @@ async def _connect_and_show(show: Callable[[TakeSnapshot], Awaitable[None]], tar
         except NoProcessError:
             raise NoProcessError(f"{target}: it runs no inspector, start it with zc.run") from None
         kinds = [KindCounts._make(each[name] for name in KindCounts._fields) for each in workers.get("kinds", ())]
-        return NodeSnapshot(node, trees, processes, report.events, overload, kinds)
+        return NodeSnapshot(node, trees, processes, report.events, overload, kinds, await _open_work(target, workers))
 
     await show(take_snapshot)
+
+
+async def _open_work(target: NodeName, store: Fields) -> list[Fields]:
+    """Ask the node for the work of its own kinds and of the others in its store. ``store`` is its answer to "store"."""
+    hosted = store.get("surveyed", {})
+    listing = await inspect.ask_about_workers(target, ("work kinds",), ANSWER_S_MAX) if store.get("surveys_any") else {}
+
+    async def ask(kind: str) -> Fields:
+        # Without the incidents of the other nodes, a sum would outdate the counts of an open dashboard.
+        answer = await inspect.ask_about_workers(target, ("work counts", kind, UNKNOWN_INCIDENTS), ANSWER_S_MAX)
+        return {"kind": kind, "is_hosted": kind in hosted, **answer}
+
+    work = await asyncio.gather(*map(ask, sorted({*hosted, *listing.get("stored", ())})))
+    return [*work, {"kind": "other kinds", "is_hosted": True, **listing}] if "problem" in listing else work
 
 
 def screen(
@@ -126,9 +156,10 @@ def screen(
     events: Sequence[Event] = (),
     overload: Sequence[OverloadInfo] = (),
     kinds: Sequence[KindCounts] = (),
+    work: Sequence[Fields] = (),
 ) -> Iterator[str]:
     """Yield the lines of one screen, escaped."""
-    yield from map(printable, summary(node, events, overload, kinds))
+    yield from map(printable, summary(node, events, overload, kinds, work))
     yield ""
     for branch in trees:
         yield from map(printable, _branch(branch, ""))
@@ -143,6 +174,7 @@ def summary(
     events: Sequence[Event] = (),
     overload: Sequence[OverloadInfo] = (),
     kinds: Sequence[KindCounts] = (),
+    work: Sequence[Fields] = (),
 ) -> Iterator[str]:
     """Yield the lines about the node as a whole, with the last of its events."""
     yield f"{node.name}  os pid {node.os_pid}  {node.processes} processes  {node.dropped_messages} dropped messages"
@@ -158,11 +190,25 @@ def summary(
         yield f"  connected to {peer.node}: {traffic}, waiting {size(peer.buffered_bytes)}"
     for kind in kinds:
         yield from _kind_lines(kind)
+    for each in work:
+        yield from _work_line(each)
     for registry in node.registries:
         yield f"  registry {registry.name} ({registry.kind}): {registry.count}"
     for event in events[-EVENTS_SHOWN:]:
         at = datetime.fromtimestamp(event.clock_ms / 1000)
         yield f"  {at:%H:%M:%S} {event.about} {event.text.partition(NEW_LINE)[0]}"
+
+
+def _work_line(work: Fields) -> Iterator[str]:
+    """Yield a line unless the kind is known to have no open work."""
+    counts = work.get("counts", {})
+    more = dict.fromkeys(work.get("lower_bounds", ()), "+")
+    parts = [f"{label} {counts[key]:,}{more.get(key, '')}" for key, label in WORK.items() if counts.get(key)]
+    if "problem" in work:
+        parts = [f"unknown, {work['problem']}"]
+    if parts:
+        where = "" if work["is_hosted"] else " (not run on this node)"
+        yield f"  work of {work['kind']}{where}: {', '.join(parts)}"
 
 
 def _kind_lines(kind: KindCounts) -> Iterator[str]:

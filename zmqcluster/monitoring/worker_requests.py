@@ -3,7 +3,8 @@
     ("store",)                      the node's commits and backlog, and its KindCounts: see worker_counts.py
     ("instance", kind, key)         whether the worker runs here, its shard, and its last crash here
     ("saved", kind, key)            see saved_worker.py
-    ("work counts", kind, ...)      its jobs and parked mail, also as "work lists": see open_work/answers.py
+    ("work counts", kind, ...)      its jobs and mail, also as "work lists": see open_work/answers.py
+    ("work kinds",)                 the kinds in the store, if the answer to "store" has said "surveys_any"
     ("find", text)                  the saved workers with this key, or KIND/KEY
     ("call text", kind, key, ...)   calls the worker, as a handle of ``Workers`` does: see typed_arguments.py
     ("call", kind, key, ...)        the same from the command of 0.3.0, which has parsed the arguments as JSON
@@ -31,8 +32,8 @@ from zmqcluster.durable.workers.starter import Layout, WorkerStarter, WorkerVia
 from zmqcluster.durable.workers.waker import WAKERS
 from zmqcluster.errors import ClusterError, NoProcessError, NoSuchMethod, UsageError
 from zmqcluster.monitoring.masking import masked_text
-from zmqcluster.monitoring.open_work.answers import incidents_count, work_counts, work_lists
-from zmqcluster.monitoring.open_work.surveys import surveys_of
+from zmqcluster.monitoring.open_work.answers import incidents_count, work_counts, work_kinds, work_lists
+from zmqcluster.monitoring.open_work.surveys import hosted_kinds
 from zmqcluster.monitoring.recent_events import RECENT_EVENTS
 from zmqcluster.monitoring.saved_worker import load_saved, saved_worker
 from zmqcluster.monitoring.shown_values import ShownValues, sendable
@@ -60,6 +61,8 @@ async def answer(request: tuple[Any, ...]) -> Fields:
             return _instance(Key(kind, key))
         case ("saved", str(kind), str(key)):
             return await _read(lambda: _saved(Key(kind, key)))
+        case ("work kinds",):
+            return await work_kinds()
         case ("work counts", str(kind), int(incidents)):
             return await work_counts(kind, incidents)
         case ("work lists", str(kind), int(incidents)):
@@ -106,7 +109,7 @@ def _store() -> Fields:
         "kinds": kinds,
         "store": repr(store) if is_ours else type(store).__name__,  # the repr of another may have a password
         "trouble": sendable(masked_text(writer.problem())),
-        "surveyed": {kind: incidents_count(kind) for kind in surveys_of(current_scheduler())},
+        "surveyed": {kind: incidents_count(kind) for kind in hosted_kinds(current_scheduler())},
         "allows_values": node().inspect_values,
         "backlog": writer.backlog_count,
         **_recent_commits(writer),

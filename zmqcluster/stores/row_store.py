@@ -36,6 +36,7 @@ __all__ = [
     "InboxRange",
     "IndexedChange",
     "Letter",
+    "LetterRange",
     "Page",
     "RowChange",
     "RowRange",
@@ -122,6 +123,16 @@ class InboxRange(NamedTuple):
     count_max: int
     after: bytes = b""
     skipped: Sequence[Key] = ()  # senders whose letters are left out
+
+
+class LetterRange(NamedTuple):
+    """A query for the letters to a kind with ``first_ms <= due_ms <= last_ms`` and ``start <= id < end``."""
+
+    kind: str
+    first_ms: int
+    last_ms: int
+    start: bytes
+    end: bytes
 
 
 class Page(NamedTuple, Generic[T]):

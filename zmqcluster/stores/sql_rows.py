@@ -21,6 +21,7 @@ __all__ = [
     "CATALOG_NAME",
     "FORGET_STEP",
     "FORGOTTEN_MS",
+    "MAIL_KINDS",
     "PART_BYTES_MAX",
     "REVISION_BITS",
     "SMALL_STATE_BYTES",
@@ -50,6 +51,7 @@ WITH RECURSIVE found (latest) AS (
     UNION ALL SELECT (SELECT min(kind) FROM zmqcluster_state WHERE kind > latest) FROM found WHERE latest IS NOT NULL)
 SELECT latest FROM found WHERE latest IS NOT NULL
 """  # a loose index scan: one search for each kind
+MAIL_KINDS = STATE_KINDS.replace("zmqcluster_state", "zmqcluster_mail")
 
 
 def now_ms() -> int:

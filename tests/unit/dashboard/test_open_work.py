@@ -1,4 +1,4 @@
-"""Jobs and parked mail in the headline, on their page and in the metrics."""
+"""Jobs and mail in the headline, on their page and in the metrics."""
 
 import asyncio
 import json
@@ -11,7 +11,7 @@ import zmqcluster as zc
 from tests.support.checkouts import ERROR, KIND, PLANS, checkouts, start, world
 from tests.unit.dashboard.test_workers import ask, view_of
 from zmqcluster.dashboard.open_work import OpenWork
-from zmqcluster.monitoring import inspect
+from zmqcluster.monitoring import inspect, top
 from zmqcluster.monitoring.metrics import METRICS
 from zmqcluster.monitoring.open_work import survey, surveys
 from zmqcluster.monitoring.open_work.repair_commands import job_commands
@@ -82,6 +82,8 @@ def test_all_is_not_well_while_the_jobs_cannot_be_counted(cluster, monkeypatch, 
     monkeypatch.setattr(survey.Survey, "read", read)
     cluster.run_ms(60_000)
     assert headline(cluster) == [f"The jobs and mail of {KIND} are unknown:"]
+    [late] = [each for each in METRICS if each.name == "zmqcluster_work_count_late_seconds"]
+    assert next(iter(late.read(cluster.node("a")))).value > 4  # since the page was opened
 
 
 async def test_the_kinds_of_an_old_or_silent_node_are_unknown(node):
@@ -115,6 +117,36 @@ def test_gauges_are_counted_only_for_scrapes_and_survive_a_restart(cluster):
         assert scrape(cluster) == {"failed": 2, "held": 0, "retrying": 0, "suspended": 0, KIND: 0}
         cluster.crash("b")
         cluster.restart("b")
+
+
+def test_the_work_of_a_kind_that_nobody_hosts_is_in_the_headline_the_list_the_metrics_and_top(cluster):
+    async def enqueue():
+        await checkouts["now"].pay.start.enqueue("done")
+        await checkouts["later"].pay.start.enqueue.after(3_600)("done")
+
+    async def top_lines():
+        work = await top._open_work(zc.node().name, await inspect.ask_about_workers(zc.node().name, ("store",), 1))
+        return [line for each in work for line in top._work_line(each)]
+
+    def stored_letters():
+        cluster.run_ms(1_000)
+        [metric] = [each for each in METRICS if each.name == "zmqcluster_stored_letters"]
+        return {status: count for (_, status), count in metric.read(cluster.node("b"))}
+
+    for name in cluster.names:
+        cluster.crash(name)
+    for name in cluster.names:
+        cluster.start(name, inspect.serve)
+    cluster.run_on("a", enqueue)
+    assert headline(cluster) == [f"No node runs {KIND}:"]
+    cluster.run_ms(60_000)
+    assert headline(cluster) == [f"No node runs {KIND}:", "One job or message is overdue to start"]
+    [kind] = ask(cluster, "/jobs")["kinds"]
+    shown = {status: [each["key"] for each in group["items"]] for status, group in kind["groups"].items()}
+    assert (kind["is_hosted"], shown) == (False, {"overdue mail": ["now"], "delayed mail": ["later"]})
+    assert [stored_letters() for _ in range(3)][-1] == {"held": 0, "overdue": 1, "queued": 0, "delayed": 1}
+    expected = f"  work of {KIND} (not run on this node): overdue messages 1, delayed messages 1"
+    assert cluster.run_on("a", top_lines) == [expected]
 
 
 def test_an_entry_that_release_0_2_has_left_raises_no_alert(cluster):

@@ -301,16 +301,48 @@ def test_each_reason_of_overload_is_explained_in_the_docs() -> None:
     assert set(re.findall(r"(?:^\| |\(reason )`(\w+)`", runbook, re.MULTILINE)) == REASONS.keys()
 
 
+def alert_case(series: str, values: str, minute: int, alert: str | None) -> dict[str, Any]:
+    """Return a test for promtool: with these values of a node, only this alert fires at that minute."""
+    firing = 'count by (alertname) (ALERTS{alertstate="firing"})'
+    expected = [{"labels": f'{{alertname="Zmqcluster{alert}"}}', "value": 1}] if alert else []
+    inputs = {"zmqcluster_node_info": "1x40", series: values}
+    return {
+        "interval": "30s",
+        "input_series": [{"series": name, "values": each} for name, each in inputs.items()],
+        "promql_expr_test": [{"expr": firing, "eval_time": f"{minute}m", "exp_samples": expected}],
+    }
+
+
+def check_alerts(cases: list[dict[str, Any]], folder: Path) -> None:
+    (folder / "cases.yml").write_text(json.dumps({"rule_files": [str(ALERTS)], "tests": cases}))
+    checked = subprocess.run(["promtool", "test", "rules", "cases.yml"], cwd=folder, text=True, capture_output=True)
+    assert checked.returncode == 0, checked.stdout + checked.stderr
+
+
+@needs_promtool
+def test_work_that_cannot_start_raises_an_alert_and_work_that_waits_does_not(tmp_path: Path) -> None:
+    letters = 'zmqcluster_stored_letters{{kind="hooks", status="{}"}}'.format
+    overdue = 'zmqcluster_overdue_work{kind="hooks"}'
+    with_a_restart = "1x5 stale _ 1x30"
+    briefly = "1 1 0x30"
+    cases = [
+        alert_case('zmqcluster_jobs{kind="django.tasks", status="failed"}', "30x30", 1, "JobsNeedRepair"),
+        alert_case('zmqcluster_parked_letters{kind="hooks"}', "1x30", 1, "MailParked"),
+        alert_case(letters("held"), with_a_restart, 6, "MailHeld"),
+        *(alert_case(each, with_a_restart, 6, "WorkOverdue") for each in (letters("overdue"), overdue)),
+        *(alert_case(each, briefly, 5, None) for each in (letters("held"), letters("overdue"), overdue)),
+        *(alert_case(letters(status), "1000x30", 10, None) for status in ("queued", "delayed")),
+        alert_case('zmqcluster_jobs{kind="hooks", status="suspended"}', "1000x30", 10, None),
+        alert_case("zmqcluster_work_count_late_seconds", "0+30x30", 6, "WorkUnknown"),
+        alert_case("zmqcluster_node_info", "1 1 stale", 7, "NoNode"),
+    ]
+    check_alerts(cases, tmp_path)
+
+
 @needs_promtool
 def test_one_event_of_any_reason_raises_one_alert_and_pauses_only_when_they_last(tmp_path: Path) -> None:
     def case(reason: str, values: str, minute: int, alert: str | None) -> dict[str, Any]:
-        firing = 'count by (alertname) (ALERTS{alertstate="firing"})'
-        expected = [{"labels": f'{{alertname="Zmqcluster{alert}"}}', "value": 1}] if alert else []
-        return {
-            "interval": "30s",
-            "input_series": [{"series": f'zmqcluster_overload_total{{reason="{reason}"}}', "values": values}],
-            "promql_expr_test": [{"expr": firing, "eval_time": f"{minute}m", "exp_samples": expected}],
-        }
+        return alert_case(f'zmqcluster_overload_total{{reason="{reason}"}}', values, minute, alert)
 
     refusals = {"call_refused", "call_expired", "send_refused", "store_backlog", "inbox_full", "job_refused"}
     refusals.add("callback_refused")
@@ -324,6 +356,4 @@ def test_one_event_of_any_reason_raises_one_alert_and_pauses_only_when_they_last
         case("alarm_lost", once, 2, "AlarmLost"),
         case("sender_paused", "0+5x30", 7, "BackPressure"),
     ]
-    (tmp_path / "cases.yml").write_text(json.dumps({"rule_files": [str(ALERTS)], "tests": cases}))
-    checked = subprocess.run(["promtool", "test", "rules", "cases.yml"], cwd=tmp_path, text=True, capture_output=True)
-    assert checked.returncode == 0, checked.stdout + checked.stderr
+    check_alerts(cases, tmp_path)

@@ -15,7 +15,9 @@ const NAMED_MAX = 4 // nodes named as reporters of an event
 const TEXT_MAX = 200 // characters of a collapsed event
 const LATE_MS = 5000 // without a View for this long, the server counts as unreachable
 const OF_WORKERS = ["gen_server.terminated", "job.failed"] // events that may be about a worker
-const WORK = { failed: "bad", held: "bad", retrying: "look", suspended: null, parked: "bad" }
+// The columns of the two tables of work, each with its level and the statuses that it adds up.
+const REPAIRS = { failed: ["bad", "failed"], held: ["bad", "held", "held mail"], parked: ["bad", "parked"], overdue: ["look", "overdue", "overdue mail"] }
+const WAITS = { queued: [null, "queued mail"], delayed: [null, "delayed mail"], suspended: [null, "suspended"], retrying: ["look", "retrying"] }
 const LIMIT = "zmqcluster.limit:" // begins the kind of a limit
 const URGENCY = { down: 0, up: 2 } // other states are between them
 
@@ -115,9 +117,22 @@ function showKinds(kinds) {
 
 function showWork(work) {
   byId("work").hidden = !work.length
-  table(byId("work-counts"), ["kind", ...Object.keys(WORK).map(status => `${WORK[status] ? "#" : "-"}${status}`)],
-    work.filter(each => each.problem || Object.values(each.counts).some(Boolean)).map(({ kind, counts }) => [kind, ...Object.entries(WORK).map(([status, level]) =>
-      element("span", { class: counts[status] ? level : null }, counts[status]?.toLocaleString("en") ?? "?"))]), "No job or mail needs a repair.")
+  workTable(byId("work-counts"), REPAIRS, work.filter(each => each.problem || hasAny(each, REPAIRS)), "Nothing needs a repair.")
+  const waiting = work.filter(each => hasAny(each, WAITS) && !each.limit)
+  byId("waiting").hidden = !waiting.length
+  workTable(byId("waiting-counts"), WAITS, waiting, "")
+}
+
+const hasAny = ({ counts }, columns) => Object.values(columns).some(([, ...statuses]) => statuses.some(each => counts[each]))
+
+function workTable(place, columns, rows, none) {
+  table(place, ["kind", ...Object.keys(columns).map(name => `#${name}`)], rows.map(({ kind, counts, lower_bounds, is_hosted }) => [
+    element("span", {}, kind || "other kinds", kind && !is_hosted && element("small", { class: "faint" }, " no node runs it")),
+    ...Object.values(columns).map(([level, ...statuses]) => {
+      const total = sum(statuses.map(each => counts[each] ?? 0)), more = statuses.some(each => lower_bounds.includes(each)) ? "+" : ""
+      return element("span", { class: total ? level : null }, statuses[0] in counts ? `${total.toLocaleString("en")}${more}` : "?")
+    }),
+  ]), none)
 }
 
 function showLimits(work) {

@@ -1,17 +1,26 @@
-// The jobs and the parked mail of the whole cluster, at #jobs. It is read when it is opened or refreshed.
+// The jobs and the mail of the whole cluster, at #jobs. It is read when it is opened or refreshed.
 
 import { byId, element } from "./shared/element.js"
 import { ask } from "./ask.js"
 import { workerLink } from "./links.js"
-import { HIDDEN, commands, duration, entries, faint, first, jobEntry, letterEntry, note, section, status, time } from "./parts.js"
+import { HIDDEN, alarmEntry, commands, duration, entries, faint, first, jobEntry, letterEntry, note, section, status, time } from "./parts.js"
 
+const overdueEntry = ({ job, alarm }, when) => job ? jobEntry(job, when) : alarm ? alarmEntry(alarm, when) : [element("p", { class: "bad" }, "Its state is corrupt.")]
+
+// By status, those that need a person first: the title, the advice, and how an item is drawn.
 const GROUPS = {
-  failed: ["Failed jobs", "A retry repeats no finished step."],
-  held: ["Held jobs", "This release cannot run them. Roll it back, or accept their saved results."],
-  parked: ["Parked mail", "It is not delivered until you retry it."],
-  retrying: ["Retrying jobs", "A step has failed, and is tried again."],
-  suspended: ["Suspended jobs", "They wait for a signal, a limit, or another job."],
+  failed: ["Failed jobs", "A retry repeats no finished step.", jobEntry],
+  held: ["Held jobs", "This release cannot run them. Roll it back, or accept their saved results.", jobEntry],
+  "held mail": ["Held starts and messages", "This release cannot handle them, and later ones of their sender wait too. Deploy one that can, or cancel them.", letterEntry],
+  parked: ["Parked mail", "It is not delivered until you retry it.", letterEntry],
+  "overdue mail": ["Overdue starts and messages", "They have been due for over a minute. Open a worker to see whether it runs, and its last crash.", letterEntry],
+  overdue: ["Overdue jobs and alarms", "They should have run over a minute ago. Open a worker to see whether it runs, and its last crash.", overdueEntry],
+  retrying: ["Retrying jobs", "A step has failed, and is tried again.", jobEntry],
+  suspended: ["Suspended jobs", "They wait for a signal, a limit, or another job.", jobEntry],
+  "queued mail": ["Queued starts and messages", "They are due, and their workers have not taken them yet.", letterEntry],
+  "delayed mail": ["Delayed starts and messages", "They are not due yet.", letterEntry],
 }
+const UNHOSTED = "No node runs this kind. Start its Workers on one: python -m zmqcluster node NAME --app MODULE:WORKERS"
 
 let asked = 0 // an answer to an earlier request is dropped
 
@@ -27,11 +36,11 @@ export async function showJobs() {
 function draw({ kinds, clock_ms }) {
   const known = kinds.filter(each => !each.problem), when = ms => time(ms, clock_ms)
   const groups = Object.keys(GROUPS).flatMap(status => known.filter(each => each.groups[status]).map(each => group(each, status, when)))
-  const hidden = new Set(known.filter(each => each.hidden_by && Object.keys(each.groups).length).map(each => HIDDEN[each.hidden_by]))
+  const hidden = new Set(known.filter(each => each.is_hosted && each.hidden_by && Object.keys(each.groups).length).map(each => HIDDEN[each.hidden_by]))
   return [
     element("div", { class: "lead" },
-      ...kinds.filter(each => each.problem).map(each => element("p", { class: "bad" }, `Unknown for ${each.kind}: ${each.problem}`)),
-      !groups.length && known.length === kinds.length && element("p", {}, "No job is failed, held, retrying or suspended, and no mail is parked."),
+      ...kinds.filter(each => each.problem).map(each => element("p", { class: "bad" }, `Unknown for ${each.kind || "other kinds"}: ${each.problem}`)),
+      !groups.length && known.length === kinds.length && element("p", {}, "Nothing has failed, and nothing waits."),
       groups.length > 0 && element("p", { class: "note" }, "Run the commands with the settings of your nodes, or add --store."),
       ...[...hidden].map(text => element("p", { class: "note" }, text))),
     ...groups,
@@ -47,10 +56,10 @@ const holders = (limit, when) => section(null, `Holders of the limit ${limit.nam
     note(`permit for ${step ? `step “${step}”` : "the whole job"}`, group && `group “${group}”`, `granted ${when(since_ms)}`),
   ]), "No job has a permit."))
 
-function group({ kind, groups, age_s }, status, when) {
-  const { count, items, commands: forAll } = groups[status], [title, advice] = GROUPS[status], entry = status === "parked" ? letterEntry : jobEntry
+function group({ kind, groups, age_s, lower_bounds, is_hosted }, status, when) {
+  const { count, items, commands: forAll } = groups[status], [title, advice, entry] = GROUPS[status]
   const about = [count > items.length && `the first ${items.length} are shown`, age_s > 5 && `counted ${duration(1000 * age_s)} ago`]
-  return section(null, `${title} of ${kind}: ${count.toLocaleString("en")}`, about.filter(Boolean).join(", "),
-    element("p", { class: "note" }, advice), commands(forAll),
-    entries(items.map(each => [workerLink(kind, each.key, each.key), " ", ...entry(each, when)]), "They have just moved on."))
+  return section(null, `${title} of ${kind}: ${lower_bounds?.includes(status) ? "at least " : ""}${count.toLocaleString("en")}`, about.filter(Boolean).join(", "),
+    is_hosted ? element("p", { class: "note" }, advice) : element("p", { class: "look" }, UNHOSTED), commands(forAll),
+    entries(items.map(each => [is_hosted ? workerLink(kind, each.key, each.key) : element("span", {}, each.key), " ", ...entry(each, when)]), "They have just moved on."))
 }

@@ -22,12 +22,19 @@ export const jobEntry = (job, when) => [
 ]
 
 export const letterEntry = (letter, when) => [
-  element("p", {}, status(letter.status), letter.is_undelivered ? " Undelivered: " : " "),
+  element("p", {}, status(letter.status === "waiting" ? "held" : letter.status), letter.is_undelivered ? " Undelivered: " : " "),
   value(`${letter.method}(${letter.arguments ?? "…"})`),
   note(letter.sender ? element("span", {}, letter.is_undelivered ? "returned by " : "from ", workerLink(letter.sender.kind, letter.sender.key, `${letter.sender.kind}/${letter.sender.key}`)) : "enqueued",
     `due ${when(letter.due_ms)}`, letter.attempts > 0 && count(letter.attempts, "attempt"), letter.retry_ms > 0 && next(when(letter.retry_ms), "is retried"), `id\u00a0${letter.id}`),
   letter.problem && element("p", { class: "bad" }, letter.problem),
   repairs(letter.commands),
+]
+
+export const alarmEntry = (alarm, when) => [
+  element("p", {}, element("code", {}, alarm.name), ` ${when(alarm.due_ms)}`, alarm.every_ms && `, then every ${duration(alarm.every_ms)}`,
+    alarm.failures > 0 && element("span", { class: "bad" }, ` after ${count(alarm.failures, "failed attempt")}`),
+    alarm.losses > 0 && element("span", { class: "bad" }, ` after ${count(alarm.losses, "attempt")} lost with the worker or its node`),
+    alarm.first_due_ms < alarm.due_ms && `, first due ${when(alarm.first_due_ms)}`),
 ]
 
 // A count may be some seconds old, and work may be late, so the time of its next attempt may have passed.

@@ -2,7 +2,7 @@
 
 import { byId, element } from "./shared/element.js"
 import { ask } from "./ask.js"
-import { HIDDEN, LINE_MAX, count, duration, entries, faint, first, jobEntry, letterEntry, section, size, status, time, value } from "./parts.js"
+import { HIDDEN, LINE_MAX, alarmEntry, count, entries, faint, first, jobEntry, letterEntry, section, size, status, time, value } from "./parts.js"
 import { table } from "./table.js"
 
 let asked = 0 // an answer to an earlier request is dropped
@@ -72,11 +72,7 @@ const jobs = (shown, total, when) => section("jobs", "Jobs", first(shown, total)
 
 const mail = (saved, when) => section("mail", "Mail", saved.has_more_mail ? `the first ${saved.mail.length}` : "", entries(saved.mail.map(letter => letterEntry(letter, when)), "No mail waits."))
 
-const alarms = (saved, when) => section("alarms", "Alarms", first(saved.alarms, saved.alarms_count), entries(saved.alarms.map(alarm => [
-  element("p", {}, element("code", {}, alarm.name), ` ${when(alarm.due_ms)}`, alarm.every_ms && `, then every ${duration(alarm.every_ms)}`,
-    alarm.failures > 0 && element("span", { class: "bad" }, ` after ${count(alarm.failures, "failed attempt")}`),
-    alarm.losses > 0 && element("span", { class: "bad" }, ` after ${count(alarm.losses, "attempt")} lost with the worker or its node`)),
-]), "No alarm is set."))
+const alarms = (saved, when) => section("alarms", "Alarms", first(saved.alarms, saved.alarms_count), entries(saved.alarms.map(alarm => alarmEntry(alarm, when)), "No alarm is set."))
 
 const crash = (last, when) => section("crash", "Last crash", last ? `${when(last.clock_ms)} on ${last.node}` : "", !last ? faint("None that a running node remembers.")
   : element("details", {}, element("summary", { class: "bad" }, last.text.replace(/^crashed: /, "").split("\n")[0].slice(0, LINE_MAX)), element("pre", {}, last.detail || last.text)))

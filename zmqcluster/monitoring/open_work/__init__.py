@@ -1,1 +1,1 @@
-"""Open work: the failed, held, retrying and suspended jobs of a kind, and its parked mail, as the store has them."""
+"""Open work: the jobs, alarms and letters of a kind that wait, are overdue or have failed, as the store has them."""

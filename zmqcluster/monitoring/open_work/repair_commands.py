@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 from zmqcluster.durable.indexes.job_search import shown_status
+from zmqcluster.durable.jobs.unstarted import job_id_of
+from zmqcluster.durable.mail.letter import Description, short_id
+from zmqcluster.monitoring.open_work.waiting_mail import DELAYED, HELD, OVERDUE, QUEUED
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.own_command import own_command
+from zmqcluster.stores.row_store import Letter
 from zmqcluster.stores.store import Key
 
 __all__ = ["commands_for_all", "job_commands", "letter_commands", "limit_commands"]
 
 Commands = list[list[str]]
 REPAIRS = {"failed": "retry", "held": "accept"}
+MAIL_FILTERS = {HELD: ["--status", "waiting"], OVERDUE: [], QUEUED: [], DELAYED: ["--status", "delayed"]}
 SIGNALS_MAX = 5
 
 
@@ -27,8 +32,16 @@ def job_commands(key: Key, job: JobInfo) -> Commands:
     return [[label, _command("jobs", _names(key), "--id", job.id, *words)] for label, *words in flags]
 
 
-def letter_commands(key: Key, letter_id: str) -> Commands:
-    return [[action, _command("mail", _names(key), f"--{action}", letter_id)] for action in ("retry", "drop")]
+def letter_commands(letter: Letter, found: Description) -> Commands:
+    """The start of a job is cancelled as a job. Another letter must be parked before it can be dropped."""
+    names = _names(letter.to)
+    if found.status == "parked":
+        actions = ["retry", "drop"]
+    elif found.method.endswith(".start") and not found.is_undelivered:
+        return [["cancel", _command("jobs", names, "--id", job_id_of(letter), "--cancel")]]
+    else:
+        actions = ["park"]
+    return [[action, _command("mail", names, f"--{action}", short_id(letter))] for action in actions]
 
 
 def limit_commands(name: str) -> Commands:
@@ -37,6 +50,11 @@ def limit_commands(name: str) -> Commands:
 
 
 def commands_for_all(kind: str, status: str) -> Commands:
+    """``status`` is one of a survey: see survey.py."""
+    if status == "overdue":
+        return [["list all jobs", _command("jobs", [kind])]]
+    if status in MAIL_FILTERS:
+        return [["list all", _command("mail", [kind], *MAIL_FILTERS[status])]]
     listing = ["list all", _command("mail" if status == "parked" else "jobs", [kind], "--status", status)]
     if status == "parked":
         return [listing, ["retry all", _command("mail", [kind], "--retry", "all")]]

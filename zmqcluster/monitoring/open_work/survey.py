@@ -1,4 +1,7 @@
-"""Survey: one reading of the open work of a kind. With the index it reads only the states of the first jobs."""
+"""Survey: one reading of the open work of a kind. With the index it reads only the states of the first jobs.
+
+KindList finds the kinds that there are to survey.
+"""
 
 from __future__ import annotations
 
@@ -11,45 +14,72 @@ from zmqcluster.durable.indexes.job_search import JobFilter, JobIndex, JobSearch
 from zmqcluster.durable.indexes.server_entries import job_entries_in
 from zmqcluster.durable.jobs.record import JOBS
 from zmqcluster.errors import IndexNotReady
+from zmqcluster.monitoring.open_work.overdue_work import Overdue, find_overdue
 from zmqcluster.monitoring.open_work.saved_limit import SavedLimit, limit_name, read_limit
+from zmqcluster.monitoring.open_work.waiting_mail import MAIL_STATUSES, WaitingMail
+from zmqcluster.monitoring.readable_state import is_internal
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.stores.index_store import IndexStore
-from zmqcluster.stores.row_store import Letter, RowStore, row_store_of
+from zmqcluster.stores.row_store import RowStore, row_store_of
 from zmqcluster.stores.store import Store
 
-__all__ = ["COUNTED", "Survey", "first_parked"]
+__all__ = ["COUNTED", "KindList", "Survey"]
 
 COUNTED = ("failed", "held", "retrying", "suspended")
 SHOWN_MAX = 20  # of each status
+OVERDUE_MS = 60_000  # well above the time of a failover, and of the scan that starts sleeping workers
 
 
 class Survey:
-    """``counts`` has the statuses of COUNTED, and "parked". ``inboxes`` are the first that have parked mail."""
+    """The open work of a kind, which this node need not host.
+
+    Attributes:
+        counts: the jobs with each status of COUNTED, the "overdue" jobs and alarms, and the statuses of ``mail``.
+        lower_bounds: the statuses of which there may be more than that.
+    """
 
     def __init__(self, kind: str, now_ms: int) -> None:
         self.kind, self.at_ms = kind, now_ms
-        self.counts: dict[str, int] = dict.fromkeys((*COUNTED, "parked"), 0)
+        self.counts: dict[str, int] = dict.fromkeys((*COUNTED, "overdue", *MAIL_STATUSES), 0)
+        self.lower_bounds: list[str] = []
         self.jobs: dict[str, list[tuple[str, JobInfo]]] = {status: [] for status in COUNTED}
-        self.inboxes: list[str] = []
+        self.overdue: list[Overdue] = []
+        self.mail = WaitingMail(kind, now_ms, now_ms - OVERDUE_MS)
         self.has_scanned = False
         self.limit: SavedLimit | None = None  # if the kind is that of one
 
     async def read(self, any_store: Store) -> None:
         """Raises the errors of the store."""
+        name = limit_name(self.kind)
+        if name is None:  # a limit whose alarm is overdue is reported as stalled
+            await self._read_overdue(any_store)
         if (store := await row_store_of(any_store)) is None:
             return
         await self._read_mail(store)
-        if name := limit_name(self.kind):
+        if name is not None:
             self.limit = await read_limit(store, name, self.at_ms)
             return
         catalog = Catalog.of(await read_catalog(store, self.kind) if isinstance(store, IndexStore) else None)
-        if JOBS not in wanted_here(self.kind, catalog):
+        if JOBS not in catalog.indexes and JOBS not in wanted_here(self.kind, catalog):
             return
         with suppress(IndexNotReady):
             if isinstance(store, IndexStore):
                 await self._read_index(store)
                 return
         await self._scan(store)
+
+    async def _read_overdue(self, store: Store) -> None:
+        found, may_have_more = await find_overdue(store, self.kind, self.at_ms, self.at_ms - OVERDUE_MS)
+        self.counts["overdue"] = len(found)
+        self.overdue = found[:SHOWN_MAX]
+        if found and may_have_more:
+            self.lower_bounds.append("overdue")
+
+    async def _read_mail(self, store: RowStore) -> None:
+        await self.mail.read(store)
+        self.counts |= self.mail.counts
+        self.lower_bounds += self.mail.lower_bounds
+        self.has_scanned = self.mail.has_scanned
 
     async def _read_index(self, store: IndexStore) -> None:
         index = JobIndex(store, self.kind)
@@ -77,24 +107,26 @@ class Survey:
                     self.jobs[status].append((job.key.name, job.info))
             await asyncio.sleep(0)
 
-    async def _read_mail(self, store: RowStore) -> None:
-        if (count_parked := getattr(store, "count_parked", None)) is not None:
-            self.counts["parked"], self.inboxes = await count_parked(self.kind, SHOWN_MAX)
+
+class KindList:
+    """The kinds of workers that have states or letters in the store, whether or not a node hosts them.
+
+    Limits are left out: the jobs that need a limit which nobody runs are held, and are counted with their own kind.
+    """
+
+    def __init__(self) -> None:
+        self.kinds: list[str] = []
+        self.has_scanned = False
+
+    async def read(self, any_store: Store) -> None:
+        """Raises the errors of the store."""
+        if (store := await row_store_of(any_store)) is None:
             return
-        async for letter in store.letters(self.kind):
-            if letter.due_ms is None:
-                self.counts["parked"] += 1
-                if len(self.inboxes) < SHOWN_MAX and letter.to.name not in self.inboxes:
-                    self.inboxes.append(letter.to.name)
-
-
-async def first_parked(store: RowStore, survey: Survey) -> list[Letter]:
-    """Return the first parked letters. A survey does not keep them, because they may be large."""
-    found: list[Letter] = []
-    for name in survey.inboxes:
-        async for letter in store.letters(survey.kind, name):
-            if letter.due_ms is None:
-                found.append(letter)
-                if len(found) == min(SHOWN_MAX, survey.counts["parked"]):
-                    return found
-    return found
+        state_kinds = getattr(store, "kinds", None)
+        kinds = set[str]() if state_kinds is None else set(await state_kinds())
+        if (mail_kinds := getattr(store, "mail_kinds", None)) is not None:
+            kinds.update(await mail_kinds())
+        else:
+            self.has_scanned = True
+            kinds.update({letter.to.kind async for letter in store.letters()})
+        self.kinds = sorted(kind for kind in kinds if not is_internal(kind) and limit_name(kind) is None)

@@ -116,6 +116,12 @@ COUNT_PARKED = """
 SELECT coalesce(min(long_name), name), (sum(count(*)) OVER ())::bigint FROM zmqcluster_mail
 WHERE kind = $1 AND due_ms IS NULL GROUP BY name ORDER BY name LIMIT $2
 """
+COUNT_LETTERS = """
+SELECT coalesce(min(long_name), name), (sum(count(*)) OVER ())::bigint FROM (
+    SELECT name, long_name FROM zmqcluster_mail
+    WHERE kind = $1 AND due_ms BETWEEN $2 AND $3 AND id >= $4 AND id < $5 LIMIT $6
+) AS counted GROUP BY name ORDER BY name LIMIT $7
+"""
 INBOXES = f"""
 SELECT coalesce(min(long_name), name), count(*) FROM (
     SELECT name, long_name FROM zmqcluster_mail WHERE kind = $1 AND due_ms <= $2 AND name >= {indexed("$3")}

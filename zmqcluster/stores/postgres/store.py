@@ -44,8 +44,15 @@ from zmqcluster.stores.postgres.statement_parts import (
 )
 from zmqcluster.stores.postgres.url import PostgresUrl
 from zmqcluster.stores.postgres.values import BIGINT, BYTEA, TEXT, Array, Row, Value, columns_of
-from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowChange, RowRange, Stage, StoredRow
-from zmqcluster.stores.sql_rows import FORGET_STEP, SMALL_STATE_BYTES, STATE_KINDS, expired_tombstones, parts_of_large
+from zmqcluster.stores.row_store import InboxRange, Letter, LetterRange, Page, RowChange, RowRange, Stage, StoredRow
+from zmqcluster.stores.sql_rows import (
+    FORGET_STEP,
+    MAIL_KINDS,
+    SMALL_STATE_BYTES,
+    STATE_KINDS,
+    expired_tombstones,
+    parts_of_large,
+)
 from zmqcluster.stores.sql_store import RowLocked, Schema, SqlStore
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack, Saved
 
@@ -343,6 +350,15 @@ class PostgresStore(PostgresIndexes, SqlStore):
         """Return the number of parked letters, and the first names that have some."""
         rows = await self._query_on(self._backfill, row_queries.COUNT_PARKED, kind, names_max)
         return int(rows[0][1]) if rows else 0, [row[0] for row in rows]
+
+    async def count_letters(self, wanted: LetterRange, count_max: int, names_max: int) -> tuple[int, list[str]]:
+        """Return the number of letters in a range, up to ``count_max``, and some of the names that have them."""
+        rows = await self._query_on(self._backfill, row_queries.COUNT_LETTERS, *wanted, count_max, names_max)
+        return int(rows[0][1]) if rows else 0, [row[0] for row in rows]
+
+    async def mail_kinds(self) -> list[str]:
+        """Return the kinds that have letters."""
+        return [kind for (kind,) in await self._query_on(self._backfill, MAIL_KINDS)]
 
     async def replace_letter(self, old: Letter, new: Letter | None) -> bool:
         old_values = columns_of([row_of_letter(old)], LETTER_TYPES)

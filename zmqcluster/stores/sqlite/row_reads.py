@@ -16,13 +16,16 @@ from itertools import islice
 from typing import Any
 
 from zmqcluster.core import new_pair, new_tuple
-from zmqcluster.stores.row_store import PAGE_BYTES_MAX, InboxRange, Letter, Page, RowRange, StoredRow
-from zmqcluster.stores.sql_rows import PART_BYTES_MAX, STATE_KINDS
+from zmqcluster.stores.row_store import PAGE_BYTES_MAX, InboxRange, Letter, LetterRange, Page, RowRange, StoredRow
+from zmqcluster.stores.sql_rows import MAIL_KINDS, PART_BYTES_MAX, STATE_KINDS
 from zmqcluster.stores.sqlite.short_inboxes import read_short_inboxes
 from zmqcluster.stores.sqlite.statements import by_column, read
 from zmqcluster.stores.store import Key
 
-__all__ = ["count_parked", "count_rows", "inboxes", "kinds", "letters", "lives", "read_mail", "read_rows", "rows_of"]
+__all__ = [
+    "count_letters", "count_parked", "count_rows", "inboxes", "kinds", "letters", "lives", "mail_kinds", "read_mail",
+    "read_rows", "rows_of",
+]
 
 Found = Sequence[Sequence[int]]  # the row id and the size of each result
 
@@ -98,6 +101,14 @@ PARKED = "FROM zmqcluster_mail INDEXED BY zmqcluster_mail_due WHERE kind = :kind
 COUNT_PARKED = f"""
 SELECT json_array((SELECT count(*) {PARKED}), json_group_array(name))
 FROM (SELECT DISTINCT name {PARKED} ORDER BY name LIMIT :count + 0)
+"""
+COUNTED = """(
+    SELECT name FROM zmqcluster_mail INDEXED BY zmqcluster_mail_due
+    WHERE kind = :kind AND due_ms BETWEEN :first_ms AND :last_ms AND id >= :start AND id < :end LIMIT :count + 0)
+"""
+COUNT_LETTERS = f"""
+SELECT json_array((SELECT count(*) FROM {COUNTED}), json_group_array(name))
+FROM (SELECT DISTINCT name FROM {COUNTED} LIMIT :names + 0)
 """
 INBOXES = """
 SELECT json_group_array(json_array(name, count)) FROM (
@@ -181,6 +192,17 @@ def letters(database: sqlite3.Connection, kind: str | None, name: str | None, la
 def count_parked(database: sqlite3.Connection, kind: str, names_max: int) -> tuple[int, list[str]]:
     count, names = _answer(database, COUNT_PARKED, {"kind": kind, "count": names_max})
     return count, names
+
+
+def count_letters(
+    database: sqlite3.Connection, wanted: LetterRange, count_max: int, names_max: int
+) -> tuple[int, list[str]]:
+    count, names = _answer(database, COUNT_LETTERS, {**wanted._asdict(), "count": count_max, "names": names_max})
+    return count, names
+
+
+def mail_kinds(database: sqlite3.Connection) -> list[str]:
+    return [kind for (kind,) in database.execute(MAIL_KINDS)]
 
 
 def kinds(database: sqlite3.Connection) -> list[str]:

@@ -16,7 +16,7 @@ from zmqcluster.daemon_threads import DaemonThreads
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.index_store import Hit, IndexedState, IndexRange, Repair
 from zmqcluster.stores.last_commit import LastCommit
-from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowRange, Stage, StoredRow
+from zmqcluster.stores.row_store import InboxRange, Letter, LetterRange, Page, RowRange, Stage, StoredRow
 from zmqcluster.stores.sql_rows import FORGET_STEP, expired_tombstones
 from zmqcluster.stores.sql_store import Schema, SqlStore
 from zmqcluster.stores.sqlite import batches as sqlite_batches
@@ -159,6 +159,14 @@ class SqliteStore(SqlStore):
     async def count_parked(self, kind: str, names_max: int) -> tuple[int, list[str]]:
         """Return the number of parked letters, and the first names that have some."""
         return await self._run(self._read, row_reads.count_parked, kind, names_max)
+
+    async def count_letters(self, wanted: LetterRange, count_max: int, names_max: int) -> tuple[int, list[str]]:
+        """Return the number of letters in a range, up to ``count_max``, and some of the names that have them."""
+        return await self._run(self._read, row_reads.count_letters, wanted, count_max, names_max)
+
+    async def mail_kinds(self) -> list[str]:
+        """Return the kinds that have letters."""
+        return await self._run(self._read, row_reads.mail_kinds)
 
     async def replace_letter(self, old: Letter, new: Letter | None) -> bool:
         return await self._run(self._write, row_writes.replace_letter, old, new)

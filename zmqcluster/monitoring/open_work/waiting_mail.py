@@ -1,0 +1,131 @@
+"""WaitingMail: the letters to a kind that no worker has handled, by status. The start of a job is such a letter.
+
+    delayed mail   is not due yet
+    queued mail    is due
+    overdue mail   has been due for long, whatever the cause: nobody runs its worker, or that is stuck or fails
+    held mail      has found a release that cannot handle it
+    parked         waits for an operator
+
+The store counts by the times in its index, and only a letter's body shows that it is held. So a reading takes the
+bodies of a sample: the first letters of the first inboxes. A held letter outside of it counts as queued, and then as
+overdue. With our SQL stores, a reading takes at most five requests, whatever the number of letters.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from zmqcluster.durable.mail.letter import describe, letter_id, time_of
+from zmqcluster.durable.state.state_format import NEVER_MS
+from zmqcluster.stores.row_store import InboxRange, Letter, LetterRange, RowStore
+from zmqcluster.stores.store import Key
+
+__all__ = ["DELAYED", "HELD", "MAIL_STATUSES", "OVERDUE", "PARKED", "QUEUED", "WaitingMail"]
+
+MAIL_STATUSES = HELD, OVERDUE, QUEUED, DELAYED, PARKED = (
+    "held mail", "overdue mail", "queued mail", "delayed mail", "parked"
+)
+COUNTED_MAX = 100_000  # letters of one status
+INBOXES_MAX = 50  # of one status, whose names are kept
+SAMPLED_MAX = 20  # letters of one inbox
+
+
+class WaitingMail:
+    """The letters to one kind at ``now_ms``. Those that were due before ``overdue_ms`` are overdue.
+
+    Attributes:
+        lower_bounds: the statuses of which there may be more letters than ``counts`` says.
+        has_scanned: whether all letters were read, because the store cannot count them.
+    """
+
+    def __init__(self, kind: str, now_ms: int, overdue_ms: int) -> None:
+        self._kind = kind
+        self._now_ms = now_ms
+        self._overdue_ms = overdue_ms
+        self._inboxes: dict[str, list[str]] = {status: [] for status in MAIL_STATUSES}
+        self.counts = dict.fromkeys(MAIL_STATUSES, 0)
+        self.lower_bounds: list[str] = []
+        self.has_scanned = False
+
+    async def read(self, store: RowStore) -> None:
+        """Raises the errors of the store."""
+        if hasattr(store, "count_letters"):
+            await self._count(store)
+            await self._find_held(store)
+            return
+        self.has_scanned = True
+        async for letter in store.letters(self._kind):
+            self._add(letter, self._status_of(letter))
+
+    async def first_letters(self, store: RowStore, status: str, count_max: int) -> list[Letter]:
+        """Return the first letters with a status. A reading does not keep them, because they may be large."""
+        names = self._inboxes[status][:count_max]
+        if status == PARKED:
+            return await self._first_parked(store, names, min(count_max, self.counts[PARKED]))
+        # The id of a letter begins with the time at which it is due.
+        later_than_ms = {DELAYED: self._now_ms, QUEUED: self._overdue_ms}.get(status)
+        after = b"" if later_than_ms is None else letter_id(later_than_ms, 0, 0)
+        letters = await self._sample(store, names, NEVER_MS if status == DELAYED else self._now_ms, after)
+        return sorted((each for each in letters if self._status_of(each) == status), key=time_of)[:count_max]
+
+    def _status_of(self, letter: Letter) -> str:
+        if letter.due_ms is None:
+            return PARKED
+        if letter.due_ms > self._now_ms:
+            return DELAYED
+        return HELD if describe(letter).status == "waiting" else self._status_by_age(letter)
+
+    def _status_by_age(self, letter: Letter) -> str:
+        return OVERDUE if time_of(letter) < self._overdue_ms else QUEUED
+
+    def _add(self, letter: Letter, status: str) -> None:
+        self.counts[status] += 1
+        names = self._inboxes[status]
+        if len(names) < INBOXES_MAX and letter.to.name not in names:
+            names.append(letter.to.name)
+
+    async def _count(self, store: Any) -> None:
+        """Count the letters by their times alone, so that the held ones are among the overdue and the queued."""
+        self.counts[PARKED], self._inboxes[PARKED] = await store.count_parked(self._kind, INBOXES_MAX)
+        first_id = letter_id(0, 0, 0)
+        young_id = letter_id(self._overdue_ms, 0, 0)
+        last_id = letter_id(NEVER_MS, 0, 0)
+        ranges = {
+            OVERDUE: LetterRange(self._kind, 0, self._now_ms, first_id, young_id),
+            QUEUED: LetterRange(self._kind, 0, self._now_ms, young_id, last_id),
+            DELAYED: LetterRange(self._kind, self._now_ms + 1, NEVER_MS, first_id, last_id),
+        }
+        for status, wanted in ranges.items():
+            if status == QUEUED and OVERDUE in self.lower_bounds:  # its query would pass all overdue letters
+                self.lower_bounds.append(QUEUED)
+                continue
+            self.counts[status], self._inboxes[status] = await store.count_letters(wanted, COUNTED_MAX, INBOXES_MAX)
+            if self.counts[status] == COUNTED_MAX:
+                self.lower_bounds.append(status)
+
+    async def _find_held(self, store: RowStore) -> None:
+        due_count = self.counts[OVERDUE] + self.counts[QUEUED]
+        names = list(dict.fromkeys([*self._inboxes[OVERDUE], *self._inboxes[QUEUED]]))
+        sample = await self._sample(store, names, self._now_ms)
+        for letter in sample:
+            if self._status_of(letter) == HELD:
+                self._add(letter, HELD)
+                counted_as = self._status_by_age(letter)
+                self.counts[counted_as] = max(0, self.counts[counted_as] - 1)  # the requests are no snapshot
+        if self.counts[HELD] and len(sample) < due_count:
+            self.lower_bounds.append(HELD)
+
+    async def _sample(self, store: RowStore, names: list[str], until_ms: int, after: bytes = b"") -> list[Letter]:
+        ranges = [InboxRange(Key(self._kind, name), until_ms, SAMPLED_MAX, after) for name in names]
+        pages = await store.read_mail(ranges) if ranges else []
+        return [letter for page in pages for letter in page.items]
+
+    async def _first_parked(self, store: RowStore, names: list[str], count: int) -> list[Letter]:
+        found: list[Letter] = []
+        for name in names:
+            async for letter in store.letters(self._kind, name):
+                if letter.due_ms is None:
+                    found.append(letter)
+                    if len(found) == count:
+                        return found
+        return found
