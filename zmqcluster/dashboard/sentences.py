@@ -203,7 +203,7 @@ def _of_stores(stores: Sequence[StoreRow]) -> Iterator[Sentence]:
 
 def _of_unhosted(work: Sequence[WorkRow]) -> Iterator[Sentence]:
     if kinds := [_brief(each.kind) for each in work if not each.is_hosted and any(map(each.counts.get, NEED_A_HOST))]:
-        more = "work waits in the store until a node starts its Workers, as with --app."
+        more = "work waits in the store until a node starts these Workers."
         yield Sentence("bad", f"No node runs {listed(kinds, NAMES_MAX)}:", more, "#jobs")
 
 

@@ -5,7 +5,7 @@ import { Picture } from "./shared/picture.js"
 import { showFound, showNode } from "./details.js"
 import { showJobs } from "./jobs.js"
 import { labelLink, setKinds } from "./links.js"
-import { count, duration, status } from "./parts.js"
+import { duration, status } from "./parts.js"
 import { shardsText, table, trend } from "./table.js"
 import { showWorker } from "./worker.js"
 import { Workers } from "./workers.js"
@@ -100,7 +100,7 @@ function showNodes(all, kinds) {
 
 function showClients(clients) {
   byId("clients").hidden = !clients.length
-  byId("clients").replaceChildren(`${count(clients.length, "client")}, such as web processes:`, ...clients.slice(0, NODES_DRAWN_MAX).flatMap(client =>
+  byId("clients").replaceChildren(`Web processes and other clients (${clients.length}):`, ...clients.slice(0, NODES_DRAWN_MAX).flatMap(client =>
     [" ", element("button", { "data-key": client.full_name, onclick: () => showNode(client.full_name) }, client.name)]), clients.length > NODES_DRAWN_MAX ? " …" : "")
 }
 
