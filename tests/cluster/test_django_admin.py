@@ -1,4 +1,4 @@
-"""An operator's day in the project of docs/start/django.md: the admin in Chromium, and the warning of runnode."""
+"""An operator's day in the project of docs/start/django.md: the admin in Chromium, the commands, and runnode."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.support.browser import chromium, expect, open_page
-from tests.support.django_project import tutorial_project
+from tests.support.django_project import ROOT, tutorial_project
 from tests.support.node_process import free_port
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
@@ -26,8 +26,16 @@ for user_id in (2, 2, 3, {MARKUP!r}):
     welcome.enqueue(user_id)
 welcome.using(run_after=timezone.now() + timedelta(days=1)).enqueue(1)
 """
+COMMANDS = """
+from django.core.management import call_command
+
+User.objects.create(username="bob")  # the user 3
+for command in {commands}:
+    call_command(*command.split())
+"""
 SETTINGS = """
-TASKS["default"]["OPTIONS"] = {"CLIENT": "shop.workers.cluster"}
+del TASKS["default"]["OPTIONS"]["STORE"]
+TASKS["default"]["OPTIONS"]["CLIENT"] = "shop.workers.cluster"
 PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]
 """
 
@@ -77,9 +85,15 @@ def test_operator_finds_retries_and_cancels(tmp_path: Path, capfd: pytest.Captur
         page.get_by_role("button", name="Retry all failed").click()
         await_rows(page, "SUCCESSFUL", 3)
         await_rows(page, "FAILED", 2)
+
+        manual = (ROOT / "docs/start/django.md").read_text(encoding="utf-8").partition("## Commands")[2]
+        commands = re.findall(r"^\$ python manage.py (?!zmqcluster dashboard)([^#\n]+)", manual, re.MULTILINE)
+        assert "shop.tasks.welcome" in project.shell(COMMANDS.format(commands=commands))
+        await_rows(page, "SUCCESSFUL", 4)
         page.get_by_role("button", name="Cancel all unfinished").click()
-        await_rows(page, "FAILED", 3)
-        assert [error for error in opened.errors if "404" not in error] == []  # of the icon, or of static files
+        await_rows(page, "FAILED", 2)
+        # There is no icon, and uvicorn serves no static files.
+        assert [error for error in opened.errors if "404" not in error and "/static/" not in error] == []
 
         # With another run directory the command is as on another host, where only the topology finds the node.
         assert name in project.manage("zmqcluster", "ls", "--run-dir", str(tmp_path / "other"))

@@ -46,8 +46,10 @@ from django.db import connection
 from django.test import TestCase, TransactionTestCase
 from django.utils import timezone, translation
 import zmqcluster as zc
+from shop.nightly import clear_sessions, schedules
 from shop.tasks import recruit, travel, welcome
 from shop.workers import cluster, teams
+from zmqcluster.django.operations import list_tasks
 from zmqcluster.testing import NodeMixin
 
 class Tree(zc.Supervisor):
@@ -69,6 +71,12 @@ class WithNode(NodeMixin, TestCase):
         result_id = await cluster.arun(teams["red"].add, self.user.pk)
         await cluster.arun(asyncio.sleep, 1)
         self.assertEqual((await welcome.aget_result(result_id)).return_value, "welcomed ada")
+
+    def test_nightly_task_runs_once_a_night(self):
+        zc.Background(type("Nightly", (zc.Supervisor,), {"children": [schedules]})).start()
+        cluster.run(asyncio.sleep, 120)
+        (task,) = cluster.run(list_tasks, clear_sessions.get_backend().parsed_options.workers).tasks
+        self.assertEqual((task.function, task.status), ("shop.nightly.clear_sessions", "SUCCESSFUL"))
 
     def test_first_has_an_empty_store(self):
         self.assertEqual(cluster.run(teams["red"].join, "eve"), 1)
@@ -244,6 +252,8 @@ def test_workers_and_their_tasks_are_tested_without_the_store(project: Project) 
     """It also runs the test of the page."""
     workers = project.folder / "shop/workers.py"
     workers.write_text(workers.read_text().replace("\nteams =", MORE_HANDLERS))
+    nightly = project.folder / "shop/nightly.py"
+    nightly.write_text(nightly.read_text().replace("2026, 1, 1, 3", "1970, 1, 1, 0, 1"))  # virtual time begins in 1970
     (project.folder / "zmqcluster.toml").write_text('store = "tasks.db"')
     project.append("settings.py", 'TASKS["default"]["OPTIONS"] = {"CLIENT": "shop.workers.cluster"}')
     project.append("tasks.py", MORE_TASKS + TRAVEL)
@@ -252,7 +262,7 @@ def test_workers_and_their_tasks_are_tested_without_the_store(project: Project) 
     package.mkdir()
     for name, text in {"__init__.py": "", "base.py": BASE_CLASS, "test_restart.py": SUBCLASS}.items():
         (package / name).write_text(text)
-    assert "Found 11 test(s)" in project.manage("test")
+    assert "Found 12 test(s)" in project.manage("test")
     assert not (project.folder / "tasks.db").exists()
 
 
