@@ -11,6 +11,7 @@ import django
 import pytest
 from django.conf import settings
 from django.core.checks import run_checks
+from django.core.management import call_command
 from django.db import connections
 from django.test import override_settings
 from django.test.utils import setup_test_environment, teardown_test_environment
@@ -130,6 +131,11 @@ async def test_tasks_take_turns_where_sqlite_would_fail_them(node, monkeypatch, 
     monkeypatch.setitem(connections.settings, "default", {"ENGINE": "django.db.backends.sqlite3", "OPTIONS": options})
     await zc.Supervisor.start_link(Options("default", ["default"], {}).children)
     assert (await zc.Limit("django.tasks.default").status()).settings["running"] == running
+
+
+def test_project_without_a_database_still_dumps_nothing(capsys):
+    call_command("dumpdata")
+    assert capsys.readouterr().out.strip() == "[]"
 
 
 def test_missing_backport_is_named(monkeypatch):

@@ -38,7 +38,7 @@ __all__ = ["Task", "TaskAdmin"]
 T = TypeVar("T")
 
 PAGE_TASKS = 50
-READ_S = 4.0  # longer than a read waits for a new index
+READ_S = 5.0  # longer than a read waits for a new index
 CHANGE_S = 20.0  # gunicorn ends a request after 30 s
 FILTERS = ("status", "queue", "function")
 NO_TASK = "0" * 32

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any
 
 from django.db import models
@@ -9,17 +10,25 @@ from django.db import models
 __all__ = ["Task"]
 
 
-class NoRows(models.Manager["Task"]):
-    """Commands such as ``dumpdata`` read every model, also an unmanaged one."""
+class NoRows(models.QuerySet["Task"]):
+    """``dumpdata`` reads every model with these methods. Even after ``none()`` they would need a database."""
 
-    def get_queryset(self) -> models.QuerySet[Task]:
-        return super().get_queryset().none()
+    def iterator(self, chunk_size: int | None = None) -> Iterator[Task]:
+        return iter(())
+
+    def count(self) -> int:
+        return 0
+
+
+class WithoutTable(models.Manager["Task"]):
+    def get_queryset(self) -> NoRows:
+        return NoRows(self.model).none()
 
 
 class Task(models.Model):
     id: models.CharField[Any, Any] = models.CharField(primary_key=True, max_length=255)
 
-    objects = NoRows()
+    objects = WithoutTable()
 
     class Meta:
         managed = False
