@@ -3,6 +3,7 @@
 import asyncio
 import runpy
 import sys
+import threading
 from datetime import timedelta
 from importlib import import_module
 from itertools import product
@@ -19,11 +20,12 @@ from django.utils import timezone
 
 import zmqcluster as zc
 from tests.support.django_project import FRAMEWORK
-from zmqcluster.django import framework, operations
+from zmqcluster.django import execution, framework, operations
 from zmqcluster.django.backend import the_backend
 from zmqcluster.django.framework import InvalidTask, TaskResultDoesNotExist, signals
 from zmqcluster.django.options import Options
 from zmqcluster.runtime.current_test import BACKGROUNDS
+from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.testing import SimulatedStore, Simulation
 
 OPTIONS = {"STORE": "unused.db", "LIMITS": {"mail": {"running": 1}}, "KEEP_RESULTS_S": 100}
@@ -334,6 +336,8 @@ def test_task_of_a_committed_transaction_outlasts_an_outage_of_the_store(caplog)
         ({"OPTIONS": {"STORE": "copies"}}, "need SQLite or PostgreSQL"),
         ({"OPTIONS": {"store": "a.db"}}, "no option 'store'"),
         ({"OPTIONS": {"LIMITS": {"mail": 3}}}, "is a dict"),
+        ({"OPTIONS": {"LIMITS": {"mail": {"retries": -1}}}}, "limit of 'mail', retries= is an int"),
+        ({"OPTIONS": {"LIMITS": {"mail": {"timeout_s": 0}}}}, "would fail each task"),
         ({"OPTIONS": {"KEEP_RESULTS_S": timedelta(1)}}, "number of seconds"),
         ({"OPTIONS": {"CLIENT": "sys.nothing"}}, "cannot import CLIENT"),
         ({"OPTIONS": {"CLIENT": "sys.path"}}, "path of a zc.client"),
@@ -406,3 +410,169 @@ async def test_tasks_of_one_function_are_cancelled_and_retried_wherever_they_wai
     assert ((await after(5, letter)).status, letter.errors) == ("SUCCESSFUL", [])
     assert sorted(runs[1:]) == ["delayed", "letter", "queued"]
     assert not await operations.retry_task(WORKERS, letter.id)
+
+
+# --- failed tasks, retries and time limits
+
+
+def queue_with(**settings):
+    """Return the children of a project whose queue "default" has these settings. The last is its Workers."""
+    return Options("default", ["default"], OPTIONS | {"LIMITS": {"default": settings}}).children
+
+
+@task(takes_context=True)
+def flaky(context, failures_count):
+    runs.append(len(context.task_result.errors))
+    if len(runs) <= failures_count:
+        raise ValueError(f"try {len(runs)}")
+
+
+@task
+def idle():
+    pass
+
+
+@pytest.fixture
+def sent():
+    """The signals of tasks, each with the status and the number of attempts that it has had."""
+    found = []
+
+    def receive(signal, task_result, **_):
+        if task_result.task.func is not idle.func:
+            found.append((signal is signals.task_started, task_result.status, task_result.attempts))
+
+    for signal in (signals.task_started, signals.task_finished):
+        signal.connect(receive)
+    yield found
+    for signal in (signals.task_started, signals.task_finished):
+        signal.disconnect(receive)
+
+
+async def test_failed_task_is_a_failed_job_under_its_name_until_it_is_retried_or_expires(node, caplog):
+    await Tree.start_link()
+    results = [await after(1, await each) for each in (flaky.aenqueue(1), fail.aenqueue("exit"))]
+    [(key, job)] = [each async for each in WORKERS.jobs(status="failed", method=flaky.module_path)]
+    assert (key, job.name, job.error_type, job.error) == (results[0].id, flaky.module_path, "ValueError", "try 1")
+    assert len([each async for each in WORKERS.jobs(method="run")]) == 2
+    assert f"the task {flaky.module_path} ({key}) has failed" in caplog.text
+    await WORKERS[key].run.retry(job.id)
+    retried = await after(1, results[0])
+    assert (retried.status, retried.attempts, retried.errors, runs) == ("SUCCESSFUL", 1, [], [0, 0])
+    assert (await after(90, results[1])).status == "FAILED"
+    with pytest.raises(TaskResultDoesNotExist):
+        await after(20, results[1])
+    assert ([each async for each in WORKERS.jobs()], await all_pages()) == ([], [])
+
+
+@pytest.mark.parametrize(("failures_count", "status"), [(2, "SUCCESSFUL"), (3, "FAILED")])
+async def test_queue_retries_and_keeps_the_error_of_each_try(node, sent, failures_count, status):
+    await zc.Supervisor.start_link(queue_with(running=1, retries=2))
+    result = await after(1, await flaky.aenqueue(failures_count))
+    assert (result.status, result.attempts, len(result.errors)) == ("READY", 2, 2)
+    assert (await after(0.1, await idle.aenqueue())).is_finished  # the slot is free meanwhile
+    assert ((await after(5, result)).status, result.attempts, runs) == (status, 3, [0, 1, 2])
+    assert [error.traceback[-6:-1] for error in result.errors] == ["try 1", "try 2", "try 3"][:failures_count]
+    assert sent == [(True, "RUNNING", 1), (True, "RUNNING", 2), (True, "RUNNING", 3), (False, status, 3)]
+
+
+def test_retry_that_is_not_due_is_not_counted_when_its_node_restarts():
+    with Simulation(seed=1, nodes=1, store=SimulatedStore()) as cluster:
+        children = queue_with(retries=5)
+        cluster.start("a", zc.Supervisor, children)
+        result = cluster.run_on("a", lambda: flaky.aenqueue(5))
+        cluster.eventually(lambda: len(runs) == 5, 30_000, step_ms=500)
+        cluster.run_ms(500)
+        cluster.kill("a")
+        cluster.restart("a")
+        cluster.run_on("a", lambda: after(40, result), within_ms=50_000)
+    assert (result.status, result.attempts, runs) == ("SUCCESSFUL", 6, [0, 1, 2, 3, 4, 5])
+
+
+released = threading.Event()
+
+
+@task
+def hang():
+    released.wait()
+    return "too late"
+
+
+@task
+async def hang_on_loop():
+    try:
+        await asyncio.Event().wait()
+    finally:
+        runs.append("cancelled")
+
+
+def test_tasks_past_their_time_free_the_queue_and_leave_few_threads(monkeypatch, sent):
+    async def until(condition):
+        async with asyncio.timeout(30):
+            while not await condition():
+                await asyncio.sleep(0.01)
+
+    async def ended(result):
+        async def has_ended():
+            return (await after(0, result)).is_finished
+
+        await until(has_ended)
+        return [error.exception_class for error in result.errors]
+
+    async def main():
+        *_, workers = children = queue_with(running=1, timeout_s=0.3)
+        await zc.Supervisor.start_link(children)
+
+        async def held():
+            return [job.problem async for _, job in workers.jobs(status="held")]
+
+        async def is_cancelled():
+            return runs
+
+        assert await ended(await hang_on_loop.aenqueue()) == [TimeoutError]
+        await until(is_cancelled)
+        late = [await hang.aenqueue() for _ in range(2)]
+        assert [await ended(each) for each in late] == [[TimeoutError]] * 2
+        third = await hang.aenqueue()
+        await until(held)
+        assert "2 threads of this node still run" in (await held())[0]
+        assert await ended(await echo.aenqueue(1)) == []
+        released.set()
+        assert (await ended(third), third.attempts) == ([], 1)
+        assert [await ended(each) for each in late] == [[TimeoutError]] * 2
+
+    monkeypatch.setattr(execution, "ABANDONED_MAX", 2)
+    try:
+        zc.run(main, store=MemoryStore())
+    finally:
+        released.set()
+    assert [status for is_start, status, _ in sent if not is_start] == ["FAILED"] * 3 + ["SUCCESSFUL"] * 2
+
+
+# --- the cost of a task
+
+
+@pytest.mark.parametrize("age_s", [0, 60])
+def test_task_takes_three_commits_of_its_worker(age_s):
+    with Simulation(seed=1, nodes=1, store=SimulatedStore()) as cluster:
+        kinds = []
+        cluster.store.on_commit.append(lambda commit: kinds.extend(each.key.kind for each in commit.changes))
+        cluster.start("a")
+        result = cluster.run_on("a", lambda: echo.aenqueue(1))
+        cluster.run_ms(age_s * 1000)
+        cluster.spawn("a", Tree)
+        cluster.run_on("a", lambda: after(10, result), within_ms=20_000)
+    assert (result.return_value, kinds.count("django.tasks")) == (1, 3)
+
+
+def test_lone_task_takes_few_serial_requests():
+    """Each request takes the same time, so the time of the task counts them. The least has met no periodic scan."""
+    request_s = 0.1
+
+    async def count_requests():
+        result = await after(3.3, await echo.aenqueue(1))
+        return round((result.finished_at - result.enqueued_at).total_seconds() / request_s)
+
+    with Simulation(seed=1, nodes=1, store=MemoryStore(request_s)) as cluster:
+        cluster.start("a", Tree)
+        cluster.run_ms(10_000)
+        assert min(cluster.run_on("a", count_requests, within_ms=10_000) for _ in range(5)) <= 0
