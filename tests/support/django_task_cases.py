@@ -477,8 +477,7 @@ async def test_queue_retries_and_keeps_the_error_of_each_try(node, sent, failure
 
 def test_retry_that_is_not_due_is_not_counted_when_its_node_restarts():
     with Simulation(seed=1, nodes=1, store=SimulatedStore()) as cluster:
-        children = queue_with(retries=5)
-        cluster.start("a", zc.Supervisor, children)
+        cluster.start("a", type("Retrying", (zc.Supervisor,), {"children": queue_with(retries=5)}))
         result = cluster.run_on("a", lambda: flaky.aenqueue(5))
         cluster.eventually(lambda: len(runs) == 5, 30_000, step_ms=500)
         cluster.run_ms(500)
@@ -564,13 +563,20 @@ def test_task_takes_three_commits_of_its_worker(age_s):
     assert (result.return_value, kinds.count("django.tasks")) == (1, 3)
 
 
-def test_lone_task_takes_few_serial_requests():
+def test_lone_task_starts_after_few_serial_requests():
     """Each request takes the same time, so the time of the task counts them. The least has met no periodic scan."""
     request_s = 0.1
 
     async def count_requests():
-        result = await after(3.3, await echo.aenqueue(1))
-        return round((result.finished_at - result.enqueued_at).total_seconds() / request_s)
+        loop = asyncio.get_running_loop()
+        runs.clear()
+        began_s = loop.time()
+        await echo.aenqueue(1)
+        while not runs:
+            await asyncio.sleep(request_s / 10)
+        count = round((loop.time() - began_s) / request_s)
+        await asyncio.sleep(2.3)
+        return count
 
     with Simulation(seed=1, nodes=1, store=MemoryStore(request_s)) as cluster:
         cluster.start("a", Tree)
