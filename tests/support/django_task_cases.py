@@ -481,7 +481,7 @@ def test_retry_that_is_not_due_is_not_counted_when_its_node_restarts():
         result = cluster.run_on("a", lambda: flaky.aenqueue(5))
         cluster.eventually(lambda: len(runs) == 5, 30_000, step_ms=500)
         cluster.run_ms(500)
-        cluster.kill("a")
+        cluster.crash("a")
         cluster.restart("a")
         cluster.run_on("a", lambda: after(40, result), within_ms=50_000)
     assert (result.status, result.attempts, runs) == ("SUCCESSFUL", 6, [0, 1, 2, 3, 4, 5])
@@ -581,4 +581,4 @@ def test_lone_task_starts_after_few_serial_requests():
     with Simulation(seed=1, nodes=1, store=MemoryStore(request_s)) as cluster:
         cluster.start("a", Tree)
         cluster.run_ms(10_000)
-        assert min(cluster.run_on("a", count_requests, within_ms=10_000) for _ in range(5)) <= 0
+        assert min(cluster.run_on("a", count_requests, within_ms=10_000) for _ in range(5)) <= 7

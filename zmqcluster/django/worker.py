@@ -185,6 +185,12 @@ def _runnable(
     return result
 
 
+class TaskStep(StepFunction):
+    def may_change_locale(self) -> bool:
+        """The task runs in a copy of the context."""
+        return False
+
+
 class TaskRun:
     """The code of one attempt of a task's job."""
 
@@ -196,7 +202,7 @@ class TaskRun:
         self._error: BaseException | None = None  # of the last try
 
     async def run(self) -> None:
-        tries = StepFunction(self._try, (), self._rules.retries, Exception, None)
+        tries = TaskStep(self._try, (), self._rules.retries, Exception, None)
         self._handover.progress = await self._steps.run_last("task", tries)
         if self._error is not None:
             # An exception would run the task again if the node is stopping, and would be reported a second time.

@@ -132,6 +132,9 @@ class StepFunction(NamedTuple):
     terms: Terms | None = None
     backoff: Backoff | None = None
 
+    def may_change_locale(self) -> bool:
+        return _is_django_ready()
+
     def try_once(self, running: RunningStep, has_permit: bool) -> Awaitable[Any]:
         """Begin a try. ``has_permit`` says whether a limit bounds it, so that the pool of threads need not."""
         if tracing.tracer is None:
@@ -139,7 +142,7 @@ class StepFunction(NamedTuple):
         else:
             begin = partial(self._begin, running.name, has_permit)
             result = tracing.tracer.step(running.name, running.retry + 1, begin)
-        if "django.apps" in sys.modules and _is_django_ready():
+        if "django.apps" in sys.modules and self.may_change_locale():
             return _keeping_locale(result)
         return result
 

@@ -239,6 +239,8 @@ class Waker:
         found = frozenset(names)
         self._servers.note_old_letters(found if self._with_letters is None else found & self._with_letters)
         self._with_letters = found
+        # A backlog is found again by each scan. Those that wait for their start have a hint already.
+        names = [name for name in names if self._unstarted.get(name, self._starting.get(name, NO_HINT)) == NO_HINT]
         for name in filter(self.ownership(), names) if names else ():
             self.hint(name)
 
