@@ -7,6 +7,7 @@ import threading
 from datetime import timedelta
 from importlib import import_module
 from itertools import product
+from types import SimpleNamespace
 
 import django
 import pytest
@@ -20,11 +21,17 @@ from django.utils import timezone
 
 import zmqcluster as zc
 from tests.support.django_project import FRAMEWORK
+from zmqcluster.commands.job_repairs import JobRepairs
+from zmqcluster.commands.job_selection import JobSelection
+from zmqcluster.core import encode
 from zmqcluster.django import execution, framework, operations
 from zmqcluster.django.backend import the_backend
 from zmqcluster.django.framework import InvalidTask, TaskResultDoesNotExist, signals
 from zmqcluster.django.options import Options
+from zmqcluster.durable.indexes.job_search import JobFilter
+from zmqcluster.monitoring.open_work.unasked_backlog import UnaskedBacklog
 from zmqcluster.runtime.current_test import BACKGROUNDS
+from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.testing import SimulatedStore, Simulation
 
@@ -214,6 +221,27 @@ async def test_cancelled_task_has_failed(node):
     result = await after(1, await echo.aenqueue(1))
     await workers[result.id].run.cancel()
     assert (await after(5, result)).errors[0].exception_class is zc.JobCancelled
+
+
+async def test_the_command_jobs_finds_and_cancels_a_task_that_is_a_letter(node):
+    def selection(key=None, **wanted):
+        options = SimpleNamespace(kind="django.tasks", key=key, id=None, repair="cancel", timeout=0, value=None, json=0)
+        return JobSelection(store, JobFilter(**wanted), options, wall_clock().unix_ms()), options
+
+    store = zc.node().store
+    now, later = await echo.aenqueue("now"), await echo.using(run_after=timezone.now() + timedelta(days=1)).aenqueue(2)
+    backlog = UnaskedBacklog(wall_clock().unix_ms())
+    await backlog.read(store)
+    assert backlog.starts == {"django.tasks.default": 1}
+    delayed, options = selection(status="delayed", methods=(echo.module_path,))
+    assert await JobRepairs(store, options).run(delayed) == 0
+    assert (await after(0, later)).status == "READY"
+    await Tree.start_link()
+    assert (await after(10, later)).errors[0].exception_class is zc.JobCancelled
+    ended = [job for each in (now, later) async for job in selection(each.id)[0].ended()]
+    assert [(job.info.name, job.info.status, job.result) for job in ended] == [
+        (echo.module_path, "done", encode("now")), (echo.module_path, "cancelled", None),
+    ]
 
 
 async def test_handler_that_crashes_enqueues_nothing(node):

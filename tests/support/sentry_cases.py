@@ -192,7 +192,7 @@ def test_crash_has_the_scope_of_its_handler(run: Run, cls: Any, earlier: str, me
 @pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.parametrize(("last", "customers"), [("failing", {"job", "failing"}), ("last", {"job"})])
 def test_failed_job_is_reported_once(run: Run, is_async: bool, last: str, customers: set[str]) -> None:
-    """Also the second one, which is not logged."""
+    """Also the second one, which is logged without its traceback."""
     for key in ("ada", "bob"):
         run(lambda key=key: accounts[key].batch.start(last, is_async))  # type: ignore[misc]
     assert messages() == {name: {"job", name} for name in ("job", "first", "left", "right", "failing and caught", last)}

@@ -6,6 +6,9 @@
 
 A letter names the failure or the wait that the command has seen, and does nothing to a later one. So a command may be
 repeated while its letters are queued.
+
+A job that is still a letter is "cancelled" in the store, without its worker. If that has just started it, the usual
+repair follows.
 """
 
 from __future__ import annotations
@@ -13,15 +16,16 @@ from __future__ import annotations
 import asyncio
 import json
 from collections import Counter
-from collections.abc import AsyncIterator
 from typing import Any, NamedTuple
 
 from zmqcluster.commands.command import DONE, FAILED, Options, print_remark, print_text, to_json
+from zmqcluster.commands.job_selection import JobSelection
 from zmqcluster.commands.repair_letters import POLL_S, RepairLetters
 from zmqcluster.durable.indexes.job_search import SavedJob
 from zmqcluster.durable.jobs.host import JOBS_MAX
 from zmqcluster.durable.jobs.record import records_in
 from zmqcluster.durable.jobs.retry import plan_retry
+from zmqcluster.durable.jobs.unstarted import cancel_unstarted
 from zmqcluster.durable.mail.letter import describe
 from zmqcluster.durable.once.reply_rows import WINDOW_S
 from zmqcluster.errors import ConfigError, DecodeError, UsageError
@@ -33,11 +37,13 @@ __all__ = ["JobRepairs"]
 
 BATCH_MAX = 500
 OUTCOMES = {
+    "cancelled": "these jobs had not started, and never will",
     "delivered": "the workers have applied it to each job that had not moved on. List the jobs to see how they fare",
     "queued": "not applied yet. It is stored, and applied when a node runs the worker: see the command mail",
     "refused": "these jobs are unchanged",
     "skipped": "their workers have no room for more unfinished jobs. Run the command again later",
 }
+MOVED_ON = "it has started meanwhile, and has ended, or has got another id from release 0.3: list the jobs again"
 UNSURE = "zmqcluster: the command has ended early, and further repairs may be queued: see the command mail"
 
 
@@ -59,13 +65,15 @@ class JobRepairs:
         self._sent: dict[bytes, Repair] = {}  # by the id of the letter
         self._stored: dict[bytes, Letter] = {}  # at the last look
         self._counts = Counter[str]()
+        self._seen: set[tuple[Key, str]] = set()
 
-    async def run(self, jobs: AsyncIterator[SavedJob]) -> int:
+    async def run(self, selection: JobSelection) -> int:
         """Return the exit code. All jobs are read first, or one that fails again could match again."""
-        seen: set[tuple[Key, str]] = set()
-        async for job in jobs:
-            if (job.key, job.info.id) not in seen:
-                seen.add((job.key, job.info.id))
+        if self._options.repair == "cancel":
+            await self._cancel_unstarted(selection)
+        async for job in selection.held() if self._options.repair == "accept" else selection.saved():
+            if (job.key, job.info.id) not in self._seen:
+                self._seen.add((job.key, job.info.id))
                 await self._add(job)
         try:
             await self._deliver()
@@ -74,6 +82,20 @@ class JobRepairs:
             print_remark(UNSURE)
             raise
         return self._summarize()
+
+    async def _cancel_unstarted(self, selection: JobSelection) -> None:
+        """Replace the letters of the selected jobs. The reading may meet their cancellations, which are letters too."""
+        async for work, job, method in selection.unstarted():
+            repair = Repair(work.key, "cancel", job.id, {})
+            if job.status == "cancelled" and (self._options.id is None or self._counts):
+                continue
+            if await cancel_unstarted(self._store, work.letter, method, now_ms()):
+                self._report(repair, "cancelled")
+            elif job.id in records_in((await self._store.load([work.key]))[0].state):
+                self._seen.add((work.key, job.id))
+                self._unsent.setdefault(work.key, []).append(repair)
+            else:
+                self._report(repair, "refused", MOVED_ON)
 
     async def _add(self, job: SavedJob) -> None:
         options, repair = self._options, self._repair_of(job)
@@ -153,7 +175,8 @@ class JobRepairs:
         if not self._counts:
             print_remark("no job matches")
             return DONE if self._options.id is None else FAILED
-        return DONE if self._counts.keys() == {"delivered" if self._options.timeout else "queued"} else FAILED
+        successes = {"cancelled", "delivered" if self._options.timeout else "queued"}
+        return DONE if self._counts.keys() <= successes else FAILED
 
     def _report(self, repair: Repair, outcome: str, problem: str = "") -> None:
         self._counts[outcome] += 1
@@ -164,7 +187,8 @@ class JobRepairs:
             about = {"kind": kind, "key": key, "id": job_id}
             print(to_json({**about, "repair": command, "outcome": outcome, "problem": problem}))
         else:
-            print_text(f"{key!r}  {job_id}  {command} {outcome}{problem and ': '}{problem}")
+            text = outcome if outcome == "cancelled" else f"{command} {outcome}"
+            print_text(f"{key!r}  {job_id}  {text}{problem and ': '}{problem}")
 
 
 def _parsed(value: str | None) -> Any:

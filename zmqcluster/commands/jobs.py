@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import AsyncIterator
 from dataclasses import asdict
 from functools import partial
+from typing import Any
 
 from zmqcluster.commands.chosen_store import add_store, check_kind, run_with_store
 from zmqcluster.commands.command import (
@@ -26,32 +27,31 @@ from zmqcluster.commands.command import (
     utf_8_text,
 )
 from zmqcluster.commands.job_repairs import JobRepairs
-from zmqcluster.commands.readable_jobs import job_lines
+from zmqcluster.commands.job_selection import ENDED_STATUSES, JobSelection
+from zmqcluster.commands.readable_jobs import ended_fields, ended_lines, job_lines, unstarted_lines
 from zmqcluster.commands.repair_letters import WAIT_S
 from zmqcluster.commands.selection import check_selection
-from zmqcluster.durable.indexes.job_search import (
-    STATUSES,
-    JobFilter,
-    JobSearch,
-    SavedJob,
-    jobs_of_worker,
-    shown_status,
-)
+from zmqcluster.durable.indexes.job_search import STATUSES, UNSTARTED_STATUSES, JobFilter, shown_status
+from zmqcluster.durable.jobs.history import EndedJob
 from zmqcluster.durable.jobs.signals import checked_signal
+from zmqcluster.durable.mail.letter import short_id
 from zmqcluster.errors import ConfigError, UsageError
-from zmqcluster.stores.row_store import RowStore, row_store_of
+from zmqcluster.otp.server.job_info import JobInfo
+from zmqcluster.stores.row_store import row_store_of
 from zmqcluster.stores.sql_rows import now_ms
 from zmqcluster.stores.store import Key, Store
 
 __all__ = ["JOBS"]
 
 REPAIRED_STATUS = {"retry": "failed", "accept": "waiting"}
+ENDED_MAX = 1_000  # in a listing without --status
 
 
 def _configure(options: argparse.ArgumentParser) -> None:
     options.add_argument("kind", type=utf_8_text, help='durable="KIND" of the class')
-    options.add_argument("key", nargs="?", type=utf_8_text, help="key of one worker")
-    options.add_argument("--status", choices=(*STATUSES, "held"), help="only these jobs; waiting is the same as held")
+    options.add_argument("key", nargs="?", type=utf_8_text, help="key of one worker; adds its ended jobs")
+    statuses = (*UNSTARTED_STATUSES, *STATUSES, "held", *ENDED_STATUSES)
+    options.add_argument("--status", choices=statuses, help="only these jobs; waiting is the same as held")
     options.add_argument("--method", type=utf_8_text, help="only the jobs that were started under this name")
     options.add_argument("--signal", type=utf_8_text, help="only the jobs that wait for this signal")
     options.add_argument("--id", type=utf_8_text, help="only this job, with its steps")
@@ -87,10 +87,17 @@ def _perform(options: Options) -> int:
 
 
 def _filter(options: Options) -> JobFilter:
+    has_ended = options.status in ENDED_STATUSES
     try:
-        wanted = JobFilter.of(options.status, options.method, options.signal)
+        wanted = JobFilter.of(None if has_ended else options.status, options.method, options.signal)
     except UsageError as error:
         raise ConfigError(str(error)) from None
+    if has_ended:
+        if options.repair is not None:
+            raise ConfigError(f"a job that is {options.status} cannot be changed")
+        if options.key is None:
+            raise ConfigError(f"jobs that are {options.status} are found by their worker: give its key")
+        return wanted._replace(status=options.status)
     if options.repair == "cancel" and not any((*wanted, options.key, options.id)):
         raise ConfigError("cancel which jobs? give a key, --id, --status, --method or --signal")
     if options.repair == "signal":
@@ -106,48 +113,67 @@ def _filter(options: Options) -> JobFilter:
 async def _with_store(wanted: JobFilter, any_store: Store, options: Options) -> int:
     if (store := await row_store_of(any_store)) is None:
         raise ConfigError(f"{any_store!r} has no jobs: they need the tables of SQLite or PostgreSQL")
-    if await anext(store.states(options.kind), None) is None:
+    has_state = await anext(store.states(options.kind), None) is not None
+    if not has_state and await anext(store.letters(options.kind), None) is None:
         print_remark(f"zmqcluster: {store!r} has no state of the kind {options.kind!r}")
         return FAILED
     changes_all = options.repair is not None and options.key is None and options.id is None
     await check_selection(store, options, options.key, changes_all=changes_all)
     if changes_all:  # it may be a slip: a variable that is empty and not quoted leaves no trace
         print_remark(f"no key is given, so this applies to all workers of the kind {options.kind!r}")
-    jobs = (_held if options.repair == "accept" else _matches)(store, wanted, options)
-    return await (_list(jobs, options) if options.repair is None else JobRepairs(store, options).run(jobs))
+    selection = JobSelection(store, wanted, options, now_ms())
+    return await (_list(selection, options) if options.repair is None else JobRepairs(store, options).run(selection))
 
 
-async def _matches(store: RowStore, wanted: JobFilter, options: Options) -> AsyncIterator[SavedJob]:
-    if options.key is None:
-        jobs = JobSearch(store, options.kind, wanted, now_ms()).jobs()
-    else:
-        key = Key(options.kind, options.key)
-        jobs = jobs_of_worker(store, key, (await store.load([key]))[0].state, wanted)
-    spares_failed = options.repair == "cancel" and wanted.status is None and options.id is None
-    async for job in jobs:
-        if options.id in (None, job.info.id) and not (spares_failed and job.failure):
-            yield job
-
-
-async def _held(store: RowStore, wanted: JobFilter, options: Options) -> AsyncIterator[SavedJob]:
-    """A held job is tried again from time to time, and has another status for that moment. Jobs are repeated."""
-    for status in ("waiting", "interrupted", "running", "waiting"):
-        async for job in _matches(store, wanted._replace(status=status), options):
-            if status == "waiting" or job.record.was_held:
-                yield job
-
-
-async def _list(jobs: AsyncIterator[SavedJob], options: Options) -> int:
-    counts = Counter[str]()
-    async for job in jobs:
+async def _list(selection: JobSelection, options: Options) -> int:
+    listing = Listing(options)
+    async for work, info, _ in selection.unstarted():
+        message_id = short_id(work.letter)
+        listing.add(work.key, info, unstarted_lines(work.key.name, info, message_id), message=message_id)
+    async for job in selection.saved():
         info = job.info if options.id is None else await job.with_steps()
-        counts[shown_status(info.status)] += 1
-        if options.json:
-            print(to_json({"kind": job.key.kind, "key": job.key.name, **asdict(info)}))
-        else:
-            print_text(*job_lines(job.key.name, info))
+        listing.add(job.key, info, job_lines(job.key.name, info))
+    await _list_ended(selection.ended(), listing, options)
+
+    counts = listing.counts
     print_remark(", ".join(f"{count:,} {status}" for status, count in sorted(counts.items())) or "no job matches")
+    if not counts and options.id is not None and options.key is None:
+        print_remark("a job that has ended is found only with the key of its worker")
+    if selection.others_count and options.id is None:
+        print_remark(f"{selection.others_count:,} other stored message(s) may start jobs: see the command mail")
     return DONE if counts or options.id is None else FAILED
+
+
+async def _list_ended(jobs: AsyncIterator[EndedJob], listing: Listing, options: Options) -> None:
+    """Print them by the time of their end. The store has them by id, so more than ENDED_MAX are sorted in parts."""
+    has_more = True
+    while has_more:
+        part = []
+        while len(part) < ENDED_MAX and (job := await anext(jobs, None)) is not None:
+            part.append(job)
+        for job in sorted(part, key=lambda each: each.ended_ms or 0):
+            fields = ended_fields(job)
+            listing.add(Key(options.kind, options.key), job.info, ended_lines(options.key, job.info, fields), **fields)
+        has_more = len(part) == ENDED_MAX
+        if has_more and options.status is None:
+            print_remark(f"only {ENDED_MAX:,} ended jobs are shown: --status done or --status cancelled shows all")
+            return
+
+
+class Listing:
+    """Prints jobs, and counts them by status."""
+
+    def __init__(self, options: Options) -> None:
+        self._is_json = options.json
+        self.counts = Counter[str]()
+
+    def add(self, key: Key, job: JobInfo, lines: list[str], **fields: Any) -> None:
+        """Print the lines of a job, or its JSON with further ``fields``."""
+        self.counts[shown_status(job.status)] += 1
+        if self._is_json:
+            print(to_json({"kind": key.kind, "key": key.name, **asdict(job), **fields}))
+        else:
+            print_text(*lines)
 
 
 JOBS = Command("list the jobs of a kind; retry, cancel, signal or accept them", _configure, _perform)

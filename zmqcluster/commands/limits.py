@@ -34,6 +34,7 @@ from zmqcluster.durable.mail.letter import describe
 from zmqcluster.errors import ConfigError
 from zmqcluster.monitoring.open_work.saved_holder import SavedHolder, read_holders, read_reservations
 from zmqcluster.monitoring.open_work.saved_limit import SavedLimit, limit_name, read_limit
+from zmqcluster.monitoring.open_work.unasked_backlog import READ_MAX, UnaskedBacklog
 from zmqcluster.monitoring.text_table import columns, count, duration
 from zmqcluster.stores.row_store import RowStore, row_store_of
 from zmqcluster.stores.sql_rows import now_ms
@@ -87,10 +88,16 @@ def _setting(text: str) -> tuple[str, Any]:
 async def _with_store(override: Override | None, any_store: Store, options: Options) -> int:
     if (store := await row_store_of(any_store)) is None or (kinds := getattr(store, "kinds", None)) is None:
         raise ConfigError(f"the limits of {any_store!r} cannot be listed: that needs SQLite or PostgreSQL")
-    names = sorted(filter(None, map(limit_name, await kinds())))
-    limits = {name: limit for name in names if (limit := await read_limit(store, name, now_ms())).declared}
+    unasked = UnaskedBacklog(now_ms())
+    await unasked.read(store)
+    limits = {}
+    for name in sorted({*filter(None, map(limit_name, await kinds())), *unasked.starts}):
+        limit = await read_limit(store, name, now_ms())
+        if limit.declared or (name in unasked.starts and override is None):
+            limits[name] = unasked.added_to(limit)
     if options.name is None:
         _print([*limits.values()], options)
+        _print_unasked(unasked)
         return DONE
     if options.name not in limits:
         print_remark(f"zmqcluster: {store!r} has no limit {options.name!r}. It has: {', '.join(limits) or 'none'}")
@@ -99,9 +106,12 @@ async def _with_store(override: Override | None, any_store: Store, options: Opti
         holders = await read_holders(store, options.name, SHOWN_HOLDERS_MAX)
         reserved = await read_reservations(store, options.name, SHOWN_HOLDERS_MAX)
         _print_with_holders(limits[options.name], holders, reserved, options)
+        _print_unasked(unasked, options.name)
         return DONE
     problem = await _change(store, key_of_limit(options.name), override, options.timeout)
-    _print([await read_limit(store, options.name, now_ms())], options)
+    unasked = UnaskedBacklog(now_ms())
+    await unasked.read(store)
+    _print([unasked.added_to(await read_limit(store, options.name, now_ms()))], options)
     print_remark(problem or "the change is in force. What runs is not stopped")
     return FAILED if problem and options.timeout else DONE
 
@@ -135,6 +145,16 @@ def _print(limits: list[SavedLimit], options: Options, **more: Any) -> None:
             print(to_json({**limit._asdict(), "status": limit.status, **more}))
         if limit.is_stalled:
             print_remark(STALLED.format(limit.name))
+
+
+def _print_unasked(unasked: UnaskedBacklog, wanted: str | None = None) -> None:
+    for name, starts_count in sorted(unasked.starts.items()):
+        if wanted in (None, name):
+            print_remark(f"{starts_count:,} in the backlog of {name!r} have not started: see the command jobs")
+    for kind, starts_count in sorted(unasked.unnamed.items()):
+        print_remark(f"{starts_count:,} job(s) of {kind!r} have not started, and are in no backlog yet")
+    if not unasked.is_complete:
+        print_remark(f"only {READ_MAX:,} stored messages were read, so a backlog may be longer")
 
 
 def _row(limit: SavedLimit) -> tuple[str, ...]:

@@ -2,18 +2,26 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Any
 
 from zmqcluster.durable.indexes.job_search import JobFilter, jobs_of_worker, shown_status
+from zmqcluster.durable.jobs.history import EndedJob
 from zmqcluster.durable.jobs.listing import info_of, info_of_failed, inline_rows, with_steps
 from zmqcluster.durable.jobs.record import FAILED, JOBS, FailedJob, records_in, row_range
+from zmqcluster.errors import DecodeError
+from zmqcluster.monitoring.masking import masked
+from zmqcluster.monitoring.readable_state import readable_value, shown
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.stores.store import Key, Store
 
-__all__ = ["job_lines", "jobs_with_rows", "jobs_with_steps", "readable_jobs"]
+__all__ = [
+    "ended_fields", "ended_lines", "job_lines", "jobs_with_rows", "jobs_with_steps", "readable_jobs", "unstarted_lines",
+]
 
+RESULT_LENGTH_MAX = 200  # in the text; --json has it whole
 LAST_MS = 253_402_300_799_000  # that a datetime can have
 
 
@@ -59,6 +67,45 @@ def job_lines(key: str, job: JobInfo) -> list[str]:
     details = [job.problem, job.error_type and f"{job.error_type}: {job.error}"]
     details += [f"before a retry, {_time(at_ms)}: {name}: {text}" for at_ms, name, text in job.earlier_errors]
     details += [f"{_time(step.at_ms)}  {step.status:9}  {step.name!r}" for step in job.steps]
+    return _lines(key, job, facts, details)
+
+
+def unstarted_lines(key: str, job: JobInfo, message_id: str) -> list[str]:
+    """As ``job_lines``, for a job that is still a letter."""
+    facts = ["not started", f"message {message_id}"]
+    if job.status != "cancelled":
+        facts.append(f"due {_time(job.wake_ms or job.started_ms)}")
+    return _lines(key, job, facts, [job.problem])
+
+
+def ended_fields(job: EndedJob) -> dict[str, Any]:
+    """Return what the JSON of an ended job has beside its JobInfo. Secrets in its result are masked."""
+    fields: dict[str, Any] = {"ended_ms": job.ended_ms}
+    if job.result is not None:
+        try:
+            fields["result"] = shown(masked(readable_value(job.result)))
+        except (DecodeError, TypeError, ValueError, RecursionError) as error:  # its text may show a secret
+            fields["result"] = f"<unreadable: {type(error).__name__}>"
+    return fields
+
+
+def ended_lines(key: str, job: JobInfo, fields: dict[str, Any]) -> list[str]:
+    """As ``job_lines``, for a job that has ended, with its ``ended_fields``."""
+    facts = ["its times were not kept"]
+    if fields["ended_ms"] is not None:
+        began = f"started {_time(job.started_ms)}" if job.attempt else "never ran"
+        facts = [began, f"ended {_time(fields['ended_ms'])}", f"attempts: {job.attempt}"]
+    details = []
+    if job.error_type:
+        place = f" of step {job.step!r}, failed tries: {job.tries}" if job.step else ""
+        details.append(f"last error{place}: {job.error_type}: {job.error}")
+    if "result" in fields:
+        text = json.dumps(fields["result"], ensure_ascii=False)
+        details.append(f"result: {text[:RESULT_LENGTH_MAX]}{'...' * (len(text) > RESULT_LENGTH_MAX)}")
+    return _lines(key, job, facts, details)
+
+
+def _lines(key: str, job: JobInfo, facts: list[str], details: list[str]) -> list[str]:
     head = f"{key!r}  {job.id}  {job.name}  {shown_status(job.status)}  {', '.join(facts)}"
     return [head, *(f"    {each}" for each in details if each)]
 

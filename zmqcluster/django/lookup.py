@@ -8,6 +8,7 @@ from typing import cast
 from zmqcluster.core import DEFAULT_TIMEOUT_S
 from zmqcluster.django.records import Record
 from zmqcluster.django.worker import KIND
+from zmqcluster.durable.jobs.unstarted import cancelled_letter, is_cancellation
 from zmqcluster.durable.mail.letter import body_of
 from zmqcluster.durable.state.state_format import decode_state
 from zmqcluster.durable.state.state_writer import current_writer
@@ -47,6 +48,9 @@ async def _in_inbox(key: Key) -> Found:
 
 
 def request_in(letter: Letter) -> Record | None:
-    """Return the request of the task that a letter brings; None for any other letter."""
-    body = body_of(letter)
+    """Return the request of the task that a letter brings; None for any other letter.
+
+    A task that the command ``jobs`` has cancelled is still found, until a node records that.
+    """
+    body = body_of(cancelled_letter(letter) if is_cancellation(letter) else letter)
     return body.decoded_arguments()[0][0] if body.method == "accept" else None

@@ -137,10 +137,20 @@ def report_job_failure(error: BaseException, step_names: list[str], log: Callabl
     def report() -> None:
         if step_scope is not None:
             step_scope.activate()
-        log()
+        _log_without_duplicate(log)
         report_failure(error)
 
     copy_context().run(report)
+
+
+def _log_without_duplicate(log: Callable[[], None]) -> None:
+    """Sentry would not recognise a line without the exception as the failure that is reported next."""
+    if not _is_initialised():
+        log()
+        return
+    with sys.modules["sentry_sdk"].new_scope() as scope:
+        scope.add_event_processor(lambda event, _: event if "exception" in event else None)
+        log()
 
 
 def _scope_class() -> type[Scope] | None:

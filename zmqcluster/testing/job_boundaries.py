@@ -72,7 +72,7 @@ class JobBoundaries:
         elif ended:
             place = f"after {ended[0]} has ended, and before its outcome is saved"
             self.boundaries.append(Boundary("kill before", commit.number, place))
-        for worker, job_id, (method, status, value) in ends:
+        for worker, job_id, (method, status, value, *_) in ends:
             details = [decode(value)] if status == "done" else value or []
             self.outcomes[self._name(worker, job_id, method)] = (status, *details)
             if status == "failed":
@@ -138,5 +138,4 @@ def _rows_of_jobs(change: Change) -> Iterator[tuple[str, bytes, bytes]]:
 def _ends(change: RowChange) -> Iterator[tuple[str, Outcome]]:
     for collection, key, row in change.rows.written:
         if collection == ENDED and row is not None:
-            fields: Any = decode(row)
-            yield key[8:].decode(), Outcome(*fields)
+            yield key[8:].decode(), Outcome.of(row)

@@ -1,14 +1,20 @@
 """The command ``jobs``, with the workers that see its repairs."""
 
 import asyncio
+import json
 from types import SimpleNamespace
 
 import pytest
 
-from tests.support.checkouts import ERROR, KIND, PLANS, Checkout, listed, run_checkouts, start, world
+import zmqcluster as zc
+from tests.support.checkouts import ERROR, KIND, PLANS, Checkout, checkouts, listed, run_checkouts, start, world
 from tests.support.running import run
 from zmqcluster.commands import chosen_store, job_repairs, jobs
+from zmqcluster.commands.readable_jobs import ended_fields
+from zmqcluster.core import encode
 from zmqcluster.durable.jobs import host
+from zmqcluster.durable.jobs.history import EndedJob
+from zmqcluster.durable.jobs.unstarted import cancel_unstarted
 from zmqcluster.runtime.wall_clock import wall_clock
 
 
@@ -123,3 +129,70 @@ def test_jobs_whose_method_is_gone_are_cancelled_and_failed_ones_only_by_name(sh
 def test_wrong_arguments_change_nothing(shop, wrong):
     shop.start("failed")
     assert shop.jobs(*wrong.split()) == 2 and len(world.charges) == 1
+
+
+def enqueue(terminal, **delays_s):
+    """Store the start of a job for each key, while no node runs the workers."""
+
+    async def main():
+        for key, delay_s in delays_s.items():
+            await checkouts[key].pay.start.enqueue.after(delay_s)("done")
+
+    run(main, store=terminal.stores["shop"])
+
+
+def test_starts_that_are_letters_are_listed_and_cancelled_without_a_node(shop, terminal):
+    enqueue(terminal, first=0, second=0, later=3_600, last=3_600)
+    assert shop.jobs("--timeout", "0") == 0 and terminal.err == "2 delayed, 2 pending\n"
+    assert shop.jobs("later", "--json", "--timeout", "0") == 0
+    job = json.loads(terminal.out)
+    assert (job["name"], job["status"], job["attempt"]) == ("pay", "delayed", 0)
+    assert shop.jobs("--cancel", "--method", "other", "--timeout", "1") == 0 and "no job matches" in terminal.err
+    for selection in (["--id", job["id"]], ["first"], ["--status", "delayed"]):
+        assert shop.jobs(*selection, "--cancel", "--timeout", "1") == 0 and terminal.err.count("1 cancelled") == 1
+    assert shop.jobs("--timeout", "0") == 0 and terminal.err == "3 cancelled, 1 pending\n"
+
+    assert shop.jobs("later", "--id", job["id"]) == 0 and "cancelled  never ran" in terminal.out
+    assert shop.jobs("second") == 0 and terminal.err == "1 done\n"
+    assert terminal.lines("mail", "--json", store="shop") == []
+
+
+def test_held_starts_are_listed_with_their_problem_and_cancelled(shop, terminal, monkeypatch):
+    enqueue(terminal, stuck=0)
+    enqueue(terminal, stuck=0)
+    monkeypatch.delattr(Checkout, "pay.start")
+    assert shop.jobs("--status", "held") == 0 and terminal.err == "2 held\n" and "NoSuchMethod" in terminal.out
+    assert shop.jobs("--status", "held", "--cancel") == 0
+    assert shop.jobs("stuck", "--status", "cancelled") == 0 and terminal.out.count("never ran") == 2
+
+
+def test_a_start_that_its_worker_takes_first_is_cancelled_as_a_job(shop, terminal, monkeypatch):
+    async def cancel_late(*arguments):
+        await asyncio.sleep(100)
+        return await cancel_unstarted(*arguments)
+
+    run(lambda: checkouts["quick"].pay.start.enqueue.after(60)("sleeping"), store=terminal.stores["shop"])
+    monkeypatch.setattr(job_repairs, "cancel_unstarted", cancel_late)
+    assert shop.jobs("--status", "delayed", "--cancel") == 0 and "cancel delivered" in terminal.out
+    assert shop.serve() == []
+
+
+def test_ended_jobs_are_shown_by_their_key(shop, terminal, monkeypatch):
+    shop.start("failed", "failed", "done", key="k")
+    assert shop.jobs("k", "--status", "failed", "--json") == 0
+    retried, discarded = (json.loads(line)["id"] for line in terminal.out.splitlines())
+    world.is_down = False
+    assert shop.jobs("k", "--id", retried, "--retry") == shop.jobs("k", "--id", discarded, "--cancel") == 0
+    assert shop.jobs("k") == 0 and terminal.err == "1 discarded, 2 done\n"
+    assert shop.jobs("k", "--id", retried) == 0 and "attempts: 2" in terminal.out and ERROR in terminal.out
+    assert shop.jobs() == 0 and terminal.err == "no job matches\n"
+    assert shop.jobs("--status", "done") == shop.jobs("k", "--status", "done", "--cancel") == 2
+    monkeypatch.setattr(jobs, "ENDED_MAX", 1)
+    assert shop.jobs("k") == 0 and terminal.out.count("'k'") == 1 and "--status done" in terminal.err
+    assert shop.jobs("k", "--status", "done") == 0 and terminal.err == "2 done\n"
+
+
+def test_secrets_in_a_result_are_masked():
+    result = encode({"receipt": 7, "api_key": "hunter2", "url": "https://ann:hunter2@example.org"})
+    fields = ended_fields(EndedJob(zc.JobInfo("1", "pay", "done", 1, 1), "pay", 2, result))
+    assert fields["result"]["receipt"] == 7 and "hunter2" not in str(fields)

@@ -110,3 +110,15 @@ def test_jobs_end_after_an_export_with_their_limits(command, terminal, sort):
     assert command("printers --set running=1", store="copy") == command(store="copy", after_s=60) == 0
     assert rows(terminal)[:2] == ["desks idle 0 0", "printers idle 0 0"]
     assert terminal.lines("jobs", KIND, "--json", store="copy") == []
+
+
+def test_work_that_is_still_a_letter_counts_for_the_backlog_without_a_node(command, terminal):
+    async def enqueue():
+        for key in "abc":
+            await reports[key].write.start.enqueue()
+        await reports["d"].write.start.enqueue.after(3_600)()
+
+    assert command(children=[], first=enqueue) == 0 and "3 in the backlog of 'desks' have not started" in terminal.err
+    assert rows(terminal)[0] == "desks active 2 6"
+    assert command(after_s=60) == 0 and (rows(terminal)[0], terminal.err) == ("desks active 2 6", "")
+    assert command(children=[], first=enqueue, store="new") == 0 and rows(terminal) == ["desks stalled 0 3"]

@@ -12,9 +12,10 @@ index is withdrawn during a search, a scan begins again: it repeats jobs, and mi
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
-from typing import Any, NamedTuple, cast
+from functools import partial
+from typing import Any, NamedTuple, TypeVar, cast
 
 from zmqcluster.durable.commit.pending_rows import LIFE
 from zmqcluster.durable.indexes.catalog import Catalog, read_catalog
@@ -30,6 +31,7 @@ from zmqcluster.durable.indexes.server_entries import (
 )
 from zmqcluster.durable.jobs.listing import info_of, info_of_failed, job_rows, with_steps
 from zmqcluster.durable.jobs.record import FAILED, JOBS, FailedJob, JobRecord, records_in
+from zmqcluster.durable.jobs.unstarted import Unstarted, unstarted_work
 from zmqcluster.durable.rows.collection import RowReader
 from zmqcluster.durable.state.state_format import entry_of
 from zmqcluster.durable.state.state_writer import current_writer
@@ -42,13 +44,14 @@ from zmqcluster.stores.row_store import Page, RowStore, row_store_of
 from zmqcluster.stores.store import Key, Saved, Store
 
 __all__ = [
-    "ALL_IDS", "STATUSES", "JobFilter", "JobIndex", "JobSearch", "SavedJob",
+    "ALL_IDS", "STATUSES", "UNSTARTED_STATUSES", "JobFilter", "JobIndex", "JobSearch", "SavedJob",
     "find_jobs", "jobs_of_worker", "shown_status",
 ]
 
 log = logging.getLogger("zmqcluster.durable")
 
 STATUSES = ("failed", "interrupted", "retrying", "running", "sleeping", "suspended", "waiting")  # in the index's order
+UNSTARTED_STATUSES = ("pending", "delayed", "parked")  # only a start that is still a letter has one of these
 ALL_IDS = (b"", b"\x80")  # the range of the keys of failed jobs, which are ASCII
 AFTER_ALL = b"\xff" * (2 * HASH_BYTES + 1)  # after a prefix, it sorts behind all keys that have this prefix
 SKEW_MS = 300_000  # a running job is due by the clock of its host, which may be ahead
@@ -63,6 +66,7 @@ START: Position = (b"", "")
 RUNNING = status_prefix("running")
 SCANNED = b"\xff"
 
+T = TypeVar("T")
 Visit = tuple[Position, Saved]
 JobPage = tuple[list[tuple[str, JobInfo]], Position | None]  # with the keys of their workers; None after the last page
 
@@ -82,8 +86,9 @@ class JobFilter(NamedTuple):
     @classmethod
     def of(cls, status: str | None, method: str | None = None, signal: str | None = None) -> JobFilter:
         """Return the filter for a user's arguments. Raises UsageError."""
-        if status not in (None, "held", *STATUSES):
-            raise UsageError(f"the status of a job is one of {', '.join(STATUSES)} (or held), not {status!r:.80}")
+        statuses = (*UNSTARTED_STATUSES, *STATUSES)
+        if status not in (None, "held", *statuses):
+            raise UsageError(f"the status of a job is one of {', '.join(statuses)} (or held), not {status!r:.80}")
         for what, name in (("method", method), ("signal", signal)):
             if name is not None and not (isinstance(name, str) and name):
                 raise UsageError(f"jobs are found by the name of a {what}, a str, not by {name!r:.80}")
@@ -91,9 +96,14 @@ class JobFilter(NamedTuple):
 
     @property
     def statuses(self) -> list[str]:
-        """The statuses that a matching job can have."""
+        """The statuses that a matching job can have in a state."""
         impossible = () if self.signal is None else ("failed", "running")
         return [each for each in STATUSES if self.status in (None, each) and each not in impossible]
+
+    @property
+    def may_be_unstarted(self) -> bool:
+        """Whether a job that is still a letter can match."""
+        return self.signal is None and self.status in (None, *UNSTARTED_STATUSES, "retrying", "waiting", "cancelled")
 
     @property
     def indexed_methods(self) -> tuple[str, ...]:
@@ -237,7 +247,7 @@ class JobSearch:
     async def visits(self, after: Position) -> AsyncIterator[Visit]:
         """Iterate over the states that may have a match. Another search can continue after each."""
         store = await row_store_of(self._store)
-        if store is None:
+        if store is None or not self._wanted.statuses:
             return
         if self._may_use_index and after[0] != SCANNED and isinstance(store, IndexStore):
             with suppress(IndexNotReady):
@@ -284,7 +294,15 @@ class JobSearch:
 
 
 async def find_jobs(kind: str, wanted: JobFilter) -> AsyncIterator[tuple[str, JobInfo]]:
-    """Iterate over jobs and the keys of their workers: from this node's store, or through a host if it has none."""
+    """Iterate over jobs and the keys of their workers: from this node's store, or through a host if it has none.
+
+    Only the store shows the jobs that are still letters. They come first, so one that starts meanwhile is not missed.
+    """
+    if node().store is None and wanted.status in UNSTARTED_STATUSES:
+        raise UsageError(f"{wanted.status} jobs are read from the store, and this node has none")
+    if node().store is not None and wanted.may_be_unstarted:
+        async for each in _unstarted_jobs(kind, wanted):
+            yield each
     after: Position | None = START
     while after is not None:
         if node().store is None:
@@ -295,16 +313,38 @@ async def find_jobs(kind: str, wanted: JobFilter) -> AsyncIterator[tuple[str, Jo
             yield each
 
 
+async def _unstarted_jobs(kind: str, wanted: JobFilter) -> AsyncIterator[tuple[str, JobInfo]]:
+    work, later = await _with_retry(partial(_first_unstarted, kind))
+    while work is not None:
+        info = work.info(work.job_name)
+        if info.name and info.status != "cancelled" and wanted.matches(info):
+            yield work.key.name, info
+        work = await anext(later, None)
+
+
+async def _first_unstarted(kind: str) -> tuple[Unstarted | None, AsyncIterator[Unstarted]]:
+    """Return the first letter to a kind, and an iterator over the others."""
+    writer = current_writer()
+    writer.check_stores()
+    works = unstarted_work(writer.row_store, kind, writer.clock.unix_ms())
+    has_mail = await row_store_of(writer.store) is not None
+    return await anext(works, None) if has_mail else None, works
+
+
 async def _page(kind: str, wanted: JobFilter, after: Position) -> JobPage:
     writer = current_writer()
     writer.check_stores()
     search = JobSearch(writer.store, kind, wanted, writer.clock.unix_ms())
+    return await _with_retry(partial(_read, search, after))
+
+
+async def _with_retry(read: Callable[[], Awaitable[T]]) -> T:
     try:
-        return await _read(search, after)
+        return await read()
     except TimeoutError:
         raise
     except OSError:  # an idle connection fails once after a restart of the database
-        return await _read(search, after)
+        return await read()
 
 
 async def _read(search: JobSearch, after: Position) -> JobPage:

@@ -16,6 +16,7 @@ remains after its end. A *signal* is a value that is sent to a job by name.
     command_types.pyi  the types of their commands
     listing.py         descriptions of jobs and their steps, for programs and people
     unstarted.py       the starts that are still letters, and other work that no worker has taken up
+    history.py         descriptions of the jobs that have ended
     record.py          the stored form of a job, and its transitions
 
     host.py            the side of the server: begins attempts, saves steps, and commits how an attempt has ended

@@ -66,7 +66,7 @@ __all__ = [
 
 log = logging.getLogger("zmqcluster.durable")
 
-FAILED = "%s %r: the job %s (%s) has failed, and is kept for a retry. Such errors are not logged again for a minute"
+FAILED = "%s %r: the job %s (%s) has failed, and is kept for a retry: %s: %r"
 NOT_TAKEN = "no job {0} has taken the signal {1!r}: it has ended, or that wait has had its signal or its timeout"
 
 P = ParamSpec("P")
@@ -175,6 +175,13 @@ class JobMethod(JobFunction, Generic[P, R_co]):
         except Exception as error:
             raise ConfigError(f"limit= of {self.function.__qualname__} fails for its arguments: {error!r}") from error
 
+    def limit_name_for(self, encoded: bytes) -> str:
+        """Return the name of the limit for these arguments, or "" if only the job's worker can tell."""
+        try:
+            return self.terms_for(encoded).limit
+        except (ConfigError, DecodeError):
+            return ""
+
     # --- the process of an attempt
 
     async def _take_permit(self, attempt: Attempt, encoded: bytes, record: JobRecord | None) -> Permits | None:
@@ -224,7 +231,7 @@ class JobMethod(JobFunction, Generic[P, R_co]):
                 if steps.unawaited:
                     await check_all_awaited(steps.unawaited)
                 encoded = encode_bounded("the result of the job {}", self.name, result)
-                ending: Outcome | Failure = new_tuple(Outcome, self.name, "done", encoded)
+                ending: Outcome | Failure = Outcome(self.name, "done", encoded, 0, None, 0, steps.last_error)
             except BaseException as error:
                 failure = self._failure_of(steps, error)
                 if failure is None:
@@ -267,8 +274,9 @@ class JobMethod(JobFunction, Generic[P, R_co]):
         names = steps.failed_steps(error)
 
         def log_failure() -> None:
-            if attempt.writer.may_log((attempt.kind, self.name, error_type)):
-                log.error(FAILED, *attempt.key, self.name, attempt.id, exc_info=error)
+            has_traceback = attempt.writer.may_log((attempt.kind, self.name, error_type))
+            about = (*attempt.key, self.name, attempt.id, error_type, text)
+            log.error(FAILED, *about, exc_info=error if has_traceback else None)
 
         report_job_failure(error, names, log_failure)
         return _ending_for(steps, error, error_type, text, names)
@@ -331,8 +339,8 @@ def _calls_of(job: JobMethod[..., Any], name: str) -> list[CallMethod[..., Any]]
             raise UsageError(NOT_TAKEN.format(job.name, name))
         return is_taken
 
-    def cancel_call(server: Any, job_id: str | None = None) -> None:
-        commands.cancel(server._saved, job.name, job_id)
+    def cancel_call(server: Any, job_id: str | None = None) -> Any:
+        return commands.cancel_for_caller(server, job.name, job_id)
 
     def accept_call(server: Any, job_id: str | None = None) -> bool:
         return commands.accept(server._saved, job.name, job_id)
@@ -357,6 +365,8 @@ def _calls_of(job: JobMethod[..., Any], name: str) -> list[CallMethod[..., Any]]
     checks: dict[str, Callable[..., None]] = {"start": check_start, "signal": commands.check_signal}
     for command, call in calls.items():  # the sender of a letter runs these, because it gets no reply
         vars(call)["check_values"] = checks.get(command, commands.check_job_id)
+    if job.limit is not None:
+        vars(start_call)["limit_name"] = job.limit_name_for
     return [CallMethod(named(f"{name}.{command}", call), raises=REFUSED) for command, call in calls.items()]
 
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import inspect
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any
 
@@ -37,15 +37,28 @@ from zmqcluster.durable.jobs.record import (
 )
 from zmqcluster.durable.jobs.retry import reopen_failed
 from zmqcluster.durable.jobs.signals import EARLY_MAX, checked_signal
+from zmqcluster.durable.jobs.unstarted import (
+    REPAIR,
+    Unstarted,
+    cancel_unstarted,
+    cancelled_letter,
+    find_letter,
+    is_cancellation,
+    job_id_of,
+    may_be_letter,
+)
+from zmqcluster.durable.mail.inbox import MISFITS, Delivery, Inbox, MailHint
 from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.saved_state import SavedState
-from zmqcluster.errors import ConfigError, DecodeError, EncodeError, TooManyJobs, UsageError
+from zmqcluster.errors import ConfigError, DecodeError, EncodeError, NotSaved, Refusal, TooManyJobs, UsageError
 from zmqcluster.otp.server.job_info import JobInfo
+from zmqcluster.runtime.process import send
+from zmqcluster.stores.row_store import Letter
 
 __all__ = [
     "CANCEL", "LIST", "OWN_METHODS", "REFUSED", "REPAIR",
-    "accept", "add_durable_methods", "cancel", "check_job_id", "check_signal", "discard", "is_repair", "retry",
-    "signal",
+    "accept", "add_durable_methods", "cancel", "cancel_for_caller", "check_job_id", "check_signal", "discard",
+    "is_repair", "retry", "signal",
 ]
 
 log = logging.getLogger("zmqcluster.durable")
@@ -53,7 +66,6 @@ log = logging.getLogger("zmqcluster.durable")
 # Typed methods, under names that no attribute can have.
 CANCEL = "@job cancel"
 LIST = "@job list"
-REPAIR = "@job repair"
 
 REFUSED = (ConfigError, DecodeError, EncodeError, TooManyJobs, UsageError)  # these have changed nothing
 SIGNAL_VALUE = "the value of the signal {!r}"
@@ -84,6 +96,49 @@ def cancel(state: SavedState, method: str | None, job_id: str | None = None) -> 
         host.end(job, Outcome(job.name, "cancelled"), host.attempts.get(job.id))
     host.on_change()
     return bool(jobs)
+
+
+def cancel_for_caller(server: Any, method: str, job_id: str | None) -> Coroutine[Any, Any, None] | None:
+    """As ``cancel``, but an id also reaches a start that is still a letter. Only for that, return a coroutine."""
+    state = server._saved
+    if cancel(state, method, job_id) or job_id is None or not may_be_letter(job_id):
+        return None
+    return _cancel_start(state, method, job_id)
+
+
+async def _cancel_start(state: SavedState, method: str, job_id: str) -> None:
+    """Replace the letter of a job. The server handles no letter meanwhile, so the job cannot start unnoticed."""
+    writer = state.writer
+    now_ms = writer.clock.unix_ms()
+    try:
+        letter = await find_letter(writer.row_store, state.store_key, job_id)
+        name = "" if letter is None else Unstarted.of(letter, now_ms).job_name
+        if letter is not None and name and _is_of_method(state.fields.cls, name, method):
+            await cancel_unstarted(writer.row_store, letter, name, now_ms)
+            send(state.pid, MailHint())
+        elif not await state.is_current():  # a later instance may have started the job
+            raise Refusal(NotSaved(*state.store_key))
+    except OSError:
+        raise Refusal(NotSaved(*state.store_key)) from None
+
+
+async def _record_cancellation(server: Any, cancellation: Letter) -> None:
+    """Handle a cancelled letter, but give its job an outcome instead of a start.
+
+    Its handler runs because it may do more than start the job, and because it records an idempotency key.
+    """
+    state = server._saved
+    try:
+        handler = Delivery(state, cancelled_letter(cancellation)).handler(server)
+    except MISFITS:  # the letter was held
+        pass
+    else:
+        reply = handler()
+        if inspect.iscoroutine(reply):
+            await reply
+    host = state.feature(ServerJobs)
+    host.end_unstarted(cancellation.sender.name, job_id_of(cancellation))
+    host.on_change()
 
 
 def signal(state: SavedState, method: str | None, name: str, value: object = None, job_id: str | None = None) -> bool:
@@ -203,6 +258,9 @@ async def _repair(
     if not isinstance(command, str) or command not in REPAIRS:
         raise UsageError(f"this release has no repair {command!r:.80} of a job")
     state = server._saved
+    inbox = state.find(Inbox)
+    if inbox is not None and inbox.running is not None and is_cancellation(inbox.running.letter):
+        return await _record_cancellation(server, inbox.running.letter)
     function = REPAIRS[command]
     check_id(job_id)
     try:
@@ -222,8 +280,8 @@ async def _repair(
     return await reply if inspect.iscoroutine(reply) else reply
 
 
-def _cancel(server: Any, name: str, job_id: str | None) -> None:
-    cancel(server._saved, name, job_id)
+def _cancel(server: Any, name: str, job_id: str | None) -> Any:
+    return cancel_for_caller(server, name, job_id)
 
 
 def _list(server: Any, name: str) -> list[JobInfo]:

@@ -49,6 +49,7 @@ from zmqcluster.durable.jobs.record import (
     FailedJob,
     Job,
     JobRecord,
+    LastError,
     Outcome,
     StepRecord,
     decode_name,
@@ -68,6 +69,8 @@ from zmqcluster.durable.jobs.suspects import (
     is_trial,
     queue_delay_ms,
 )
+from zmqcluster.durable.jobs.unstarted import is_cancellation, job_id_of
+from zmqcluster.durable.mail.inbox import Inbox
 from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.feature import Feature
 from zmqcluster.durable.state.saved_state import ASLEEP, SavedState, own_server
@@ -76,7 +79,7 @@ from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.durable.state.workers_interface import NODE_WORKERS
 from zmqcluster.errors import ConfigError, Refusal, TooManyJobs, UsageError
 from zmqcluster.runtime.overload import report_overload
-from zmqcluster.stores.row_store import Stage
+from zmqcluster.stores.row_store import Letter, Stage
 
 __all__ = ["HOST_METHODS", "JOBS_MAX", "RESULT", "WAKE", "WATCH", "ServerJobs", "check_store", "named"]
 
@@ -138,6 +141,7 @@ class ServerJobs(Feature):
     """The jobs of one running server that has or had a job."""
 
     _has_warned = False  # of the number of its jobs
+    _starter_id = b""  # of the last letter whose handler has started a job
 
     def __init__(self, state: SavedState) -> None:
         self._state = state
@@ -255,6 +259,10 @@ class ServerJobs(Feature):
         """Add a job to the running handler's change; return its id."""
         state = self._state
         now_ms = state.writer.clock.unix_ms()
+        letter = self._starting_letter()
+        if letter is not None and is_cancellation(letter):  # ``end_unstarted`` follows
+            self._starter_id = letter.id
+            return job_id_of(letter)
         self.check_room()
         terms = None if function.limit is None else function.terms_for(arguments)
         if terms is not None and self._limits.why_unusable(terms.limit, state.store_key.kind):
@@ -264,7 +272,11 @@ class ServerJobs(Feature):
 
         count = state.extra_fields.get(COUNT, 0) + 1
         state.extra_fields[COUNT] = count
-        job_id = hash64(f"{rows.life} {count} {now_ms}".encode()).to_bytes(8).hex()  # a restore repeats the count
+        if letter is None:
+            job_id = hash64(f"{rows.life} {count} {now_ms}".encode()).to_bytes(8).hex()  # a restore repeats the count
+        else:
+            self._starter_id = letter.id
+            job_id = job_id_of(letter)
         job = Job.start(state.extra_fields, job_id, function.name, now_ms, needs_permit=terms is not None)
         self.put_row(job, b"", arguments)
         if self._is_observed:
@@ -282,6 +294,13 @@ class ServerJobs(Feature):
             state.agenda.plan(recheck_ms)
         self.on_change(job_id)
         return job_id
+
+    def _starting_letter(self) -> Letter | None:
+        """Return the letter whose handler is running, unless that has started a job already."""
+        inbox = self._state.find(Inbox)
+        if inbox is None or inbox.running is None or inbox.running.letter.id == self._starter_id:
+            return None
+        return inbox.running.letter
 
     def resume_soon(self, job: Job) -> None:
         """Resume a job that has no attempt: with this commit, unless the server is ending."""
@@ -544,7 +563,8 @@ class ServerJobs(Feature):
         """Replace a job by its outcome. A failed job keeps its record and its steps, so that it can be retried."""
         state = self._state
         writes = state.pending_rows().writes()
-        outcome = Outcome(job.name, "failed", ending[:2]) if isinstance(ending, Failure) else ending
+        now_ms = self._now_ms()
+        outcome = _outcome_of(job, ending, now_ms)
         job.finish(state.extra_fields)
         if self._is_observed:
             self._observer._on_job_ended(ending, attempt)
@@ -554,7 +574,7 @@ class ServerJobs(Feature):
             self._wake_waiters(job)
             warn_of_unreceived(state, job, outcome.status, attempt)
         if isinstance(ending, Failure):
-            keep_failed(state, job.id, FailedJob(job, self._now_ms(), **ending._asdict()))
+            keep_failed(state, job.id, FailedJob(job, now_ms, **ending._asdict()))
         else:
             if job.has_stored_rows:
                 writes.delete_range(JOBS, *row_range(job.id))
@@ -562,6 +582,13 @@ class ServerJobs(Feature):
                 tell_cancelled(state, job)
         self.outcomes.write(writes, job.id, outcome)
         writes.callbacks.append(partial(self._on_end_committed, job.id, outcome))
+
+    def end_unstarted(self, name: str, job_id: str) -> None:
+        """Add the outcome of a job that was cancelled while it was a letter. It has asked for no permit."""
+        job = Job.start(self._state.extra_fields, job_id, name, self._now_ms(), needs_permit=True)
+        if self._is_observed:
+            job.set_title(self._observer._job_title())
+        self.end(job, Outcome(name, "cancelled"), None)
 
     def _wake_waiters(self, job: Job) -> None:
         """Wake the suspended jobs that await this one's result, when its end is committed."""
@@ -623,6 +650,22 @@ class ServerJobs(Feature):
                 attempt.adopt(self._state)
             else:
                 attempt.stop()
+
+
+def _outcome_of(job: Job, ending: Outcome | Failure, now_ms: int) -> Outcome:
+    """Return the outcome of a job with its history."""
+    if isinstance(ending, Failure):
+        step = ending.steps[0].decode(errors="replace") if ending.steps else ""
+        failure = LastError(now_ms, step, ending.tries_count, ending.error_type, ending.text)
+        ending = Outcome(job.name, "failed", ending[:2], last_error=failure)
+    error = ending.last_error
+    recorded = None if job.is_plain or ending.status == "failed" else job.last_error
+    if recorded is not None and (error is None or recorded.at_ms > error[0]):
+        error = recorded
+    name = job.name
+    title = "" if job.is_plain or job.shown_name == name else job.shown_name
+    error_fields = None if error is None else tuple(error)
+    return Outcome(name, ending.status, ending.value, job.started_ms, now_ms, job.attempt, error_fields, title)
 
 
 # --- the typed methods that a class with jobs gets. An attempt names itself by the job's id and its own number.

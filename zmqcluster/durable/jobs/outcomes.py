@@ -2,9 +2,10 @@
 
 All three commit with the end of the job.
 
-The outcome is the result or the error, which callers wait for. Outcomes are rows, in generations. The previous
-generation is kept until the current one is KEPT_MS old. The node's sweep measures that time once it has marked the
-server. Until then the next job that ends does so, by the wall clock, because a short-lived node never sweeps.
+The outcome is the result or the error, which callers wait for, and the job's history. Outcomes are rows, in
+generations. The previous generation is kept until the current one is KEPT_MS old. The node's sweep measures that time
+once it has marked the server. Until then the next job that ends does so, by the wall clock, because a short-lived node
+never sweeps.
 
 A failed job is also kept whole, until it is retried, is discarded or expires. It is a row, beside the rows of its
 steps. The state only counts such jobs.
@@ -41,6 +42,7 @@ from zmqcluster.durable.jobs.record import (
     row_range,
 )
 from zmqcluster.durable.jobs.signals import signal_of
+from zmqcluster.durable.jobs.unstarted import find_letter, may_be_letter
 from zmqcluster.durable.mail.inbox import MailHint
 from zmqcluster.durable.mail.letter import CLOCK, new_body, new_letter
 from zmqcluster.durable.rows.collection import key_after, reader_of
@@ -57,8 +59,8 @@ from zmqcluster.stores.store import Key
 
 __all__ = [
     "KEPT_MS", "POLL_S", "TELL_END", "UNKNOWN", "Outcomes",
-    "discard_failed", "find_failed", "hint_own_inbox", "is_removed", "keep_failed", "keep_s_of", "outcome_key",
-    "remove_failed", "tell_cancelled", "warn_of_unreceived", "warn_of_unusable_handler",
+    "discard_failed", "find_failed", "hint_own_inbox", "is_removed", "keep_failed", "keep_s_of", "kept_generations",
+    "outcome_key", "remove_failed", "tell_cancelled", "warn_of_unreceived", "warn_of_unusable_handler",
 ]
 
 log = logging.getLogger("zmqcluster.durable")
@@ -84,6 +86,14 @@ ENDS_WITHOUT_SIGNAL = {
 
 def outcome_key(generation: int, job_id: str = "") -> bytes:
     return generation.to_bytes(8) + job_id.encode()
+
+
+def kept_generations(entry: list[int] | None) -> list[int]:
+    """Return the generations that may have outcomes, the current one first. ``entry`` is ENDED of a state."""
+    if entry is None:
+        return []
+    current = entry[0]
+    return [current, current - 1] if current else [current]
 
 
 class Outcomes:
@@ -118,19 +128,17 @@ class Outcomes:
 
     def wait(self, job_id: str) -> Any:
         """Handle a call for an outcome. The reply is its fields, UNKNOWN, or None if the caller should ask again."""
-        entries = self._state.extra_fields
-        if job_id in entries.get(JOBS, ()):
-            self._waiting.setdefault(job_id, []).append(caller())
-            if self._timer is None:
-                scheduler = current_scheduler()
-                self._timer = scheduler.loop.call_later(POLL_S, self._end_poll, context=scheduler.context.copy())
-            return NO_REPLY
-        generations = []
-        if ENDED in entries and is_job_id(job_id):
-            current = entries[ENDED][0]
-            generations = [current, current - 1] if current else [current]
-        spawn(self._reply_from_store, caller(), job_id, generations)
+        if job_id in self._state.extra_fields.get(JOBS, ()):
+            self._defer(caller(), job_id)
+        else:
+            spawn(self._reply_from_store, caller(), job_id)
         return NO_REPLY
+
+    def _defer(self, call: Call, job_id: str) -> None:
+        self._waiting.setdefault(job_id, []).append(call)
+        if self._timer is None:
+            scheduler = current_scheduler()
+            self._timer = scheduler.loop.call_later(POLL_S, self._end_poll, context=scheduler.context.copy())
 
     def close(self) -> None:
         """Forget the waiting calls. The server has exited, which fails them."""
@@ -146,16 +154,36 @@ class Outcomes:
             for call in calls:
                 call.reply(None)
 
-    async def _reply_from_store(self, call: Call, job_id: str, generations: list[int]) -> None:
+    async def _reply_from_store(self, call: Call, job_id: str) -> None:
         try:
-            reply = await self._read(job_id, generations)
+            reply = await self._read(job_id)
+            if reply == UNKNOWN and may_be_letter(job_id):
+                if await self._defer_if_unstarted(call, job_id):
+                    return
+                reply = await self._read(job_id)  # its letter may have been handled since the first read
         except Exception as error:
             reply = Refusal(error)
         if current_scheduler().is_alive(self._state.pid):
             call.reply(reply)
 
-    async def _read(self, job_id: str, generations: list[int]) -> Any:
+    async def _defer_if_unstarted(self, call: Call, job_id: str) -> bool:
+        """Let a call wait for a job whose start is still a letter. Return False if it needs a reply now."""
         state = self._state
+        self._defer(call, job_id)  # first, because the job may start and end during the read
+        try:
+            letter = await find_letter(state.writer.row_store, state.store_key, job_id)
+        except OSError:  # the caller asks again after POLL_S
+            return True
+        calls = self._waiting.get(job_id, [])
+        is_answered = call not in calls
+        if is_answered or letter is not None or job_id in state.extra_fields.get(JOBS, ()):
+            return True
+        calls.remove(call)
+        return False
+
+    async def _read(self, job_id: str) -> Any:
+        state = self._state
+        generations = kept_generations(state.extra_fields.get(ENDED)) if is_job_id(job_id) else []
         for generation in generations:
             key = outcome_key(generation, job_id)
             page = await reader_of(state).page(ENDED, key, key_after(key), 1)

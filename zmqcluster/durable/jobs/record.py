@@ -58,7 +58,7 @@ from zmqcluster.native.codec import encode_noted
 __all__ = [
     "COUNT", "ENDED", "FAILED", "FAILURES", "INLINE_BYTES_MAX", "INLINE_JOBS_MAX", "JOBS", "NEVER_MS",
     "SLEEP", "VALUE_BYTES_MAX", "WAIT", "WAITERS_MAX", "WHOLE_JOB",
-    "FailedJob", "Job", "JobRecord", "Outcome", "Permit", "RetryPlan", "Status", "StepRecord", "Tries",
+    "FailedJob", "Job", "JobRecord", "LastError", "Outcome", "Permit", "RetryPlan", "Status", "StepRecord", "Tries",
     "all_just_run", "check_id", "checked_records_in", "decode_name", "encode_bounded", "encode_name", "first_due_ms",
     "first_wake_ms", "is_job_id", "listed_jobs", "record_of", "records_in", "records_of", "row_key", "row_name",
     "row_range", "step_name",
@@ -90,6 +90,7 @@ _PERMITS = "permits"  # {step or WHOLE_JOB: Permit}
 _RESERVATIONS = "reservations"  # {step or WHOLE_JOB: the Permit that it has given back, while keeping its group's turn}
 _REVOCATIONS = "revocations"  # how often it has lost a permit because its server did not start
 _RETRYING = "retrying"  # [the step that has failed last, *its Tries]
+_RETRIED = "retried"  # the same, after that step has ended
 _HELD_AT = "held_at"  # the highest number of its steps when it was held, until it makes progress
 _ACCEPTED = "accepted"  # up to this number, saved steps need not fit the code
 _REPEATS = "repeats"  # {encoded name of a step: how often a retry has repeated it on purpose}
@@ -247,6 +248,19 @@ class JobRecord:
             return None
         step, *tries = self._details[_RETRYING]
         return step, Tries(*tries[: len(Tries._fields)])
+
+    @property
+    def last_error(self) -> LastError | None:
+        """The last error of a step that was retried, or else of the job before a retry."""
+        details = self._details
+        retried = details.get(_RETRYING) or details.get(_RETRIED)
+        if retried is not None:
+            tries = Tries(*retried[1:][: len(Tries._fields)])
+            return LastError(tries.retry_ms, retried[0], tries.failed_count, tries.error_type, tries.text)
+        if _ERRORS in details:
+            failed_ms, error_type, text = details[_ERRORS][-1][:3]
+            return LastError(failed_ms, "", 0, error_type, text)
+        return None
 
     @property
     def awaited_signals(self) -> list[str]:
@@ -493,6 +507,7 @@ class Job(JobRecord):
         errors = details.setdefault(_ERRORS, [])
         errors.append([failed.failed_ms, failed.error_type, failed.text])
         del errors[1 : 1 - ERRORS_MAX]
+        details.pop(_RETRIED, None)
         details.pop(_RETRYING, None)
 
     def _set_status(self, status: Status, wake_ms: int, problem: str | None = None) -> None:
@@ -533,9 +548,11 @@ class Job(JobRecord):
         details = self._own_details()
         fields[_HOLDS] = 0
         details.pop(_HELD_AT, None)
-        details.pop(_RETRYING, None)
         if retrying is not None:
+            details.pop(_RETRIED, None)
             details[_RETRYING] = retrying
+        elif _RETRYING in details:
+            details[_RETRIED] = details.pop(_RETRYING)
         return True
 
     def accept_steps(self) -> None:
@@ -808,12 +825,36 @@ class RetryPlan(NamedTuple):
     first_runs: dict[bytes, int]  # the new ``JobRecord.first_runs``
 
 
+class LastError(NamedTuple):
+    """An error that a job has met. ``at_ms`` only orders errors: for a retried step it is the time of the retry."""
+
+    at_ms: int
+    step: str  # "" if it is not known to be that of a step
+    tries_count: int  # the failed ones of that step
+    error_type: str
+    text: str
+
+
 class Outcome(NamedTuple):
-    """How a job has ended. ``value`` is its encoded result, or the class and the text of its error."""
+    """How a job has ended. ``value`` is its encoded result, or the class and the text of its error.
+
+    Release 0.3 writes and reads only the first three fields. Times are Unix times.
+    """
 
     name: str
     status: Literal["done", "failed", "cancelled"]
     value: Any = None
+    started_ms: int = 0
+    ended_ms: int | None = None
+    attempts_count: int = 0
+    last_error: tuple[Any, ...] | None = None  # the fields of a LastError
+    title: str = ""  # the name under which people see the job, if that is not ``name``
+
+    @classmethod
+    def of(cls, row: bytes) -> Outcome:
+        """Decode a row. Raises DecodeError."""
+        fields: Any = decode(row)
+        return cls(*fields[: len(cls._fields)])
 
 
 def encode_name(step: str) -> bytes:

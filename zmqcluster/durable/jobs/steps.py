@@ -35,6 +35,7 @@ from zmqcluster.durable.jobs.record import (
     SLEEP,
     WAIT,
     JobRecord,
+    LastError,
     StepRecord,
     Tries,
     encode_bounded,
@@ -86,6 +87,7 @@ class Steps:
     # Most attempts never set these.
     _waits: Waits | None = None
     _on_closed: Callable[[], None] | None = None
+    last_error: LastError | None = None  # that a step has raised to the job, which may handle it
     _has_warned = False  # of the job's size, in this attempt or an earlier one
 
     def __init__(self, attempt: Attempt, history: History, record: JobRecord | None, permits: Permits | None) -> None:
@@ -156,7 +158,7 @@ class Steps:
                 if not self.order.deliver_if_alone(step):
                     await self.order.take_turn(step)
             if status == "failed":
-                raise _raised_by(name, decode_error(value)).with_traceback(traceback)
+                raise self._noted(step, decode_error(value)).with_traceback(traceback)
         except asyncio.CancelledError as error:
             if call.terms is not None and self._permits is not None and step.phase != "replaying":
                 self._permits.release(step)
@@ -179,6 +181,13 @@ class Steps:
             return await self._run_tries(step, call)
         finally:
             self._close_step(step)
+
+    def _noted(self, step: Step, error: Exception) -> Exception:
+        """Return the error that a step raises to the job, and keep it for the job's outcome."""
+        at_ms = self.attempt.writer.clock.unix_ms() if step.saved is None else step.saved.at_ms
+        tries_count = self.history.tries_counts.get(step.name, 0) + 1
+        self.last_error = LastError(at_ms, step.name, tries_count, type(error).__name__, text_of(error))
+        return _raised_by(step.name, error)
 
     async def _run_tries(self, step: Step, call: StepFunction) -> Any:
         """Call the step's function until it returns, or raises an error that is not retried."""

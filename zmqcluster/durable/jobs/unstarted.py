@@ -3,20 +3,39 @@
 A *letter* is a stored message to a worker. ``pay.start.enqueue(...)`` stores the letter "pay.start", and the job has no
 record until its worker handles that. Such a letter is a *start*. Any other letter stands for accepted work too, and its
 handler may start a job. Reading them needs only the store: no node, and no class of the program.
+
+The first job that a letter's handler starts has its id from the letter, so one id names it from the enqueue to its end.
+Release 0.3 gives it another id.
+
+To cancel such a job, its letter is replaced by a *cancellation*, which has another id. The store refuses the commit of
+a worker that consumes a letter that is gone, so either the job has started and the replacement fails, or the job never
+runs. The worker turns the cancellation into the job's outcome. Release 0.3 takes it for the repair of an unknown job.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import AsyncIterator
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from zmqcluster.core import hash64
-from zmqcluster.durable.mail.letter import describe, short_id
+from zmqcluster.durable.mail.letter import Body, body_of, describe, letter_id, new_body, short_id
+from zmqcluster.otp.server.job_info import JobInfo
+from zmqcluster.shown_text import masked_text
 from zmqcluster.stores.row_store import Letter, RowStore
 from zmqcluster.stores.store import Key
 
-__all__ = ["Unstarted", "UnstartedCounts", "count_unstarted", "job_id_of", "unstarted_work"]
+__all__ = [
+    "REPAIR", "Unstarted", "UnstartedCounts",
+    "cancel_unstarted", "cancelled_letter", "count_unstarted", "find_letter", "is_cancellation", "job_id_of",
+    "may_be_letter", "unstarted_work", "with_limit",
+]
+
+REPAIR = "@job repair"  # the typed method for an operator's commands
+CANCELLER = "zc.cancelled"  # the kind of a cancellation's sender, whose name is that of the job
+ORIGINAL = "cancelled"  # the entry of a cancellation's body that has the body of the letter
+LIMIT = "limit"  # the entry of a start's body that names the limit of the whole job
+ID_PREFIX = "e0"  # of the ids that come from letters. Few others have it, so no inbox is read for those
 
 START = ".start"  # follows the name of a job in the method of its start
 BEHIND = "it waits behind the message {} of the same sender: {}"
@@ -29,7 +48,7 @@ class Unstarted(NamedTuple):
         method: such as "pay.start" or "credit"; empty if the letter is malformed.
         status: "pending" if it is due, and only needs its worker; "delayed" until ``due_ms``; "retrying" after an
             error, or until its worker has room; "waiting", which people see as held, for a release that can handle it
-            or the letter before it; "parked" for an operator.
+            or the letter before it; "parked" for an operator; "cancelled", which only its worker has yet to record.
         due_ms: when it was sent, or when its delay ends.
         retry_ms: of its next attempt; 0 if none is scheduled.
         problem: why it is not handled; empty if nothing is known to be wrong.
@@ -43,31 +62,77 @@ class Unstarted(NamedTuple):
     retry_ms: int
     problem: str
 
+    @classmethod
+    def of(cls, letter: Letter, now_ms: int) -> Unstarted:
+        found = describe(letter)
+        status = found.status
+        if status == "pending" and is_cancellation(letter):
+            status = "cancelled"
+        elif status == "pending" and (letter.due_ms or 0) > now_ms:
+            status = "delayed"
+        method = f"Undelivered({found.method})" if found.is_undelivered else found.method
+        return cls(letter, method, status, found.sent_ms, found.attempts, found.retry_ms, found.problem)
+
     @property
     def key(self) -> Key:
         return self.letter.to
 
     @property
     def job_name(self) -> str:
-        """The name of the job if this is a start, and otherwise ""."""
+        """The name of the job if this is a start or a cancellation, and otherwise ""."""
+        if is_cancellation(self.letter):
+            return self.letter.sender.name
         return self.method.removesuffix(START) if self.method.endswith(START) else ""
 
     @property
     def job_id(self) -> str:
         return job_id_of(self.letter)
 
+    @property
+    def limit_name(self) -> str:
+        """The limit that the whole job runs under, if the sender has named it. Raises DecodeError."""
+        return str(dict(body_of(self.letter).unknown).get(LIMIT, ""))
+
     def overdue_ms(self, now_ms: int) -> int:
         """Return for how long it has been due."""
         return max(0, now_ms - self.due_ms)
 
+    def info(self, job_name: str) -> JobInfo:
+        """Describe the job that it will start. That has no attempt, and counts as started when it is due."""
+        status: Any = self.status
+        wake_ms = self.due_ms if status == "delayed" else self.retry_ms or None
+        return JobInfo(self.job_id, job_name, status, 0, self.due_ms, wake_ms, masked_text(self.problem))
+
+
+def with_limit(body: Body, name: str) -> Body:
+    """Return the body of a start with the name of its job's limit. Only the command ``limits`` reads that."""
+    return body.replace(unknown=((LIMIT, name),))
+
 
 def job_id_of(letter: Letter) -> str:
     """Return the id of the job that a letter starts."""
-    return hash64(letter.id).to_bytes(8).hex()
+    if is_cancellation(letter):
+        return letter.id[8:16].hex()
+    return ID_PREFIX + hash64(letter.id).to_bytes(8)[1:].hex()
 
 
-async def unstarted_work(store: RowStore, kind: str, now_ms: int, name: str | None = None) -> AsyncIterator[Unstarted]:
-    """Iterate over the letters to a kind, or to one worker: those of a worker together, in their order of delivery.
+def may_be_letter(job_id: str) -> bool:
+    """Return whether an id may come from a letter."""
+    return job_id.startswith(ID_PREFIX)
+
+
+async def find_letter(store: RowStore, key: Key, job_id: str) -> Letter | None:
+    """Return the letter that would start a job, or its cancellation. Raises OSError."""
+    async for letter in store.letters(*key):
+        if job_id_of(letter) == job_id:
+            return letter
+    return None
+
+
+async def unstarted_work(
+    store: RowStore, kind: str | None, now_ms: int, name: str | None = None
+) -> AsyncIterator[Unstarted]:
+    """Iterate over the letters to all kinds, to one, or to one worker: those of a worker together, in their order.
 
     The store reads a page at a time, so a caller that stops early pays only for what it has seen. Raises OSError.
     """
@@ -77,7 +142,7 @@ async def unstarted_work(store: RowStore, kind: str, now_ms: int, name: str | No
         if letter.to != inbox:
             inbox = letter.to
             blockers = {}
-        work = _unstarted(letter, now_ms)
+        work = Unstarted.of(letter, now_ms)
         blocker = blockers.get(letter.sender)
         if blocker is None and work.status in ("retrying", "waiting"):
             blockers[letter.sender] = work
@@ -87,12 +152,34 @@ async def unstarted_work(store: RowStore, kind: str, now_ms: int, name: str | No
         yield work
 
 
-def _unstarted(letter: Letter, now_ms: int) -> Unstarted:
-    found = describe(letter)
-    is_delayed = found.status == "pending" and (letter.due_ms or 0) > now_ms
-    status = "delayed" if is_delayed else found.status
-    method = f"Undelivered({found.method})" if found.is_undelivered else found.method
-    return Unstarted(letter, method, status, found.sent_ms, found.attempts, found.retry_ms, found.problem)
+# --- cancelling
+
+
+async def cancel_unstarted(store: RowStore, letter: Letter, job_name: str, now_ms: int) -> bool:
+    """Keep the job of a letter from ever running. Return False if the worker has handled the letter. Raises OSError."""
+    job_id = job_id_of(letter)
+    # With a sender of its own it does not wait behind a held letter.
+    sender = Key(CANCELLER, job_name)
+    own_id = letter_id(now_ms, int(job_id, 16), 0)
+    found: Letter | None = letter
+    while found is not None and not is_cancellation(found):
+        body = new_body(REPAIR, ("cancel", job_id), {}).replace(unknown=((ORIGINAL, found.body),))
+        if await store.replace_letter(found, Letter(letter.to, own_id, sender, 0, body.encoded())):
+            return True
+        found = await find_letter(store, letter.to, job_id)  # its worker may only have held it, or planned a retry
+    return found is not None
+
+
+def is_cancellation(letter: Letter) -> bool:
+    return letter.sender.kind == CANCELLER
+
+
+def cancelled_letter(cancellation: Letter) -> Letter:
+    """Return a cancellation with the body of the letter that it has replaced."""
+    return cancellation._replace(body=dict(body_of(cancellation).unknown)[ORIGINAL])
+
+
+# --- counting
 
 
 class UnstartedCounts(NamedTuple):

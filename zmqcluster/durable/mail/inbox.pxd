@@ -8,12 +8,13 @@ from zmqcluster.durable.commit.pending_rows cimport PendingRows, WriteSet
 
 @cython.final
 cdef class Delivery:
-    cdef object _state, letter, refusal
+    cdef object _state, refusal
+    cdef readonly object letter
     cdef Body body
     cdef bint is_counted
 
     @cython.locals(arguments=tuple, keywords=dict)
-    cdef handler(self, server)
+    cpdef handler(self, server)
     cdef run_traced(self, tracer, handler)
     cdef _returned_error(self)
 

@@ -146,6 +146,7 @@ class Workers(HandleSource, Generic[S]):
     ) -> AsyncIterator[tuple[str, JobInfo]]:
         """Iterate over the unfinished and failed jobs of the whole cluster, each after its key. It wakes no worker.
 
+        On a node with a store that includes the jobs whose start is still a stored message.
         A long loop is no snapshot: a job whose status changes meanwhile may be missed, or appear twice.
 
         Args:

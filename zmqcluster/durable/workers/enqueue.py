@@ -15,6 +15,7 @@ from typing import Any
 from zmqcluster.core import DEFAULT_TIMEOUT_S, CallMethod, CastMethod, is_in_durable
 from zmqcluster.durable.jobs.handles import check_awaited, is_result_dropped
 from zmqcluster.durable.jobs.tries import STEP
+from zmqcluster.durable.jobs.unstarted import with_limit
 from zmqcluster.durable.mail.enqueuer import current_enqueuer
 from zmqcluster.durable.mail.letter import Body, new_body
 from zmqcluster.durable.mail.transactional.send import Send, transaction_of
@@ -104,7 +105,7 @@ class Enqueue:
         if step is not None and step.is_running:  # see ``RunningStep.counted``
             once_key = step.key_by_order(to, name, arguments, keywords) if once_key is None else once_key
             timeout_s = None if timeout_s is DEFAULT_TIMEOUT_S else timeout_s
-        body = new_body(name, arguments, keywords, once_key, to=to)
+        body = _body_for(self._method, arguments, keywords, once_key, to)
         wakers.admit(to)
         for refusals_count in itertools.count(1):
             try:
@@ -113,6 +114,13 @@ class Enqueue:
             except Overloaded:
                 if step is None or not await step.waits_out_overload(timeout_s, refusals_count, (to, once_key)):
                     raise
+
+
+def _body_for(method: Any, arguments: tuple[Any, ...], keywords: dict[str, Any], once_key: str | None, to: Key) -> Body:
+    """Return the body of a letter. If it starts a job that runs under a limit, it names that limit."""
+    body = new_body(method.name, arguments, keywords, once_key, to=to)
+    limit_name_for = getattr(method.function, "limit_name", None)
+    return body if limit_name_for is None else with_limit(body, limit_name_for(body.arguments))
 
 
 class EnqueueUsing:
@@ -151,7 +159,7 @@ class EnqueueUsing:
 
         def body() -> Body:
             check_values(method, arguments, keywords)
-            return new_body(method.name, arguments, keywords, enqueue._once_key, to=enqueue._to)
+            return _body_for(method, arguments, keywords, enqueue._once_key, enqueue._to)
 
         send = Send(checked_key(enqueue._to), body, enqueue._delay_s, enqueue._timeout_s, NodeWakers())
         transaction = transaction_of(self._connection, name)

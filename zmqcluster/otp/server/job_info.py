@@ -39,7 +39,8 @@ class JobInfo:
         name: that of its method; for a Django task, the path of its function.
         status: "running"; "sleeping" in ``zc.sleep``; "suspended" in ``zc.wait``; "retrying" a step; "interrupted" by a
             loss or a shutdown; "waiting" for a release that can run it, and ``problem`` says why; "failed"; or,
-            for ``handle_job_ended``, "cancelled".
+            for ``handle_job_ended``, "cancelled". While its start is a stored message it is "pending", "delayed" or
+            "parked". Only the command ``jobs`` shows "done" and "discarded".
         wake_ms: when its next attempt or try is due; None while it runs, and without such a time.
         signals: the names for which it waits. ``limits`` are those for which it is "suspended" too.
         step: the one that is retried or has failed the job, which has failed ``tries`` times.
@@ -50,7 +51,10 @@ class JobInfo:
 
     id: str
     name: str
-    status: Literal["running", "sleeping", "suspended", "interrupted", "waiting", "retrying", "failed", "cancelled"]
+    status: Literal[
+        "running", "sleeping", "suspended", "interrupted", "waiting", "retrying", "failed", "cancelled",
+        "pending", "delayed", "parked", "done", "discarded",
+    ]
     attempt: int
     started_ms: int
     wake_ms: int | None = None

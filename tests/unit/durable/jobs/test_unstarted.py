@@ -2,22 +2,46 @@
 
 import asyncio
 
+import pytest
+
 import zmqcluster as zc
 from tests.support.running import run
-from zmqcluster.durable.jobs.unstarted import count_unstarted, unstarted_work
+from zmqcluster.durable.jobs.unstarted import Unstarted, cancel_unstarted, count_unstarted, unstarted_work
 from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.memory import MemoryStore
 
 KIND = "unstarted hooks"
 HOUR_S = 3_600
+SENT = []
+gate = zc.Limit("unstarted-gate", running=1)
 
 
 class Hook(zc.GenServer, durable=KIND):
     max_delivery_attempts = 1
 
+    ends: list[str] = []
+
     @zc.job
     async def send(hook, text):
-        return text
+        SENT.append(text)
+        return await zc.step("post", asyncio.sleep, 60, text)
+
+    @zc.job(limit=gate)
+    async def queue(hook, text):
+        SENT.append(text)
+        await zc.step("post", asyncio.sleep, 60)
+
+    @zc.call
+    def send_twice(self):
+        self.send.start("one")
+        self.send.start("two")
+
+    @zc.call
+    def read_ends(self):
+        return self.ends
+
+    def handle_job_ended(self, job):
+        self.ends.append(job.status)
 
     @zc.call
     def explode(self):
@@ -25,6 +49,19 @@ class Hook(zc.GenServer, durable=KIND):
 
 
 hooks = zc.Workers(Hook)
+
+
+@pytest.fixture(autouse=True)
+def nothing_is_sent():
+    SENT.clear()
+
+
+def serve(work, store=None):
+    async def main():
+        await zc.Supervisor.start([gate, hooks])
+        return await work()
+
+    return run(main, store=store or MemoryStore())
 
 
 async def read(name=None):
@@ -48,16 +85,80 @@ def test_each_letter_is_read_with_its_status_and_its_reason(monkeypatch):
     assert abs(found[2].due_ms - now_ms - HOUR_S * 1000) < 1000
     assert len({work.job_id for work in found}) == 4
 
-    async def serve():
+    async def look():
         await zc.Supervisor.start([hooks])
         await asyncio.sleep(20)
         counted = [await count_unstarted(store, KIND, wall_clock().unix_ms(), read_max) for read_max in (4, 3)]
         return await read(), await read("b"), counted
 
     monkeypatch.delattr(Hook, "send.start")
-    (first, second, _, parked), of_one, (whole, cut) = run(serve, store=store)
+    (first, second, _, parked), of_one, (whole, cut) = run(look, store=store)
     assert (first.status, second.status, parked.status) == ("waiting", "waiting", "parked")
     assert "NoSuchMethod" in first.problem and "behind" in second.problem and "ValueError" in parked.problem
     assert [work.key.name for work in of_one] == ["b"]
     assert whole.counts == {("send.start", "waiting"): 2, ("send.start", "delayed"): 1, ("explode", "parked"): 1}
     assert (whole.is_complete, cut.is_complete, cut.counts.total()) == (True, False, 3)
+
+
+def test_one_id_names_a_job_from_its_enqueue_to_its_result():
+    async def work():
+        await hooks["a"].send.start.enqueue.after(100)("later")
+        [(key, job)] = [each async for each in hooks.jobs()]
+        assert (key, job.name, job.status, job.attempt) == ("a", "send", "delayed", 0)
+        assert [each async for each in hooks.jobs(status="pending")] == []
+        assert await hooks["a"].send.result(job.id) == "later"
+        with pytest.raises(zc.NoSuchJob):
+            await hooks["a"].send.result(job.id[:-3] + "xyz")
+
+        await hooks["b"].send_twice.enqueue()
+        await asyncio.sleep(10)
+        assert len({job.id for job in await hooks["b"].send.list()}) == 2
+
+    serve(work)
+
+
+def test_cancel_by_id_reaches_a_delayed_start_and_its_waiter():
+    async def work():
+        start = hooks["a"].send.start.enqueue.once("delivery 7")
+        await start.after(HOUR_S)("never")
+        [job] = [job async for _, job in hooks.jobs(status="delayed")]
+        waiter = asyncio.ensure_future(hooks["a"].send.result(job.id))
+        await hooks["a"].queue.cancel(job.id)  # that of another method
+        await asyncio.sleep(100)
+        assert not waiter.done()
+
+        await hooks["a"].send.cancel(job.id)
+        with pytest.raises(zc.JobCancelled):
+            await asyncio.wait_for(waiter, 1)
+        await start("never")  # its key is used up, as if the job had started
+        await asyncio.sleep(2 * HOUR_S)
+        assert (SENT, await read(), await hooks["a"].read_ends()) == ([], [], ["cancelled"])
+
+    serve(work)
+
+
+def test_a_start_that_is_cancelled_while_its_worker_takes_it_runs_or_is_cancelled_but_not_both():
+    async def race(delay_s):
+        store = zc.node().store
+        key = f"after {delay_s}"
+        await hooks[key].read_ends()
+        await hooks[key].queue.start.enqueue(key)
+        letter = next(each for each in store.mail_table.letters() if each.to.name == key)
+        job_id = Unstarted.of(letter, 0).job_id
+        await asyncio.sleep(delay_s)
+        is_in_time = await cancel_unstarted(store, letter, "queue", wall_clock().unix_ms())
+        if is_in_time:
+            with pytest.raises(zc.JobCancelled):
+                await hooks[key].queue.result(job_id)
+        else:
+            await hooks[key].queue.result(job_id)
+        await asyncio.sleep(30)
+        assert (key in SENT) != is_in_time
+        return is_in_time
+
+    async def work():
+        found = {await race(step * 0.004) for step in range(12)}
+        status = await gate.status()
+        assert (found, status.holders, status.backlog) == ({True, False}, 0, 0)
+
+    serve(work, MemoryStore(delay_s=0.01))
