@@ -209,7 +209,7 @@ def test_a_node_starts_and_wakes_a_worker_in_few_round_trips(proxy: CountingProx
     async def main() -> None:
         await zc.Supervisor.start_link([parcels])
         await parcels[f"sender {shards}"].weigh.within(WITHIN_S)(1)
-        assert len(proxy.take()) <= 14  # with the login; a client that asks for TLS needs one more
+        assert len(proxy.take()) <= 11  # with the login; a client that asks for TLS needs one more
         await until(lambda: awake_servers("test round trips").with_old_letters is not None)  # its first scan
         await parcels[f"sender {shards}"].forward.within(WITHIN_S)(receiver)
         await until(lambda: len(current_writer().commits) == 3, WITHIN_S)

@@ -12,6 +12,7 @@ A second process, the *listener*, receives the news of other nodes, because the 
 from __future__ import annotations
 
 from contextlib import closing
+from functools import partial
 
 from zmqcluster.core import STATE_WRITER, Call, current_scheduler
 from zmqcluster.core import self as current_pid
@@ -122,15 +123,14 @@ class WriterProcess(StateWriter):
     async def _open_store(self) -> None:
         """Read the store's identity and compare it with those of other nodes. If that fails, every load fails too."""
 
-        async def identity(_: list[None]) -> list[str]:
-            identity = await self.store.identity()
-            await self.stages.update([])
-            return [identity]
+        async def identity(requests: list[None]) -> list[str]:
+            reads = (self.store.identity, partial(self.stages.update, []), self._upgrade.read_schema)
+            identity, *_ = await self.read_all(reads)
+            return [str(identity)]
 
         (found,) = await self.requests.ask(identity, [None])
         if not isinstance(found, Exception):
-            await self._upgrade.begin()
-            await self._other_stores.compare(found)
+            await self._upgrade.begin(partial(self._other_stores.compare, found))
 
     def check_stores(self) -> None:
         self._other_stores.check()

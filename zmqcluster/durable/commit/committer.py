@@ -38,7 +38,7 @@ import logging
 import math
 import time
 from collections import deque
-from collections.abc import Callable, Generator, Hashable, Sequence
+from collections.abc import Awaitable, Callable, Generator, Hashable, Sequence
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, Protocol, TypeVar, cast
@@ -282,6 +282,12 @@ class Committer(ChangeQueue):
         self._defers_commit = is_early
 
     # --- the process and the requests
+
+    async def read_all(self, reads: Sequence[Callable[[], Awaitable[T]]]) -> list[T]:
+        """Run the reads of one request: together if they then share a round trip, and otherwise one after another."""
+        if self.queries.shared_reads:
+            return await asyncio.gather(*(read() for read in reads))
+        return [await read() for read in reads]
 
     def _on_late(self, is_late: bool) -> None:
         """While the store does not answer, drop the replies and loads that nobody waits for any more."""

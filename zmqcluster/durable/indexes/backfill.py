@@ -24,6 +24,7 @@ import logging
 import math
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from zmqcluster.core import self as current_pid
@@ -174,16 +175,17 @@ class NodeIndexes:
         kinds = sorted(self._hosted)
         if self._writer.stage is not Stage.NO_ROWS:
             texts = await self.store.catalogs(kinds)
-            for kind in kinds:
-                await self._on_catalog(self.store, kind, Catalog.of(texts.get(kind)))
+            found = {kind: Catalog.of(texts.get(kind)) for kind in kinds}
+            unsettled = [kind for kind in kinds if await self._on_catalog(self.store, kind, found[kind])]
+            await self._start_backfills(self.store, unsettled)
         self._announced = classes
         self._read_s = began_s
         # The node takes no lease before its first commit, because the backfill of a new kind does not wait for one.
         if classes == self.classes and self._writer.commits:
             self.until_s = began_s + LEASE_S
 
-    async def _on_catalog(self, store: IndexStore, kind: str, catalog: Catalog) -> None:
-        """Withdraw the indexes that this node lacks, and start a backfill if the catalog differs from its classes."""
+    async def _on_catalog(self, store: IndexStore, kind: str, catalog: Catalog) -> bool:
+        """Withdraw the indexes that this node lacks. Return whether the catalog still differs from its classes."""
         if catalog.indexes and self._withdrawn(kind, catalog) != catalog:
             were_complete = set(catalog.names_with("complete"))
             catalog = await change_catalog(store, kind, lambda stored: self._withdrawn(kind, stored))
@@ -192,10 +194,15 @@ class NodeIndexes:
         self._catalogs.pop(kind, None)
         if catalog.indexes:
             self._catalogs[kind] = catalog
-        if not catalog.is_settled(wanted_here(kind, catalog)):
+        return not catalog.is_settled(wanted_here(kind, catalog))
+
+    async def _start_backfills(self, store: IndexStore, kinds: list[str]) -> None:
+        new_kinds = [kind for kind in kinds if kind not in self._backfills and kind not in self._catalogs]
+        pages = await self._writer.read_all([partial(store.scan_states, kind, "", 1) for kind in new_kinds])
+        empty = {kind for kind, page in zip(new_kinds, pages, strict=True) if not page.items}
+        for kind in kinds:
             if kind not in self._backfills:
-                was_empty = not catalog.indexes and not (await store.scan_states(kind, "", 1)).items
-                self._backfills[kind] = Backfill(self._writer, store, kind, was_empty=was_empty)
+                self._backfills[kind] = Backfill(self._writer, store, kind, was_empty=kind in empty)
             self._backfills[kind].start()
 
     def _withdrawn(self, kind: str, catalog: Catalog) -> Catalog:

@@ -19,6 +19,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 from zmqcluster.core import encode
 from zmqcluster.core import self as current_pid
@@ -61,32 +63,44 @@ class StoreUpgrade:
         self._requests = writer.requests
         self._writer = writer
         self._refusal = ""
+        self._schema: Schema | None = None
 
     def check(self) -> None:
         """Raise ConfigError if a node of an older release was found."""
         if self._refusal:
             raise ConfigError(self._refusal)
 
-    async def begin(self) -> None:
-        """Migrate the store, and begin the repair. Call it once, when the stage has been read."""
+    async def read_schema(self) -> None:
+        """Read how many migrations a SQL store has. It is part of the request that opens the store."""
+        if isinstance(self._store, SqlStore) and not _changes_nothing():
+            with suppress(ConfigError):  # ``_migrate`` meets it again, and logs it
+                self._schema = await self._store.schema()
+
+    async def begin(self, compare_stores: Callable[[], Awaitable[None]]) -> None:
+        """Migrate the store, compare it with those of the peers, and begin the repair.
+
+        Call it once, when the stage and the schema have been read.
+        """
+        schema = self._schema
+        is_current = schema is not None and schema.applied_count == schema.known_count
+        if not is_current and not _changes_nothing():
+            await self._upgrade()
+        await compare_stores()
+        if is_current:
+            spawn(self._repair)  # only now, so that its query shares the round trip of the first load
+
+    async def _upgrade(self) -> None:
         store = self._store
         stages = self._stages
-        if {CLIENT, HIDDEN} & set(node().capabilities):
-            return
+        schema = self._schema
         if getattr(store, "is_in_cluster", False):
             spawn(self._refuse_old_nodes, "")  # there is nothing to migrate, so no load waits for it
             return
         is_format_1 = stages.may_have_rows and stages.present is not Stage.UPGRADED
-        schema = None
-        if not is_format_1 and isinstance(store, SqlStore):
-            (answer,) = await self._requests.ask(_read_schemas, [store])
-            schema = answer if isinstance(answer, Schema) else None
         is_old = is_format_1 or (schema is not None and schema.applied_count < OLDEST_RELEASE_COUNT)
         if is_old and await self._refuse_old_nodes(OTHER_STORE + own_command("upgrade", "--force")):
             return
-        if schema is not None and schema.applied_count == schema.known_count:
-            spawn(self._repair)
-        elif isinstance(store, SqlStore):
+        if isinstance(store, SqlStore):
             migrated = asyncio.get_running_loop().create_future()
             spawn(self._migrate, store, migrated)
             await asyncio.wait([migrated], timeout=START_S)
@@ -137,9 +151,9 @@ async def is_of_old_release(store: Store) -> bool:
     return isinstance(store, SqlStore) and (await store.schema()).applied_count < OLDEST_RELEASE_COUNT
 
 
-async def _read_schemas(stores: list[SqlStore]) -> list[Schema]:
-    """Read the schema as a request to the store, which is retried during an outage."""
-    return [await each.schema() for each in stores]
+def _changes_nothing() -> bool:
+    """Whether this node is a client, or the hidden node of a command."""
+    return bool({CLIENT, HIDDEN} & set(node().capabilities))
 
 
 async def change_to_upgraded(stores: list[RowStore]) -> list[Stage]:

@@ -59,6 +59,11 @@ class PostgresClient:
         async with self._turn:
             return await self._transact_in_turn(statements)
 
+    async def open(self) -> None:
+        """Connect if necessary, which sets ``has_rows``. Raises as ``transact``."""
+        if not self.has_rows:
+            await self.transact()
+
     def close(self) -> None:
         connection, self._connection = self._connection, None
         self.quickest_commit_s = math.inf  # the next primary may be farther away
@@ -75,7 +80,7 @@ class PostgresClient:
             if not is_prepared:
                 self.has_rows = await prepare_tables(connection, only_reads=self._only_reads())
                 is_prepared = self._was_connected = True
-            return await self._transact(connection, statements)
+            return await self._transact(connection, statements) if statements else []
         except BaseException as error:
             if not (is_prepared and isinstance(error, Rejected | Unfinished) and connection.is_idle):
                 self.close()

@@ -101,14 +101,18 @@ class PostgresIndexes:
     async def _has_rows(self) -> bool:
         """Whether the table of rows exists, and this role may use it."""
         client = self._client
-        client.has_rows = client.has_rows or await self._read_on(client, HAS_ROWS) == [(True,)]
+        try:
+            await client.open()
+            client.has_rows = client.has_rows or await client.reads.read(HAS_ROWS) == [(True,)]
+        except Rejected as error:
+            raise ConfigError(f"{self!r}: {error}") from None
         return client.has_rows
 
     async def _query_on(self, client: PostgresClient, text: str, *values: Value) -> list[Row]:
         return await self._read_on(client, REPLICATED_READ, BY_INDEX, Statement(text, values))
 
     async def _read_on(self, client: PostgresClient, *statements: Statement) -> list[Row]:
-        """As ``_fetch_on``, for statements that change nothing, and so may share their transaction."""
+        """As ``_fetch_on``, for statements that can be repeated, and so may share their transaction."""
         try:
             return await client.reads.read(*statements)
         except Rejected as error:

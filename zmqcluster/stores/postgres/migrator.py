@@ -70,12 +70,12 @@ class Migrator:
         with closing(await PrimarySearch(self._url).connect()) as connection:
             try:
                 [(schema, role)] = await connection.fetch(PLACE)
-                return migration_sql.script(await applied_count(connection.transact), schema, role)
+                return migration_sql.script(await applied_count(connection.fetch), schema, role)
             except Rejected as error:
                 raise ConfigError(f"{self._url}: {error}") from None
 
     async def _apply_next(self, connection: Connection) -> None:
-        count = await applied_count(connection.transact) or 0
+        count = await applied_count(connection.fetch) or 0
         if count >= len(MIGRATIONS):
             return
         if await connection.fetch(MAY_MIGRATE) != [(True,)]:

@@ -29,8 +29,8 @@ MAY_CREATE = Statement("""
 SELECT has_schema_privilege(relnamespace, 'CREATE') AND current_setting('transaction_read_only') = 'off'
 FROM pg_class WHERE oid = 'zmqcluster_state'::regclass
 """)
-APPLIED_COUNT = Statement(migration_sql.APPLIED_COUNT)
 PRESENT_FORMAT = Statement("SELECT coalesce(max(format), 0) FROM zmqcluster_store")
+FORMAT_AND_COUNT = Statement(f"SELECT ({PRESENT_FORMAT.text}), ({migration_sql.APPLIED_COUNT})")
 # A tool that drops the tables it does not know leaves our function. One snapshot shows both or neither of a new store.
 WAS_DROPPED = Statement("""
 SELECT EXISTS (SELECT FROM pg_proc WHERE proname = 'zmqcluster_index_rows' AND pg_function_is_visible(oid))
@@ -47,16 +47,16 @@ ADVICE = (
 )
 
 
-async def applied_count(transact: Callable[..., Awaitable[list[list[Row]]]], *, has_tables: bool = False) -> int | None:
+async def applied_count(fetch: Callable[[Statement], Awaitable[list[Row]]], *, has_tables: bool = False) -> int | None:
     """Return how many migrations the store has; None if it has no table of states. Raises OSError and Rejected.
 
     Args:
         has_tables: all tables are known to exist, which saves a round trip.
     """
-    has_states, has_store, has_rows = (True, True, True) if has_tables else (await transact(TABLES))[0][0]
+    has_states, has_store, has_rows = (True, True, True) if has_tables else (await fetch(TABLES))[0]
     if not has_store:
         return 0 if has_states else None
-    [(found,)], [(count,)] = await transact(PRESENT_FORMAT, APPLIED_COUNT)
+    [(found, count)] = await fetch(FORMAT_AND_COUNT)
     _check_format(found)
     if not has_states:
         return None
@@ -86,7 +86,7 @@ async def prepare_tables(connection: Connection, *, only_reads: bool) -> bool:
 
 
 async def _create_tables(connection: Connection, *, only_reads: bool) -> None:
-    count = await applied_count(connection.transact)
+    count = await applied_count(connection.fetch)
     if not count and only_reads:
         raise Rejected(f"it {NO_TABLES}", "")
     if count is None and await connection.fetch(WAS_DROPPED) == [(True,)]:

@@ -241,7 +241,7 @@ class PostgresStore(PostgresIndexes, SqlStore):
 
     async def schema(self) -> Schema:
         try:
-            count = await applied_count(self._client.transact, has_tables=self._client.has_rows)
+            count = await applied_count(self._client.reads.read, has_tables=await self._has_rows())
             return Schema(count or 0, len(MIGRATIONS))
         except Rejected as error:
             raise ConfigError(f"{self!r}: {error}") from None
@@ -260,10 +260,10 @@ class PostgresStore(PostgresIndexes, SqlStore):
                 await self.identity()
             return Stage.NO_ROWS
         mark = [] if self.only_reads else [Statement(leftover_mail.CHECK_AND_MARK)]
-        [(stage, has_identity)] = await self._fetch(REPLICATED, *mark, STAGE_AND_IDENTITY)
+        [(stage, has_identity)] = await self._read(*mark, STAGE_AND_IDENTITY)
         if not has_identity and not self.only_reads:
             await self.identity()  # which decides whether empty tables are a new store
-            [(stage,)] = await self._fetch(REPLICATED, *mark, STAGE)
+            [(stage,)] = await self._read(*mark, STAGE)
         return Stage(stage)
 
     async def change_stage(self, old: Stage, new: Stage) -> Stage:

@@ -10,7 +10,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
-from tests.support.running import now_ms, run
+from tests.support.running import now_ms, run, until
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.row_store import InboxRange, RowRange
@@ -59,6 +59,10 @@ class DistantStore(MemoryStore):
 
     async def count_rows(self, ranges: list[Any]) -> Any:
         return await self._ask("count_rows", ranges)
+
+    async def scan_states(self, kind: str, after: str, count_max: int) -> Any:
+        self.began.append((round(now_ms()), "scan_states"))
+        return await super().scan_states(kind, after, count_max)
 
     def due(self, kind: str, until_ms: int) -> AsyncIterator[str]:
         self.began.append((round(now_ms()), "due"))
@@ -152,21 +156,34 @@ def test_loads_and_queries_of_all_sorts_begin_together() -> None:
     run(main, store=store)
 
 
+def idle_workers(number: int) -> zc.Workers:
+    class Idle(zc.GenServer, durable=f"test idle {number}"):
+        __qualname__ = f"Idle{number}"
+        forget_after_s = 3600 if number % 2 else None
+        total: int = 0
+        by_total = zc.Index("total")
+
+    globals()[Idle.__qualname__] = Idle
+    return zc.Workers(Idle)
+
+
+def test_new_kinds_with_indexes_are_examined_together() -> None:
+    store = DistantStore()
+
+    async def main() -> None:
+        await zc.Supervisor.start_link(list(map(idle_workers, range(20))))
+        await until(lambda: any(name == "scan_states" for _, name in store.began))
+        assert [name for _, name in store.began].count("scan_states") == 20
+
+    run(main, store=store)
+
+
 def test_kinds_that_start_at_different_times_scan_together() -> None:
     store = DistantStore()
 
-    def workers_of(number: int) -> zc.Workers:
-        class Idle(zc.GenServer, durable=f"test idle {number}"):
-            __qualname__ = f"Idle{number}"
-            forget_after_s = 3600 if number % 2 else None
-            total: int = 0
-
-        globals()[Idle.__qualname__] = Idle
-        return zc.Workers(Idle)
-
     async def main() -> None:
         for number in range(20):
-            await zc.Supervisor.start_link([workers_of(number)])
+            await zc.Supervisor.start_link([idle_workers(number)])
             await asyncio.sleep(0.37)
         await asyncio.sleep(10)
         store.trips()
