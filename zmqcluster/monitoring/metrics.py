@@ -304,7 +304,7 @@ def _overdue_work(node: Node) -> Iterable[Sample]:
 
 
 def _count_late_s(node: Node) -> float:
-    return max(each.late_s for each in (kind_lists_of(node.scheduler), *_surveys_by_kind(node)))
+    return max([kind_lists_of(node.scheduler).late_s, *(each.late_s for each in _surveys_by_kind(node))])
 
 
 def _job_events(node: Node) -> Iterable[Sample]:
