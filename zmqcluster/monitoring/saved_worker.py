@@ -18,6 +18,7 @@ from zmqcluster.durable.commit.pending_rows import LIFE
 from zmqcluster.durable.indexes.job_search import ALL_IDS
 from zmqcluster.durable.jobs.listing import info_of_failed, job_rows, jobs_in
 from zmqcluster.durable.jobs.record import FAILED, FailedJob, JobRecord, StepRecord, records_in, step_name
+from zmqcluster.durable.jobs.unstarted import Unstarted
 from zmqcluster.durable.mail.letter import body_of, describe, short_id
 from zmqcluster.durable.rows.collection import RowReader
 from zmqcluster.durable.rows.stored_format import LOG, ROWS, Head, heads_of
@@ -237,10 +238,11 @@ async def shown_letter(letter: Letter, values: ShownValues) -> Fields:
         # An Undelivered has the arguments for a method of its sender, whose class may be another.
         is_own = not found.is_undelivered or sender.kind == letter.to.kind
         arguments = values.arguments(found.method if is_own else "", body_of(letter).arguments)
-    is_delayed = found.status == "pending" and (letter.due_ms or 0) > wall_clock().unix_ms()
+    work = Unstarted.of(letter, wall_clock().unix_ms())
     return {
         "id": short_id(letter),
-        "status": "delayed" if is_delayed else found.status,
+        "job": {"name": sendable(work.job_name), "id": work.job_id} if work.job_name else None,
+        "status": work.status,
         "sender": None if is_internal(sender.kind) else {"kind": sender.kind, "key": sender.name},
         "method": found.method,
         "arguments": arguments,
@@ -249,5 +251,5 @@ async def shown_letter(letter: Letter, values: ShownValues) -> Fields:
         "attempts": found.attempts,
         "retry_ms": found.retry_ms,
         "problem": values.error(found.problem),
-        "commands": letter_commands(letter, found),
+        "commands": letter_commands(work),
     }

@@ -10,6 +10,8 @@ import pytest
 import zmqcluster as zc
 from tests.support.checkouts import ERROR, KIND, PLANS, checkouts, start, world
 from tests.unit.dashboard.test_workers import ask, view_of
+from zmqcluster.__main__ import main
+from zmqcluster.commands import chosen_store
 from zmqcluster.dashboard.open_work import OpenWork
 from zmqcluster.monitoring import inspect, top
 from zmqcluster.monitoring.metrics import METRICS
@@ -21,7 +23,7 @@ from zmqcluster.testing import Simulation
 
 @pytest.fixture
 def cluster():
-    async def main():
+    async def program():
         await inspect.serve()
         await zc.Supervisor.start_link([checkouts])
         await zc.forever()
@@ -29,7 +31,7 @@ def cluster():
     world.reset()
     with Simulation(seed=1, nodes=2) as simulation:
         for name in simulation.names:
-            simulation.start(name, main)
+            simulation.start(name, program)
         simulation.run_ms(20_000)
         yield simulation
 
@@ -119,7 +121,7 @@ def test_gauges_are_counted_only_for_scrapes_and_survive_a_restart(cluster):
         cluster.restart("b")
 
 
-def test_the_work_of_a_kind_that_nobody_hosts_is_in_the_headline_the_list_the_metrics_and_top(cluster):
+def test_the_work_of_a_kind_that_nobody_hosts_is_in_the_headline_the_list_the_metrics_and_top(cluster, monkeypatch):
     async def enqueue():
         await checkouts["now"].pay.start.enqueue("done")
         await checkouts["later"].pay.start.enqueue.after(3_600)("done")
@@ -147,6 +149,12 @@ def test_the_work_of_a_kind_that_nobody_hosts_is_in_the_headline_the_list_the_me
     assert [stored_letters() for _ in range(3)][-1] == {"held": 0, "overdue": 1, "queued": 0, "delayed": 1}
     expected = f"  work of {KIND} (not run on this node): overdue messages 1, delayed messages 1"
     assert cluster.run_on("a", top_lines) == [expected]
+
+    [[_, cancel]] = kind["groups"]["overdue mail"]["items"][0]["commands"]
+    monkeypatch.setattr(chosen_store, "open_store", lambda _: cluster.store)
+    assert main([*shlex.split(cancel)[3:], "--store", "simulated"]) == 0
+    cluster.run_ms(2_000)
+    assert headline(cluster) == ["All is well:"]
 
 
 def test_an_entry_that_release_0_2_has_left_raises_no_alert(cluster):

@@ -23,9 +23,9 @@ export const jobEntry = (job, when) => [
 
 export const letterEntry = (letter, when) => [
   element("p", {}, status(letter.status === "waiting" ? "held" : letter.status), letter.is_undelivered ? " Undelivered: " : " "),
-  value(`${letter.method}(${letter.arguments ?? "…"})`),
+  value(`${letter.job?.name ?? letter.method}(${letter.arguments ?? "…"})`),
   note(letter.sender ? element("span", {}, letter.is_undelivered ? "returned by " : "from ", workerLink(letter.sender.kind, letter.sender.key, `${letter.sender.kind}/${letter.sender.key}`)) : "enqueued",
-    `due ${when(letter.due_ms)}`, letter.attempts > 0 && count(letter.attempts, "attempt"), letter.retry_ms > 0 && next(when(letter.retry_ms), "is retried"), `id\u00a0${letter.id}`),
+    `due ${when(letter.due_ms)}`, letter.attempts > 0 && count(letter.attempts, "attempt"), letter.retry_ms > 0 && next(when(letter.retry_ms), "is retried"), letter.job && `starts the job ${letter.job.id}`, `id\u00a0${letter.id}`),
   letter.problem && element("p", { class: "bad" }, letter.problem),
   repairs(letter.commands),
 ]

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from zmqcluster.durable.indexes.job_search import shown_status
-from zmqcluster.durable.jobs.unstarted import job_id_of
-from zmqcluster.durable.mail.letter import Description, short_id
+from zmqcluster.durable.jobs.unstarted import Unstarted
+from zmqcluster.durable.mail.letter import short_id
 from zmqcluster.monitoring.open_work.waiting_mail import DELAYED, HELD, OVERDUE, QUEUED
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.own_command import own_command
-from zmqcluster.stores.row_store import Letter
 from zmqcluster.stores.store import Key
 
 __all__ = ["commands_for_all", "job_commands", "letter_commands", "limit_commands"]
@@ -32,16 +31,15 @@ def job_commands(key: Key, job: JobInfo) -> Commands:
     return [[label, _command("jobs", _names(key), "--id", job.id, *words)] for label, *words in flags]
 
 
-def letter_commands(letter: Letter, found: Description) -> Commands:
+def letter_commands(work: Unstarted) -> Commands:
     """The start of a job is cancelled as a job. Another letter must be parked before it can be dropped."""
-    names = _names(letter.to)
-    if found.status == "parked":
-        actions = ["retry", "drop"]
-    elif found.method.endswith(".start") and not found.is_undelivered:
-        return [["cancel", _command("jobs", names, "--id", job_id_of(letter), "--cancel")]]
-    else:
-        actions = ["park"]
-    return [[action, _command("mail", names, f"--{action}", short_id(letter))] for action in actions]
+    names = _names(work.key)
+    if work.status == "cancelled":
+        return []
+    if work.job_name and work.status != "parked":
+        return [["cancel", _command("jobs", names, "--id", work.job_id, "--cancel")]]
+    actions = ["retry", "drop"] if work.status == "parked" else ["park"]
+    return [[action, _command("mail", names, f"--{action}", short_id(work.letter))] for action in actions]
 
 
 def limit_commands(name: str) -> Commands:

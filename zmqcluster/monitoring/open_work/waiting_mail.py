@@ -15,7 +15,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from zmqcluster.durable.mail.letter import describe, letter_id, time_of
+from zmqcluster.durable.jobs.unstarted import Unstarted
+from zmqcluster.durable.mail.letter import letter_id, time_of
 from zmqcluster.durable.state.state_format import NEVER_MS
 from zmqcluster.stores.row_store import InboxRange, Letter, LetterRange, RowStore
 from zmqcluster.stores.store import Key
@@ -51,7 +52,7 @@ class WaitingMail:
         """Raises the errors of the store."""
         if hasattr(store, "count_letters"):
             await self._count(store)
-            await self._find_held(store)
+            await self._correct_by_sample(store)
             return
         self.has_scanned = True
         async for letter in store.letters(self._kind):
@@ -68,17 +69,19 @@ class WaitingMail:
         letters = await self._sample(store, names, NEVER_MS if status == DELAYED else self._now_ms, after)
         return sorted((each for each in letters if self._status_of(each) == status), key=time_of)[:count_max]
 
-    def _status_of(self, letter: Letter) -> str:
-        if letter.due_ms is None:
-            return PARKED
-        if letter.due_ms > self._now_ms:
-            return DELAYED
-        return HELD if describe(letter).status == "waiting" else self._status_by_age(letter)
+    def _status_of(self, letter: Letter) -> str | None:
+        """Return None for the cancellation of a start: it stays until a worker records it, but nobody waits for it."""
+        status = Unstarted.of(letter, self._now_ms).status
+        if status == "cancelled":
+            return None
+        return {"parked": PARKED, "delayed": DELAYED, "waiting": HELD}.get(status) or self._status_by_age(letter)
 
     def _status_by_age(self, letter: Letter) -> str:
         return OVERDUE if time_of(letter) < self._overdue_ms else QUEUED
 
-    def _add(self, letter: Letter, status: str) -> None:
+    def _add(self, letter: Letter, status: str | None) -> None:
+        if status is None:
+            return
         self.counts[status] += 1
         names = self._inboxes[status]
         if len(names) < INBOXES_MAX and letter.to.name not in names:
@@ -103,14 +106,15 @@ class WaitingMail:
             if self.counts[status] == COUNTED_MAX:
                 self.lower_bounds.append(status)
 
-    async def _find_held(self, store: RowStore) -> None:
+    async def _correct_by_sample(self, store: RowStore) -> None:
         due_count = self.counts[OVERDUE] + self.counts[QUEUED]
         names = list(dict.fromkeys([*self._inboxes[OVERDUE], *self._inboxes[QUEUED]]))
         sample = await self._sample(store, names, self._now_ms)
         for letter in sample:
-            if self._status_of(letter) == HELD:
-                self._add(letter, HELD)
-                counted_as = self._status_by_age(letter)
+            status = self._status_of(letter)
+            counted_as = self._status_by_age(letter)
+            if status != counted_as:
+                self._add(letter, status)
                 self.counts[counted_as] = max(0, self.counts[counted_as] - 1)  # the requests are no snapshot
         if self.counts[HELD] and len(sample) < due_count:
             self.lower_bounds.append(HELD)
