@@ -92,7 +92,7 @@ COMMITS_MAX = 200  # the latest commits, which the dashboard sums up
 DEFER_TURNS_MAX = 8  # turns of the event loop for which ``defer_commit`` can delay a commit
 FEW_STARTS = 32  # so many loaded servers commit their first changes together; more overlap with their commits
 LETTERS_PER_TURN = 8  # see ``_gather_changes``: the fewest that a turn of the event loop is expected to handle
-CHAINED_COMMITS = 4  # see ``on_letters_carried``: the grant, the beginning of a job, its step, and its end
+CHAINED_COMMITS = 4  # see ``on_handoff``: the grant, the beginning of a job, its step, and its end
 GATHER_S_MAX = 0.025  # longest delay of a commit by ``_gather_changes``
 END_PAUSE_S = 0.002  # between two commits of a node that stops
 ROWS_MAX = 1_000  # in one request: PostgreSQL's driver holds the loop for 25 ms with them
@@ -270,7 +270,7 @@ class Committer(ChangeQueue):
         """An inbox has read so many letters. The next commit gives their handlers time to run first."""
         self._letters_count += count
 
-    def on_letters_carried(self) -> None:
+    def on_handoff(self) -> None:
         """A permit changes hands, in a chain of commits. Each of them waits for the reactions to the one before.
 
         Otherwise an unrelated change would start the next request just before, and the chain would wait for that.

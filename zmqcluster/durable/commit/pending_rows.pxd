@@ -29,6 +29,7 @@ cdef class PendingRows:
     cdef public WriteSet unsettled
     cdef public object delivered, reads, created
     cdef public bint is_collecting
+    cdef readonly double began_s
     cdef readonly object life, instance_name
     cdef readonly Py_ssize_t sent_bytes, settled_count
 

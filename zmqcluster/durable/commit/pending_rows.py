@@ -172,6 +172,7 @@ class PendingRows:
     Attributes:
         unsettled: the write set of the running handler; None while that handler has written nothing.
         life: the number of the life to which the rows belong. It is saved in the state with the first write.
+        began_s: a time between the load of the server and its first write.
     """
 
     def __init__(self, state: CommitTracker, writer: Committer) -> None:
@@ -188,6 +189,7 @@ class PendingRows:
         self.created: list[str] | None = None  # the Logs and Tables that are new; None outside of ``code_change``
         self.is_collecting = False  # whether a step of rows/garbage.py waits for the store
         self._number = 0
+        self.began_s = writer.now_s()
         self.instance_name = state.last_change(Change).writer  # kept for the core; a plain server saves the memory
         self.life: int = state.extra_fields.get(LIFE) or _new_life(state, self.instance_name)
 

@@ -42,7 +42,9 @@ cdef class Inbox(Feature):
     cdef object _state, _writer, _paused_until_s, _read_until_id
     cdef list _letters
     cdef dict _held, _misfits
-    cdef bint _is_yielding, _is_hinted, _is_waiting, _was_full
+    cdef bint _is_yielding, _is_hinted, _is_waiting, _was_full, _expects_carried, _has_had_delayed
+    cdef double _asked_s
+    cdef readonly double complete_s
     cdef Py_ssize_t _turns_count, _suspects_count
     cdef Delivery _prepared
     cdef readonly Delivery running
@@ -57,6 +59,7 @@ cdef class Inbox(Feature):
     @cython.locals(others_count=Py_ssize_t)
     cdef _ask_for_turns(self)
     cdef _read(self)
+    cdef _without_delayed(self, letters)
     cdef _add(self, letters)
     cpdef _resume(self)
     cdef _rest(self)

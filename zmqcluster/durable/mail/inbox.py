@@ -25,8 +25,10 @@ note that an attempt has begun: a later instance that finds it knows that the at
 A page is read only when the one before is handled, and the query follows the commit of that. So no page has a letter
 whose deletion is in flight. Each read begins at the first id, and leaves out the senders whose first letter waits.
 
-A hint may bring a ``CarriedLetter``, which saves the read. The inbox takes it only if its id is above all that it has
-read, and no read is under way or due. The store has the last word: it refuses a commit that consumes a letter again.
+A hint may *carry* a letter that follows no unread one of its sender, which saves the read. The sender of a
+``CarriedLetter`` knows that. For a worker of the same node, ``complete_s`` shows it. The inbox takes such a letter only
+if its id is above all that it has read, and no read is under way or due. The store has the last word: it refuses a
+commit that consumes a letter again.
 
 A retry commits its mark first. A first attempt does not, because that would cost a commit for each letter. Instead, a
 server commits DELIVERING, a mark for its whole inbox, before it handles letters that are no longer new, and removes it
@@ -39,6 +41,7 @@ Compiled as a part of the path of a letter: see docs/internals/decisions/compile
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Callable, Iterator
 from functools import partial
 from operator import attrgetter
@@ -76,7 +79,7 @@ from zmqcluster.durable.state.agenda import (
 )
 from zmqcluster.durable.state.feature import Feature
 from zmqcluster.durable.state.saved_state import ASLEEP, SavedState
-from zmqcluster.durable.state.state_format import FORMER_LIVES
+from zmqcluster.durable.state.state_format import FORMER_LIVES, NEVER_MS
 from zmqcluster.durable.state.tracing import Destination, Tracer
 from zmqcluster.errors import CallRefused, DecodeError, NoSuchMethod, Refusal, UsageError
 from zmqcluster.exits import Crashed
@@ -305,7 +308,13 @@ _id_of = attrgetter("id")
 
 
 class Inbox(Feature):
-    """The letters that one server has read and not handled. ``running`` is the one whose handler has not returned."""
+    """The letters that one server has read and not handled.
+
+    Attributes:
+        running: the letter whose handler has not returned.
+        complete_s: when its last read was asked for, if that has left no letter in the store, not even a delayed one;
+            else -inf. A worker that ran on this node before then has no letter here that this inbox was not told of.
+    """
 
     def __init__(self, state: SavedState) -> None:
         self._state = state
@@ -316,6 +325,10 @@ class Inbox(Feature):
         self._letters: list[Letter] = []  # the next is the last
         # No letter with a higher id has been read, by this instance or an earlier one.
         self._read_until_id = letter_id(state.writer.clock.unix_ms() + 1, 0, 0)
+        self.complete_s = -math.inf
+        self._asked_s = -math.inf  # of the read under way, if that includes the delayed letters
+        self._expects_carried = False  # a letter has come from this node, so ``complete_s`` is worth knowing
+        self._has_had_delayed = False  # a carried letter could pass a delayed one that has become due
         self._held: dict[Key, int] = {}  # senders whose first letter waits, and until when
         self._misfits: dict[Key, int] = {}  # by sender: how often this release could not handle that letter
         self._is_yielding = False  # at the last mark that it has found
@@ -357,15 +370,21 @@ class Inbox(Feature):
 
     def on_letter(self) -> None:
         """As ``on_hint``, for a committed letter without a delay. A read that has not been sent yet will find it."""
+        self._expects_carried = True
         if not self._is_waiting or self._prepared is not None or self._writer.queries.is_answering:
             self.on_hint()
+
+    def on_delayed(self) -> None:
+        """Note that the store has a delayed letter for this server."""
+        self._has_had_delayed = True
+        self.complete_s = -math.inf
 
     def on_carried(self, letters: list[Letter]) -> None:
         """Take committed letters in place of a page, or else read the inbox. No letter may be passed twice."""
         letters.sort(key=_id_of)
         needs_read = self._is_waiting or self._is_hinted or bool(self._held) or self._paused_until_s is not None
         has_room = len(self._letters) + len(letters) <= BULK_LETTERS_MAX
-        if needs_read or not has_room or letters[0].id <= self._read_until_id:
+        if needs_read or not has_room or letters[0].id <= self._read_until_id or self._needs_check():
             self.on_letter()
         else:
             self._add(letters)
@@ -420,6 +439,7 @@ class Inbox(Feature):
         state = self._state
         writer = self._writer
         self._is_hinted = False
+        self.complete_s = -math.inf
         now_ms = writer.clock.unix_ms()
         if self._held:
             self._held = {sender: until_ms for sender, until_ms in self._held.items() if until_ms > now_ms}
@@ -431,7 +451,10 @@ class Inbox(Feature):
         self._is_waiting = True
         is_large = self.is_bulk or (self._was_full and DELIVERING not in state.extra_fields)
         count_max = BULK_LETTERS_MAX if is_large and not self._suspects_count else PAGE_LETTERS_MAX
-        wanted = new_tuple(InboxRange, state.store_key, now_ms, count_max, b"", tuple(self._held))
+        may_be_complete = self._expects_carried and not self._has_had_delayed and not self._held
+        self._asked_s = writer.now_s() if may_be_complete else -math.inf
+        until_ms = NEVER_MS if may_be_complete else now_ms
+        wanted = new_tuple(InboxRange, state.store_key, until_ms, count_max, b"", tuple(self._held))
         writer.queries.add(writer.row_store.read_mail, wanted, self)
 
     def done(self) -> bool:
@@ -442,13 +465,26 @@ class Inbox(Feature):
         return not self._state.is_awake
 
     def set_result(self, page: Page[Letter]) -> None:
+        letters = page.items
+        if self._asked_s > -math.inf:
+            letters = self._without_delayed(letters)
+            if not page.may_have_more and not self._has_had_delayed:
+                self.complete_s = self._asked_s
         if self._paused_until_s is None or self._writer.now_s() >= self._paused_until_s:
-            self._add(page.items)
+            self._add(letters)
             self._is_hinted = self._is_hinted or page.may_have_more
             self._was_full = len(self._letters) >= PAGE_LETTERS_MAX
-        if page.items and page.items[-1].id > self._read_until_id:
-            self._read_until_id = page.items[-1].id
+        if letters and letters[-1].id > self._read_until_id:
+            self._read_until_id = letters[-1].id
         self._resume()
+
+    def _without_delayed(self, letters: list[Letter]) -> list[Letter]:
+        """Return the letters that are due, and note whether there are others."""
+        now_ms = self._writer.clock.unix_ms()
+        due = [letter for letter in letters if (letter.due_ms or 0) <= now_ms]
+        if len(due) < len(letters):
+            self.on_delayed()
+        return due
 
     def _add(self, letters: list[Letter]) -> None:
         """Queue letters, which are sorted by id, and let the next commit wait for their handlers."""

@@ -2,7 +2,7 @@
 
 A *letter* is a stored message. A *hint* tells a worker to read its inbox. It is a name and a time, and may be lost
 or repeated: a periodic *scan* of the store finds all that is due. The keys in ``start=`` of the ``Workers`` are due at
-every scan. A ``CarriedLetter`` goes along with the first hint for it, if its worker runs, and is dropped on any detour.
+every scan. Where its order is certain, a letter goes along with its first hint to a worker that runs: see inbox.py.
 
     a hint ──> is not due yet ──> a timer, or the scan
        ├──> the worker runs here ──> it reads its inbox; when it exits, that is checked once more
@@ -38,10 +38,11 @@ from zmqcluster.core import LocalMessage, at_end, current_scheduler, hash64
 from zmqcluster.core import self as current_pid
 from zmqcluster.durable.cleanup.retention import DeadlineBackfill
 from zmqcluster.durable.commit.committer import FirstPage
+from zmqcluster.durable.jobs.pool import node_jobs
 from zmqcluster.durable.mail.inbox import AT_EXIT, CONFIRMED_S, PAGE_LETTERS_MAX, CarriedLetter, Inbox, MailHint
 from zmqcluster.durable.state.agenda import BACKOFF_MS_MAX, backoff_ms
 from zmqcluster.durable.state.peer_requests import ask_hosts
-from zmqcluster.durable.state.state_writer import awake_servers, current_writer
+from zmqcluster.durable.state.state_writer import StateWriter, awake_servers, current_writer
 from zmqcluster.durable.workers.directory import directory_of
 from zmqcluster.durable.workers.other_clusters import OtherClusters
 from zmqcluster.durable.workers.send_queue import MAYBE_DONE, NOT_DONE, PAUSES_S
@@ -88,28 +89,41 @@ def waker_of(kind: str) -> Waker:
 
 def on_mail(changes: list[RowChange]) -> None:
     """Send the hints for the letters of one transaction. See ``Committer.subscribe_to_mail``."""
+    writer = current_writer()
     waker = None
     carried: dict[Key, list[Letter]] = {}
     for change in changes:
         replaced = change.rows.consumed and set(change.rows.consumed)  # by their receiver, which knows of them
         for letter in change.rows.sent:
-            to, letter_id, _, due_ms, _ = letter
+            to, letter_id, sender, due_ms, _ = letter
             if waker is None or waker.kind != to.kind:
                 waker = waker_of(to.kind)
             if due_ms is None:
                 waker.parked_count += 1
             elif letter_id not in replaced:
                 waker.sent_count += 1
+                inbox = waker.open_inbox(to.name)
                 if type(letter) is CarriedLetter:
+                    writer.on_handoff()
                     carried.setdefault(to, []).append(letter)
-                    continue
-                inbox = None if due_ms else waker.open_inbox(to.name)
-                if inbox is None:
+                elif inbox is None:
                     waker.hint(to.name, due_ms)
+                elif due_ms:
+                    inbox.on_delayed()
+                    waker.hint(to.name, due_ms)
+                elif sender == change.key and _began_s(writer, change) < inbox.complete_s:
+                    carried.setdefault(to, []).append(letter)
                 else:
                     inbox.on_letter()
     for to, letters in carried.items():  # last, so that they pass no other letter of this transaction
         waker_of(to.kind).carry(to.name, letters)
+
+
+def _began_s(writer: StateWriter, change: RowChange) -> float:
+    """Return a time from which on this node has committed all letters of the server that has made a change."""
+    state = writer.instance_of(change.key)
+    rows = None if state is None else state.rows
+    return math.inf if rows is None or rows.instance_name != change.writer else rows.began_s
 
 
 class NodeWakers:
@@ -270,10 +284,13 @@ class Waker:
         """Hint a worker at letters that were just committed, and pass them along if it runs."""
         if name in self._hints:  # they must not pass the letters of that hint
             return
+        # A graceful stop waits for a moment without work, which endless letters leave only while they are read.
+        if self.starter is not None and node_jobs().drain.is_closed(self.kind):
+            self.hint(name)
+            return
         inbox = self.open_inbox(name)
         if inbox is not None:
             inbox.on_carried(letters)
-            current_writer().on_letters_carried()
             return
         home, _ = self._whereis(name)
         links = node().links
