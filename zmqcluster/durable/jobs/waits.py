@@ -235,7 +235,7 @@ class Waits:
         """
         steps_count = len(self._open.names)
         if self._permits_count:
-            since_s = self._permit_asked_s
+            since_s = self._attempt.loop.time() if self._is_grant_coming() else self._permit_asked_s
             linger_s = max(LINGER_S_MIN, LINGER_S_PER_STEP * steps_count)
         elif self._signals_count and self._signalled_s is not None and steps_count >= SIGNAL_LINGER_STEPS_MIN:
             if self._has_stray_permit() or not self._attempt.pool.admit_lingering(self._attempt):
@@ -245,6 +245,12 @@ class Waits:
         else:
             return 0.0
         return max(since_s, self._attempt.answered_s) + linger_s - self._attempt.loop.time()
+
+    def _is_grant_coming(self) -> bool:
+        """Return whether the server is committing a grant for this attempt. A suspension would waste that grant."""
+        state = self._attempt.state
+        has_grant = any(not grant.is_committed for grant in self._attempt.grants.values())
+        return has_grant and state is not None and state.has_unsaved()
 
     def _has_stray_permit(self) -> bool:
         """Return whether the job has the permit of a step that a deploy has removed. A suspension gives that back."""

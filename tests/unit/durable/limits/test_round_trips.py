@@ -118,6 +118,19 @@ def test_first_permit_of_a_lone_job(on, trips_count, hosts):
     assert sorted(counts)[:3] == [trips_count] * 3, counts  # one may meet a periodic request
 
 
+def test_job_is_not_suspended_while_its_grant_is_committed(monkeypatch):
+    """It would lose that grant, and ask for another. The first holder ends at each phase of the second one's stay."""
+    counts = []
+    with cluster_of("a") as cluster:
+        queue = Queue(cluster, "a", "step")
+        for work_ms in range(600, 900, 15):
+            monkeypatch.setattr(f"{__name__}.WORK_S", work_ms / 1000)
+            queue.ask(lambda: asyncio.gather(queue.tasks["0"].run.start(), queue.tasks["1"].run.start()))
+            queue.run(3)
+            counts.append(queue.handoffs()[-1])
+    assert max(counts) <= 6, counts  # a handoff may meet a suspension or periodic requests; another grant costs five
+
+
 def test_workers_of_long_holders_are_not_started_ahead(monkeypatch):
     """They would sleep again before their turns. Only the first guess is made without knowing that."""
     monkeypatch.setattr(f"{__name__}.WORK_S", 8)
