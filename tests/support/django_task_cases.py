@@ -1,6 +1,7 @@
 """Cases of tests/unit/test_django_tasks.py. Importing this file sets Django up."""
 
 import asyncio
+import json
 import runpy
 import sys
 import threading
@@ -21,6 +22,7 @@ from django.utils import timezone
 
 import zmqcluster as zc
 from tests.support.django_project import FRAMEWORK
+from zmqcluster.__main__ import main
 from zmqcluster.commands.job_repairs import JobRepairs
 from zmqcluster.commands.job_selection import JobSelection
 from zmqcluster.core import encode
@@ -235,7 +237,7 @@ async def test_the_command_jobs_finds_and_cancels_a_task_that_is_a_letter(node):
     assert backlog.starts == {"django.tasks.default": 1}
     delayed, options = selection(status="delayed", methods=(echo.module_path,))
     assert await JobRepairs(store, options).run(delayed) == 0
-    assert (await after(0, later)).status == "READY"
+    assert (await after(0, later)).status == "FAILED"
     await Tree.start_link()
     assert (await after(10, later)).errors[0].exception_class is zc.JobCancelled
     ended = [job for each in (now, later) async for job in selection(each.id)[0].ended()]
@@ -545,7 +547,7 @@ def test_tasks_past_their_time_free_the_queue_and_leave_few_threads(monkeypatch,
         await until(has_ended)
         return [error.exception_class for error in result.errors]
 
-    async def main():
+    async def serve():
         *_, workers = children = queue_with(running=1, timeout_s=0.3)
         await zc.Supervisor.start_link(children)
 
@@ -569,7 +571,7 @@ def test_tasks_past_their_time_free_the_queue_and_leave_few_threads(monkeypatch,
 
     monkeypatch.setattr(execution, "ABANDONED_MAX", 2)
     try:
-        zc.run(main, store=MemoryStore())
+        zc.run(serve, store=MemoryStore())
     finally:
         released.set()
     assert [status for is_start, status, _ in sent if not is_start] == ["FAILED"] * 3 + ["SUCCESSFUL"] * 2
@@ -610,3 +612,37 @@ def test_lone_task_starts_after_few_serial_requests():
         cluster.start("a", Tree)
         cluster.run_ms(10_000)
         assert min(cluster.run_on("a", count_requests, within_ms=10_000) for _ in range(5)) <= 7
+
+
+# --- the command ``jobs``
+
+
+def test_command_finds_cancels_and_retries_the_tasks_of_one_function(tmp_path, capsys):
+    store = str(tmp_path / "tasks.db")
+
+    def jobs(*arguments):
+        main(["jobs", "django.tasks", *arguments, "--json", "--store", store])
+        return [json.loads(line) for line in capsys.readouterr().out.splitlines()]
+
+    def listed(*arguments):
+        return sorted((job["name"], job["status"]) for job in jobs(*arguments))
+
+    async def enqueue():
+        later = echo.using(run_after=timezone.now() + timedelta(days=1))
+        return [await each for each in (flaky.aenqueue(1), fail.aenqueue("exit"), echo.aenqueue(1), later.aenqueue(2))]
+
+    async def serve(condition):
+        await Tree.start_link()
+        async with asyncio.timeout(30):
+            while not condition([(await after(0.01, each)).status for each in results]):
+                pass
+
+    results = zc.run(enqueue, store=store)
+    assert listed("--method", echo.module_path) == [(echo.module_path, "delayed"), (echo.module_path, "pending")]
+    jobs("--method", echo.module_path, "--cancel")
+    zc.run(serve, lambda statuses: statuses == ["FAILED"] * 4, store=store)
+    assert listed("--status", "failed") == [(fail.module_path, "failed"), (flaky.module_path, "failed")]
+    jobs("--method", flaky.module_path, "--retry", "--timeout", "0")
+    zc.run(serve, lambda statuses: statuses == ["SUCCESSFUL"] + ["FAILED"] * 3, store=store)
+    assert (listed(results[0].id), runs) == ([(flaky.module_path, "done")], [0, 0])
+    assert results[3].errors[0].exception_class is zc.JobCancelled

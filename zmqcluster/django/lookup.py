@@ -6,19 +6,21 @@ import asyncio
 from typing import cast
 
 from zmqcluster.core import DEFAULT_TIMEOUT_S
+from zmqcluster.django.execution import failure
 from zmqcluster.django.records import Record
 from zmqcluster.django.worker import KIND
 from zmqcluster.durable.jobs.unstarted import cancelled_letter, is_cancellation
-from zmqcluster.durable.mail.letter import body_of
+from zmqcluster.durable.mail.letter import body_of, time_of
 from zmqcluster.durable.state.state_format import decode_state
 from zmqcluster.durable.state.state_writer import current_writer
-from zmqcluster.errors import CallTimeout
+from zmqcluster.errors import CallTimeout, JobCancelled
 from zmqcluster.stores.row_store import InboxRange, Letter, RowStore
 from zmqcluster.stores.store import Key
 
-__all__ = ["Found", "find_task", "request_in"]
+__all__ = ["Found", "find_task", "task_in"]
 
 Found = tuple[Record, Record] | None  # the request and the progress
+CANCELLED = "this task was cancelled before a node had accepted it"
 LATEST_MS = 2**63 - 1
 
 
@@ -43,14 +45,14 @@ async def _in_state(key: Key) -> Found:
 async def _in_inbox(key: Key) -> Found:
     writer = current_writer()
     page = await writer.queries.ask(cast("RowStore", writer.store).read_mail, InboxRange(key, LATEST_MS, 1))
-    request = request_in(page.items[0]) if page.items else None
-    return None if request is None else (request, {})
+    return task_in(page.items[0]) if page.items else None
 
 
-def request_in(letter: Letter) -> Record | None:
-    """Return the request of the task that a letter brings; None for any other letter.
-
-    A task that the command ``jobs`` has cancelled is still found, until a node records that.
-    """
-    body = body_of(cancelled_letter(letter) if is_cancellation(letter) else letter)
-    return body.decoded_arguments()[0][0] if body.method == "accept" else None
+def task_in(letter: Letter) -> Found:
+    """Return the task that a letter brings, also if that is cancelled; None for any other letter."""
+    is_cancelled = is_cancellation(letter)
+    body = body_of(cancelled_letter(letter) if is_cancelled else letter)
+    if body.method != "accept":
+        return None
+    progress = failure(JobCancelled, CANCELLED) | {"finished_at": time_of(letter) / 1000} if is_cancelled else {}
+    return body.decoded_arguments()[0][0], progress

@@ -19,23 +19,20 @@ from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
 from typing import NamedTuple
-from uuid import uuid4
 
-from zmqcluster.django.execution import failure
-from zmqcluster.django.lookup import find_task, request_in
+from zmqcluster.django.lookup import find_task, task_in
 from zmqcluster.django.records import ID, Record, errors_of, index_key, time_of
 from zmqcluster.django.worker import KIND, TaskWorker
-from zmqcluster.durable.commit.pending_rows import WriteSet
 from zmqcluster.durable.indexes.index import IndexReader, Query
 from zmqcluster.durable.indexes.job_search import JobFilter, jobs_of_worker
 from zmqcluster.durable.indexes.keys import encode_value, first_value
+from zmqcluster.durable.jobs.unstarted import cancel_unstarted
 from zmqcluster.durable.rows.stored_format import AFTER_ALL_KEYS
-from zmqcluster.durable.state.state_format import encode_state, entry_of
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.durable.workers.api import Workers
-from zmqcluster.errors import JobCancelled, UsageError
+from zmqcluster.errors import UsageError
 from zmqcluster.stores.index_store import IndexRange
-from zmqcluster.stores.row_store import IndexedChange, Letter, RowChange
+from zmqcluster.stores.row_store import Letter
 from zmqcluster.stores.store import Key
 
 __all__ = [
@@ -48,7 +45,6 @@ LETTERS_MAX = 1_000  # that one listing reads: the store cannot search them
 PAGE_GROWTH = 4  # of the successive reads of one group
 BATCH_TASKS = 100  # that are retried or cancelled at the same time
 CURSOR = re.compile(r"(\d{1,20})-([0-9a-f]{32})")
-CANCELLED = "this task was cancelled before a node had accepted it"
 
 Tasks = Workers[TaskWorker]
 Position = tuple[int, str]  # the time of the enqueue in microseconds, and the id
@@ -101,6 +97,10 @@ class StoredTask(NamedTuple):
         assert key is not None
         return key[-1], self.id
 
+    def matches(self, status: str | None, queue: str | None, function: str | None) -> bool:
+        own = index_key(self.request, self.progress) or ()
+        return all(wanted in (None, value) for wanted, value in zip((status, queue, function), own, strict=False))
+
     def info(self) -> TaskInfo:
         request = self.request
         progress = self.progress
@@ -147,11 +147,11 @@ async def list_tasks(
         raise UsageError(f"limit is at least 1, not {limit!r}")
     before = _position_of(after) if after else None
     # Letters are read first, so that a task which a node accepts meanwhile is found in one of the two places.
-    letters, omits_letters = await _first_letters() if status in (None, "READY") else ([], False)
+    letters, omits_letters = await _first_letters() if status in (None, "READY", "FAILED") else ([], False)
     found = {
         task.id: task
         for task in letters
-        if queue in (None, task.request["queue"]) and function in (None, task.request["path"])
+        if task.matches(status, queue, function)
         if before is None or task.position < before
     }
     index = TaskIndex(workers)
@@ -169,21 +169,21 @@ def _position_of(cursor: str) -> Position:
     return int(parts[1]), parts[2]
 
 
-async def _letters(result_id: str | None = None) -> AsyncIterator[tuple[Letter, Record]]:
-    """Iterate over the tasks that are letters, with their requests."""
+async def _letters(result_id: str | None = None) -> AsyncIterator[tuple[Letter, StoredTask]]:
+    """Iterate over the tasks that are letters."""
     async for letter in current_writer().row_store.letters(KIND, result_id):
-        request = request_in(letter)
-        if request is not None:
-            yield letter, request
+        found = task_in(letter)
+        if found is not None:
+            yield letter, StoredTask(letter.to.name, *found)
 
 
 async def _first_letters() -> tuple[list[StoredTask], bool]:
     """Return the tasks among the first LETTERS_MAX letters, and whether there are more."""
     tasks: list[StoredTask] = []
-    async for letter, request in _letters():
+    async for _, task in _letters():
         if len(tasks) == LETTERS_MAX:
             return tasks, True
-        tasks.append(StoredTask(letter.to.name, request, {}))
+        tasks.append(task)
     return tasks, False
 
 
@@ -260,8 +260,8 @@ async def cancel_task(workers: Tasks, result_id: str) -> bool:
     """Have an unfinished task fail with JobCancelled; return False if there is none. A thread is not interrupted."""
     if not ID.fullmatch(result_id):
         return False
-    for letter, request in [each async for each in _letters(result_id)]:
-        if await _cancel_letter(workers, letter, request):
+    for letter, task in [each async for each in _letters(result_id)]:
+        if await _cancel_letter(letter, task):
             return True
     found = await find_task(result_id)
     return found is not None and await _cancel(workers, StoredTask(result_id, *found))
@@ -271,7 +271,11 @@ async def retry_all(workers: Tasks, function: str, *, queue: str | None = None) 
     """Retry the failed tasks of a function; return their number."""
     index = TaskIndex(workers)
     groups = await index.groups(("FAILED",), queue, function)
-    return await _count(partial(_retry, workers, task) for group in groups async for task in index.tasks(group))
+    count = await _count(
+        partial(_retry, workers, task) async for _, task in _letters() if task.matches("FAILED", queue, function)
+    )
+    stored = (task for group in groups async for task in index.tasks(group))
+    return count + await _count(partial(_retry, workers, task) async for task in stored)
 
 
 async def cancel_all(workers: Tasks, function: str, *, queue: str | None = None) -> int:
@@ -282,9 +286,9 @@ async def cancel_all(workers: Tasks, function: str, *, queue: str | None = None)
     index = TaskIndex(workers)
     await index.groups(("READY",), None, function)  # IndexNotReady is raised before anything is cancelled
     count = await _count(
-        partial(_cancel_letter, workers, letter, request)
-        async for letter, request in _letters()
-        if request["path"] == function and queue in (None, request["queue"])
+        partial(_cancel_letter, letter, task)
+        async for letter, task in _letters()
+        if task.matches("READY", queue, function)
     )
     for status in ("READY", "RUNNING"):
         groups = await index.groups((status,), queue, function)
@@ -312,30 +316,20 @@ async def _retry(workers: Tasks, task: StoredTask) -> bool:
     key = Key(KIND, task.id)
     saved = await writer.read(key)
     job_ids = [job.info.id async for job in jobs_of_worker(writer.store, key, saved.state, JobFilter("failed"))]
-    await workers[task.id].retry.enqueue(task.progress["finished_at"], job_ids[0] if job_ids else None)
+    await workers[task.id].retry.enqueue(task.progress.get("last_attempted_at"), job_ids[0] if job_ids else None)
     return True
 
 
 async def _cancel(workers: Tasks, task: StoredTask) -> bool:
     if "finished_at" in task.progress:
         return False
-    await workers[task.id].run.cancel.enqueue()  # type: ignore[attr-defined]
+    await workers[task.id].run.cancel.enqueue()
     return True
 
 
-async def _cancel_letter(workers: Tasks, letter: Letter, request: Record) -> bool:
-    """Replace a letter with the state of a cancelled task. Return False if a node has accepted the task meanwhile.
-
-    The commit is fenced like a worker's. So of this one and a worker that has just read the letter, only one succeeds.
-    """
+async def _cancel_letter(letter: Letter, task: StoredTask) -> bool:
+    """Return False if the task is cancelled already, or if a node has accepted it meanwhile."""
     writer = current_writer()
-    saved = await writer.read(letter.to)
-    if entry_of(saved.state, "request"):
+    if task.progress:
         return False
-    state = {"request": request, "progress": failure(JobCancelled, CANCELLED)}
-    index = workers.server.by_status.definition
-    change = IndexedChange(letter.to, f"cancel {uuid4().hex}", saved.revision, 1, encode_state(state), None)
-    change.entries = {index.name: index.entries_of(state)}
-    writes = WriteSet()
-    writes.consume(letter.id)
-    return await writer.submit(RowChange.of(change, writes.for_store(number=1, life=1)))
+    return await cancel_unstarted(writer.row_store, letter, TaskWorker.run.name, writer.clock.unix_ms())

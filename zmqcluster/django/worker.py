@@ -112,9 +112,11 @@ class TaskWorker(GenServer):
         self.progress = awaiting_retry(self.progress, error)
 
     @call
-    async def retry(self, finished_at: float, job_id: str | None) -> None:
-        """Run the task again, unless it has moved on since the failure at that time."""
-        if self.progress.get("finished_at") == finished_at and not self.run.unfinished():
+    async def retry(self, last_attempted_at: float | None, job_id: str | None) -> None:
+        """Run a failed task again, unless it has had a later attempt."""
+        progress = self.progress
+        is_meant = progress.get("status") == "FAILED" and progress.get("last_attempted_at") == last_attempted_at
+        if is_meant and not self.run.unfinished():
             if job_id is None or not await self.run.retry(job_id, force=True):
                 self.run.start(self.request["queue"], self.request["priority"])
             self.progress = {}
@@ -240,18 +242,18 @@ class TaskRun:
     async def _execute(self, execution: Execution, is_last: bool) -> Ending:
         timeout_s = self._rules.timeout_s
         run = partial(execution.run, is_last, timeout_s is not None)
-        ending: Ending
         if timeout_s is None:
-            ending = await run_in_thread(run, True, None)
+            ending: Ending = await run_in_thread(run, True, None)
             return ending
         try:
             async with asyncio.timeout(timeout_s) as timeout:
-                ending = await run_in_thread(run, True, timeout)
+                in_time: Ending = await run_in_thread(run, True, timeout)
+                return in_time
         except TimeoutError:
-            ending, is_new = execution.abandon(timeout_s)
-            if is_new:
-                await run_in_thread(partial(execution.announce, ending, is_last), True, None)
-        return ending
+            late, is_new = execution.abandon(timeout_s)
+        if is_new:
+            await run_in_thread(partial(execution.announce, late, is_last), True, None)
+        return late
 
 
 @cache
