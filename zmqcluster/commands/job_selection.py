@@ -7,7 +7,8 @@ Read them in this order, so that a job which moves on meanwhile is not missed.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing
 from dataclasses import replace
 
 from zmqcluster.commands.command import Options
@@ -71,7 +72,7 @@ class JobSelection:
             if self._options.id in (None, job.info.id):
                 yield job
 
-    async def ended(self) -> AsyncIterator[EndedJob]:
+    async def ended(self) -> AsyncGenerator[EndedJob, None]:
         """Iterate over the jobs of one worker that have ended, and are not kept as failed."""
         key = self._key
         if key is None or self._wanted.status not in (None, *ENDED_STATUSES):
@@ -80,14 +81,15 @@ class JobSelection:
         # A failure is not the end of a job that is kept, or that was retried.
         superseded = set(records_in(state))
         superseded.update([job.info.id async for job in jobs_of_worker(self._store, key, state, JobFilter("failed"))])
-        async for job in ended_jobs(self._store, key, state, self._options.id):
-            if job.info.id in superseded:
-                continue
-            superseded.add(job.info.id)
-            info = replace(job.info, status="discarded") if job.info.status == "failed" else job.info
-            result = task_result(state) if key.kind == TASKS and info.status == "done" else job.result
-            if self._matches(info, job.method):
-                yield job._replace(info=info, result=result)
+        async with aclosing(ended_jobs(self._store, key, state, self._options.id)) as jobs:
+            async for job in jobs:
+                if job.info.id in superseded:
+                    continue
+                superseded.add(job.info.id)
+                info = replace(job.info, status="discarded") if job.info.status == "failed" else job.info
+                result = task_result(state) if key.kind == TASKS and info.status == "done" else job.result
+                if self._matches(info, job.method):
+                    yield job._replace(info=info, result=result)
 
     async def _state_of(self, key: Key) -> bytes | None:
         return (await self._store.load([key]))[0].state

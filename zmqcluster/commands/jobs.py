@@ -10,6 +10,7 @@ from __future__ import annotations
 import argparse
 from collections import Counter
 from collections.abc import AsyncIterator
+from contextlib import aclosing
 from dataclasses import asdict
 from functools import partial
 from typing import Any
@@ -133,7 +134,8 @@ async def _list(selection: JobSelection, options: Options) -> int:
     async for job in selection.saved():
         info = job.info if options.id is None else await job.with_steps()
         listing.add(job.key, info, job_lines(job.key.name, info))
-    await _list_ended(selection.ended(), listing, options)
+    async with aclosing(selection.ended()) as ended:
+        await _list_ended(ended, listing, options)
 
     counts = listing.counts
     print_remark(", ".join(f"{count:,} {status}" for status, count in sorted(counts.items())) or "no job matches")
@@ -148,7 +150,7 @@ async def _list_ended(jobs: AsyncIterator[EndedJob], listing: Listing, options: 
     """Print them by the time of their end. The store has them by id, so more than ENDED_MAX are sorted in parts."""
     has_more = True
     while has_more:
-        part = []
+        part: list[EndedJob] = []
         while len(part) < ENDED_MAX and (job := await anext(jobs, None)) is not None:
             part.append(job)
         for job in sorted(part, key=lambda each: each.ended_ms or 0):

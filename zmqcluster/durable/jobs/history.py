@@ -5,7 +5,8 @@ An outcome is kept for at least a day. It is found by its worker and its id: the
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -35,7 +36,7 @@ class EndedJob(NamedTuple):
 
 async def ended_jobs(
     store: RowStore, key: Key, state: bytes | None, job_id: str | None = None
-) -> AsyncIterator[EndedJob]:
+) -> AsyncGenerator[EndedJob, None]:
     """Iterate over the outcomes of a stored state, or those of one job. Raises DecodeError, OSError.
 
     A job that has failed may have been retried since. It is then unfinished, or its later outcome has come first.
@@ -46,8 +47,9 @@ async def ended_jobs(
     for generation in kept_generations(entry_of(state, ENDED)):
         first = outcome_key(generation, job_id or "")
         end = outcome_key(generation + 1) if job_id is None else key_after(first)
-        async for row_key, row in reader.scan(ENDED, (first, end)):
-            yield _ended_job(row_key.removeprefix(outcome_key(generation)).decode(), Outcome.of(row))
+        async with aclosing(reader.scan(ENDED, (first, end))) as rows:
+            async for row_key, row in rows:
+                yield _ended_job(row_key.removeprefix(outcome_key(generation)).decode(), Outcome.of(row))
 
 
 def _ended_job(job_id: str, outcome: Outcome) -> EndedJob:

@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Mapping
 from inspect import CORO_CREATED, getcoroutinestate
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, NoReturn, Self, TypeVar
 
@@ -126,7 +126,7 @@ class RowReader:
         """Return the number of rows in a range."""
         return self._ask(self.store.count_rows, RowRange(self.key, self.life, collection, start, end))
 
-    async def scan(self, collection: str, *ranges: tuple[bytes, bytes]) -> AsyncIterator[Row]:
+    async def scan(self, collection: str, *ranges: tuple[bytes, bytes]) -> AsyncGenerator[Row, None]:
         """Iterate over all rows of each range in turn. Their first pages are asked for together."""
         pages = await asyncio.gather(*[self.page(collection, start, end, SCAN_ROWS) for start, end in ranges])
         for (start, end), first_page in zip(ranges, pages, strict=True):
