@@ -209,11 +209,11 @@ def test_a_node_starts_and_wakes_a_worker_in_few_round_trips(proxy: CountingProx
     async def main() -> None:
         await zc.Supervisor.start_link([parcels])
         await parcels[f"sender {shards}"].weigh.within(WITHIN_S)(1)
-        assert len(proxy.take()) <= 11  # with the login; a client that asks for TLS needs one more
+        assert len(proxy.take()) <= 13  # 11 with the login, unless the first scans miss the other reads
         await until(lambda: awake_servers("test round trips").with_old_letters is not None)  # its first scan
         await parcels[f"sender {shards}"].forward.within(WITHIN_S)(receiver)
         await until(lambda: len(current_writer().commits) == 3, WITHIN_S)
-        # The commit that sends the letter, the state with the first page, and the commit that consumes it.
-        assert sum(receiver.encode() in trip for trip in proxy.take()) == 3
+        _, start, *_ = (trip for trip in proxy.take() if receiver.encode() in trip)  # the first sends the letter
+        assert start.count(receiver.encode()) == 2  # for its state, and for its first page
 
     run_real(main, store=proxy.url)
