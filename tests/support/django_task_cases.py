@@ -33,6 +33,7 @@ from zmqcluster.django.options import Options
 from zmqcluster.durable.indexes.job_search import JobFilter
 from zmqcluster.monitoring.open_work.unasked_backlog import UnaskedBacklog
 from zmqcluster.runtime.current_test import BACKGROUNDS
+from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.testing import SimulatedStore, Simulation
@@ -646,3 +647,35 @@ def test_command_finds_cancels_and_retries_the_tasks_of_one_function(tmp_path, c
     zc.run(serve, lambda statuses: statuses == ["SUCCESSFUL"] + ["FAILED"] * 3, store=store)
     assert (listed(results[0].id), runs) == ([(flaky.module_path, "done")], [0, 0])
     assert results[3].errors[0].exception_class is zc.JobCancelled
+
+
+# --- the end of a node
+
+
+@task
+def fail_when_released():
+    runs.append("began")
+    released.wait()
+    raise ValueError("while its node stops")
+
+
+def test_task_that_fails_while_its_node_stops_is_not_run_again():
+    async def begin():
+        await Tree.start_link()
+        result = await fail_when_released.aenqueue()
+        async with asyncio.timeout(30):
+            while not runs:
+                await asyncio.sleep(0.01)
+        release_when_stopping()
+        return result
+
+    def release_when_stopping():
+        if is_stopping():
+            released.set()
+        else:
+            asyncio.get_running_loop().call_later(0.01, release_when_stopping)
+
+    released.clear()
+    store = MemoryStore()
+    result = zc.run(after, 0, zc.run(begin, store=store), store=store)
+    assert (result.status, result.errors[0].exception_class) == ("FAILED", ValueError)
