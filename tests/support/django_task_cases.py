@@ -594,6 +594,13 @@ def test_task_takes_three_commits_of_its_worker(age_s):
     assert (result.return_value, kinds.count("django.tasks")) == (1, 3)
 
 
+class DistantStore(MemoryStore):
+    """Like PostgreSQL, it answers concurrent reads together, and does not report its commits."""
+
+    shares_round_trips = True
+    next_commit = None
+
+
 def test_lone_task_starts_after_few_serial_requests():
     """Each request takes the same time, so the time of the task counts them. The least has met no periodic scan."""
     request_s = 0.1
@@ -609,10 +616,12 @@ def test_lone_task_starts_after_few_serial_requests():
         await asyncio.sleep(2.3)
         return count
 
-    with Simulation(seed=1, nodes=1, store=MemoryStore(request_s)) as cluster:
+    with Simulation(seed=1, nodes=1, store=DistantStore(request_s)) as cluster:
         cluster.start("a", Tree)
-        cluster.run_ms(10_000)
-        assert min(cluster.run_on("a", count_requests, within_ms=10_000) for _ in range(5)) <= 7
+        cluster.run_on("a", lambda: WORKERS.start_many(map(str, range(500))))  # the start of a shard causes a scan
+        cluster.run_ms(20_000)
+        counts = [cluster.run_on("a", count_requests, within_ms=10_000) for _ in range(5)]
+    assert min(counts) == 5  # the enqueue, the load with the letter, the request for a permit, the limit, the grant
 
 
 # --- the command ``jobs``
