@@ -514,6 +514,8 @@ def test_retry_that_is_not_due_is_not_counted_when_its_node_restarts():
         cluster.run_ms(500)
         cluster.crash("a")
         cluster.restart("a")
+        cluster.run_on("a", lambda: after(8, result), within_ms=10_000)
+        assert (result.status, result.attempts) == ("READY", 5)
         cluster.run_on("a", lambda: after(40, result), within_ms=50_000)
     assert (result.status, result.attempts, runs) == ("SUCCESSFUL", 6, [0, 1, 2, 3, 4, 5])
 
