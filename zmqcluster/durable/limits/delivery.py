@@ -71,6 +71,7 @@ PATIENCE_DOUBLINGS_MAX = 4  # of the time that a start may take
 PROBE = -1  # no job takes a grant with this number
 AHEAD_MAX = 128  # workers that are started before their turns
 AHEAD_S_MAX = 10.0  # how long before
+BATCH_S = 1.0  # that the starts of one batch may take together: those of callers may have to wait behind them
 UNDELIVERED = "the job %s of %s %r holds a permit of the limit %r, and cannot be told: %r"
 FAILING: NodeKey[dict[str, float]] = NodeKey("limits.failing")  # by kind: since when no call has found its worker
 
@@ -293,8 +294,9 @@ class Courier:
 class Lookahead:
     """Starts the workers whose turns will come before they would sleep again, to judge by the last holder.
 
-    Before the first release it starts one for each slot. It starts them in batches, which share their reads. A wrong
-    guess costs a start, and changes nothing in the limit.
+    It starts them in batches, which share their reads, one batch at a time. A batch starts one worker for each slot, or
+    more if the previous one shows that they fit into BATCH_S. A wrong guess costs a start, and changes nothing in the
+    limit.
 
     Args:
         upcoming: yields up to so many requests of the backlog, in the probable order of their grants.
@@ -306,6 +308,7 @@ class Lookahead:
         self._tickets: set[str] = set()  # of the last batch
         self._left_count = 0  # grants until that batch is used up
         self._starts_count = 0  # that are under way
+        self._fitting_count = 0  # starts that take BATCH_S together, to judge by the last batch
 
     def on_freed(self, held_s: float) -> None:
         self._held_s = held_s
@@ -315,31 +318,40 @@ class Lookahead:
 
     def start_workers(self, slots_count: int) -> None:
         """Begin the next batch, unless the last one has a worker left for each slot. Call it while all are taken."""
-        if self._left_count >= min(slots_count, AHEAD_MAX // 2):
+        if self._starts_count or self._left_count >= min(slots_count, AHEAD_MAX // 2):
             return
         count_max = min(slots_count, AHEAD_MAX) if self._held_s is None else AHEAD_MAX
+        starts_max = max(slots_count, self._fitting_count)
         tickets = set()
+        sleeping: list[Request] = []
         for position, request in enumerate(self._upcoming(count_max)):
             servers = awake_servers(request.kind)
             wait_s = (position // slots_count + 1) * (self._held_s or 0.0)
+            is_too_early = wait_s >= min(servers.sleep_after_s, AHEAD_S_MAX)
             # A class that has reached its ``max_awake`` would put other workers to sleep for this one.
-            if wait_s >= min(servers.sleep_after_s, AHEAD_S_MAX) or servers.evicted_count:
+            if is_too_early or servers.evicted_count or len(sleeping) >= starts_max:
                 break
             tickets.add(request.ticket)
-            is_started = request.ticket in self._tickets or is_running(worker_of(request))
-            if not is_started and self._starts_count < AHEAD_MAX:
-                self._starts_count += 1
-                spawn(self._start, request)
+            if request.ticket not in self._tickets and not is_running(worker_of(request)):
+                sleeping.append(request)
         self._tickets = tickets
         self._left_count = len(tickets)
+        self._starts_count = len(sleeping)
+        for request in sleeping:
+            spawn(self._start, request, len(sleeping))
 
-    async def _start(self, request: Request) -> None:
+    async def _start(self, request: Request, batch_count: int) -> None:
+        """Start one worker of a batch. The last to finish leaves the measure of the whole batch."""
+        loop = asyncio.get_running_loop()
+        began_s = loop.time()
         try:
             with suppress(ClusterError, OSError):  # the courier of its grant meets the same problem, and reports it
                 probe = tuple(request._replace(number=PROBE))
                 await call_job(worker_of(request), request.job_id, GRANT, probe, tuple(Pace()), 0)
         finally:
             self._starts_count -= 1
+            start_s = (loop.time() - began_s) / batch_count
+            self._fitting_count = int(BATCH_S / max(start_s, BATCH_S / AHEAD_MAX))
 
 
 # --- revocation

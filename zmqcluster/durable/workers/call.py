@@ -85,12 +85,15 @@ from zmqcluster.durable.workers.waker import WAKERS
 from zmqcluster.errors import (
     CallTimeout,
     ClusterError,
+    ConnectionFailed,
     DecodeError,
     NoConnectionError,
     NoProcessError,
     NoSuchMethod,
     NotSaved,
     Overloaded,
+    RemoteBusy,
+    RemoteExit,
     ServerExited,
     StartFailed,
     UsageError,
@@ -101,7 +104,8 @@ from zmqcluster.native.error_copies import RefusedCopy
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp import erpc
 from zmqcluster.otp.streams.method import BoundStream, StreamMethod
-from zmqcluster.runtime.current_node import is_connected, node
+from zmqcluster.protocol.session.handshake import FORGETS
+from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import let_others_run
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.overload import report_overload
@@ -643,7 +647,8 @@ async def call_job(worker: Key, job_id: str, method: str, *arguments: Any) -> An
     shard_node = _node_of_remote_shard(worker)
     replies = []
     if shard_node is not None:  # only that node knows whether the worker runs, and can do without asking the store
-        replies = await erpc.call(shard_node, call_if_hosted, *worker, job_id, method, arguments, timeout_s=TIMEOUT_S)
+        with suppress(ConnectionFailed, RemoteBusy, RemoteExit):  # a call from here follows the shard to its next node
+            replies = await _call_job_on(shard_node, worker, job_id, method, arguments)
     replies = replies or await call_if_hosted(*worker, job_id, method, arguments)
     if replies:
         return replies[0]
@@ -651,7 +656,7 @@ async def call_job(worker: Key, job_id: str, method: str, *arguments: Any) -> An
         return None
 
     async def ask(peer: str) -> list[Any] | None:
-        return await erpc.call(peer, call_if_hosted, *worker, job_id, method, arguments, timeout_s=TIMEOUT_S) or None
+        return await _call_job_on(peer, worker, job_id, method, arguments) or None
 
     answer = await ask_any(node().nodes_without_clients(), ask, skip_on=(ClusterError,))
     if answer.value is None:
@@ -659,19 +664,30 @@ async def call_job(worker: Key, job_id: str, method: str, *arguments: Any) -> An
     return answer.value[0]
 
 
+async def _call_job_on(peer: str, worker: Key, job_id: str, method: str, arguments: tuple[Any, ...]) -> list[Any]:
+    return await erpc.call(peer, call_if_hosted, *worker, job_id, method, arguments, timeout_s=TIMEOUT_S)
+
+
 def is_running(worker: Key) -> bool:
     """Return whether this node knows an instance of a worker. It knows none in the shards of other nodes."""
     starter = _starter_of(worker.kind)
-    return starter is not None and starter.layout.find(worker.name) is not None
+    try:
+        return starter is not None and starter.layout.find(worker.name) is not None
+    except UsageError:  # the registry restarts
+        return False
 
 
 def _node_of_remote_shard(worker: Key) -> str | None:
-    """Return the connected peer that has the shard of a worker, unless this node knows an instance."""
+    """Return the connected peer that has the shard of a worker, unless this node knows an instance.
+
+    A peer that is not told of a ``forget`` does not count: it could start the worker again after the deletion.
+    """
     starter = _starter_of(worker.kind)
     if starter is None or starter.layout.find(worker.name) is not None:
         return None
     home = starter.layout.node_of(worker.name)
-    return home if home is not None and home != current_scheduler().node and is_connected(home) else None
+    terms = None if home is None else node().terms(home)
+    return home if terms is not None and FORGETS in terms.capabilities else None
 
 
 def _starter_of(kind: str) -> WorkerStarter | None:

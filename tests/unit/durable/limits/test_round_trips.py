@@ -9,7 +9,9 @@ from itertools import pairwise
 import pytest
 
 import zmqcluster as zc
+from zmqcluster.durable.cleanup.forgetting import announce_forget
 from zmqcluster.durable.limits.settings import key_of_limit
+from zmqcluster.durable.workers.call import wake_job
 from zmqcluster.durable.workers.waker import Waker, waker_of
 from zmqcluster.runtime import node_identity
 from zmqcluster.stores.memory import MemoryStore
@@ -19,6 +21,7 @@ from zmqcluster.testing import Simulation
 KIND = "counted tasks"
 TRIP_S = 0.05
 WORK_S = 0.3
+SLEEP_AFTER_S = 2
 
 
 class Queue:
@@ -27,14 +30,21 @@ class Queue:
     def __init__(self, cluster, hosts, on, *, shards=None, sleeps=False, **settings):
         self.cluster, self.limit, self.spans = cluster, zc.Limit("one", running=1, **settings), []
         self.started = []
+        self.on_init = None
         job_limit, step_limit = (self.limit, None) if on == "job" else (None, self.limit)
         queue = self
 
         class Task(zc.GenServer, durable=KIND):
-            sleep_after_s = 2 if sleeps else None
+            sleep_after_s = SLEEP_AFTER_S if sleeps else None
 
-            def init(self):
+            async def init(self):
                 queue.started.append(zc.own_key())
+                if queue.on_init is not None:
+                    await queue.on_init()
+
+            @zc.call
+            def ping(self):
+                pass
 
             @zc.job(limit=job_limit)
             async def run(task):
@@ -204,3 +214,81 @@ def test_node_without_the_capability_gets_plain_hints(monkeypatch):
         queue.ask(queue.limit.reset)
         queue.run(10)
     assert len(queue.spans) == 12 and sorted(queue.handoffs())[5] <= 4
+
+
+def test_slow_starts_ahead_leave_room_for_the_starts_of_callers(monkeypatch):
+    """Each ``init`` needs the only connection of a pool, so a caller's worker waits behind all that start ahead."""
+    monkeypatch.setattr(f"{__name__}.WORK_S", 0)
+    monkeypatch.setattr(f"{__name__}.SLEEP_AFTER_S", 20)
+    with Simulation(nodes=1, store=MemoryStore(delay_s=0.002)) as cluster:
+        queue = Queue(cluster, "a", "job", sleeps=True)
+        queue.fill(40)
+        queue.run(30)
+        pool = asyncio.Semaphore()
+
+        async def connect():
+            async with pool:
+                await asyncio.sleep(0.3)
+
+        queue.on_init = connect
+        queue.ask(queue.limit.reset)
+        waits_s = []
+        for number in range(5):
+            queue.run(1)
+            began_s = cluster.loop.time()
+            queue.ask(queue.tasks[f"bystander {number}"].ping)
+            waits_s.append(cluster.loop.time() - began_s)
+        queue.run(15)
+    assert max(waits_s) < 2 and len(queue.spans) == 40, waits_s
+
+
+def test_grant_outlasts_a_restart_of_the_registry_of_its_worker(monkeypatch):
+    """The limit cannot tell meanwhile which of the next workers run. That must not end the grant's courier."""
+
+    def find(*_):
+        raise zc.UsageError("the registry restarts")
+
+    with cluster_of("a") as cluster:
+        queue = Queue(cluster, "a", "job", sleeps=True)
+        queue.fill(3)
+        with monkeypatch.context() as patch:
+            patch.setattr(queue.ask(lambda: waker_of(KIND).starter.layout), "find", find)
+            queue.ask(queue.limit.reset)
+            queue.run(0.5)
+        queue.run(10)
+    assert len(queue.spans) == 3
+
+
+def sleeping_job_in_a_shard_of(queue, name):
+    """Start jobs that wait for the paused limit. Return the worker and the id of one whose shard is on this node."""
+    queue.ask(queue.limit.set, running=0)
+    job_ids = {key: queue.ask(queue.tasks[key].run.start) for key in map(str, range(12))}
+    queue.run(8)
+    queue.started.clear()
+    homes = queue.ask(lambda: {waker_of(KIND).starter.layout.node_of(key): key for key in job_ids})
+    key = homes[queue.cluster.full_name(name)]
+    return Key(KIND, key), job_ids[key]
+
+
+@pytest.mark.parametrize("fault", ["crash", "stall", "stop"])
+def test_wakeup_of_a_job_outlasts_the_node_of_its_shard(fault):
+    """Nobody repeats it: a job that awaits another job's result would get that up to an hour late."""
+    with cluster_of("abc") as cluster:
+        queue = Queue(cluster, "abc", "job", shards=6, sleeps=True)
+        worker, job_id = sleeping_job_in_a_shard_of(queue, "b")
+        cluster.at("a", lambda: wake_job(*worker, job_id))
+        getattr(cluster, fault)("b")
+        queue.run(25)
+        assert worker.name in queue.started
+
+
+def test_node_that_hears_of_no_forget_is_not_left_to_start_a_worker_for_a_job(monkeypatch):
+    """Release 0.3.0 could check the store before the deletion, and start the worker after it."""
+    monkeypatch.setattr(node_identity, "FORGETS", "no forgets")
+    with cluster_of("abc") as cluster:
+        queue = Queue(cluster, "abc", "job", shards=6, sleeps=True)
+        worker, job_id = sleeping_job_in_a_shard_of(queue, "b")
+        queue.ask(announce_forget, *worker)
+        cluster.at("a", lambda: wake_job(*worker, job_id))
+        queue.run(1)
+        assert queue.started == []
