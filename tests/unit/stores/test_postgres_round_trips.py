@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import tracemalloc
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import ExitStack
 from typing import Any
@@ -141,6 +142,29 @@ def test_a_commit_waits_for_one_transaction_of_reads(proxy: CountingProxy, monke
 
     with_store(proxy.url, commit_beside_reads)
     assert [b"urgent" in trip for trip in proxy.take()] == [False, False, True, False, False]
+
+
+def test_large_answers_are_not_all_in_memory_at_once(proxy: CountingProxy, monkeypatch: pytest.MonkeyPatch) -> None:
+    answer_bytes = 100_000
+    monkeypatch.setattr(shared_reads, "ANSWERS_BYTES_MAX", 3.5 * answer_bytes)
+
+    async def read_large(store: PostgresStore, number: int) -> None:
+        query = Statement(f"SELECT $1, convert_to(repeat('x', {answer_bytes}), 'UTF8')", [number])
+        [(found, body)] = await store._read(query)
+        assert (found, len(body)) == (number, answer_bytes)
+
+    async def read(store: PostgresStore) -> int:
+        await store.identity()
+        proxy.take()
+        tracemalloc.start()
+        try:
+            await asyncio.gather(*(read_large(store, number) for number in range(100)))
+            return tracemalloc.get_traced_memory()[1]
+        finally:
+            tracemalloc.stop()
+
+    assert with_store(proxy.url, read) < 40 * answer_bytes
+    assert len(proxy.take()) == 25
 
 
 @pytest.mark.parametrize(

@@ -71,7 +71,7 @@ class PostgresClient:
         if connection is not None:
             connection.close()
 
-    async def _transact_in_turn(self, statements: Sequence[Statement]) -> list[list[Row]]:
+    async def _transact_in_turn(self, statements: Sequence[Statement], bytes_max: float = math.inf) -> list[list[Row]]:
         is_prepared = self._connection is not None
         connection = self._connection = self._connection or await self._connect()
         self._watch = asyncio.get_running_loop().call_later(LATE_S, self._on_late, connection)
@@ -80,7 +80,7 @@ class PostgresClient:
             if not is_prepared:
                 self.has_rows = await prepare_tables(connection, only_reads=self._only_reads())
                 is_prepared = self._was_connected = True
-            return await self._transact(connection, statements) if statements else []
+            return await self._transact(connection, statements, bytes_max) if statements else []
         except BaseException as error:
             if not (is_prepared and isinstance(error, Rejected | Unfinished) and connection.is_idle):
                 self.close()
@@ -88,10 +88,12 @@ class PostgresClient:
         finally:
             self._watch.cancel()
 
-    async def _transact(self, connection: Connection, statements: Sequence[Statement]) -> list[list[Row]]:
+    async def _transact(
+        self, connection: Connection, statements: Sequence[Statement], bytes_max: float
+    ) -> list[list[Row]]:
         sent = [each if each.text in self._needed else each.is_needed or each for each in statements]
         try:
-            answers = await connection.transact(*sent)
+            answers = await connection.transact(*sent, bytes_max=bytes_max)
         except Unfinished as error:
             if connection.is_idle:
                 for table, pid in (await connection.transact(LOCKED_TABLE))[0]:
@@ -100,7 +102,7 @@ class PostgresClient:
         for position, statement in enumerate(statements):
             if sent[position] is not statement and answers[position]:
                 self._needed.add(statement.text)
-                return await self._transact(connection, statements)
+                return await self._transact(connection, statements, bytes_max)
         return answers
 
     async def _connect(self) -> Connection:

@@ -22,7 +22,7 @@ from psycopg.pq.abc import PGresult
 
 from zmqcluster.stores.postgres import row_security
 from zmqcluster.stores.postgres.failures import Rejected, Unfinished, error_for
-from zmqcluster.stores.postgres.values import Row, Value, encode, rows_in, type_of
+from zmqcluster.stores.postgres.values import Row, Value, bytes_in, encode, rows_in, type_of
 from zmqcluster.transport.fork_cleanup import close_on_fork
 
 __all__ = ["ROWS_PER_TURN", "Connection", "Rejected", "Statement"]
@@ -57,6 +57,7 @@ IN_EACH_COMMIT = {each.text for each in (BEGIN, SETTINGS, ALLOW_OPEN_POLICIES, R
 BINARY, FATAL_ERROR, PIPELINE_SYNC = pq.Format.BINARY, pq.ExecStatus.FATAL_ERROR, pq.ExecStatus.PIPELINE_SYNC
 # The end of a request waits in the buffers of kernels and proxies, where its progress cannot be seen.
 BUFFERED_BYTES_MAX, LINK_BYTES_PER_S_MIN = 4 * 1024 * 1024, 32 * 1024
+DROPPED = pq.ExecStatus.EMPTY_QUERY  # the status of a result that stands in for rows which were not kept
 ROWS_PER_TURN = 1_000  # after so many, the event loop has a turn before the rows of the next statement are decoded
 DRAIN_S = 0.002  # see ``_receive``
 STANDBY = "the server is a standby, whose states may be stale; target_session_attrs=any in the URL allows reading them"
@@ -105,8 +106,10 @@ class Connection:
         self._pq.nonblocking = 1
         self._pq.enter_pipeline_mode()
 
-    async def transact(self, *statements: Statement) -> list[list[Row]]:
+    async def transact(self, *statements: Statement, bytes_max: float = math.inf) -> list[list[Row]]:
         """Commit the statements together, and return the rows of each.
+
+        The list may end early, after the answer that takes their size beyond ``bytes_max``.
 
         Raises:
             OSError: a retry may succeed. The transaction may have been committed.
@@ -115,14 +118,14 @@ class Connection:
         settings = self._settings
         transaction = [BEGIN, *settings, *statements, *_ending_of(statements)]
         self._warning_sources.clear()
-        results = await self._exchange(transaction)
+        results = await self._exchange(transaction, bytes_max)
         if failed := _failed(results):
             error = _error_of(failed)
             if self._pq.transaction_status == pq.TransactionStatus.INERROR:
                 await self._exchange([ROLLBACK])
             if _is_about_policies(failed) and ALLOW_OPEN_POLICIES not in settings:
                 self._settings = [SETTINGS, ALLOW_OPEN_POLICIES]
-                return await self.transact(*statements)
+                return await self.transact(*statements, bytes_max=bytes_max)
             raise error
         if "SyncRepWaitForLSN" in self._warning_sources:  # PostgreSQL reports such a commit as a success
             raise OSError(UNREPLICATED)
@@ -150,7 +153,7 @@ class Connection:
         if settings.get_value(0, 1) != b"\0" and self._needs_primary:
             raise OSError(STANDBY)
 
-    async def _exchange(self, statements: list[Statement]) -> list[PGresult]:
+    async def _exchange(self, statements: list[Statement], left_bytes: float = math.inf) -> list[PGresult]:
         """Return the result of each statement, which is in its position unless one has failed."""
         results: list[PGresult] = []
         is_busy, get_result = self._pq.is_busy, self._pq.get_result
@@ -164,6 +167,10 @@ class Connection:
                     if result.status == PIPELINE_SYNC:
                         self._note_prepared(preparing, results)
                         return results
+                    if left_bytes < math.inf and result.status == pq.ExecStatus.TUPLES_OK:
+                        if left_bytes < 0:
+                            result = self._pq.make_empty_result(DROPPED)
+                        left_bytes -= bytes_in(result)
                     results.append(result)
             problem = "the server closed the connection"
         except psycopg.OperationalError as error:
@@ -261,6 +268,8 @@ async def _decoded(results: list[PGresult]) -> list[list[Row]]:
     answers: list[list[Row]] = []
     rows_count = 0
     for result in results:
+        if result.status == DROPPED:
+            break
         if rows_count >= ROWS_PER_TURN:
             rows_count = 0
             await asyncio.sleep(0)

@@ -10,11 +10,15 @@ and not only a pipeline, because a pooler may give its server connection to anot
 
 An outage fails all reads. After any other error they are sent again in parts, until the one at fault is alone. Each
 part waits for its turn, so a commit waits for one round trip at most.
+
+The size of an answer is unknown until it comes. Those beyond ANSWERS_BYTES_MAX are dropped as they arrive, and their
+reads are sent again, in parts of as many as have fitted.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Sequence
 from contextvars import Context
 from copy import copy
@@ -27,6 +31,7 @@ from zmqcluster.stores.postgres.values import Row
 __all__ = ["SharedReads"]
 
 READS_MAX = 500  # in one transaction; so many small ones delay a commit by some tens of milliseconds
+ANSWERS_BYTES_MAX = 16 * 1024 * 1024  # of one transaction; they are all in memory until it has committed
 
 
 class Read(NamedTuple):
@@ -40,14 +45,14 @@ class SharedReads:
 
     Args:
         turn: is held during each transaction of the connection.
-        transact: runs a transaction, and returns the rows of each statement.
+        transact: runs a transaction, with a bound on its answers: see ``Connection.transact``.
         abandon: ends the running transaction, for which nobody waits any more.
     """
 
     def __init__(
         self,
         turn: asyncio.Lock,
-        transact: Callable[[Sequence[Statement]], Awaitable[list[list[Row]]]],
+        transact: Callable[[Sequence[Statement], float], Awaitable[list[list[Row]]]],
         abandon: Callable[[], None],
     ) -> None:
         self._turn = turn
@@ -101,16 +106,19 @@ class SharedReads:
                 self._parts.append(self._waiting[:READS_MAX])
                 del self._waiting[:READS_MAX]
             reads = [read for read in self._parts[0] if not read.rows.done()]
+            statements = _statements_of(reads)
+            bytes_max = ANSWERS_BYTES_MAX if len(reads) > 1 else math.inf
             self._is_sending = bool(reads)
             try:
-                answers = await self._transact(_statements_of(reads)) if reads else []
+                answers = await self._transact(statements, bytes_max) if reads else []
             except Exception as error:
                 self._on_error(reads, error)
                 return
             finally:
                 self._is_sending = False
-        await _hand_out(reads, answers[-len(reads) :])
-        del self._parts[0]
+        del answers[: len(statements) - len(reads)]  # those of the preamble
+        await _hand_out(reads[: len(answers)], answers)
+        self._parts[:1] = _parts_of(reads[len(answers) :], max(1, len(answers)))
 
     def _on_error(self, reads: list[Read], error: Exception) -> None:
         is_outage = isinstance(error, OSError) and not isinstance(error, Unfinished)
@@ -125,13 +133,17 @@ class SharedReads:
         else:
             # A refusal comes at once, so halves find its read soonest. They would repeat a timeout at each level.
             count = (len(reads) + 1) // 2 if isinstance(error, Rejected) else 1
-            self._parts[:1] = [reads[first : first + count] for first in range(0, len(reads), count)]
+            self._parts[:1] = _parts_of(reads, count)
 
     def _fail_all(self, error: OSError) -> None:
         for reads in (*self._parts, self._waiting):
             _fail(reads, error)
         self._parts = []
         self._waiting = []
+
+
+def _parts_of(reads: list[Read], count: int) -> list[list[Read]]:
+    return [reads[first : first + count] for first in range(0, len(reads), count)]
 
 
 def _statements_of(reads: list[Read]) -> list[Statement]:

@@ -11,7 +11,7 @@ from psycopg.pq.abc import PGresult
 
 from zmqcluster.core import new_pair
 
-__all__ = ["BIGINT", "BYTEA", "TEXT", "Array", "Row", "Value", "columns_of", "encode", "rows_in", "type_of"]
+__all__ = ["BIGINT", "BYTEA", "TEXT", "Array", "Row", "Value", "bytes_in", "columns_of", "encode", "rows_in", "type_of"]
 
 BOOLEAN, BYTEA, BIGINT, SMALLINT, INTEGER, TEXT, TIMESTAMPTZ = 16, 17, 20, 21, 23, 25, 1184  # object ids of types
 ARRAY_OF = {BYTEA: 1001, TEXT: 1009, BIGINT: 1016}
@@ -82,6 +82,12 @@ def columns_of(rows: Sequence[Row], types: Sequence[int]) -> list[Array]:
     """Return a parameter for each column of the rows, for ``unnest``."""
     columns = zip(*rows, strict=True) if rows else [()] * len(types)
     return [new_pair(Array, item_type, items) for item_type, items in zip(types, columns, strict=True)]
+
+
+def bytes_in(result: PGresult) -> int:
+    """Return the size of the binary values of a result, which are its states, rows and letters."""
+    columns = [column for column in range(result.nfields) if result.ftype(column) == BYTEA]
+    return sum(len(result.get_value(row, column) or b"") for column in columns for row in range(result.ntuples))
 
 
 def rows_in(result: PGresult) -> list[Row]:
