@@ -21,7 +21,7 @@ import asyncio
 import logging
 from typing import Any, NamedTuple
 
-from zmqcluster.core import at_end, current_scheduler, decode, encode, hash64
+from zmqcluster.core import STATE_WRITER, at_end, current_scheduler, decode, encode, hash64
 from zmqcluster.durable.state.agenda import spread_backoff_ms
 from zmqcluster.durable.state.fields import DurableFields
 from zmqcluster.durable.state.state_format import ALARMS, DEADLINE, JOBS, TIMEOUTS, entry_of, next_wake_ms
@@ -38,6 +38,7 @@ log = logging.getLogger("zmqcluster.durable")
 OVERDUE_MS = 15_000  # well above the interval of the scan that starts sleeping workers
 WAIT_MS_MAX = 8_000  # a start with a longer pause fails, so that callers and limits do not wait for it
 VALID_MS = 3_600_000  # an older mark was left behind, as by a start that was not suspect and has succeeded
+AT_EXIT = f"{STATE_WRITER}.start"  # key of an ``at_end``; sleep warns of those without this prefix
 LOST = (
     "%s %r was lost with its node %d times in a row while it started, so its init or code_change may be what kills "
     "nodes. Its next start is in %.0f s"
@@ -129,7 +130,7 @@ class MarkedStart:
         if left_ms > 0:
             await asyncio.sleep(left_ms / 1000)
         self._has_begun = True
-        at_end(self._pid, MarkedStart, lambda _: self.end())
+        at_end(self._pid, AT_EXIT, lambda _: self.end())
         await self._commit(Mark(mark.losses, clock.unix_ms(), has_begun=True))
 
     def end(self) -> None:

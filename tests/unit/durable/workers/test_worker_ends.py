@@ -11,6 +11,7 @@ import zmqcluster as zc
 from tests.support.layouts import both_layouts
 from tests.unit.durable.slow_store import SlowStore, saved_fields
 from zmqcluster.durable.state.lost_casts import report_lost_casts
+from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.durable.workers import send_queue
 from zmqcluster.otp.state_machine import Keep, Postpone
 from zmqcluster.stores.store import Change, Key
@@ -374,6 +375,13 @@ async def test_the_log_says_once_what_sleep_ends(tree, caplog, how, named) -> No
     await asyncio.sleep(2_000)
     assert diaries.names.whereis("x") is None
     assert len(caplog.records) == bool(named) and (not named or f"falls asleep, which ends its {named}" in caplog.text)
+
+
+async def test_a_worker_whose_start_was_marked_falls_asleep_without_a_warning(tree, caplog) -> None:
+    current_writer().gate.repeated.add(Key(KIND, "x"))  # as after a takeover, which makes its start suspect
+    await diaries["x"].read()
+    await asyncio.sleep(2_000)
+    assert diaries.names.whereis("x") is None and not caplog.records
 
 
 async def test_a_call_is_not_repeated_when_a_linked_worker_falls_asleep(tree) -> None:
