@@ -32,6 +32,8 @@ from zmqcluster.django.framework import InvalidTask, TaskResultDoesNotExist, sig
 from zmqcluster.django.options import Options
 from zmqcluster.durable.indexes.job_search import JobFilter
 from zmqcluster.monitoring.open_work.unasked_backlog import UnaskedBacklog
+from zmqcluster.monitoring.saved_worker import shown_letter
+from zmqcluster.monitoring.shown_values import ShownValues
 from zmqcluster.runtime.current_test import BACKGROUNDS
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.wall_clock import wall_clock
@@ -436,11 +438,37 @@ async def test_tasks_of_one_function_are_cancelled_and_retried_wherever_they_wai
     await asyncio.sleep(30)
     assert (runs, await all_pages(status="FAILED")) == ([1], [delayed.id, queued.id, letter.id])
     assert not await operations.cancel_task(WORKERS, letter.id)
-    assert await operations.retry_all(WORKERS, echo.module_path) == 3
+    assert await operations.retry_all(WORKERS, echo.module_path) == 0  # somebody has meant them not to run
+    for each in (letter, queued, delayed):
+        assert await operations.retry_task(WORKERS, each.id)
     await operations.retry_task(WORKERS, letter.id)  # a second click has no effect
-    assert ((await after(5, letter)).status, letter.errors) == ("SUCCESSFUL", [])
+    assert ((await after(30, letter)).status, letter.errors) == ("SUCCESSFUL", [])
     assert sorted(runs[1:]) == ["delayed", "letter", "queued"]
     assert not await operations.retry_task(WORKERS, letter.id)
+
+
+async def test_cancelled_task_that_is_retried_still_waits_for_its_time(node):
+    result = await echo.using(run_after=timezone.now() + timedelta(seconds=500)).aenqueue("later")
+    assert await operations.cancel_task(WORKERS, result.id)
+    assert (await after(1, result)).status == "FAILED"
+    assert await operations.retry_task(WORKERS, result.id)
+    assert await operations.retry_task(WORKERS, result.id)
+    await Tree.start_link()
+    assert ((await after(10, result)).status, await all_pages(status="READY")) == ("READY", [result.id])
+    assert await operations.cancel_all(WORKERS, echo.module_path) == 1
+    assert (await after(10, result)).errors[0].exception_class is zc.JobCancelled
+    assert await operations.retry_task(WORKERS, result.id)
+    assert ((await after(400, result)).status, runs) == ("READY", [])  # longer than results are kept
+    assert ((await after(110, result)).status, runs) == ("SUCCESSFUL", ["later"])
+
+
+async def test_dashboard_names_a_task_that_is_a_letter_and_offers_to_cancel_it(node):
+    result = await echo.aenqueue(1)
+    [letter] = [each async for each in zc.node().store.letters("django.tasks")]
+    shown = await shown_letter(letter, ShownValues(WORKERS.server, is_allowed=False))
+    [[label, command]] = shown["commands"]
+    assert (shown["job"]["name"], label) == (echo.module_path, "cancel")
+    assert command.endswith(f"jobs django.tasks {result.id} --id {shown['job']['id']} --cancel")
 
 
 # --- failed tasks, retries and time limits

@@ -22,6 +22,7 @@ __all__ = ["Found", "find_task", "task_in"]
 Found = tuple[Record, Record] | None  # the request and the progress
 CANCELLED = "this task was cancelled before a node had accepted it"
 LATEST_MS = 2**63 - 1
+READ_MAX = 20  # letters: an operator's commands may come before that of a delayed task
 
 
 async def find_task(result_id: str) -> Found:
@@ -44,8 +45,8 @@ async def _in_state(key: Key) -> Found:
 
 async def _in_inbox(key: Key) -> Found:
     writer = current_writer()
-    page = await writer.queries.ask(cast("RowStore", writer.store).read_mail, InboxRange(key, LATEST_MS, 1))
-    return task_in(page.items[0]) if page.items else None
+    page = await writer.queries.ask(cast("RowStore", writer.store).read_mail, InboxRange(key, LATEST_MS, READ_MAX))
+    return next(filter(None, map(task_in, page.items)), None)
 
 
 def task_in(letter: Letter) -> Found:

@@ -30,7 +30,7 @@ from zmqcluster.durable.jobs.unstarted import cancel_unstarted
 from zmqcluster.durable.rows.stored_format import AFTER_ALL_KEYS
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.durable.workers.api import Workers
-from zmqcluster.errors import UsageError
+from zmqcluster.errors import JobCancelled, UsageError
 from zmqcluster.stores.index_store import IndexRange
 from zmqcluster.stores.row_store import Letter
 from zmqcluster.stores.store import Key
@@ -44,6 +44,7 @@ STATUSES = ("READY", "RUNNING", "FAILED", "SUCCESSFUL")
 LETTERS_MAX = 1_000  # that one listing reads: the store cannot search them
 PAGE_GROWTH = 4  # of the successive reads of one group
 BATCH_TASKS = 100  # that are retried or cancelled at the same time
+CANCELLED = f"{JobCancelled.__module__}.{JobCancelled.__qualname__}"  # the class of a cancelled task's error
 CURSOR = re.compile(r"(\d{1,20})-([0-9a-f]{32})")
 
 Tasks = Workers[TaskWorker]
@@ -96,6 +97,11 @@ class StoredTask(NamedTuple):
         key = index_key(self.request, self.progress)
         assert key is not None
         return key[-1], self.id
+
+    @property
+    def is_cancelled(self) -> bool:
+        error: Record = self.progress.get("error", {})
+        return error.get("class") == CANCELLED
 
     def matches(self, status: str | None, queue: str | None, function: str | None) -> bool:
         own = index_key(self.request, self.progress) or ()
@@ -268,14 +274,11 @@ async def cancel_task(workers: Tasks, result_id: str) -> bool:
 
 
 async def retry_all(workers: Tasks, function: str, *, queue: str | None = None) -> int:
-    """Retry the failed tasks of a function; return their number."""
+    """Retry the failed tasks of a function, but not those that somebody has cancelled; return their number."""
     index = TaskIndex(workers)
     groups = await index.groups(("FAILED",), queue, function)
-    count = await _count(
-        partial(_retry, workers, task) async for _, task in _letters() if task.matches("FAILED", queue, function)
-    )
-    stored = (task for group in groups async for task in index.tasks(group))
-    return count + await _count(partial(_retry, workers, task) async for task in stored)
+    failed = (task for group in groups async for task in index.tasks(group) if not task.is_cancelled)
+    return await _count(partial(_retry, workers, task) async for task in failed)
 
 
 async def cancel_all(workers: Tasks, function: str, *, queue: str | None = None) -> int:

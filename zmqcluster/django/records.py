@@ -28,8 +28,8 @@ from zmqcluster.runtime.django_private import set_return_value
 
 __all__ = [
     "ID", "INDEX_PARTS", "Record",
-    "awaiting_retry", "check_arguments", "errors_of", "imported_task", "index_key", "new_request", "now_s", "result_of",
-    "time_of", "to_json", "with_attempt",
+    "awaiting_retry", "check_arguments", "delay_s_of", "errors_of", "imported_task", "index_key", "new_request",
+    "now_s", "result_of", "time_of", "to_json", "with_attempt",
 ]
 
 ID = re.compile("[0-9a-f]{32}")
@@ -56,6 +56,11 @@ def new_request(task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, 
         "run_after": None if task.run_after is None else task.run_after.timestamp(),
         "enqueued_at": now_s(),
     }
+
+
+def delay_s_of(request: Record) -> float:
+    """Return how long a task must still wait for its ``run_after``."""
+    return max(0.0, (request["run_after"] or 0.0) - now_s())
 
 
 def with_attempt(progress: Record, worker_id: str) -> Record:

@@ -15,7 +15,7 @@ from zmqcluster.core import DEFAULT_TIMEOUT_S
 from zmqcluster.django.framework import TaskResult, signals
 from zmqcluster.django.lookup import Found
 from zmqcluster.django.options import Options
-from zmqcluster.django.records import Record, now_s
+from zmqcluster.django.records import Record, delay_s_of
 from zmqcluster.durable.jobs.tries import STEP
 from zmqcluster.durable.mail.transactional.django_adapter import after_commit, has_writes, waiting_callbacks
 from zmqcluster.durable.mail.transactional.send import OtherDatabase
@@ -111,7 +111,7 @@ class Submission:
         signals.task_enqueued.send_robust(type(self.result.task.get_backend()), task_result=self.result)
 
     def _delay_s(self) -> float:
-        return max(0.0, (self.request["run_after"] or 0.0) - now_s())
+        return delay_s_of(self.request)
 
 
 def find_uncommitted(result_id: str) -> Found:

@@ -24,6 +24,7 @@ from zmqcluster.django.records import (
     Record,
     awaiting_retry,
     check_arguments,
+    delay_s_of,
     imported_task,
     index_key,
     result_of,
@@ -36,6 +37,7 @@ from zmqcluster.durable.jobs.record import JobRecord, Outcome
 from zmqcluster.durable.jobs.steps import Steps
 from zmqcluster.durable.jobs.tries import STEP, StepFunction, run_in_thread
 from zmqcluster.durable.limits.limit import Limit
+from zmqcluster.durable.state.saved_state import own_key
 from zmqcluster.durable.workers.api import Workers
 from zmqcluster.errors import JobCancelled, JobFailed
 from zmqcluster.otp.gen_server import GenServer, call, cast
@@ -82,6 +84,7 @@ class TaskWorker(GenServer):
 
     alias: ClassVar[str]
     rules: ClassVar[dict[str, QueueRules]]
+    workers: ClassVar[Workers[TaskWorker]]
     sleep_after_s = 1.0
     _observes_jobs = True
 
@@ -116,14 +119,20 @@ class TaskWorker(GenServer):
         """Run a failed task again, unless it has had a later attempt."""
         progress = self.progress
         is_meant = progress.get("status") == "FAILED" and progress.get("last_attempted_at") == last_attempted_at
-        if is_meant and not self.run.unfinished():
-            if job_id is None or not await self.run.retry(job_id, force=True):
-                self.run.start(self.request["queue"], self.request["priority"])
-            self.progress = {}
+        if not is_meant or self.run.unfinished():
+            return
+        delay_s = delay_s_of(self.request)
+        was_cancelled_early = delay_s > 0 and job_id is None
+        if was_cancelled_early:  # it is a letter again until its time, as after its enqueue
+            self.workers[own_key()].accept.on_commit.after(delay_s)(self.request)
+            self.request = {}
+        elif job_id is None or not await self.run.retry(job_id, force=True):
+            self.run.start(self.request["queue"], self.request["priority"])
+        self.progress = {}
 
     def handle_job_ended(self, job: JobInfo) -> None:
         """Release 0.3 leaves it to this letter to note that a job was cancelled, or has failed outside of its task."""
-        if not self.run.unfinished():
+        if self.request and not self.run.unfinished():
             self._fail_with_job(job.status, job.error_type, job.error)
 
     def _fail_with_job(self, status: str, error_type: str = "", text: str = "") -> None:
@@ -268,4 +277,5 @@ def task_workers(
         forget_after_s = keep_results_s
         keep_failed_jobs_s = None  # a failed job ends with its task
 
-    return Workers(Task, shards=SHARDS_COUNT, shutdown_s=SHUTDOWN_S)
+    Task.workers = Workers(Task, shards=SHARDS_COUNT, shutdown_s=SHUTDOWN_S)
+    return Task.workers

@@ -35,6 +35,7 @@ from zmqcluster.durable.state.state_format import (
 )
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.errors import DecodeError
+from zmqcluster.monitoring.open_work.known_starts import known_start
 from zmqcluster.monitoring.open_work.repair_commands import job_commands, letter_commands
 from zmqcluster.monitoring.readable_state import is_internal
 from zmqcluster.monitoring.shown_values import ShownValues, sendable
@@ -239,9 +240,10 @@ async def shown_letter(letter: Letter, values: ShownValues) -> Fields:
         is_own = not found.is_undelivered or sender.kind == letter.to.kind
         arguments = values.arguments(found.method if is_own else "", body_of(letter).arguments)
     work = Unstarted.of(letter, wall_clock().unix_ms())
+    start = known_start(work)
     return {
         "id": short_id(letter),
-        "job": {"name": sendable(work.job_name), "id": work.job_id} if work.job_name else None,
+        "job": {"name": sendable(start.name), "id": work.job_id} if start else None,
         "status": work.status,
         "sender": None if is_internal(sender.kind) else {"kind": sender.kind, "key": sender.name},
         "method": found.method,

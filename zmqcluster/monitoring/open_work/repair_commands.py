@@ -5,6 +5,7 @@ from __future__ import annotations
 from zmqcluster.durable.indexes.job_search import shown_status
 from zmqcluster.durable.jobs.unstarted import Unstarted
 from zmqcluster.durable.mail.letter import short_id
+from zmqcluster.monitoring.open_work.known_starts import known_start
 from zmqcluster.monitoring.open_work.waiting_mail import DELAYED, HELD, OVERDUE, QUEUED
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.own_command import own_command
@@ -36,7 +37,7 @@ def letter_commands(work: Unstarted) -> Commands:
     names = _names(work.key)
     if work.status == "cancelled":
         return []
-    if work.job_name and work.status != "parked":
+    if known_start(work) is not None and work.status != "parked":
         return [["cancel", _command("jobs", names, "--id", work.job_id, "--cancel")]]
     actions = ["retry", "drop"] if work.status == "parked" else ["park"]
     return [[action, _command("mail", names, f"--{action}", short_id(work.letter))] for action in actions]
