@@ -14,7 +14,6 @@ runs. The worker turns the cancellation into the job's outcome. Release 0.3 take
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import AsyncIterator
 from typing import Any, NamedTuple
 
@@ -26,8 +25,8 @@ from zmqcluster.stores.row_store import Letter, RowStore
 from zmqcluster.stores.store import Key
 
 __all__ = [
-    "REPAIR", "Unstarted", "UnstartedCounts",
-    "cancel_unstarted", "cancelled_letter", "count_unstarted", "find_letter", "is_cancellation", "job_id_of",
+    "REPAIR", "Unstarted",
+    "cancel_unstarted", "cancelled_letter", "find_letter", "is_cancellation", "job_id_of",
     "may_be_letter", "unstarted_work", "with_limit",
 ]
 
@@ -92,10 +91,6 @@ class Unstarted(NamedTuple):
     def limit_name(self) -> str:
         """The limit that the whole job runs under, if the sender has named it. Raises DecodeError."""
         return str(dict(body_of(self.letter).unknown).get(LIMIT, ""))
-
-    def overdue_ms(self, now_ms: int) -> int:
-        """Return for how long it has been due."""
-        return max(0, now_ms - self.due_ms)
 
     def info(self, job_name: str) -> JobInfo:
         """Describe the job that it will start. That has no attempt, and counts as started when it is due."""
@@ -177,34 +172,3 @@ def is_cancellation(letter: Letter) -> bool:
 def cancelled_letter(cancellation: Letter) -> Letter:
     """Return a cancellation with the body of the letter that it has replaced."""
     return cancellation._replace(body=dict(body_of(cancellation).unknown)[ORIGINAL])
-
-
-# --- counting
-
-
-class UnstartedCounts(NamedTuple):
-    """The letters to a kind, as far as they were read. Without ``is_complete`` the counts are lower bounds.
-
-    Attributes:
-        counts: by method and status.
-        oldest: by status, the letter that has been due for longest, or will be due first.
-    """
-
-    counts: Counter[tuple[str, str]]
-    oldest: dict[str, Unstarted]
-    is_complete: bool
-
-
-async def count_unstarted(store: RowStore, kind: str, now_ms: int, read_max: int) -> UnstartedCounts:
-    """Count the first ``read_max`` letters to a kind. Raises OSError."""
-    counts = Counter[tuple[str, str]]()
-    oldest: dict[str, Unstarted] = {}
-    read_count = 0
-    async for work in unstarted_work(store, kind, now_ms):
-        if read_count == read_max:
-            return UnstartedCounts(counts, oldest, is_complete=False)
-        read_count += 1
-        counts[work.method, work.status] += 1
-        if work.status not in oldest or work.due_ms < oldest[work.status].due_ms:
-            oldest[work.status] = work
-    return UnstartedCounts(counts, oldest, is_complete=True)

@@ -6,7 +6,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.running import run
-from zmqcluster.durable.jobs.unstarted import Unstarted, cancel_unstarted, count_unstarted, unstarted_work
+from zmqcluster.durable.jobs.unstarted import Unstarted, cancel_unstarted, unstarted_work
 from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.memory import MemoryStore
 
@@ -88,16 +88,13 @@ def test_each_letter_is_read_with_its_status_and_its_reason(monkeypatch):
     async def look():
         await zc.Supervisor.start([hooks])
         await asyncio.sleep(20)
-        counted = [await count_unstarted(store, KIND, wall_clock().unix_ms(), read_max) for read_max in (4, 3)]
-        return await read(), await read("b"), counted
+        return await read(), await read("b")
 
     monkeypatch.delattr(Hook, "send.start")
-    (first, second, _, parked), of_one, (whole, cut) = run(look, store=store)
+    (first, second, _, parked), of_one = run(look, store=store)
     assert (first.status, second.status, parked.status) == ("waiting", "waiting", "parked")
     assert "NoSuchMethod" in first.problem and "behind" in second.problem and "ValueError" in parked.problem
     assert [work.key.name for work in of_one] == ["b"]
-    assert whole.counts == {("send.start", "waiting"): 2, ("send.start", "delayed"): 1, ("explode", "parked"): 1}
-    assert (whole.is_complete, cut.is_complete, cut.counts.total()) == (True, False, 3)
 
 
 def test_one_id_names_a_job_from_its_enqueue_to_its_result():
