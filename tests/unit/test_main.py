@@ -77,6 +77,12 @@ def test_chaos_without_the_module_then_exit_code_2_before_a_node_starts(
     assert "there is no module 'no_such_module'" in capsys.readouterr().err
 
 
+def test_node_with_two_apps_then_a_warning_that_the_first_is_not_run(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["node", "a@127.0.0.1", "--app", "shop:orders", "--app", "no_such_module:main"]) == 2
+    printed = capsys.readouterr().err
+    assert "shop:orders is not run" in printed and "cannot import no_such_module" in printed
+
+
 def test_doctor_of_a_node_with_itself_then_exit_code_2(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["doctor", "a@127.0.0.1", "a@127.0.0.1"]) == 2
     assert "both nodes are a@127.0.0.1" in capsys.readouterr().err

@@ -36,11 +36,24 @@ from zmqcluster.runtime.process import forever
 __all__ = ["NODE", "perform_node"]
 
 NAMELESS = "the node needs a name: write it after `node`, or set ZMQCLUSTER_NAME"
+REPLACED = "zmqcluster: {0} is not run, because only the last --app counts. To run it with {1}, name a list of both"
+
+
+class StoreLast(argparse.Action):
+    """Keeps the last value, so that a script can override an earlier one, and warns that this is not run."""
+
+    def __call__(self, parser: argparse.ArgumentParser, options: Options, value: Any, flag: str | None = None) -> None:
+        earlier = getattr(options, self.dest, None)
+        if earlier not in (None, value):
+            print_remark(REPLACED.format(earlier, value))
+        setattr(options, self.dest, value)
 
 
 def _configure(options: argparse.ArgumentParser) -> None:
     options.add_argument("name", nargs="?", help="such as orders@10.0.0.7:7101; default: the setting ZMQCLUSTER_NAME")
-    options.add_argument("--app", metavar="MODULE:NAME", help="Workers, Supervisor, Application or async function")
+    options.add_argument(
+        "--app", action=StoreLast, metavar="MODULE:NAME", help="Workers, Supervisor, Application or async function"
+    )
     options.add_argument("--arg", action="append", default=[], metavar="VALUE", help="an argument for --app")
     options.add_argument("--local", action="store_true", help="connect to the nodes of this host and user")
     options.add_argument("--static", action="append", default=[], metavar="NODE,NODE", help="connect to these nodes")
