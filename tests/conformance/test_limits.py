@@ -227,7 +227,9 @@ def figures() -> dict[str, list[float]]:
         "due messages of one kind": [
             of(f"monitoring.open_work.waiting_mail.{name}") for name in ("SAMPLED_MAX", "INBOXES_MAX")
         ],
-        "workers of one kind that are read": [of("monitoring.open_work.overdue_work.STATES_MAX")],
+        "workers of one kind that are read": [
+            of(f"monitoring.open_work.overdue_work.{name}") for name in ("STATES_MAX", "NAMES_MAX")
+        ],
         "events on the dashboard": [of("dashboard.merged_events.EVENTS_MAX")],
         "history of": [of("dashboard.cluster_history.SAMPLES_MAX"), of("dashboard.call_history.SPAN_MS") / 1000],
         "methods whose calls": [of("constants.CALL_METHODS_MAX")],

@@ -2,7 +2,7 @@
 
 The causes differ: no node runs the kind, a worker's ``init`` hangs or fails, or a handler is stuck or keeps raising. In
 each case the state stays due in the store, or becomes due again for a retry. So the search reads the states that are
-due first, and its cost does not depend on their number.
+due soon. Many healthy ones may be too, so a search reads a bounded part of them, and the next one continues.
 
 A running job is due all the time, and may take long. It is overdue only if no member has its worker, which is
 also true for the seconds of a failover.
@@ -22,8 +22,9 @@ from zmqcluster.monitoring.saved_worker import SavedAlarm, saved_alarms
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.stores.store import Key, Store
 
-__all__ = ["Overdue", "find_overdue"]
+__all__ = ["Overdue", "OverdueSearch"]
 
+NAMES_MAX = 20_000
 STATES_MAX = 500
 LOADED_MAX = 100  # in one request
 
@@ -37,18 +38,40 @@ class Overdue(NamedTuple):
     is_said_to_run: bool = False  # by the record of the job
 
 
-async def find_overdue(store: Store, kind: str, now_ms: int, overdue_ms: int) -> tuple[list[Overdue], bool]:
-    """Return the work that was due before ``overdue_ms``, and whether there may be more. Raises the store's errors."""
-    keys: list[Key] = []
-    async for name in store.due(kind, now_ms + BACKOFF_MS_MAX):  # an alarm that fails is due at its next retry
-        keys.append(Key(kind, name))
-        if len(keys) == STATES_MAX:
-            break
-    found = await _read(store, keys, overdue_ms)
-    absent = await _absent(list(dict.fromkeys(each.key for each in found if each.is_said_to_run)))
-    # A worker is also absent if its job has ended since the first reading.
-    abandoned = [each for each in await _read(store, absent, overdue_ms) if each.is_said_to_run]
-    return [*abandoned, *(each for each in found if not each.is_said_to_run)], len(keys) == STATES_MAX
+class OverdueSearch:
+    """The repeated search in the states of one kind."""
+
+    def __init__(self, kind: str) -> None:
+        self._kind = kind
+        self._found_names: set[str] = set()  # by the last search
+        self._last_name = ""  # that has had its turn
+
+    async def find(self, store: Store, now_ms: int, overdue_ms: int) -> tuple[list[Overdue], bool]:
+        """Return the work that was due before ``overdue_ms``, and whether there may be more. Raises as the store."""
+        names: list[str] = []
+        async for name in store.due(self._kind, now_ms + BACKOFF_MS_MAX):  # a failing alarm is due at its next retry
+            names.append(name)
+            if len(names) == NAMES_MAX:
+                break
+        keys = [Key(self._kind, name) for name in self._choose(names)]
+        found = await _read(store, keys, overdue_ms)
+        absent = await _absent(list(dict.fromkeys(each.key for each in found if each.is_said_to_run)))
+        # A worker is also absent if its job has ended since the first reading.
+        abandoned = [each for each in await _read(store, absent, overdue_ms) if each.is_said_to_run]
+        overdue = [*abandoned, *(each for each in found if not each.is_said_to_run)]
+        self._found_names = {each.key.name for each in overdue}
+        return overdue, len(keys) < len(names)
+
+    def _choose(self, names: list[str]) -> list[str]:
+        """Return those that were overdue last time and those that are due first. The others take turns for the rest."""
+        if len(names) <= STATES_MAX:
+            return names
+        likely = sorted(names, key=lambda name: name not in self._found_names)
+        first_count = STATES_MAX // 2
+        others = sorted(likely[first_count:], key=lambda name: (name <= self._last_name, name))
+        chosen = others[: STATES_MAX - first_count]
+        self._last_name = chosen[-1]
+        return [*likely[:first_count], *chosen]
 
 
 async def _read(store: Store, keys: list[Key], overdue_ms: int) -> list[Overdue]:

@@ -14,7 +14,7 @@ from zmqcluster.durable.indexes.job_search import JobFilter, JobIndex, JobSearch
 from zmqcluster.durable.indexes.server_entries import job_entries_in
 from zmqcluster.durable.jobs.record import JOBS
 from zmqcluster.errors import IndexNotReady
-from zmqcluster.monitoring.open_work.overdue_work import Overdue, find_overdue
+from zmqcluster.monitoring.open_work.overdue_work import Overdue, OverdueSearch
 from zmqcluster.monitoring.open_work.saved_limit import SavedLimit, limit_name, read_limit
 from zmqcluster.monitoring.open_work.waiting_mail import MAIL_STATUSES, WaitingMail
 from zmqcluster.monitoring.readable_state import is_internal
@@ -38,8 +38,10 @@ class Survey:
         lower_bounds: the statuses of which there may be more than that.
     """
 
-    def __init__(self, kind: str, now_ms: int) -> None:
+    def __init__(self, kind: str, now_ms: int, search: OverdueSearch | None = None) -> None:
+        """``search`` is that of the last survey, which this one continues."""
         self.kind, self.at_ms = kind, now_ms
+        self._search = search or OverdueSearch(kind)
         self.counts: dict[str, int] = dict.fromkeys((*COUNTED, "overdue", *MAIL_STATUSES), 0)
         self.lower_bounds: list[str] = []
         self.jobs: dict[str, list[tuple[str, JobInfo]]] = {status: [] for status in COUNTED}
@@ -69,7 +71,7 @@ class Survey:
         await self._scan(store)
 
     async def _read_overdue(self, store: Store) -> None:
-        found, may_have_more = await find_overdue(store, self.kind, self.at_ms, self.at_ms - OVERDUE_MS)
+        found, may_have_more = await self._search.find(store, self.at_ms, self.at_ms - OVERDUE_MS)
         self.counts["overdue"] = len(found)
         self.overdue = found[:SHOWN_MAX]
         if found and may_have_more:

@@ -16,6 +16,7 @@ from typing import Generic, TypeVar
 from zmqcluster.core import Scheduler
 from zmqcluster.durable.indexes.hosts import HOSTED
 from zmqcluster.durable.state.state_writer import current_writer
+from zmqcluster.monitoring.open_work.overdue_work import OverdueSearch
 from zmqcluster.monitoring.open_work.survey import KindList, Survey
 from zmqcluster.monitoring.readable_state import is_internal
 from zmqcluster.node_local import NodeKey
@@ -126,7 +127,7 @@ class Surveys(Readings[Survey]):
     """Those of one kind."""
 
     def __init__(self, scheduler: Scheduler, kind: str) -> None:
-        super().__init__(scheduler, repr(kind), partial(Survey, kind))
+        super().__init__(scheduler, repr(kind), partial(Survey, kind, search=OverdueSearch(kind)))
         self._incidents = self._surveyed_incidents = 0
 
     @property
