@@ -175,13 +175,6 @@ class JobMethod(JobFunction, Generic[P, R_co]):
         except Exception as error:
             raise ConfigError(f"limit= of {self.function.__qualname__} fails for its arguments: {error!r}") from error
 
-    def limit_name_for(self, encoded: bytes) -> str:
-        """Return the name of the limit for these arguments, or "" if only the job's worker can tell."""
-        try:
-            return self.terms_for(encoded).limit
-        except (ConfigError, DecodeError):
-            return ""
-
     # --- the process of an attempt
 
     async def _take_permit(self, attempt: Attempt, encoded: bytes, record: JobRecord | None) -> Permits | None:
@@ -365,8 +358,8 @@ def _calls_of(job: JobMethod[..., Any], name: str) -> list[CallMethod[..., Any]]
     checks: dict[str, Callable[..., None]] = {"start": check_start, "signal": commands.check_signal}
     for command, call in calls.items():  # the sender of a letter runs these, because it gets no reply
         vars(call)["check_values"] = checks.get(command, commands.check_job_id)
-    if job.limit is not None:
-        vars(start_call)["limit_name"] = job.limit_name_for
+    if isinstance(job.limit, Terms):  # a function may have effects or need the node, so no sender calls it
+        vars(start_call)["limit_name"] = job.limit.limit
     return [CallMethod(named(f"{name}.{command}", call), raises=REFUSED) for command, call in calls.items()]
 
 

@@ -48,6 +48,7 @@ from zmqcluster.durable.jobs.unstarted import (
     may_be_letter,
 )
 from zmqcluster.durable.mail.inbox import MISFITS, Delivery, Inbox, MailHint
+from zmqcluster.durable.mail.letter import body_of
 from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.errors import ConfigError, DecodeError, EncodeError, NotSaved, Refusal, TooManyJobs, UsageError
@@ -128,16 +129,18 @@ async def _record_cancellation(server: Any, cancellation: Letter) -> None:
     Its handler runs because it may do more than start the job, and because it records an idempotency key.
     """
     state = server._saved
+    host = state.feature(ServerJobs)
+    letter = cancelled_letter(cancellation)
     try:
-        handler = Delivery(state, cancelled_letter(cancellation)).handler(server)
+        handler = Delivery(state, letter).handler(server)
     except MISFITS:  # the letter was held
-        pass
+        is_duplicate = False
     else:
         reply = handler()
         if inspect.iscoroutine(reply):
             await reply
-    host = state.feature(ServerJobs)
-    host.end_unstarted(cancellation.sender.name, job_id_of(cancellation))
+        is_duplicate = body_of(letter).has_once_key and not host.has_started_for(cancellation)
+    host.end_unstarted(cancellation.sender.name, job_id_of(cancellation), is_duplicate)
     host.on_change()
 
 

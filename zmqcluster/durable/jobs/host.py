@@ -298,9 +298,13 @@ class ServerJobs(Feature):
     def _starting_letter(self) -> Letter | None:
         """Return the letter whose handler is running, unless that has started a job already."""
         inbox = self._state.find(Inbox)
-        if inbox is None or inbox.running is None or inbox.running.letter.id == self._starter_id:
+        if inbox is None or inbox.running is None or self.has_started_for(inbox.running.letter):
             return None
         return inbox.running.letter
+
+    def has_started_for(self, letter: Letter) -> bool:
+        """Return whether the handler of the running letter has called ``start``."""
+        return letter.id == self._starter_id
 
     def resume_soon(self, job: Job) -> None:
         """Resume a job that has no attempt: with this commit, unless the server is ending."""
@@ -580,11 +584,22 @@ class ServerJobs(Feature):
                 writes.delete_range(JOBS, *row_range(job.id))
             if outcome.status == "cancelled":
                 tell_cancelled(state, job)
-        self.outcomes.write(writes, job.id, outcome)
-        writes.callbacks.append(partial(self._on_end_committed, job.id, outcome))
+        self._write_outcome(job.id, outcome)
 
-    def end_unstarted(self, name: str, job_id: str) -> None:
-        """Add the outcome of a job that was cancelled while it was a letter. It has asked for no permit."""
+    def _write_outcome(self, job_id: str, outcome: Outcome) -> None:
+        writes = self._state.pending_rows().writes()
+        self.outcomes.write(writes, job_id, outcome)
+        writes.callbacks.append(partial(self._on_end_committed, job_id, outcome))
+
+    def end_unstarted(self, name: str, job_id: str, is_duplicate: bool) -> None:
+        """Add the outcome of a job that was cancelled while it was a letter. It has asked for no permit.
+
+        A duplicate would have started nothing, and the job with its idempotency key goes on. So the class is not told.
+        """
+        if is_duplicate:
+            now_ms = self._now_ms()
+            self._write_outcome(job_id, Outcome(name, "cancelled", started_ms=now_ms, ended_ms=now_ms))
+            return
         job = Job.start(self._state.extra_fields, job_id, name, self._now_ms(), needs_permit=True)
         if self._is_observed:
             job.set_title(self._observer._job_title())

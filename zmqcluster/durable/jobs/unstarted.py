@@ -18,7 +18,7 @@ from collections.abc import AsyncIterator
 from typing import Any, NamedTuple
 
 from zmqcluster.core import hash64
-from zmqcluster.durable.mail.letter import Body, body_of, describe, letter_id, new_body, short_id
+from zmqcluster.durable.mail.letter import Body, body_of, describe, letter_id, new_body, short_id, time_of
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.shown_text import masked_text
 from zmqcluster.stores.row_store import Letter, RowStore
@@ -116,9 +116,11 @@ def may_be_letter(job_id: str) -> bool:
     return job_id.startswith(ID_PREFIX)
 
 
-async def find_letter(store: RowStore, key: Key, job_id: str) -> Letter | None:
-    """Return the letter that would start a job, or its cancellation. Raises OSError."""
+async def find_letter(store: RowStore, key: Key, job_id: str, last_id: bytes | None = None) -> Letter | None:
+    """Return the letter that would start a job, or its cancellation. Read only up to ``last_id``. Raises OSError."""
     async for letter in store.letters(*key):
+        if last_id is not None and letter.id > last_id:
+            break
         if job_id_of(letter) == job_id:
             return letter
     return None
@@ -155,13 +157,15 @@ async def cancel_unstarted(store: RowStore, letter: Letter, job_name: str, now_m
     job_id = job_id_of(letter)
     # With a sender of its own it does not wait behind a held letter.
     sender = Key(CANCELLER, job_name)
-    own_id = letter_id(now_ms, int(job_id, 16), 0)
+    # It sorts before the letter, so a later one with the same idempotency key finds that key used up.
+    own_id = letter_id(max(0, min(now_ms, time_of(letter) - 1)), int(job_id, 16), 0)
     found: Letter | None = letter
     while found is not None and not is_cancellation(found):
         body = new_body(REPAIR, ("cancel", job_id), {}).replace(unknown=((ORIGINAL, found.body),))
         if await store.replace_letter(found, Letter(letter.to, own_id, sender, 0, body.encoded())):
             return True
-        found = await find_letter(store, letter.to, job_id)  # its worker may only have held it, or planned a retry
+        # Its worker may only have held it, or planned a retry.
+        found = await find_letter(store, letter.to, job_id, letter.id)
     return found is not None
 
 

@@ -117,10 +117,10 @@ class Enqueue:
 
 
 def _body_for(method: Any, arguments: tuple[Any, ...], keywords: dict[str, Any], once_key: str | None, to: Key) -> Body:
-    """Return the body of a letter. If it starts a job that runs under a limit, it names that limit."""
+    """Return the body of a letter. If it starts a job that runs under a fixed limit, it names that limit."""
     body = new_body(method.name, arguments, keywords, once_key, to=to)
-    limit_name_for = getattr(method.function, "limit_name", None)
-    return body if limit_name_for is None else with_limit(body, limit_name_for(body.arguments))
+    limit_name = getattr(method.function, "limit_name", None)
+    return body if limit_name is None else with_limit(body, limit_name)
 
 
 class EnqueueUsing:

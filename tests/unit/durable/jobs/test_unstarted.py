@@ -159,3 +159,80 @@ def test_a_start_that_is_cancelled_while_its_worker_takes_it_runs_or_is_cancelle
         assert (found, status.holders, status.backlog) == ({True, False}, 0, 0)
 
     serve(work, MemoryStore(delay_s=0.01))
+
+
+async def cancel_first(key):
+    work, *_ = await read(key)
+    assert await cancel_unstarted(zc.node().store, work.letter, "send", wall_clock().unix_ms())
+    return work.job_id
+
+
+def test_a_repeated_enqueue_does_not_overtake_the_cancellation_of_the_first():
+    async def main():
+        await asyncio.sleep(1)  # the clock begins at 0, and no letter sorts before that
+        for _ in range(2):
+            await hooks["a"].send.start.enqueue.once("delivery 7")("never")
+        await asyncio.sleep(10)
+        await cancel_first("a")
+        await zc.Supervisor.start([hooks])
+        await asyncio.sleep(100)
+        assert (SENT, await read(), await hooks["a"].read_ends()) == ([], [], ["cancelled"])
+
+    run(main, store=MemoryStore())
+
+
+def test_a_cancelled_start_whose_key_is_used_up_ends_no_job():
+    """``handle_job_ended`` might refund an order whose job is done."""
+
+    async def work():
+        start = hooks["a"].send.start.enqueue.once("delivery 7")
+        await start("sent")
+        await start.after(HOUR_S)("sent")
+        await asyncio.sleep(100)
+        job_id = await cancel_first("a")
+        await asyncio.sleep(100)
+        assert (SENT, await read(), await hooks["a"].read_ends()) == (["sent"], [], [])
+        with pytest.raises(zc.JobCancelled):
+            await hooks["a"].send.result(job_id)
+
+    serve(work)
+
+
+def test_a_start_is_cancelled_after_its_class_has_lost_all_jobs():
+    def release(has_job):
+        class Mailer(zc.GenServer, durable="unstarted mailers"):
+            sent_count: int = 0
+
+            if has_job:
+
+                @zc.job
+                async def send(mailer):
+                    pass
+
+        return zc.Workers(Mailer)
+
+    async def main():
+        await zc.Supervisor.start([release(has_job=False)])
+        await asyncio.sleep(20)
+        [letter] = store.mail_table.letters()
+        assert Unstarted.of(letter, 0).status == "waiting"
+        assert await cancel_unstarted(store, letter, "send", wall_clock().unix_ms())
+        await asyncio.sleep(100)
+        assert store.mail_table.letters() == []
+
+    store = MemoryStore()
+    run(lambda: release(has_job=True)["a"].send.start.enqueue(), store=store)
+    run(main, store=store)
+
+
+def test_the_sender_of_a_start_does_not_call_the_function_in_limit():
+    """It may query a database, and so break the transaction of the sender."""
+    asked = []
+
+    class Export(zc.GenServer, durable="unstarted exports"):
+        @zc.job(limit=lambda tenant: asked.append(tenant) or gate(group=tenant))
+        async def write(export, tenant):
+            pass
+
+    run(lambda: zc.Workers(Export)["a"].write.start.enqueue("acme"), store=MemoryStore())
+    assert asked == []
