@@ -81,7 +81,8 @@ async def awaiting(customer):
 @task
 def reports():
     errors = [[*cases.customers_of(each), each["tags"]["region"], cases.raiser_of(each)] for each in cases.errors()]
-    return [errors, {name: sorted(customers) for name, customers in cases.messages().items()}]
+    transactions = [each.get("transaction") for each in cases.errors()]
+    return [errors, transactions, {name: sorted(customers) for name, customers in cases.messages().items()}]
 """
 ENQUEUE = """
 import json
@@ -122,7 +123,8 @@ def test_failed_django_task_is_reported_once_with_its_own_scope(tmp_path: Path, 
         project.append("settings.py", SETTINGS.format(event_level))
         project.append("tasks.py", TASKS)
         project.start("manage.py", "runnode", free_name("django"))
-        errors, messages = json.loads(project.shell(ENQUEUE))
+        errors, transactions, messages = json.loads(project.shell(ENQUEUE))
     assert errors == [["failing plain", "north", "serve"], ["failing awaiting", "north", "serve"]]
+    assert transactions == ["shop.tasks.plain", "shop.tasks.awaiting"]
     assert len(messages) == 6
     assert messages == {name: [name] for name in messages}
