@@ -64,7 +64,7 @@ class TaskAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
 
     def get_object(self, request: HttpRequest, object_id: str, from_field: str | None = None) -> Task:
         """For the admin's own page of an object's history."""
-        return Task(printable(object_id))
+        return Task(object_id)
 
     def changelist_view(self, request: HttpRequest, extra_context: dict[str, Any] | None = None) -> HttpResponse:
         self._check_permission(request)
