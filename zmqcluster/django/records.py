@@ -125,16 +125,15 @@ def result_of(
 
 def check_arguments(task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
     """Raise TypeError unless they fit. A decorator may supply arguments, so only the outermost function counts."""
-    context = [None] if task.takes_context else []
     try:
-        _signature_of(task.func).bind(*context, *args, **kwargs)
+        _check_signature(task.func, len(args) + bool(task.takes_context), *kwargs)
     except TypeError as error:
         raise TypeError(f"the arguments do not fit {task.module_path}: {error}") from None
 
 
 @lru_cache(SIGNATURES_MAX)
-def _signature_of(function: Callable[..., Any]) -> inspect.Signature:
-    return inspect.signature(function, follow_wrapped=False)
+def _check_signature(function: Callable[..., Any], count: int, *keywords: str) -> None:
+    inspect.signature(function, follow_wrapped=False).bind(*range(count), **dict.fromkeys(keywords))
 
 
 def to_json(what: str, value: object) -> str:

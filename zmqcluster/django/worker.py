@@ -99,7 +99,9 @@ class TaskWorker(GenServer):
 
     @job(limit=lambda queue, priority: _limit_of(queue)(priority=priority))
     async def run(worker: TaskWorker, queue: str, priority: int) -> None:
-        await TaskRun(worker, current_steps(), worker.rules.get(queue, DEFAULT_RULES)).run()
+        steps = current_steps()
+        rules = steps.attempt.cls.rules  # a lookup through ``worker`` is slow
+        await TaskRun(worker, steps, rules.get(queue, DEFAULT_RULES)).run()
 
     @call(read_only=True)
     def read(self) -> Record:

@@ -145,11 +145,11 @@ class Retention(Feature):
         state = self._state
         if self._deadline is None or self._answer is Answer.PENDING:
             return None
-        if state.has_crashed or state.is_refused or state.is_leaving:
-            return None
         entries = state.extra_fields
         if ALARMS in entries or TIMEOUTS in entries or JOBS in entries:
             return None  # the end of each is a change, which begins a new period
+        if state.has_crashed or state.is_refused or state.is_leaving:
+            return None
         return self._deadline.wake_ms if self._answer is None else 0
 
     def due_work(self, now_ms: int) -> list[Work]:

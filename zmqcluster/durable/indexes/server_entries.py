@@ -18,9 +18,10 @@ A running job has no entry, because ``Store.due`` finds its worker: a job that j
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from functools import lru_cache
 from hashlib import blake2b
+from itertools import repeat
 from typing import Any, NamedTuple
 
 from zmqcluster.core import CommitTracker
@@ -185,27 +186,32 @@ class JobCounts:
 
     def entries(self) -> dict[bytes, bytes]:
         """Return their entries in the index JOBS."""
-        triples: set[tuple[str, str, str]] = set()
-        surplus: dict[str, int] = {}
-        for method, count in self._failed.items():
-            triples.add(("failed", method, ""))
-            surplus["failed"] = surplus.get("failed", 0) + count
-        for (status, method, *signals), count in self._counts.items():
-            surplus[status] = surplus.get(status, 0) + count
-            for signal in signals or ("",):
-                triples.add((status, method, signal))
-        if not triples:
-            return {}
-        for status, _, _ in triples:
-            surplus[status] -= 1
-        keys = [entry_key(*triple) for triple in triples]
-        keys += [surplus_prefix(status) + n.to_bytes(SURPLUS_BYTES, signed=True) for status, n in surplus.items() if n]
-        return dict.fromkeys(sorted(keys), NO_COLUMNS)
+        return _entries_of(self._counts.items(), self._failed)
+
+
+def _entries_of(counts: Iterable[tuple[tuple[str, ...], int]], failed: Mapping[str, int]) -> dict[bytes, bytes]:
+    """Return the entries for so many unfinished jobs by what finds them, and so many failed ones by their method."""
+    triples: set[tuple[str, str, str]] = set()
+    surplus: dict[str, int] = {}
+    for method, count in failed.items():
+        triples.add(("failed", method, ""))
+        surplus["failed"] = surplus.get("failed", 0) + count
+    for (status, method, *signals), count in counts:
+        surplus[status] = surplus.get(status, 0) + count
+        for signal in signals or ("",):
+            triples.add((status, method, signal))
+    if not triples:
+        return {}
+    for status, _, _ in triples:
+        surplus[status] -= 1
+    keys = [entry_key(*triple) for triple in triples]
+    keys += [surplus_prefix(status) + n.to_bytes(SURPLUS_BYTES, signed=True) for status, n in surplus.items() if n]
+    return dict.fromkeys(sorted(keys), NO_COLUMNS)
 
 
 def job_entries(internal: Mapping[str, Any]) -> dict[bytes, bytes]:
     """Return the entries in the index JOBS of a state that has these decoded ``zc.*`` entries."""
-    return JobCounts(internal).entries()
+    return _entries_of(zip(listed_jobs(internal).values(), repeat(1)), internal.get(FAILED) or {})
 
 
 def job_entries_in(state: bytes | None) -> dict[bytes, bytes]:

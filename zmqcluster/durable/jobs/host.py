@@ -451,9 +451,22 @@ class ServerJobs(Feature):
 
     def begin(self) -> None:
         """Look at the jobs before the messages that have waited for the start: in a shard, one of them caused it."""
-        if self._state.extra_fields.get(JOBS):
+        if not self._state.extra_fields.get(JOBS):
+            return
+        if self._has_only_jobs_at_rest():
+            self._state.agenda.plan()
+        else:
             self._is_new = True
             self._state.agenda.run_first()
+
+    def _has_only_jobs_at_rest(self) -> bool:
+        """Return whether ``run_due`` would change nothing now, as when a grant or a signal has started the worker."""
+        entries = self._state.extra_fields
+        first_ms = first_due_ms(entries, is_awake=True)
+        saved_ms, _ = entries.get(TIMEOUTS, {}).get(JOBS, (NEVER_MS, None))
+        if first_ms <= self._now_ms() or saved_ms != first_ms or self._state.store_key in self._node_jobs.orphans:
+            return False
+        return all(job.status in ("suspended", "sleeping") for job in Job.all(entries))
 
     def _jobs_without_attempt(self) -> list[Job]:
         return [job for job in Job.all(self._state.extra_fields) if job.id not in self._attempts]

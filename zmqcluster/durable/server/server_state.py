@@ -387,6 +387,9 @@ class ServerState(SavedState):
         if self._agenda is not None:
             self._agenda.on_exit()
             self._agenda = None  # the garbage collector does not see this cycle
+        is_committed = not self.has_unsaved() and not self.is_refused
+        if is_committed and self.rows is not None and self.rows.reads is None:  # a task may still have a Log or a Table
+            self.rows = None  # this cycle would keep the encoded state until a full collection
 
 
 class ExpiringState(ServerState):

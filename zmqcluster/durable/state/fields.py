@@ -132,7 +132,7 @@ class DurableFields:
 
     def set_defaults(self, server: Any) -> None:
         """Give a server the default of each field that it does not have. A mutable default is copied."""
-        defaults = copy.deepcopy(self.defaults) if self._has_mutable_defaults else self.defaults
+        defaults = self._copied_defaults() if self._has_mutable_defaults else self.defaults
         attributes = vars(server)
         # They are assigned one by one, because after ``update`` a server no longer shares its dict's keys with others.
         for name, default in defaults.items():
@@ -141,6 +141,14 @@ class DurableFields:
         for name, factory in self.factories.items():
             if name not in attributes:
                 attributes[name] = factory()
+
+    def _copied_defaults(self) -> dict[str, Any]:
+        """Most mutable defaults are empty, and ``deepcopy`` is slow."""
+        copies = {}
+        for name, default in self.defaults.items():
+            is_empty = type(default) in (list, dict, set) and not default
+            copies[name] = default.copy() if is_empty else copy.deepcopy(default)
+        return copies
 
     def load(self, server: Any, state: bytes, key: str = "") -> dict[str, Any]:
         """Set the fields to what was saved, and new ones to their defaults. Return the extra fields.

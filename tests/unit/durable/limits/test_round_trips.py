@@ -4,12 +4,15 @@ Each request to the store takes TRIP_S of virtual time, so a time divided by tha
 """
 
 import asyncio
+import gc
 from itertools import pairwise
 
 import pytest
 
 import zmqcluster as zc
 from zmqcluster.durable.cleanup.forgetting import announce_forget
+from zmqcluster.durable.commit.pending_rows import PendingRows
+from zmqcluster.durable.jobs.host import ServerJobs
 from zmqcluster.durable.limits.settings import key_of_limit
 from zmqcluster.durable.workers.call import wake_job
 from zmqcluster.durable.workers.waker import Waker, waker_of
@@ -108,6 +111,32 @@ def test_handoff(on, trips_count, hosts, shards, sleeps):
     # Every 5 s each node makes requests of its own, such as the check of its revisions, which a handoff may meet.
     assert sorted(handoffs)[:8] == [trips_count] * 8, handoffs
     assert len(queue.started) <= 24, "a worker is started for its job, and once more for its turn"
+
+
+def test_worker_that_starts_for_a_grant_does_not_look_for_due_jobs(monkeypatch):
+    with cluster_of("a") as cluster:
+        queue = Queue(cluster, "a", "job", sleeps=True)
+        queue.fill(3)
+        rounds_ms = []
+        monkeypatch.setattr(ServerJobs, "run_due", lambda _, now_ms: rounds_ms.append(now_ms))
+        queue.ask(queue.limit.reset)
+        queue.run(5)
+    assert (len(queue.started), len(queue.spans), rounds_ms) == (6, 3, [])
+
+
+def test_worker_that_falls_asleep_is_freed_without_the_garbage_collector():
+    def count_rows():
+        return sum(type(each) is PendingRows for each in gc.get_objects())
+
+    with cluster_of("a") as cluster:
+        queue = Queue(cluster, "a", "job", sleeps=True)
+        gc.disable()
+        try:
+            before_count = count_rows()
+            queue.fill(20)
+            assert count_rows() <= before_count
+        finally:
+            gc.enable()
 
 
 @pytest.mark.parametrize("hosts", ["a", "abc"])
