@@ -17,7 +17,7 @@ from unittest.mock import patch
 import zmqcluster as zc
 from tests.simulation.campaigns import run_command
 from tests.simulation.job_workers import BUILDERS, KIND, PAYING, RESULT, Builder, Note, Plan, Step, Witness
-from zmqcluster.durable.jobs.record import FAILED
+from zmqcluster.durable.jobs.record import ENDED, FAILED
 from zmqcluster.testing import FaultRun
 
 __all__ = ["Jobs"]
@@ -115,6 +115,7 @@ class Jobs(Witness):
     def _under_way(self) -> list[str]:
         store, simulation = self.store, self.simulation
         rows = [row for key, life in store.row_table.lives() for row in store.row_table.rows_of(key, life)]
+        rows = [row for row in rows if row.collection != ENDED]  # an outcome stays, and has the last error of a step
         failed = tuple(row.key for row in rows if row.collection == FAILED)
         schedulers = [simulation.node(name).scheduler for name in simulation.running]
         pids = {pid for scheduler in schedulers for pid in scheduler.pids()}

@@ -18,7 +18,7 @@ import zmqcluster as zc
 from tests.simulation.durable_campaign import here
 from tests.simulation.workload import Workload
 from tests.support.bank import CLOCK_ERROR_S
-from zmqcluster.durable.jobs.record import FAILED
+from zmqcluster.durable.jobs.record import ENDED, FAILED
 from zmqcluster.stores.row_store import RowChange
 from zmqcluster.stores.store import Change, Key
 from zmqcluster.testing import FaultRun
@@ -116,7 +116,8 @@ class Witness(Workload):
         for collection, _, value in change.rows.written:
             if collection == "notes" and (found := NOTE.search(value or b"")):
                 self._on_note(Note(found[1].decode(), *map(int, found.groups()[1:])))
-            elif collection != FAILED and (found := RESULT.search(value or b"")):  # that row repeats the inline ones
+            # The row of a failed job repeats the inline results, and an outcome the last error of a step.
+            elif collection not in (FAILED, ENDED) and (found := RESULT.search(value or b"")):
                 self.count("in a row", f": {found[0].decode()}")
                 self._on_result((int(found[2]), int(found[3])), found[0].decode())
 
