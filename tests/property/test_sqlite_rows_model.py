@@ -45,11 +45,16 @@ async def listed(items: AsyncIterator[Any]) -> list[Any]:
 
 
 async def save(store: RowStore, batch: list[tuple[Key, str, bool, Any]]) -> list[bool | None]:
-    """A writer is either current or stale, because the stores count revisions differently."""
+    """A writer is either current or stale, because the stores count revisions differently.
+
+    Its changes of one key in one batch have the same ``loaded``, as those of a real instance do.
+    """
     made: list[Change] = []
+    loaded: dict[tuple[Key, str], int] = {}
     for position, (key, writer, is_current, rows) in enumerate(batch):
         (saved,) = await store.load([key])
-        change = Change(key, writer, saved.revision if is_current else 0, 1, b"%d" % position)
+        revision = loaded.setdefault((key, writer), saved.revision if is_current else 0)
+        change = Change(key, writer, revision, 1, b"%d" % position)
         if rows is not None:
             inbox = [letter.id async for letter in store.letters(*key)]
             consumed = [inbox[index] if index < len(inbox) else b"missing" for index in rows.consumed]
