@@ -41,6 +41,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Generator, Hashable, Sequence
 from contextlib import contextmanager
 from functools import partial
+from itertools import islice
 from typing import Any, Protocol, TypeVar, cast
 
 from zmqcluster.core import (
@@ -93,6 +94,7 @@ DEFER_TURNS_MAX = 8  # turns of the event loop for which ``defer_commit`` can de
 FEW_STARTS = 32  # so many loaded servers commit their first changes together; more overlap with their commits
 LETTERS_PER_TURN = 8  # see ``_gather_changes``: the fewest that a turn of the event loop is expected to handle
 CHAINED_COMMITS = 4  # see ``on_handoff``: the grant, the beginning of a job, its step, and its end
+DISTANT_COMMIT_S = 0.005  # a store whose commits take so long counts as distant
 GATHER_S_MAX = 0.025  # longest delay of a commit by ``_gather_changes``
 END_PAUSE_S = 0.002  # between two commits of a node that stops
 ROWS_MAX = 1_000  # in one request: PostgreSQL's driver holds the loop for 25 ms with them
@@ -274,6 +276,7 @@ class Committer(ChangeQueue):
         """A permit changes hands, in a chain of commits. Each of them waits for the reactions to the one before.
 
         Otherwise an unrelated change would start the next request just before, and the chain would wait for that.
+        This applies only to a distant store. With a near one it is faster to work on some chains while others commit.
         """
         self._chained_count = CHAINED_COMMITS
 
@@ -336,10 +339,10 @@ class Committer(ChangeQueue):
         # A store with a ``batch_count`` commits in parts, and the servers already run during each part.
         if turns_count and not hasattr(self.store, "batch_count"):
             await self._gather_changes(turns_count, GATHER_S_MAX)
-        elif self._chained_count and self.commits:
+        elif self._chained_count:
             self._chained_count -= 1
-            began_s, ended_s, _ = self.commits[-1]  # a change that comes too late loses the time of one commit
-            await self._gather_changes(DEFER_TURNS_MAX, min(ended_s - began_s, GATHER_S_MAX))
+            if self.is_store_distant():  # a change that comes too late loses the time of one commit
+                await self._gather_changes(DEFER_TURNS_MAX, min(self._shortest_commit_s(), GATHER_S_MAX))
         # The loads and queries are selected before the commit, so that it includes all changes that preceded them.
         loads = self._loads
         self._loads = []
@@ -363,6 +366,15 @@ class Committer(ChangeQueue):
             if not is_early():
                 return
             await asyncio.sleep(0)
+
+    def is_store_distant(self) -> bool:
+        """Whether a round trip to the store costs more time than the work that could save one."""
+        return self._shortest_commit_s() >= DISTANT_COMMIT_S
+
+    def _shortest_commit_s(self) -> float:
+        """Return the time of the fastest recent commit. The others may include waits for this node's event loop."""
+        recent = islice(reversed(self.commits), 2 * CHAINED_COMMITS)
+        return min((ended_s - began_s for began_s, ended_s, _ in recent), default=0.0)
 
     async def _gather_changes(self, turns_max: int, wait_s_max: float) -> None:
         """Let the ready processes run, so that a server commits its letters and its next calls as one change."""

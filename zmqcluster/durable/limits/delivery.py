@@ -71,6 +71,7 @@ PATIENCE_DOUBLINGS_MAX = 4  # of the time that a start may take
 PROBE = -1  # no job takes a grant with this number
 AHEAD_MAX = 128  # workers that are started before their turns
 AHEAD_S_MAX = 10.0  # how long before
+BRIEF_S = 0.05  # if holders are faster and the store is near, the CPU is the bottleneck, and a probe only adds work
 BATCH_S = 1.0  # that the starts of one batch may take together: those of callers may have to wait behind them
 UNDELIVERED = "the job %s of %s %r holds a permit of the limit %r, and cannot be told: %r"
 FAILING: NodeKey[dict[str, float]] = NodeKey("limits.failing")  # by kind: since when no call has found its worker
@@ -319,6 +320,9 @@ class Lookahead:
     def start_workers(self, slots_count: int) -> None:
         """Begin the next batch, unless the last one has a worker left for each slot. Call it while all are taken."""
         if self._starts_count or self._left_count >= min(slots_count, AHEAD_MAX // 2):
+            return
+        are_holders_brief = self._held_s is not None and self._held_s < BRIEF_S
+        if are_holders_brief and not current_writer().is_store_distant():
             return
         count_max = min(slots_count, AHEAD_MAX) if self._held_s is None else AHEAD_MAX
         starts_max = max(slots_count, self._fitting_count)

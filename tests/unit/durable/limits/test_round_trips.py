@@ -13,6 +13,7 @@ import zmqcluster as zc
 from zmqcluster.durable.cleanup.forgetting import announce_forget
 from zmqcluster.durable.commit.pending_rows import PendingRows
 from zmqcluster.durable.jobs.host import ServerJobs
+from zmqcluster.durable.limits.delivery import Lookahead
 from zmqcluster.durable.limits.settings import key_of_limit
 from zmqcluster.durable.workers.call import wake_job
 from zmqcluster.durable.workers.waker import Waker, waker_of
@@ -111,6 +112,22 @@ def test_handoff(on, trips_count, hosts, shards, sleeps):
     # Every 5 s each node makes requests of its own, such as the check of its revisions, which a handoff may meet.
     assert sorted(handoffs)[:8] == [trips_count] * 8, handoffs
     assert len(queue.started) <= 24, "a worker is started for its job, and once more for its turn"
+
+
+@pytest.mark.parametrize("trip_s, work_s, is_ahead", [(0.001, 0, False), (0.001, 0.3, True), (0.01, 0, True)])
+def test_workers_start_ahead_only_if_there_is_time_to_save(monkeypatch, trip_s, work_s, is_ahead):
+    """With brief holders and a near store the CPU is the bottleneck, and each start ahead costs a further call."""
+    monkeypatch.setattr(f"{__name__}.WORK_S", work_s)
+    probes = []
+    start = Lookahead._start
+    monkeypatch.setattr(Lookahead, "_start", lambda *arguments: probes.append(arguments) or start(*arguments))
+    with Simulation(nodes=["a"], store=MemoryStore(delay_s=trip_s)) as cluster:
+        queue = Queue(cluster, "a", "step", sleeps=True)
+        queue.fill(12)
+        queue.ask(queue.limit.reset)
+        queue.run(10)
+    assert len(queue.spans) == 12
+    assert (len(probes) > 1) == is_ahead  # the first is made before any holder has shown its time
 
 
 def test_worker_that_starts_for_a_grant_does_not_look_for_due_jobs(monkeypatch):
