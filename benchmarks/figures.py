@@ -34,6 +34,8 @@ HEADLINES = {  # name: its text, and the format of a figure
 PEERS = {  # title: its baselines, each with what the README says about its method
     "Restate": {"restate": ""},
     "DBOS": {"dbos": ""},
+    "Celery": {"celery": "on Redis"},
+    "Procrastinate": {"procrastinate": ""},
     "Erlang": {"beam": ""},
     "asyncio": {"asyncio_queue": ""},
     "pyzmq": {

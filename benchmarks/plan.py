@@ -265,6 +265,11 @@ MEASURES += [  # from a client process, on PostgreSQL
     Measure("served.lone_job_ms", TIME, "ms", ("restate",), needs="initdb", row_s=10.0),
 ]
 
+MEASURES += [  # empty tasks of Django on PostgreSQL, ten at once
+    Measure("tasks.backlog", RATE, "tasks/s", ("celery", "procrastinate"), needs="initdb", row_s=60.0),
+    Measure("tasks.lone_ms", TIME, "ms", ("celery", "procrastinate"), needs="initdb", row_s=30.0),
+]
+
 MEASURES += [
     Measure("follow.latency_calls", TIME, "x", ("goal",)),  # from the commit to the reader, over a remote call
     Measure("follow.one_log_mb", SIZE, "MB", ("goal",), fresh=True),
@@ -392,6 +397,9 @@ GOALS: dict[Pair, float] = {
     ("served.transfers", "restate"): 25,
     ("served.jobs", "restate"): 8,
     ("served.lone_job_ms", "restate"): 1,
+    ("tasks.backlog", "celery"): 1.5,
+    ("tasks.backlog", "procrastinate"): 3,
+    ("tasks.lone_ms", "procrastinate"): 2,
     ("detect.kill9_ms", "beam"): 4,
     ("mesh.20_ms", "beam"): 1.5,
     ("strong.register_p50_ms", "beam"): 1,

@@ -47,12 +47,13 @@ DOUBTFUL_ROW_S = 45.0
 CONFIRMING_ROUNDS_COUNT = 15
 CLOSE_FACTOR = 1.33  # single rounds often differ by this much
 ANSWER_S_MAX = 60.0
-TIMEOUT_FACTORS = {"collector": 5, "index": 5, "jobs": 5, "limits": 10}  # families in which one answer takes long
+TIMEOUT_FACTORS = {"collector": 5, "index": 5, "jobs": 5, "limits": 10, "tasks": 3}  # one answer takes long there
 OUTPUT = Path(__file__).parent / "latest.json"
 PACKAGES = ("pyzmq", "msgpack", "uvloop", "msgspec", "pydantic", "nats-py", "redis", "hiredis")
 CASTY_PYTHON = Path(__file__).parents[1] / ".venv-casty/bin/python"  # it needs Python 3.12
 DBOS_PYTHON = Path(__file__).parents[1] / ".venv-dbos/bin/python"  # its dependencies stay out of our tests
 RESTATE_PYTHON = Path(__file__).parents[1] / ".venv-restate/bin/python"
+QUEUES_PYTHON = Path(__file__).parents[1] / ".venv-queues/bin/python"
 MODULES = {
     ("local", OURS): "benchmarks.node.local_ours",
     ("local", "asyncio_queue"): "benchmarks.node.local_queue",
@@ -110,6 +111,9 @@ MODULES = {
     ("served", OURS): "benchmarks.served.served_ours",
     ("served", "restate"): "benchmarks.served.served_restate",
     ("served", "dbos"): "benchmarks.served.served_dbos",
+    ("tasks", OURS): "benchmarks.tasks.tasks_ours",
+    ("tasks", "celery"): "benchmarks.tasks.tasks_celery",
+    ("tasks", "procrastinate"): "benchmarks.tasks.tasks_procrastinate",
     ("collector", OURS): "benchmarks.node.collector_ours",
     ("follow", OURS): "benchmarks.workers.follow_ours",
     ("copies", OURS): "benchmarks.workers.copies_ours",
@@ -130,6 +134,8 @@ PEERS = {  # optional baselines: the interpreter of each, and a file that is the
     "casty": (CASTY_PYTHON, CASTY_PYTHON),
     "dbos": (DBOS_PYTHON, DBOS_PYTHON.with_name("dbos")),
     "restate": (RESTATE_PYTHON, RESTATE_PYTHON.parents[1] / "node_modules/@restatedev"),
+    "celery": (QUEUES_PYTHON, QUEUES_PYTHON.with_name("celery")),
+    "procrastinate": (QUEUES_PYTHON, QUEUES_PYTHON.with_name("procrastinate")),
     "nats": (Path(sys.executable), Path(sys.executable).with_name("nats-server")),
 }
 NEEDS: dict[str, tuple[Callable[[str], object], str]] = {  # of some rows: what finds it, and how to get it
@@ -141,6 +147,7 @@ SYSTEM_PEERS: dict[str, tuple[Callable[[], object], str]] = {  # likewise, of ba
         lambda: shutil.which("redis-server") and importlib.util.find_spec("hiredis"),
         "make bench-peers, and on Debian: apt-get install redis-server",
     ),
+    "celery": (lambda: shutil.which("redis-server"), "on Debian: apt-get install redis-server"),
     "beam_tls": (
         lambda: shutil.which("openssl") and beam.has_tls(ANSWER_S_MAX),
         "on Debian: apt-get install erlang-ssl openssl",
