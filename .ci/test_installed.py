@@ -50,13 +50,6 @@ def terminal(*arguments: str) -> Iterator[subprocess.Popen[str]]:
             process.kill()
 
 
-def totals(process: subprocess.Popen[str]) -> Iterator[tuple[int, str]]:
-    assert process.stdout is not None
-    for line in process.stdout:
-        if found := re.match(r"total (\d+), worker on (\w+)@", line):
-            yield int(found[1]), found[2]
-
-
 def test_package_is_the_installed_one_and_has_its_version() -> None:
     assert PACKAGE.parent.samefile(sysconfig.get_path("platlib"))
     assert output_of(COMMAND, "--version") == f"zmqcluster {importlib.metadata.version('zmqcluster')}\n"
@@ -69,18 +62,16 @@ def test_every_module_is_compiled() -> None:
     assert [name for name in names if not str(importlib.import_module(name).__file__).endswith(".so")] == []
 
 
-def test_first_program_of_the_readme_keeps_its_total() -> None:
-    Path("donor.py").write_text(PROGRAMS[0], encoding="utf-8")
-    assert [output_of(sys.executable, "donor.py") for _ in range(2)] == ["30\n", "60\n"]
+def test_desk_of_the_readme_prints_the_ticks_of_its_feed() -> None:
+    Path("prices.py").write_text(PROGRAMS[0], encoding="utf-8")
+    with terminal("prices.py", "feed"), terminal("prices.py", "desk") as desk:
+        assert desk.stdout is not None
+        assert desk.stdout.readline() == "ticks.gold {'price': 2650}\n"
 
 
-def test_cluster_of_the_readme_survives_a_kill() -> None:
+def test_worker_of_the_readme_keeps_its_total() -> None:
     Path("donor.py").write_text(PROGRAMS[1], encoding="utf-8")
-    with terminal("donor.py", "a") as a, terminal("donor.py", "b") as b:
-        (total_a, home), (total_b, _) = next(totals(a)), next(totals(b))
-        killed, survivor = (a, b) if home == "a" else (b, a)
-        killed.kill()
-        assert next(total for total, node in totals(survivor) if node != home) > max(total_a, total_b)
+    assert [output_of(sys.executable, "donor.py") for _ in range(2)] == ["30\n", "60\n"]
 
 
 def test_demo_counts_every_donation_once() -> None:

@@ -18,32 +18,30 @@ from typing import Any
 
 Row = dict[str, Any]
 ROOT = Path(__file__).parents[1]
-HEADLINES = {  # name: its text, and the format of a figure
-    "served.changes": ("committed changes, from a client, on PostgreSQL", "{}/s"),
-    "served.transfers": ("exactly-once transfers between workers, likewise", "{}/s"),
-    "served.jobs": ("jobs of three steps, likewise", "{}/s"),
-    "served.lone_job_ms": ("a single such job, p50", "{} ms"),
-    "durable.sqlite": ("committed changes of 1,000 workers within one node, on SQLite", "{}/s"),
-    "workers.failover_ms": ("from a `kill -9` of its node to a worker's next answer", "{} ms"),
-    "local.call": ("calls to a process of the same node", "{}/s"),
-    "link.one_way": ("messages to another node", "{}/s"),
-    "bus.broadcast": ("broadcasts of a dataclass to a listener on another node, over encrypted TCP", "{}/s"),
-    "link.call_100": ("calls to another node, by 100 callers", "{}/s"),
-    "link.call_p50_us": ("a single such call, p50", "{} µs"),
+ON_ONE_HOST = "ours a Unix socket, the others plain TCP"
+FROM_A_CLIENT = "ours a Unix socket to a node on PostgreSQL, Restate HTTP; DBOS has no client"
+HEADLINES = {  # name: its text, the format of a figure, and the transports
+    "bus.broadcast": ("broadcasts of a dataclass to another node", "{}/s", "ours encrypted TCP, the others plain TCP"),
+    "bus.call_100": ("calls with a dataclass to another node, by 100 callers", "{}/s", "encrypted TCP for both"),
+    "link.one_way": ("messages to another node of the same host", "{}/s", ON_ONE_HOST),
+    "link.call_p50_us": ("a single call to such a node, p50", "{} µs", ON_ONE_HOST),
+    "served.transfers": ("exactly-once transfers between workers", "{}/s", FROM_A_CLIENT),
+    "served.jobs": ("jobs of three steps", "{}/s", "as for the transfers"),
+    "tasks.backlog": ("Django tasks, ten at once", "{}/s", "a Unix socket to PostgreSQL; Celery plain TCP to Redis"),
+    "workers.failover_ms": ("from a `kill -9` of its node to a worker's next answer", "{} ms", "a Unix socket"),
 }
 PEERS = {  # title: its baselines, each with what the README says about its method
     "Restate": {"restate": ""},
     "DBOS": {"dbos": ""},
     "Celery": {"celery": "on Redis"},
     "Procrastinate": {"procrastinate": ""},
-    "Erlang": {"beam": ""},
-    "asyncio": {"asyncio_queue": ""},
+    "Erlang": {"beam": "", "beam_tls": ""},
     "pyzmq": {
         "zmq_asyncio": "with asyncio",
         "zmq_blocking": "blocking",
         "zmq_blocking_batched": "in batches",
         "raw_echo": "blocking, without encoding",
-        "pyzmq": "PUB/SUB, unencrypted",
+        "pyzmq": "PUB/SUB",
     },
     "NATS": {"nats": ""},
     "Redis": {"redis": ""},
@@ -77,11 +75,11 @@ def quoted_peers(rows: list[Row], form: str) -> Iterator[str]:
 
 
 def headline_table(rows: list[Row]) -> str:
-    lines = [["", "zmqcluster", "others"]]
-    for name, (text, form) in HEADLINES.items():
+    lines = [["", "zmqcluster", "others", "transport"]]
+    for name, (text, form, transport) in HEADLINES.items():
         if own := [row for row in rows if row["name"] == name]:
             others = "; ".join(quoted_peers(own, form))
-            lines.append([text, form.format(rounded(own[0]["value"])), others])
+            lines.append([text, form.format(rounded(own[0]["value"])), others, transport])
     return table(*lines)
 
 

@@ -1,13 +1,28 @@
-"""`zc.Workers` gives you one durable object for each key, which any machine can call.
+"""zmqcluster is a ZeroMQ message bus without a broker, with registry, groups, supervision and durable workers on top.
 
 After `import zmqcluster as zc`, most applications need only these names.
 
-Define workers:
+Run nodes:
 
-- `zc.Workers(Order)` has all orders. `orders["17"]` is a handle to one, which starts at its first call.
-- `zc.GenServer` is their base class. With `durable="orders"`, annotated attributes are saved before each reply.
-- `@zc.call` marks a method that replies: `await orders["17"].pay(500)`.
-- `@zc.cast` marks one that does not.
+- `zc.run(main)` runs a node; `zc.running` does so in an `async with` block.
+- `zc.Local()`, `zc.Static` and `zc.DNS` are ways for nodes to find each other.
+- `zc.Supervisor` lists what a node runs, and restarts what crashes.
+- `zc.client(...)` connects a web server or a script to the nodes.
+- `zc.ClusterError` is the base class of errors such as a timeout.
+
+Send messages:
+
+- `zc.PubSub` broadcasts to the subscribers of a topic, on all nodes.
+- `@zc.message` lets a class of your own travel between nodes.
+- `zc.GenServer` is the base class of a server, which handles one message at a time.
+- `@zc.call` marks a method of a server that replies, and `@zc.cast` one that does not.
+- `zc.ClusterRegistry` finds a server by its name, on any node.
+- `zc.Groups` keeps sets of servers. Its `pick` chooses one member, so that they share the work.
+
+Define durable workers:
+
+- With `durable="orders"`, the annotated attributes of a `GenServer` are saved before each reply.
+- `zc.Workers(Order)` has one such worker for each key. `await orders["17"].pay(500)` starts it if necessary.
 - `zc.own_key()` returns the worker's key.
 - `zc.Log` and `zc.Table` are a list and a dict that can grow large. Clients can `follow()` a Log.
 - `zc.Index` finds workers by their attributes.
@@ -19,13 +34,6 @@ Work in the background:
 - `zc.sleep` and `zc.wait` pause a job for a time, or until a signal.
 - `zc.set_alarm` wakes a worker later.
 - `zc.Limit` bounds concurrency and rate in the whole cluster.
-
-Run and call them:
-
-- `zc.Supervisor` lists what a node runs, and restarts what crashes.
-- `zc.run(main)` runs a node; `zc.running` does so in an `async with` block.
-- `zc.client(orders)` connects a web server or a script to the nodes.
-- `zc.ClusterError` is the base class of errors such as a timeout.
 
 Make a message count exactly once:
 

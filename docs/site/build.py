@@ -22,7 +22,7 @@ from topics import TOPICS
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
 TOCTREE = "\n```{{toctree}}\n:hidden:\n:caption: {caption}\n\n{pages}\n```\n"
-SUMMARY = "Durable Python objects on several machines, called by key from anywhere, without a broker."
+SUMMARY = "A ZeroMQ message bus without a broker, with registry, groups, supervision and durable workers on top."
 
 
 def lay_pages(folder: Path) -> None:

@@ -16,6 +16,7 @@ __all__ = ["INDEX", "collect_pages", "read_tables"]
 
 INDEX = "index.md"  # what README.md of the repository is called on the site
 LINK = re.compile(r"(?<=\]\()([^)#:\s]+)(?=[)#])")
+WARNING = re.compile(r"^> \[!WARNING\]\n((?:>.*\n)+)", re.MULTILINE)  # as GitHub spells it
 IMAGES = {".svg", ".png"}
 LANGUAGES = {".py": "python", ".yaml": "yaml", ".json": "json", ".service": "ini", ".html": "html", ".toml": "toml"}
 
@@ -30,7 +31,7 @@ def collect_pages(root: Path) -> dict[str, str]:
         if page in pages:
             continue
         if source.suffix == ".md":
-            text = source.read_text(encoding="utf-8")
+            text = WARNING.sub(_warning_directive, source.read_text(encoding="utf-8"))
             targets = {link: _target(link, source) for link in LINK.findall(text)}
             pages[page] = LINK.sub(lambda link: _link(targets[link[1]], page, root), text)  # noqa: B023  called here
             waiting += [target for target in targets.values() if target.suffix not in IMAGES]
@@ -44,6 +45,11 @@ def read_tables(page: str) -> dict[str, list[tuple[str, str]]]:
     tables = re.findall(r"^\| ([a-z ]+) \|.*\|\n((?:\|.*\n)+)", page, re.MULTILINE)
     row = re.compile(r"^\| \[[^]]+\]\(([^)]+)\.md\) \| (.*) \|$", re.MULTILINE)
     return {head: found for head, rows in tables if (found := row.findall(rows))}
+
+
+def _warning_directive(warning: re.Match[str]) -> str:
+    text = re.sub(r"^> ?", "", warning[1], flags=re.MULTILINE)
+    return f"````{{warning}}\n{text}````\n"
 
 
 def _target(link: str, source: Path) -> Path:

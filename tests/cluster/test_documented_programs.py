@@ -21,8 +21,6 @@ from tests.support.readme import ROOT, blocks
 
 pytestmark = pytest.mark.cluster
 
-LINE = re.compile(r"total (\d+), worker on ([ab])@127\.0\.0\.1\n")
-
 
 @contextlib.contextmanager
 def terminal(program: Path, *arguments: str, pass_fds: tuple[int, ...] = ()) -> Iterator[subprocess.Popen[str]]:
@@ -49,26 +47,12 @@ def saved(page: str, *files: Path, hosts: str = "10.0.0.") -> None:
         file.write_text(program.replace("10.0.0.", hosts), encoding="utf-8")
 
 
-def said(opened: subprocess.Popen[str]) -> tuple[int, str]:
-    """Return the next total and the node that printed it; skip the lines about failed calls."""
-    assert opened.stdout is not None
-    found = next(found for line in opened.stdout if (found := LINE.fullmatch(line)))
-    return int(found[1]), found[2]
-
-
-def test_readme_cluster_keeps_the_total_when_a_node_is_killed(tmp_path: Path) -> None:
-    program = tmp_path / "donor.py"
-    program.write_text(blocks("python")[1], encoding="utf-8")
-    with terminal(program, "a") as a, terminal(program, "b") as b:
-        (total_a, home), (total_b, home_b) = said(a), said(b)
-        assert home == home_b and total_a != total_b  # both call the same process
-        killed, survivor = (a, b) if home == "a" else (b, a)
-        killed.kill()
-        total, node = (total_b, home) if survivor is b else (total_a, home)
-        while node == home:
-            before = total
-            total, node = said(survivor)
-        assert total > before
+def test_desk_of_the_readme_prints_the_ticks_of_its_feed(tmp_path: Path) -> None:
+    program = tmp_path / "prices.py"
+    program.write_text(blocks("python")[0], encoding="utf-8")
+    with terminal(program, "feed"), terminal(program, "desk") as desk:
+        assert desk.stdout is not None
+        assert desk.stdout.readline() in blocks("text")
 
 
 def test_greeter_and_greet_programs(tmp_path: Path) -> None:

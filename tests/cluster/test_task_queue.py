@@ -1,4 +1,4 @@
-"""The task queue of the README and of the page for users of Celery, on real nodes and under simulated faults."""
+"""The task queue of the page for users of Celery, on real nodes and under simulated faults."""
 
 from __future__ import annotations
 
@@ -16,16 +16,11 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.node_process import free_port
-from tests.support.readme import ROOT, blocks
+from tests.support.readme import ROOT
 from zmqcluster.testing import check_faults
 
 PAGE = (ROOT / "docs/start/from-other-systems.md").read_text(encoding="utf-8")
 TASKS, SEND = re.findall(r"```python program\n(.*?)```", PAGE, re.DOTALL)
-
-
-def test_readme_has_the_same_queue() -> None:
-    queue = blocks("python")[2]
-    assert queue in TASKS and len([line for line in queue.splitlines() if line]) <= 10
 
 
 @pytest.mark.cluster

@@ -103,14 +103,14 @@ def test_row_shows_ratio_floor_and_goal_or_only_its_figure_without_a_baseline(co
 
 
 def test_record_writes_the_measured_rows_and_their_tables_and_keeps_the_others(copy: Path) -> None:
-    ended = python(copy, *SCRIPTED, "run", "--only", "durable.sqlite", "--record", SLOWDOWN="100")
+    ended = python(copy, *SCRIPTED, "run", "--only", "bus.call_100", "--record", SLOWDOWN="100")
     assert (ended.returncode, ended.stderr) == (0, "")
     assert changed_files(copy) == {"README.md", "benchmarks/RESULTS.md", "benchmarks/latest.json"}
     before, after = (json.loads((folder / "benchmarks/latest.json").read_text()) for folder in (ROOT, copy))
-    assert [new["name"] for old, new in zip(before, after, strict=True) if old != new] == ["durable.sqlite"]
-    floor = floors_in(copy)["durable.sqlite", "plain"]
+    assert [new["name"] for old, new in zip(before, after, strict=True) if old != new] == ["bus.call_100"]
+    floor = floors_in(copy)["bus.call_100", "beam_tls"]
     table = (copy / "benchmarks/RESULTS.md").read_text(encoding="utf-8")
-    assert f"| ≥ {floor:g} **missed** | ≥ 0.6 **missed** |" in table
+    assert f"| ≥ {floor:g} **missed** | ≥ 12 **missed** |" in table
 
 
 @pytest.mark.parametrize(("variables", "exit_code"), [({"BENCH_QUICK": "1"}, 2), ({"FAILING": "local.call"}, 1)])

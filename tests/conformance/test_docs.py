@@ -140,4 +140,4 @@ def test_page_names_only_what_the_package_has(stem: str) -> None:
 def test_docstring_of_the_package_is_the_page_of_names() -> None:
     _title, _, text = (ROOT / "docs/start/names.md").read_text(encoding="utf-8").partition("\n\n")
     assert zmqcluster.__doc__ == text
-    assert text.startswith("`zc.Workers`")
+    assert text.startswith("zmqcluster is a ZeroMQ message bus")

@@ -37,7 +37,7 @@ def test_navigation_has_every_page_of_the_manual() -> None:
     assert "(docs/index.md)" in pages[INDEX]
     assert "(../index.md)" in pages["docs/index.md"]
     listed = [f"docs/{name}.md" for rows in read_tables(pages["docs/index.md"]).values() for name, _ in rows]
-    assert listed[0] == "docs/start/tutorial.md"
+    assert listed[0] == "docs/start/bus.md"
     assert {page for page in manual if "/decisions/" not in page} - set(listed) == {"docs/index.md"}
 
 
@@ -62,3 +62,10 @@ def test_source_code_becomes_a_page(tmp_path: Path) -> None:
         "hello.py.md": "# hello.py\n\n````python\nprint(1)\n````\n",
         "more.md": "# more\n\n## settings.yaml\n\n````yaml\nport: 1\n````\n",
     }
+
+
+def test_warning_in_the_style_of_github_becomes_a_warning_of_sphinx(tmp_path: Path) -> None:
+    from pages import collect_pages
+
+    (tmp_path / "README.md").write_text("> [!WARNING]\n> Data is\n> lost.\n\n> A quotation.\n", "utf-8")
+    assert collect_pages(tmp_path) == {"index.md": "````{warning}\nData is\nlost.\n````\n\n> A quotation.\n"}

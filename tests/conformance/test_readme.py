@@ -15,8 +15,8 @@ FOLDERS = ("examples", "docs", "benchmarks", "deploy")
 PAGES = sorted([*ROOT.glob("*.md"), *(page for folder in FOLDERS for page in (ROOT / folder).rglob("*.md"))])
 
 
-def test_first_program_keeps_its_total_between_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    program, *_ = blocks("python")
+def test_durable_program_keeps_its_total_between_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    _, program = blocks("python")
     expected = README.partition(program)[2].removeprefix("```\n\n```text\n").partition("```")[0]
     (tmp_path / "donor.py").write_text(program, encoding="utf-8")
     monkeypatch.chdir(tmp_path)  # where it creates its SQLite file
