@@ -321,3 +321,21 @@ def test_a_change_does_not_read_a_large_state_beside_it(path: Path, is_migrated:
             old.executescript(OLD_TABLES)
         migrate(path)
     asyncio.run(main())
+
+
+@pytest.mark.parametrize(("umask", "mode"), [(0o022, 0o600), (0o027, 0o600), (0o002, 0o660), (0o000, 0o666)])
+def test_new_store_can_be_read_only_by_those_who_may_write(path: Path, umask: int, mode: int) -> None:
+    before = os.umask(umask)
+    try:
+        with closing(SqliteFile(path)):
+            modes = [Path(f"{path}{ending}").stat().st_mode & 0o777 for ending in ("", "-wal", "-shm")]
+    finally:
+        os.umask(before)
+    assert modes == [mode] * 3
+
+
+def test_existing_store_keeps_its_mode(path: Path) -> None:
+    path.touch()
+    path.chmod(0o644)
+    SqliteFile(path).close()
+    assert path.stat().st_mode & 0o777 == 0o644

@@ -21,7 +21,7 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.stores.sqlite.lock import LOCK_S_MAX, LockFile, LogBase
 from zmqcluster.stores.sqlite.long_reader import LongReader
 from zmqcluster.stores.sqlite.pin import FileId, LogIndex, Pin, beside, file_id, read_index
-from zmqcluster.stores.sqlite.place import check_place
+from zmqcluster.stores.sqlite.place import check_place, create_privately
 from zmqcluster.stores.sqlite.schema import allow_writes, check_tables, create_tables
 
 __all__ = ["SqliteFile", "check_log", "explained_errors"]
@@ -194,6 +194,7 @@ class SqliteFile:
             raise
 
     def _connect(self) -> None:
+        create_privately(self._path, self._lock.mode())
         database = sqlite3.connect(
             self._path,
             isolation_level=None,

@@ -75,6 +75,9 @@ class LockFile:
     def close(self) -> None:
         self._file.close()
 
+    def mode(self) -> int:
+        return os.fstat(self._file.fileno()).st_mode
+
     def read_note(self) -> LogBase | None:
         try:
             salt, modified_ns, size_bytes = map(int, os.pread(self._file.fileno(), NOTE_BYTES_MAX, 0).split())
