@@ -146,7 +146,8 @@ def test_a_clock_that_jumps_expires_nothing(site: Site, wrong: str) -> None:
     site.until_expired()
 
 
-def test_downtime_counts_for_outcomes_only(site: Site) -> None:
+def test_downtime_expires_nothing(site: Site) -> None:
+    """Nodes cannot tell it from a restart with clocks that are ahead."""
     site.fill()
     site.run_s(DAY_S / 3)
     for name in "ab":
@@ -155,7 +156,8 @@ def test_downtime_counts_for_outcomes_only(site: Site) -> None:
     for name in "ab":
         site.restart(name)
     site.run_s(DAY_S / 2)
-    assert site.rows() == {REPLIES: MANY}
+    assert site.rows() == ALL
+    site.until_expired()
 
 
 def test_short_lived_nodes_continue_the_sweep_and_its_clock(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,8 +6,8 @@ over all states of a kind, applies edits until no rule has one. A further sort o
 
 Rows carry no time. One sweep stores a *mark*, which is the present moment of the kind's stored clock, and a later sweep
 deletes the rows that are older than the mark. So expiry adds nothing to the wake time of a state, and starts no server.
-*Running time* is the time that has certainly passed since a mark. *Elapsed time* adds the time in which no node ran,
-and therefore depends on wall clocks. The marks are in the entry "zc.expiry":
+All rules count *running time*, which has certainly passed since a mark, whatever the wall clocks say. The marks are in
+the entry "zc.expiry":
 
     {ENDED:   [generation, mark],
      REPLIES: [generation, mark, the key at which trimming continues],
@@ -125,13 +125,13 @@ async def _delete_garbage(subject: Subject) -> Edit | None:
 
 
 async def _expire_outcomes(subject: Subject) -> Edit | None:
-    """Mark the outcomes that a state has. Discard them when KEPT_MS of elapsed time have passed."""
+    """Mark the outcomes that a state has. Discard them when KEPT_MS of running time have passed."""
     if ENDED not in subject.entries:
         return None
     generation = subject.entries[ENDED][0]
     mark = subject.mark_of(ENDED, generation)
     if mark is not None:
-        if subject.time.elapsed_s_since(mark) * 1000 < KEPT_MS:
+        if subject.time.running_s_since(mark) * 1000 < KEPT_MS:
             return None
         return partial(_discard_outcomes, subject, generation)
     first = await subject.reader.page(ENDED, b"", outcome_key(generation + 1), 1)
@@ -155,7 +155,7 @@ def _discard_outcomes(subject: Subject, generation: int, _: WriteSet) -> None:
         subject.put(EXPIRY, ENDED, None)
 
 
-# --- the replies of ``once``. They protect money, so only running time counts
+# --- the replies of ``once``
 
 
 async def _expire_replies(subject: Subject) -> Edit | None:
@@ -209,7 +209,7 @@ async def _trim_replies(subject: Subject, generations: Generations) -> Edit | No
     return edit
 
 
-# --- failed jobs. They may stand for money too, so only running time counts
+# --- failed jobs
 
 
 async def _expire_failed_jobs(subject: Subject) -> Edit | None:

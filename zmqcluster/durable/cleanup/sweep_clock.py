@@ -1,9 +1,7 @@
 """The stored clock of a kind, by which its rows expire. Its record also says which node sweeps the kind.
 
-A wall clock that jumps ahead must not delete anything early, so this clock counts two times:
-
-    running time   a sum of disjoint intervals of the nodes' monotonic clocks. It can be slow, but never fast
-    downtime       the time in which no node ran the kind. It can only be taken from wall clocks
+A wall clock that jumps ahead must not delete anything early, so this clock counts only *running time*: a sum of
+disjoint intervals of the nodes' monotonic clocks. It can be slow, but never fast. It stands still while no node runs.
 
 A *mark* is a moment of this clock that is stored in a state, so that a later sweep can tell how long ago it was.
 
@@ -57,17 +55,13 @@ class SweepTime(NamedTuple):
         """Return how much time has certainly passed since a mark of this clock."""
         return (self.running_ms - mark[1]) / 1000
 
-    def elapsed_s_since(self, mark: Mark) -> float:
-        """Return ``running_s_since`` plus downtime. It is too high if all nodes have restarted with a wrong clock."""
-        return self.running_s_since(mark) + (self.down_ms - mark[2]) / 1000
-
 
 class Stored(NamedTuple):
     """The contents of a record. They are saved as a dict."""
 
     clock: int
     running_ms: int = 0
-    down_ms: int = 0
+    down_ms: int = 0  # nodes of 0.3 count the time without nodes here; we pass it on unchanged
     unix_ms: int = 0  # the time of the last write
     writer: str = ""
     cursor: str = ""  # the last name that an unfinished sweep has visited
@@ -83,7 +77,6 @@ class SweepRecord:
         self._saved: Saved | None = None  # None before the first read
         self._stored: Stored | None = None  # None also if the store has no record that can be read
         self._seen_s = 0.0  # since when this node has seen the record unchanged
-        self._down_ms = 0  # the downtime before this node's first read, unless another node has written since
 
     @property
     def exists(self) -> bool:
@@ -110,9 +103,6 @@ class SweepRecord:
         if before is None or before.state != saved.state:
             self._stored = self._parse(saved.state)
             self._seen_s = self._writer.now_s()
-            self._down_ms = 0
-            if before is None and self._stored is not None:
-                self._down_ms = max(0, self._writer.clock.unix_ms() - self._stored.unix_ms)
         return saved.revision
 
     async def tick(self, cursor: str | None = None) -> SweepTime | None:
@@ -129,7 +119,7 @@ class SweepRecord:
         new = Stored(
             clock=old.clock,
             running_ms=old.running_ms + int(unchanged_s * 1000),
-            down_ms=old.down_ms + self._down_ms,
+            down_ms=old.down_ms,
             unix_ms=self._writer.clock.unix_ms(),
             writer=self._name,
             cursor=old.cursor if cursor is None else cursor,
@@ -140,7 +130,6 @@ class SweepRecord:
         self._saved = Saved(revision, 1, state)
         self._stored = new
         self._seen_s = now_s
-        self._down_ms = 0
         return self.time
 
     def _parse(self, state: bytes | None) -> Stored | None:
