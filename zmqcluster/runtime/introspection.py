@@ -17,6 +17,7 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures.thread
 import contextlib
+import dis
 import functools
 import gc
 import inspect
@@ -98,11 +99,26 @@ def is_dropped(caller: FrameType) -> bool:
     return _next_instruction(caller, PADDING + AWAIT) == "POP_TOP"
 
 
-def is_dropped_or_tested(caller: FrameType) -> bool:
-    """Whether the caller will discard the result, or use it as a condition, without awaiting it."""
-    if "map" in caller.f_code.co_names:
-        return False  # in ``calls.extend(map(job.cancel, ids))`` the dropped result is that of ``extend``
-    return _next_instruction(caller, PADDING).startswith(DROP_OR_TEST_PREFIXES)
+def is_dropped_or_tested(caller: FrameType, method: str) -> bool:
+    """Whether the caller will discard the result of ``method``, or use it as a condition, without awaiting it."""
+    if not _next_instruction(caller, PADDING).startswith(DROP_OR_TEST_PREFIXES):
+        return False
+    if "map" not in caller.f_code.co_names:
+        return True
+    # ``map`` has no frame. In ``calls.extend(map(job.cancel, ids))`` the dropped result is that of ``extend``.
+    names = _names_in_call(caller)
+    return method in names and "map" not in names
+
+
+def _names_in_call(caller: FrameType) -> set[object]:
+    """Return the global names and the attributes on the lines of the call that ``caller`` is making."""
+    instructions = list(dis.get_instructions(caller.f_code))
+    call = [each for each in instructions if each.offset <= caller.f_lasti][-1].positions
+    if call is None or call.lineno is None or call.end_lineno is None:
+        return set()
+    lines = range(call.lineno, call.end_lineno + 1)
+    on_lines = [each for each in instructions if each.positions and each.positions.lineno in lines]
+    return {each.argval for each in on_lines if each.opcode in dis.hasname}
 
 
 def _next_instruction(caller: FrameType, skipped: tuple[str, ...]) -> str:

@@ -96,7 +96,11 @@ def test_gather_is_followed_in_both_directions():
 )
 def test_use_of_a_result_is_read_from_bytecode(statement, expected):
     """The function runs often enough for the interpreter to specialise it."""
-    questions = (introspection.is_awaited, introspection.is_dropped, introspection.is_dropped_or_tested)
+
+    def is_dropped_or_tested(caller):
+        return introspection.is_dropped_or_tested(caller, "probe")
+
+    questions = (introspection.is_awaited, introspection.is_dropped, is_dropped_or_tested)
     answers = []
 
     def probe(*_):
@@ -118,8 +122,18 @@ def test_use_of_a_result_is_read_from_bytecode(statement, expected):
 
 def test_dropped_result_of_a_call_around_map_is_not_ours():
     answers = []
-    answers.extend(map(lambda _: introspection.is_dropped_or_tested(sys._getframe(1)), [1]))  # noqa: C417
-    assert answers == [False]
+
+    class Job:
+        def cancel(self, _):
+            answers.append(introspection.is_dropped_or_tested(sys._getframe(1), "cancel"))
+
+    job, results = Job(), []
+    results.extend(map(job.cancel, [1]))
+    lazy = map(job.cancel, [2])
+    results.extend(lazy)
+    for _ in range(50):
+        job.cancel(3)
+    assert answers == [False, False] + [True] * 50
 
 
 def test_waiting_task_shows_its_coroutines_and_what_they_hold():

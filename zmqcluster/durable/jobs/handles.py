@@ -402,7 +402,8 @@ async def _warn_if_not_taken(reply: Awaitable[bool], server: object, command: st
 
 def check_awaited(name: str) -> None:
     """Raise UsageError if the result of the calling function is about to be dropped, or used as a condition."""
-    if is_dropped_or_tested(sys._getframe(2)):
+    method = name.removesuffix("(...)").rpartition(".")[2]
+    if is_dropped_or_tested(sys._getframe(2), method):
         raise UsageError(NOT_AWAITED.format(name))
 
 
