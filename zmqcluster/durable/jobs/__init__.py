@@ -35,5 +35,6 @@ remains after its end. A *signal* is a value that is sent to a job by name.
     waits.py           the waits of an attempt, and the suspension of a job that only waits
     replay.py          the saved steps, and the order in which a resumed job gets their results
     awaited_tasks.py   finds out what the tasks of a job await
+    timeout_check.py   warns of an asyncio timeout around several steps
     saved_errors/      the stored form of a step's exception
 """

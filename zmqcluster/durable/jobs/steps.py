@@ -44,6 +44,7 @@ from zmqcluster.durable.jobs.record import (
 from zmqcluster.durable.jobs.replay import DeliveryOrder, History, fingerprint
 from zmqcluster.durable.jobs.saved_errors import decode_error, encode_error, text_of
 from zmqcluster.durable.jobs.signals import NAME_LENGTH_MAX, wait_name
+from zmqcluster.durable.jobs.timeout_check import TimeoutCheck
 from zmqcluster.durable.jobs.tries import STEP, RunningStep, StepFunction
 from zmqcluster.durable.jobs.waits import AWAKE_S_MAX, AwaitedJob, Waits
 from zmqcluster.durable.state import tracing
@@ -88,6 +89,7 @@ class Steps:
     _waits: Waits | None = None
     _on_closed: Callable[[], None] | None = None
     last_error: LastError | None = None  # that a step has raised to the job, which may handle it
+    _timeout_check: TimeoutCheck | None = None
     _has_warned = False  # of the job's size, in this attempt or an earlier one
 
     def __init__(self, attempt: Attempt, history: History, record: JobRecord | None, permits: Permits | None) -> None:
@@ -131,6 +133,7 @@ class Steps:
             self._waits.close()
         self._permits = None
         self._on_closed = None
+        self._timeout_check = None
 
     # --- a step with a function
 
@@ -139,6 +142,8 @@ class Steps:
         step = self._open_step(_checked(name), fingerprint(call.arguments))
         if call.terms is not None and self._permits is None:
             self._permits = self.attempt.writer.limits.permits_of_attempt(self.attempt, self._record)
+        if step.saved is None and self.attempt.pool.is_new_step(self.attempt, name):
+            self._check_timeouts(step)
         traceback = None
         try:
             if step.saved is not None and await self._replay(step, step.saved):
@@ -188,6 +193,11 @@ class Steps:
         tries_count = self.history.tries_counts.get(step.name, 0) + 1
         self.last_error = LastError(at_ms, step.name, tries_count, type(error).__name__, text_of(error))
         return _raised_by(step.name, error)
+
+    def _check_timeouts(self, step: Step) -> None:
+        if self._timeout_check is None:
+            self._timeout_check = TimeoutCheck(self.attempt, self.open)
+        self.attempt.loop.call_soon(self._timeout_check.check, step)
 
     async def _run_tries(self, step: Step, call: StepFunction) -> Any:
         """Call the step's function until it returns, or raises an error that is not retried."""
