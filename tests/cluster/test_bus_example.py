@@ -71,10 +71,13 @@ def test_example_leaves_no_process_after_ctrl_c(host: CommandHost) -> None:
     assert (example.returncode, err) == (0, "")
 
 
-def test_programs_of_the_page_do_what_it_says(host: CommandHost) -> None:
-    programs = re.findall(r"```python program\n(.*?)```", PAGE, re.DOTALL)
-    for name, program in zip(("market.py", "feed.py", "desk.py"), programs, strict=True):
+def save_programs(host: CommandHost) -> None:
+    for name, program in re.findall(r"`(\w+\.py)`:\n\n```python program\n(.*?)```", PAGE, re.DOTALL):
         (host.run_dir / name).write_text(program, encoding="utf-8")
+
+
+def test_programs_of_the_page_do_what_it_says(host: CommandHost) -> None:
+    save_programs(host)
     new_user = {"ZMQCLUSTER_COOKIE": None, "XDG_CONFIG_HOME": None}
     assert host.run("cookie", "gen", **new_user).code == 0
     tick = PAGE.partition("$ python desk.py\n")[2].partition("```")[0]
@@ -88,3 +91,25 @@ def test_programs_of_the_page_do_what_it_says(host: CommandHost) -> None:
         stack.enter_context(python(host, "feed.py", **new_user))
         assert next(line for line in desk.stdout if line != tick) == "some ticks may be missing\n"
         assert tick in desk.stdout
+
+
+def test_service_of_the_page_is_restarted_and_shares_its_work(host: CommandHost) -> None:
+    save_programs(host)
+    asked = re.findall(r"^\$ python ask\.py (\w+)\n(.*\n)", PAGE, re.MULTILINE)
+    assert [metal for metal, _ in asked] == ["gold", "tin", "wood", "gold"]
+    with ExitStack() as stack:
+        two = stack.enter_context(python(host, "pricer.py", "two"))
+        one = stack.enter_context(python(host, "pricer.py", "one"))
+        with python(host, "buyer.py") as buyer:
+            for node in ("one", "two"):
+                assert any(line.endswith(f" of {node}@127.0.0.1)\n") for line in buyer.stdout)
+            two.send_signal(signal.SIGINT)
+            assert two.wait(60) == 0
+            assert all(buyer.stdout.readline().startswith("tin costs 29") for _ in range(3))
+        replies = []
+        for metal, _ in [("wood", ""), *asked]:  # the first crash resets the count of the buyer's quotes
+            with python(host, "ask.py", metal) as ask:
+                replies.append(ask.communicate(timeout=60)[0])
+        assert replies[1:] == [shown for _, shown in asked]
+        one.send_signal(signal.SIGINT)
+        assert "KeyError" in one.communicate(timeout=60)[1]
