@@ -54,6 +54,12 @@ def rounded(value: float) -> str:
     return f"{float(f'{value:.{3 if value >= 100 else 2}g}'):,.10g}"
 
 
+def shown_baseline(row: Row) -> str:
+    """Return the figure of a row's baseline. A goal was chosen and not measured, so it keeps all its digits."""
+    is_goal = row["baseline_name"] == "goal"
+    return f"{row['baseline']:,.10g}" if is_goal else rounded(row["baseline"])
+
+
 def table(*lines: list[str]) -> str:
     header, *rows = ("|" + "".join(f" {cell} |" if cell else " |" for cell in line) + "\n" for line in lines)
     return "".join([header, "|---" * len(lines[0]) + "|\n", *rows])
@@ -98,7 +104,7 @@ def detail_table(rows: list[Row]) -> str:
     lines = [["recorded row", "zmqcluster", "baseline", "ratio", "floor", "goal"]]
     for row in rows:
         ours = f"{rounded(row['value'])} {row['unit']}"
-        baseline = f"{row['baseline_name']}: {rounded(row['baseline'])}"
+        baseline = f"{row['baseline_name']}: {shown_baseline(row)}"
         limits = [limit_cell(plan[name], row) for name in ("FLOORS", "GOALS")]
         lines.append([f"`{row['name']}`", ours, baseline, f"{row['ratio']:.3g}", *limits])
     return table(*lines)

@@ -33,7 +33,7 @@ from pathlib import Path
 from typing import Any
 
 import zmqcluster as zc
-from benchmarks.figures import rounded, write_pages
+from benchmarks.figures import rounded, shown_baseline, write_pages
 from benchmarks.harness import beam, releases
 from benchmarks.harness.contender_process import ContenderError, ContenderProcess
 from benchmarks.plan import FLOORS, GOALS, HEADLINES, MEASURES, Measure, Pair, holds
@@ -395,7 +395,7 @@ def print_row(row: Row) -> None:
         mark = "MISSES ITS FLOOR"
     else:
         mark = "misses its goal" if verdict(GOALS, row) is False else ""
-    baseline = f"{row['baseline_name']} {rounded(row['baseline']):>11}"
+    baseline = f"{row['baseline_name']} {shown_baseline(row):>11}"
     print_line(row["name"], rounded(row["value"]), row["unit"], baseline, f"{row['ratio']:.3g}", *limits, mark=mark)
 
 
