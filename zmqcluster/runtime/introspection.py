@@ -43,6 +43,7 @@ __all__ = [
     "children_of",
     "contents_of_manager",
     "enclosed_by",
+    "errors_held_by",
     "has_exception",
     "held_by",
     "ids_used_by_tasks",
@@ -173,9 +174,14 @@ def variables_of(coroutine: Any) -> list[Any]:
     return variables
 
 
+def errors_held_by(task: Any) -> list[BaseException]:
+    """Return the exceptions that a waiting task is handling, or has in its variables."""
+    return [each for each in gc.get_referents(*chain_of(task)) if issubclass(type(each), BaseException)]
+
+
 def is_handling(task: Any, error_type: type[BaseException]) -> bool:
     """Whether a task waits in an ``except``, a ``finally`` or an ``__aexit__`` with such an exception."""
-    return any(type(each) is error_type for each in gc.get_referents(*chain_of(task)))
+    return any(type(each) is error_type for each in errors_held_by(task))
 
 
 def module_of(coroutine: Any) -> str:

@@ -14,7 +14,10 @@ from typing import Any, NamedTuple
 from zmqcluster.runtime import introspection
 from zmqcluster.runtime.introspection import chain_of, held_by
 
-__all__ = ["Inspect", "Timer", "Waits", "awaits_only", "gathering_of", "is_timeout", "timers_around", "waits_of"]
+__all__ = [
+    "Inspect", "Timer", "Waits",
+    "awaits_only", "errors_around", "gathering_of", "is_timeout", "timers_around", "waits_of",
+]
 
 TIMEOUTS = ("Timeout", "CancelScope")  # also of async_timeout and anyio
 
@@ -78,10 +81,22 @@ def gathering_of(task: Any) -> object:
 
 def timers_around(process: Any, *tasks: Any) -> Iterator[Timer]:
     """Iterate over the timers of these tasks, and of those that wait for them, up to ``process``."""
+    for task in _tasks_around(process, tasks):
+        yield from _timers_in(chain_of(task))
+
+
+def errors_around(process: Any, running: Any) -> Iterator[BaseException]:
+    """Iterate over the exceptions that the tasks which wait for the running one may be handling, up to ``process``."""
+    for task in _tasks_around(process, [running]):
+        if task is not running:
+            yield from introspection.errors_held_by(task)
+
+
+def _tasks_around(process: Any, tasks: Iterable[Any]) -> Iterator[Any]:
     todo = list(seen := dict.fromkeys((process, *tasks)))
     for future in todo:
         if hasattr(future, "get_coro"):
-            yield from _timers_in(chain_of(future))
+            yield future
         if future is not process:
             found = dict.fromkeys(each for each in _waiters_of(future) if each not in seen)
             todo += found

@@ -137,7 +137,7 @@ def _check_compensations(steps: SavedSteps, causes: set[str], reaction: str) -> 
     """
     later = steps.after(causes)
     if reaction in steps.ends:
-        later |= {reaction} | steps.after({reaction})
+        later |= steps.since(reaction)
     finished = [name for name in steps.done if name in later]
     if finished:
         first = next((name for name in steps.ends if name in causes), reaction)
@@ -203,6 +203,13 @@ class SavedSteps:
             return set()
         first = min(self.ends[name].number for name in names)
         return {name for name, end in self.ends.items() if end.follows(first)}
+
+    def since(self, first: str) -> set[str]:
+        """Return a step with those that the job has asked for together with it, or later."""
+        seen = self.ends[first].seen
+        if seen < 0:  # it was alone
+            return {first} | self.after({first})
+        return {name for name, end in self.ends.items() if end.follows(seen)}
 
     def failed_with(self, again: set[str]) -> set[str]:
         """Return the failures and sleeps after the steps that run again, unless a step that stays may react to one."""

@@ -20,7 +20,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import logging
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterable
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import partial
@@ -29,7 +29,7 @@ from typing import Any, Literal, NoReturn
 
 from zmqcluster.core import decode, encode
 from zmqcluster.durable.jobs.attempt import Attempt, OpenSteps, Pause, Permits, Step, held
-from zmqcluster.durable.jobs.awaited_tasks import timers_around
+from zmqcluster.durable.jobs.awaited_tasks import errors_around, gathering_of, timers_around
 from zmqcluster.durable.jobs.backoff import chosen_delay_ms, retry_after_ms
 from zmqcluster.durable.jobs.record import (
     SLEEP,
@@ -431,7 +431,19 @@ class Steps:
         handled = exception()
         if handled is not None:
             vars(handled).setdefault(REACTION, name)
-        return self.order.add(name, fingerprint)
+        step = self.order.add(name, fingerprint)
+        if step.task is not self.open.process:
+            self._note_reaction_around(step)
+        return step
+
+    def _note_reaction_around(self, step: Step) -> None:
+        """Mark the errors of the tasks that wait for a step. ``exception`` shows only that of the running task."""
+        previous = next((each for each in reversed(self.open.values()) if each is not step), None)
+        gathering = gathering_of(step.task)
+        # The search is slow, and finds the same for all steps of one ``gather``.
+        if gathering is None or previous is None or gathering_of(previous.task) is not gathering:
+            for error in errors_around(self.open.process, step.task):
+                vars(error).setdefault(REACTION, step.name)
 
     def _check_size(self, name: str, steps_count: int) -> None:
         """Warn once of a job that has reached half of a bound. Raises UsageError if it has no room for a new step."""
@@ -585,16 +597,27 @@ class Steps:
             error = error.__cause__ or error.__context__
         return []
 
-    def reaction_to(self, error: BaseException | None) -> str:
-        """Return the first step in an ``except`` or ``finally`` for this error or a cause, if no step has raised it."""
-        seen = set()
-        name = ""
-        while error is not None and id(error) not in seen:
-            if not self.failed_steps(error):
-                name = vars(error).get(REACTION, name)
-            seen.add(id(error))
-            error = error.__cause__ or error.__context__
-        return name
+    def reaction_to(self, error: BaseException) -> str:
+        """Return the first step that has ended, of those since the job began to handle an error of its own code.
+
+        That error is this one, a cause, or a member of a group. Return "" if there is no such step.
+        """
+        firsts = {vars(each).get(REACTION) for each in _errors_in(error) if not self.failed_steps(each)}
+        since = itertools.dropwhile(lambda name: name not in firsts, self.open.names)
+        return next((name for name in since if name not in self.open), "")
+
+
+def _errors_in(error: BaseException) -> Iterable[BaseException]:
+    """Return an exception with its causes and the members of its groups, and theirs."""
+    found: dict[int, BaseException] = {}
+    todo: list[BaseException | None] = [error]
+    for each in todo:
+        if each is not None and id(each) not in found:
+            found[id(each)] = each
+            todo.append(each.__cause__ or each.__context__)
+            if isinstance(each, BaseExceptionGroup):
+                todo += each.exceptions
+    return found.values()
 
 
 def _checked(name: str) -> str:

@@ -245,6 +245,54 @@ async def test_a_compensation_for_a_typo_is_noticed_after_the_rollback(pay, is_u
     assert steps == ["charge"] * is_undone + ["ship"]
 
 
+async def refund_beside(*others, **options):
+    await asyncio.gather(*others, step("refund", 1), **options)
+
+
+UNDOING = {
+    "gather": lambda: refund_beside(),
+    "group": lambda: in_group(step("refund")),
+    "wait_for": lambda: asyncio.wait_for(step("refund"), 10),
+    "shield": lambda: asyncio.shield(step("refund")),
+    "direct": lambda: step("refund"),
+    "beside a failure": lambda: refund_beside(step("alert", 2), return_exceptions=True),
+    "beside an unfinished step": lambda: refund_beside(step("slow", 9), step("alert", 2)),
+    "after a resumption": lambda: refund_beside(zc.sleep("pause", 100)),
+}
+
+
+@pytest.mark.parametrize("around", [lambda job: job, asyncio.gather, in_group], ids=["top", "task", "group"])
+@pytest.mark.parametrize("undo", UNDOING)
+async def test_a_compensation_for_a_typo_is_noticed_in_any_task(pay, undo, around):
+    async def order():
+        await step("charge")
+        try:
+            if DOWN:
+                raise KeyError("adress")
+            await step("ship")
+        except KeyError:
+            await UNDOING[undo]()
+            raise
+
+    job_id = await fail(pay, lambda: around(order()), "alert")
+    with pytest.raises(zc.UsageError, match="has finished 'refund', which"):
+        await pay.retry(job_id)
+    assert await retried(pay, job_id, from_step="charge") == ["charge", "ship"]
+
+
+async def test_steps_in_other_tasks_before_a_typo_are_no_compensation(pay):
+    async def body():
+        try:
+            raise ValueError
+        except ValueError:
+            await asyncio.gather(step("a"), step("b"))
+        if DOWN:
+            raise KeyError("adress")
+        await step("ship")
+
+    assert await retried(pay, await fail(pay, body, "the release")) == ["ship"]
+
+
 async def test_a_retry_that_fails_does_not_make_a_key_younger(pay, monkeypatch):
     monkeypatch.setattr(base.Refund, "once_window_s", 50, raising=False)
     job_id = await fail(pay, lambda: step("charge"), "charge")
