@@ -329,6 +329,8 @@ class Pool(Protocol):
 
     def count(self, kind: str, event: str) -> None: ...
 
+    def is_new_step(self, attempt: Attempt, name: str) -> bool: ...
+
 
 class Runner(Protocol):
     """What runs the steps of an attempt."""
