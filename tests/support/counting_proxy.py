@@ -52,6 +52,7 @@ async def _copy(source: asyncio.StreamReader, target: asyncio.StreamWriter) -> N
     with closing(target):
         while data := await source.read(2**16):
             target.write(data)
+            await target.drain()  # otherwise a long answer piles up here, in the process whose memory a test measures
 
 
 @contextmanager

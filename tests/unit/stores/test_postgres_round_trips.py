@@ -163,8 +163,7 @@ def test_large_answers_are_not_all_in_memory_at_once(proxy: CountingProxy, monke
         finally:
             tracemalloc.stop()
 
-    # A single peak may include that the interpreter enlarges one of its own tables, by megabytes in a long test run.
-    assert min(with_store(proxy.url, read) for _ in range(3)) < 40 * answer_bytes
+    assert with_store(proxy.url, read) < 40 * answer_bytes
     assert len(proxy.take()) == 25
 
 
