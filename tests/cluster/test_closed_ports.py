@@ -39,7 +39,7 @@ def test_client_and_command_have_no_port(others: str, over_ipc: bool) -> None:
         for user in users:
             site.expect(user, "heard", users)
         command = site.spawn("dashboard", [NEW], "tests.support.dashboard_reader", node)
-        assert command.stdout and any("3 nodes see each other" in line for line in command.stdout)
+        assert command.stdout and any("2 clients are connected" in line for line in command.stdout)
         assert open_ports(site.processes["ada"].pid) == open_ports(command.pid) == []
         assert [protocol for protocol, _ in open_ports(site.processes[node].pid)] == ["tcp", "tcp", "udp"]
 

@@ -58,7 +58,8 @@ def test_doctor_blames_no_firewall_for_a_client_that_it_cannot_dial(site: ChatSi
 def test_the_dashboard_reaches_all_members(site: ChatSite) -> None:
     reader = site.spawn("dashboard", WEB, "tests.support.dashboard_reader", A)
     assert reader.stdout
-    assert reader.stdout.readline().startswith("All is well: 3 nodes see each other")
+    headline = reader.stdout.readline()
+    assert headline.startswith("All is well: 2 nodes see each other") and "One client is connected" in headline
     assert open_ports(reader.pid) == open_ports(site.processes["ada"].pid) == []
 
 
