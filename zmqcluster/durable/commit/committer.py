@@ -457,7 +457,8 @@ class Committer(ChangeQueue):
                 self.commits.append((self.asked_s, self.now_s(), len(saving.states)))
             self._unanswered = self._no_changes
             if checking.states:
-                self._on_answers(checking, await self.requests.ask(checking.check, checking.changes))
+                answers = await self.requests.ask(checking.check, checking.changes)
+                self._on_answers(checking, _excuse_own_deletions(checking.states, answers))
         except RevisionsWentBack as error:
             self._end_all(error, checking.states)
             return False
@@ -557,6 +558,14 @@ class Committer(ChangeQueue):
         for position, first in enumerate(firsts):
             first.on_loaded(None if pages is None else pages[position], asked_s)
         return await self.requests.ask(load, keys) if found is None else found
+
+
+def _excuse_own_deletions(
+    states: list[CommitTracker], answers: list[bool | Exception | None]
+) -> list[bool | Exception | None]:
+    """Pass the failed checks of servers that have just deleted their own states, and must still send a reply."""
+    pairs = zip(states, answers, strict=True)
+    return [True if answer is False and state.confirmed_s == math.inf else answer for state, answer in pairs]
 
 
 def _shared_reads_of(store: Store) -> list[Request[Any, Any]]:

@@ -558,8 +558,15 @@ def handle_info(server: Any, message: Any) -> Any:
         # The server is idle, or its state was refused. It must stop even though it traps exits.
         return Stop(message.reason)
     if isinstance(message, Forgotten):
-        return state.on_answer(False)
+        return _stop_after_check(state) if state.has_unsaved() else state.on_answer(False)
     return server.handle_info(message)
+
+
+async def _stop_after_check(state: ServerState) -> None:
+    """Stop a server that has forgotten itself. Its last reply is held behind a revision check that is under way."""
+    await state.wait()
+    if not state.is_refused:
+        state.on_answer(False)
 
 
 def begin_to_end(server: Any, message: Any, reason: Any) -> Any:
