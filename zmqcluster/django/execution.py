@@ -139,7 +139,8 @@ class Execution:
     async def _call_async(self, /, *arguments: Any, **keywords: Any) -> Any:
         running = asyncio.current_task()
         assert running is not None
-        self._cancel = partial(running.get_loop().call_soon_threadsafe, running.cancel)
+        loop = running.get_loop()
+        self._cancel = lambda: loop.call_soon_threadsafe(running.cancel)
         if self._ending is not None:  # its time was up before it could be cancelled
             return None
         return await self._result.task.acall(*arguments, **keywords)

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 from collections import Counter
 from dataclasses import field
-from functools import partial
 from itertools import islice
 from typing import Any, NamedTuple
 
@@ -341,8 +340,8 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
         window = self._window
         pace = Pace() if window is None else Pace(window.interval_ms(request.cost), window.burst_ms)
         courier = Courier(self._state, request, pace, is_new=is_new)
-        deliver = partial(spawn, courier.deliver, self._is_unspent, self._look_ahead)
-        self._state.pending_rows().writes().callbacks.append(deliver)
+        callbacks = self._state.pending_rows().writes().callbacks
+        callbacks.append(lambda: spawn(courier.deliver, self._is_unspent, self._look_ahead))
 
     def _look_ahead(self) -> None:
         """Start the next workers if all slots are taken. A grant has just arrived, so their reads do not delay it."""

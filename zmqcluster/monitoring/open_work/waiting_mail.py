@@ -44,7 +44,7 @@ class WaitingMail:
         self._now_ms = now_ms
         self._overdue_ms = overdue_ms
         self._inboxes: dict[str, list[str]] = {status: [] for status in MAIL_STATUSES}
-        self.counts = dict.fromkeys(MAIL_STATUSES, 0)
+        self.counts: dict[str, int] = dict.fromkeys(MAIL_STATUSES, 0)
         self.lower_bounds: list[str] = []
         self.has_scanned = False
 
