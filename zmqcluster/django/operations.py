@@ -18,7 +18,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
-from typing import NamedTuple, cast
+from typing import Any, NamedTuple
 
 from zmqcluster.django.lookup import find_task, task_in
 from zmqcluster.django.records import ID, Record, errors_of, index_key, time_of
@@ -197,7 +197,8 @@ class TaskIndex:
     """Reads the index of tasks. A group is named by the prefix of its keys."""
 
     def __init__(self, workers: Tasks) -> None:
-        index = cast(type[TaskWorker], workers.server).by_status.definition
+        server: Any = workers.server
+        index = server.by_status.definition
         self._name = index.name
         self._reader = IndexReader(index, Query(KIND, index.name, index.stored, (), None, None))
 
