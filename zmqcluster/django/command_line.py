@@ -1,4 +1,4 @@
-"""What the management commands share: Django's own options, and the words that run them again."""
+"""Command line of the management commands: Django's own options, and the arguments that run a command again."""
 
 from __future__ import annotations
 
