@@ -80,8 +80,14 @@ def quoted_peers(rows: list[Row], form: str) -> Iterator[str]:
             yield f"{peer} {figure} ({method})" if method else f"{peer} {figure}"
 
 
+def our_title(rows: list[Row]) -> str:
+    """Return the heading of our column, which names each version that the rows were recorded with."""
+    versions = sorted({row["versions"]["zmqcluster"] for row in rows})
+    return f"zmqcluster {' and '.join(versions)}"
+
+
 def headline_table(rows: list[Row]) -> str:
-    lines = [["", "zmqcluster", "others", "transport"]]
+    lines = [["", our_title(rows), "others", "transport"]]
     for name, (text, form, transport) in HEADLINES.items():
         if own := [row for row in rows if row["name"] == name]:
             others = "; ".join(quoted_peers(own, form))
@@ -101,7 +107,7 @@ def detail_table(rows: list[Row]) -> str:
         mark = "" if plan["holds"](limits, *pair, row["ratio"]) else " **missed**"
         return f"{bound} {limits[pair]:.3g}{mark}"
 
-    lines = [["recorded row", "zmqcluster", "baseline", "ratio", "floor", "goal"]]
+    lines = [["recorded row", our_title(rows), "baseline", "ratio", "floor", "goal"]]
     for row in rows:
         ours = f"{rounded(row['value'])} {row['unit']}"
         baseline = f"{row['baseline_name']}: {shown_baseline(row)}"

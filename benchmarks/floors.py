@@ -1,4 +1,4 @@
-"""Set the floors anew from runs of a built checkout: ``python -m benchmarks.floors FOLDER [--only link] [--record]``.
+"""Set the floors from runs of a built checkout: ``python -m benchmarks.floors FOLDER [--only link] [--record]``.
 
 The checkout, usually the last release, is measured against the baselines in several runs, each with new processes.
 ``floor_of`` is the rule. The floors are printed, and only ``--record`` writes them to floors.json and the tables.
@@ -80,8 +80,7 @@ def main(arguments: list[str]) -> int:
         for row in rows:
             ratios.setdefault((row["name"], row["baseline_name"]), []).append(rounded(row["ratio"]))
 
-    # Our own checkout has the version of the last release until the next one.
-    is_paced = release == PACED_RELEASE and options.checkout != figures.ROOT.resolve()
+    is_paced = release == PACED_RELEASE
     floors = {
         (name, baseline): floor_of(name, found, is_paced=is_paced)
         for (name, baseline), found in ratios.items()

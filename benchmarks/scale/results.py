@@ -11,6 +11,7 @@ import platform
 import re
 from pathlib import Path
 
+import zmqcluster as zc
 from benchmarks.scale.parts import Figure
 
 ROOT = Path(__file__).parents[2]
@@ -24,7 +25,7 @@ def rounded(value: float) -> str:
 
 
 def write_results(figures: list[Figure]) -> None:
-    machine = {"cores": os.cpu_count(), "python": platform.python_version()}
+    machine = {"cores": os.cpu_count(), "python": platform.python_version(), "zmqcluster": zc.__version__}
     rows = [{**figure._asdict(), "missed": figure.is_missed} for figure in figures]
     RESULTS.write_text(json.dumps({**machine, "figures": rows}, indent=1) + "\n", encoding="utf-8")
     values = {figure.name: figure.value for figure in figures}

@@ -32,7 +32,7 @@ def test_figures_are_those_last_recorded() -> None:
 
 
 def measured(name: str, unit: str, **baselines: float) -> list[dict[str, object]]:
-    common = {"name": name, "value": 1.0, "unit": unit, "ratio": 1.0}
+    common = {"name": name, "value": 1.0, "unit": unit, "ratio": 1.0, "versions": {"zmqcluster": "0.4.0"}}
     return [{**common, "baseline_name": each, "baseline": figure} for each, figure in baselines.items()]
 
 
@@ -43,6 +43,14 @@ def test_a_peer_is_quoted_with_its_highest_rate_and_its_shortest_time() -> None:
     headlines = figures["headline_table"](rates + times)
     assert "| pyzmq 30/s (in batches) |" in headlines
     assert "| pyzmq 50 µs (blocking, without encoding); NATS 80 µs |" in headlines
+
+
+def test_figures_are_labelled_with_each_version_that_recorded_one() -> None:
+    headline_table = runpy.run_path(str(ROOT / "benchmarks/figures.py"))["headline_table"]
+    rows = measured("link.one_way", "messages/s", nats=10, beam=20)
+    assert headline_table(rows).startswith("| | zmqcluster 0.4.0 | others |")
+    rows[1]["versions"] = {"zmqcluster": "0.3.0"}
+    assert headline_table(rows).startswith("| | zmqcluster 0.3.0 and 0.4.0 | others |")
 
 
 def test_each_recorded_baseline_on_pyzmq_counts_for_its_best_figure() -> None:
