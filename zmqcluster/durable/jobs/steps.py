@@ -90,6 +90,7 @@ class Steps:
     _on_closed: Callable[[], None] | None = None
     last_error: LastError | None = None  # that a step has raised to the job, which may handle it
     _timeout_check: TimeoutCheck | None = None
+    _first_cleanup = ""  # the first step that a task has begun while it handled its cancellation
     _has_warned = False  # of the job's size, in this attempt or an earlier one
 
     def __init__(self, attempt: Attempt, history: History, record: JobRecord | None, permits: Permits | None) -> None:
@@ -430,11 +431,21 @@ class Steps:
                 self._check_size(name, steps_count)
         handled = exception()
         if handled is not None:
-            vars(handled).setdefault(REACTION, name)
+            self._note_reaction(handled, name)
         step = self.order.add(name, fingerprint)
         if step.task is not self.open.process:
             self._note_reaction_around(step)
         return step
+
+    def _note_reaction(self, handled: BaseException, name: str) -> None:
+        """Mark an error with the first step that reacts to it. An outer ``except`` may be handling its cause."""
+        if REACTION in vars(handled):
+            return
+        if isinstance(handled, asyncio.CancelledError) and not self._first_cleanup:
+            self._first_cleanup = name
+        # The causes of a step's error were raised within that step, and must not pass for errors of the job's code.
+        for error in [handled] if self.failed_steps(handled) else _errors_in(handled):
+            vars(error).setdefault(REACTION, name)
 
     def _note_reaction_around(self, step: Step) -> None:
         """Mark the errors of the tasks that wait for a step. ``exception`` shows only that of the running task."""
@@ -443,7 +454,7 @@ class Steps:
         # The search is slow, and finds the same for all steps of one ``gather``.
         if gathering is None or previous is None or gathering_of(previous.task) is not gathering:
             for error in errors_around(self.open.process, step.task):
-                vars(error).setdefault(REACTION, step.name)
+                self._note_reaction(error, step.name)
 
     def _check_size(self, name: str, steps_count: int) -> None:
         """Warn once of a job that has reached half of a bound. Raises UsageError if it has no room for a new step."""
@@ -602,7 +613,10 @@ class Steps:
 
         That error is this one, a cause, or a member of a group. Return "" if there is no such step.
         """
-        firsts = {vars(each).get(REACTION) for each in _errors_in(error) if not self.failed_steps(each)}
+        own_errors = [each for each in _errors_in(error) if not self.failed_steps(each)]
+        firsts = {vars(each).get(REACTION) for each in own_errors}
+        if any(isinstance(each, BaseExceptionGroup) for each in own_errors):
+            firsts.add(self._first_cleanup)  # the other tasks of a TaskGroup see the error only as their cancellation
         since = itertools.dropwhile(lambda name: name not in firsts, self.open.names)
         return next((name for name in since if name not in self.open), "")
 

@@ -249,12 +249,20 @@ async def refund_beside(*others, **options):
     await asyncio.gather(*others, step("refund", 1), **options)
 
 
+async def refund_as_fallback():
+    try:
+        raise LookupError("no voucher")
+    except LookupError:
+        await step("refund")
+
+
 UNDOING = {
     "gather": lambda: refund_beside(),
     "group": lambda: in_group(step("refund")),
     "wait_for": lambda: asyncio.wait_for(step("refund"), 10),
     "shield": lambda: asyncio.shield(step("refund")),
     "direct": lambda: step("refund"),
+    "in an inner except": refund_as_fallback,
     "beside a failure": lambda: refund_beside(step("alert", 2), return_exceptions=True),
     "beside an unfinished step": lambda: refund_beside(step("slow", 9), step("alert", 2)),
     "after a resumption": lambda: refund_beside(zc.sleep("pause", 100)),
@@ -275,6 +283,27 @@ async def test_a_compensation_for_a_typo_is_noticed_in_any_task(pay, undo, aroun
             raise
 
     job_id = await fail(pay, lambda: around(order()), "alert")
+    with pytest.raises(zc.UsageError, match="has finished 'refund', which"):
+        await pay.retry(job_id)
+    assert await retried(pay, job_id, from_step="charge") == ["charge", "ship"]
+
+
+@pytest.mark.parametrize("undo", ["direct", "shield", "after a resumption"])
+async def test_a_compensation_is_noticed_in_a_task_that_a_typo_has_cancelled(pay, undo):
+    async def label():
+        await step("address", 2)
+        if DOWN:
+            raise KeyError("adress")
+
+    async def order():
+        await step("charge")
+        try:
+            await step("ship", 9)
+        except asyncio.CancelledError:
+            await UNDOING[undo]()
+            raise
+
+    job_id = await fail(pay, lambda: in_group(label(), order()), "the release")
     with pytest.raises(zc.UsageError, match="has finished 'refund', which"):
         await pay.retry(job_id)
     assert await retried(pay, job_id, from_step="charge") == ["charge", "ship"]
