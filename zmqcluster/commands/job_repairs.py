@@ -89,7 +89,7 @@ class JobRepairs:
             repair = Repair(work.key, "cancel", job.id, {})
             if job.status == "cancelled" and (self._options.id is None or self._counts):
                 continue
-            if await cancel_unstarted(self._store, work.letter, method, now_ms()):
+            if await cancel_unstarted(self._store, work.letter, method, now_ms(), work.is_duplicate):
                 self._report(repair, "cancelled")
             elif job.id in records_in((await self._store.load([work.key]))[0].state):
                 self._seen.add((work.key, job.id))

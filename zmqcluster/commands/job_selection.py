@@ -41,7 +41,10 @@ class JobSelection:
         """Iterate over the jobs that are still letters, each with its description and its method."""
         if not self._wanted.may_be_unstarted:
             return
-        async for work in unstarted_work(self._store, self._options.kind, self._now_ms, self._options.key):
+        options = self._options
+        cancels = options.repair == "cancel"
+        works = unstarted_work(self._store, options.kind, self._now_ms, options.key, finds_duplicates=cancels)
+        async for work in works:
             start = known_start(work)
             if start is None:
                 self.others_count += 1

@@ -157,6 +157,19 @@ def test_starts_that_are_letters_are_listed_and_cancelled_without_a_node(shop, t
     assert terminal.lines("mail", "--json", store="shop") == []
 
 
+def test_a_cancelled_duplicate_does_not_keep_the_first_start_from_running(shop, terminal):
+    async def enqueue_twice():
+        await asyncio.sleep(1)  # the clock begins at 0, and no letter sorts before that
+        for delay_s in (10, 20):
+            await checkouts["twice"].pay.start.enqueue.once("order 7").after(delay_s)("done")
+
+    run(enqueue_twice, store=terminal.stores["shop"])
+    assert shop.jobs("--json", "--timeout", "0") == 0
+    first, second = (json.loads(line)["id"] for line in terminal.out.splitlines())
+    assert shop.jobs("--id", second, "--cancel", "--timeout", "1") == 0
+    assert shop.jobs("twice", "--id", first) == 0 and terminal.err == "1 done\n"
+
+
 def test_held_starts_are_listed_with_their_problem_and_cancelled(shop, terminal, monkeypatch):
     enqueue(terminal, stuck=0)
     enqueue(terminal, stuck=0)

@@ -42,10 +42,11 @@ from zmqcluster.durable.jobs.unstarted import (
     Unstarted,
     cancel_unstarted,
     cancelled_letter,
-    find_letter,
     is_cancellation,
+    is_of_duplicate,
     job_id_of,
     may_be_letter,
+    unstarted_work,
 )
 from zmqcluster.durable.mail.inbox import MISFITS, Delivery, Inbox, MailHint
 from zmqcluster.durable.mail.letter import body_of
@@ -112,10 +113,9 @@ async def _cancel_start(state: SavedState, method: str, job_id: str) -> None:
     writer = state.writer
     now_ms = writer.clock.unix_ms()
     try:
-        letter = await find_letter(writer.row_store, state.store_key, job_id)
-        name = "" if letter is None else Unstarted.of(letter, now_ms).job_name
-        if letter is not None and name and _is_of_method(state.fields.cls, name, method):
-            await cancel_unstarted(writer.row_store, letter, name, now_ms)
+        work = await _find_work(state, job_id, now_ms)
+        if work is not None and work.job_name and _is_of_method(state.fields.cls, work.job_name, method):
+            await cancel_unstarted(writer.row_store, work.letter, work.job_name, now_ms, work.is_duplicate)
             send(state.pid, MailHint())
         elif not await state.is_current():  # a later instance may have started the job
             raise Refusal(NotSaved(*state.store_key))
@@ -123,25 +123,37 @@ async def _cancel_start(state: SavedState, method: str, job_id: str) -> None:
         raise Refusal(NotSaved(*state.store_key)) from None
 
 
-async def _record_cancellation(server: Any, cancellation: Letter) -> None:
-    """Handle a cancelled letter, but give its job an outcome instead of a start.
+async def _find_work(state: SavedState, job_id: str, now_ms: int) -> Unstarted | None:
+    """Return the letter that would start a job, or its cancellation. Raises OSError."""
+    kind, name = state.store_key
+    async for work in unstarted_work(state.writer.row_store, kind, now_ms, name, finds_duplicates=True):
+        if work.job_id == job_id:
+            return work
+    return None
 
-    Its handler runs because it may do more than start the job, and because it records an idempotency key.
-    """
-    state = server._saved
-    host = state.feature(ServerJobs)
-    letter = cancelled_letter(cancellation)
-    try:
-        handler = Delivery(state, letter).handler(server)
-    except MISFITS:  # the letter was held
-        is_duplicate = False
-    else:
-        reply = handler()
-        if inspect.iscoroutine(reply):
-            await reply
-        is_duplicate = body_of(letter).has_once_key and not host.has_started_for(cancellation)
+
+async def _record_cancellation(server: Any, cancellation: Letter) -> None:
+    """Handle a cancelled letter, but give its job an outcome instead of a start."""
+    host = server._saved.feature(ServerJobs)
+    is_duplicate = is_of_duplicate(cancellation) or await _run_cancelled(server, host, cancellation)
     host.end_unstarted(cancellation.sender.name, job_id_of(cancellation), is_duplicate)
     host.on_change()
+
+
+async def _run_cancelled(server: Any, host: ServerJobs, cancellation: Letter) -> bool:
+    """Run the handler of a cancelled letter, and return whether its idempotency key was used up already.
+
+    The handler runs because it may do more than start the job, and because it records that key.
+    """
+    letter = cancelled_letter(cancellation)
+    try:
+        handler = Delivery(server._saved, letter).handler(server)
+    except MISFITS:  # the letter was held
+        return False
+    reply = handler()
+    if inspect.iscoroutine(reply):
+        await reply
+    return body_of(letter).has_once_key and not host.has_started_for(cancellation)
 
 
 def signal(state: SavedState, method: str | None, name: str, value: object = None, job_id: str | None = None) -> bool:

@@ -10,6 +10,9 @@ Release 0.3 gives it another id.
 To cancel such a job, its letter is replaced by a *cancellation*, which has another id. The store refuses the commit of
 a worker that consumes a letter that is gone, so either the job has started and the replacement fails, or the job never
 runs. The worker turns the cancellation into the job's outcome. Release 0.3 takes it for the repair of an unknown job.
+
+A cancellation uses up the idempotency key of its letter, unless that is a *duplicate*: an earlier letter of the inbox
+has the same method and key. The cancellation may overtake that letter, whose job must still start.
 """
 
 from __future__ import annotations
@@ -19,6 +22,7 @@ from typing import Any, NamedTuple
 
 from zmqcluster.core import hash64
 from zmqcluster.durable.mail.letter import Body, body_of, describe, letter_id, new_body, short_id, time_of
+from zmqcluster.errors import DecodeError
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.shown_text import masked_text
 from zmqcluster.stores.row_store import Letter, RowStore
@@ -26,13 +30,14 @@ from zmqcluster.stores.store import Key
 
 __all__ = [
     "REPAIR", "Unstarted",
-    "cancel_unstarted", "cancelled_letter", "find_letter", "is_cancellation", "job_id_of",
+    "cancel_unstarted", "cancelled_letter", "find_letter", "is_cancellation", "is_of_duplicate", "job_id_of",
     "may_be_letter", "unstarted_work", "with_limit",
 ]
 
 REPAIR = "@job repair"  # the typed method for an operator's commands
 CANCELLER = "zc.cancelled"  # the kind of a cancellation's sender, whose name is that of the job
 ORIGINAL = "cancelled"  # the entry of a cancellation's body that has the body of the letter
+DUPLICATE = "duplicate"  # an entry that only the cancellation of a duplicate has
 LIMIT = "limit"  # the entry of a start's body that names the limit of the whole job
 ID_PREFIX = "e0"  # of the ids that come from letters. Few others have it, so no inbox is read for those
 
@@ -51,6 +56,7 @@ class Unstarted(NamedTuple):
         due_ms: when it was sent, or when its delay ends.
         retry_ms: of its next attempt; 0 if none is scheduled.
         problem: why it is not handled; empty if nothing is known to be wrong.
+        is_duplicate: whether an earlier letter has its method and idempotency key, if the reader has asked for that.
     """
 
     letter: Letter
@@ -60,6 +66,7 @@ class Unstarted(NamedTuple):
     attempts: int
     retry_ms: int
     problem: str
+    is_duplicate: bool = False
 
     @classmethod
     def of(cls, letter: Letter, now_ms: int) -> Unstarted:
@@ -127,7 +134,7 @@ async def find_letter(store: RowStore, key: Key, job_id: str, last_id: bytes | N
 
 
 async def unstarted_work(
-    store: RowStore, kind: str | None, now_ms: int, name: str | None = None
+    store: RowStore, kind: str | None, now_ms: int, name: str | None = None, *, finds_duplicates: bool = False
 ) -> AsyncIterator[Unstarted]:
     """Iterate over the letters to all kinds, to one, or to one worker: those of a worker together, in their order.
 
@@ -135,11 +142,17 @@ async def unstarted_work(
     """
     inbox: Key | None = None
     blockers: dict[Key, Unstarted] = {}  # by sender: the letter that holds back its later ones in this inbox
+    once_keys: set[tuple[str, str]] = set()
     async for letter in store.letters(kind, name):
         if letter.to != inbox:
             inbox = letter.to
             blockers = {}
+            once_keys = set()
         work = Unstarted.of(letter, now_ms)
+        once_key = _once_key_of(letter) if finds_duplicates else None
+        if once_key is not None:
+            work = work._replace(is_duplicate=once_key in once_keys)
+            once_keys.add(once_key)
         blocker = blockers.get(letter.sender)
         if blocker is None and work.status in ("retrying", "waiting"):
             blockers[letter.sender] = work
@@ -149,19 +162,31 @@ async def unstarted_work(
         yield work
 
 
+def _once_key_of(letter: Letter) -> tuple[str, str] | None:
+    """Return the method and the idempotency key of a letter; None if it has no key, or is malformed."""
+    try:
+        body = body_of(letter)
+    except DecodeError:
+        return None
+    return (body.method, body.once_key) if body.has_once_key else None
+
+
 # --- cancelling
 
 
-async def cancel_unstarted(store: RowStore, letter: Letter, job_name: str, now_ms: int) -> bool:
+async def cancel_unstarted(
+    store: RowStore, letter: Letter, job_name: str, now_ms: int, is_duplicate: bool = False
+) -> bool:
     """Keep the job of a letter from ever running. Return False if the worker has handled the letter. Raises OSError."""
     job_id = job_id_of(letter)
     # With a sender of its own it does not wait behind a held letter.
     sender = Key(CANCELLER, job_name)
     # It sorts before the letter, so a later one with the same idempotency key finds that key used up.
     own_id = letter_id(max(0, min(now_ms, time_of(letter) - 1)), int(job_id, 16), 0)
+    marks = ((DUPLICATE, True),) if is_duplicate else ()
     found: Letter | None = letter
     while found is not None and not is_cancellation(found):
-        body = new_body(REPAIR, ("cancel", job_id), {}).replace(unknown=((ORIGINAL, found.body),))
+        body = new_body(REPAIR, ("cancel", job_id), {}).replace(unknown=((ORIGINAL, found.body), *marks))
         if await store.replace_letter(found, Letter(letter.to, own_id, sender, 0, body.encoded())):
             return True
         # Its worker may only have held it, or planned a retry.
@@ -171,6 +196,10 @@ async def cancel_unstarted(store: RowStore, letter: Letter, job_name: str, now_m
 
 def is_cancellation(letter: Letter) -> bool:
     return letter.sender.kind == CANCELLER
+
+
+def is_of_duplicate(cancellation: Letter) -> bool:
+    return DUPLICATE in dict(body_of(cancellation).unknown)
 
 
 def cancelled_letter(cancellation: Letter) -> Letter:

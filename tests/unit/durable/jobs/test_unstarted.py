@@ -236,3 +236,21 @@ def test_the_sender_of_a_start_does_not_call_the_function_in_limit():
 
     run(lambda: zc.Workers(Export)["a"].write.start.enqueue("acme"), store=MemoryStore())
     assert asked == []
+
+
+@pytest.mark.parametrize("first_delay_s", [1, 100], ids=["running", "delayed"])
+def test_cancelling_a_duplicate_start_spares_the_first(first_delay_s):
+    async def work():
+        await asyncio.sleep(1)
+        start = hooks["a"].send.start.enqueue.once("delivery 7")
+        await start.after(first_delay_s)("first")
+        await start.after(HOUR_S)("second")
+        first, second = await read()
+        await asyncio.sleep(10)
+        await hooks["a"].send.cancel(second.job_id)
+        with pytest.raises(zc.JobCancelled):
+            await hooks["a"].send.result(second.job_id)
+        assert await hooks["a"].send.result(first.job_id) == "first"
+        assert (SENT, await read(), await hooks["a"].read_ends()) == (["first"], [], [])
+
+    serve(work)
