@@ -226,11 +226,12 @@ class RemoteProtocolError(ProtocolError):
 
 
 class EncodeError(LocalProtocolError, TypeError):
-    """Cannot send {0.path}: {0.problem}. Nothing was sent."""
+    """Cannot send {0.path}: {0.problem}. {0.consequence}."""
 
     FIELDS = ("path", "problem")
     path: str
     problem: str
+    consequence: str = "Nothing was sent"
 
 
 class StateNotEncodable(EncodeError):

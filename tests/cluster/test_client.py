@@ -113,7 +113,7 @@ def test_client_of_a_static_list_reconnects_after_a_graceful_restart(shop: Comma
             assert host.ready
             assert cluster.run(baskets["static"].add.within(25.0), 1) == total  # less than Timing.rejoin_ms
             assert host.stop() == 0
-        with pytest.raises(zc.NoMember, match="no node that runs the workers"):
+        with pytest.raises(zc.NoMember, match=r"no node that runs the workers.*manage\.py runnode"):
             cluster.run(baskets["static"].add.within(0.1), 1)
 
 

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from pathlib import Path
+from subprocess import CalledProcessError
 
 import pytest
 
-from tests.support.django_project import Project, tutorial_project
+from tests.support.django_project import WITHIN_S, Project, tutorial_project
 from tests.support.postgres_server import new_database
 
 pytestmark = pytest.mark.cluster
@@ -240,6 +242,19 @@ def test_task_calls_a_worker_and_both_enqueue(project: Project, flags: list[str]
     project.start("manage.py", "runnode", "--app", f"shop.workers:{flags[0]}", *flags[1:])
     said = project.shell("print([outcome(each) for each in outcome(recruit.enqueue('bob').id)])")
     assert said == "['welcomed bob', 'welcomed bob']"
+
+
+def test_second_node_without_a_name_is_told_to_take_one(project: Project, capfd: pytest.CaptureFixture[str]) -> None:
+    project.start("manage.py", "runnode", "--skip-checks")
+    said = ""
+    deadline_s = time.monotonic() + WITHIN_S
+    while "listens at" not in said:
+        assert time.monotonic() < deadline_s, said
+        time.sleep(0.05)
+        said += "".join(capfd.readouterr())
+    with pytest.raises(CalledProcessError):
+        project.manage("runnode", "--skip-checks")
+    assert "runnode second@127.0.0.1" in capfd.readouterr().err
 
 
 def test_tests_of_the_project_reach_no_store(project: Project) -> None:

@@ -95,7 +95,7 @@ def test_requests_from_threads(node, web):
 
 @pytest.mark.zmqcluster(within_s=10)
 def test_request_that_hangs_fails(node):
-    with pytest.raises(AssertionError, match="10 virtual seconds"), TestClient(shop.fastapi_app()) as web:
+    with pytest.raises(AssertionError, match=r"10 virtual seconds.*shorter"), TestClient(shop.fastapi_app()) as web:
         web.post("/add/tea?after_s=1000")
 
 

@@ -39,7 +39,7 @@ from zmqcluster.durable.jobs.commands import OWN_METHODS, REFUSED
 from zmqcluster.durable.jobs.handles import BoundJob, JobHandle, check_all_awaited
 from zmqcluster.durable.jobs.host import ServerJobs, named
 from zmqcluster.durable.jobs.listing import inline_rows, job_rows
-from zmqcluster.durable.jobs.record import WHOLE_JOB, JobRecord, Outcome, encode_bounded, encode_name
+from zmqcluster.durable.jobs.record import WHOLE_JOB, JobRecord, Outcome, encode_bounded, encode_name, encode_result
 from zmqcluster.durable.jobs.replay import History
 from zmqcluster.durable.jobs.saved_errors import text_of
 from zmqcluster.durable.jobs.signals import checked_signal
@@ -223,7 +223,7 @@ class JobMethod(JobFunction, Generic[P, R_co]):
                 result = await self.function(JobHandle(attempt), *arguments, **keywords)
                 if steps.unawaited:
                     await check_all_awaited(steps.unawaited)
-                encoded = encode_bounded("the result of the job {}", self.name, result)
+                encoded = encode_result("the result of the job {}", self.name, result)
                 ending: Outcome | Failure = Outcome(self.name, "done", encoded, 0, None, 0, steps.last_error)
             except BaseException as error:
                 failure = self._failure_of(steps, error)

@@ -59,9 +59,9 @@ __all__ = [
     "COUNT", "ENDED", "FAILED", "FAILURES", "INLINE_BYTES_MAX", "INLINE_JOBS_MAX", "JOBS", "NEVER_MS",
     "SLEEP", "VALUE_BYTES_MAX", "WAIT", "WAITERS_MAX", "WHOLE_JOB",
     "FailedJob", "Job", "JobRecord", "LastError", "Outcome", "Permit", "RetryPlan", "Status", "StepRecord", "Tries",
-    "all_just_run", "check_id", "checked_records_in", "decode_name", "encode_bounded", "encode_name", "first_due_ms",
-    "first_wake_ms", "is_job_id", "listed_jobs", "record_of", "records_in", "records_of", "row_key", "row_name",
-    "row_range", "step_name",
+    "all_just_run", "check_id", "checked_records_in", "decode_name", "encode_bounded", "encode_name", "encode_result",
+    "first_due_ms", "first_wake_ms", "is_job_id", "listed_jobs", "record_of", "records_in", "records_of", "row_key",
+    "row_name", "row_range", "step_name",
 ]
 
 COUNT = "zc.jobs.count"
@@ -904,3 +904,12 @@ def encode_bounded(what: str, name: str, value: object) -> bytes:
     if len(encoded) > VALUE_BYTES_MAX:
         raise EncodeError(what.format(name), f"{len(encoded)} bytes are more than the limit of {VALUE_BYTES_MAX}")
     return encoded
+
+
+def encode_result(what: str, name: str, result: object) -> bytes:
+    """As ``encode_bounded``, for the result of a step or a job. The error says that its effects have happened."""
+    try:
+        return encode_bounded(what, name, result)
+    except EncodeError as error:
+        error.consequence = "The function has already run, and a retry runs it again. Return plain data, such as an id"
+        raise

@@ -38,8 +38,8 @@ from zmqcluster.durable.jobs.record import (
     LastError,
     StepRecord,
     Tries,
-    encode_bounded,
     encode_name,
+    encode_result,
 )
 from zmqcluster.durable.jobs.replay import DeliveryOrder, History, fingerprint
 from zmqcluster.durable.jobs.saved_errors import decode_error, encode_error, text_of
@@ -153,7 +153,7 @@ class Steps:
             else:
                 try:
                     result = await self._run_tries(step, call)
-                    value = encode_bounded("the result of the step {!r}", name, result)
+                    value = encode_result("the result of the step {!r}", name, result)
                     status = "done"
                 except Exception as error:
                     await self._check_failure(step, error)

@@ -320,6 +320,7 @@ async def start_remotely(name: RegistryVia, key: str, timeout_s: float, *, is_fo
     raise NoMember(
         f"no node that runs the workers {name.scope!r} is up, and the client {here.name} runs none ({why}). "
         "Start one with the same cookie and topology: python -m zmqcluster node NAME --local --app MODULE:SUPERVISOR"
+        " (in a Django project: python manage.py runnode --app MODULE:CLIENT)"
     )
 
 

@@ -145,7 +145,10 @@ class ThreadBridge:
             if _real_now_s() >= until_s:
                 return False
             if passed_s > self._within_s:
-                raise AssertionError(f"the test has waited here for {self._within_s:g} virtual seconds")
+                raise AssertionError(
+                    f"the test has waited here for {self._within_s:g} virtual seconds. If that is intended, use "
+                    "several shorter waits, or the fixture node with @pytest.mark.zmqcluster(within_s=...)"
+                )
             if loop is not None:
                 step_s = STEP_S if is_real else max(STEP_S, passed_s / 100)
                 loop.run_ms(step_s * 1000)

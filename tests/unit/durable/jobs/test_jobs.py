@@ -242,9 +242,9 @@ async def unstorable(_):
         (read_state, "a handle to its worker, not its state.*use 'notes'"),
         (lambda desk: desk.removed(), "has no method 'removed'. If a deploy has removed"),
         (lambda desk: desk.key, r"has no 'key'.*zc.own_key\(\)"),
-        (unstorable, "EncodeError.*the result of the job work"),
-        (lambda _: zc.step("a", threading.Lock), "EncodeError.*the result of the step 'a'"),
-        (lambda _: zc.step("a", bytes, 2**20), "more than the limit"),
+        (unstorable, "EncodeError.*the result of the job work.*The function has already run"),
+        (lambda _: zc.step("a", threading.Lock), "EncodeError.*the result of the step 'a'.*has already run"),
+        (lambda _: zc.step("a", bytes, 2**20), "more than the limit.*has already run"),
         (lambda _: zc.step("a", mark(1)), "not its call"),
         (lambda _: zc.step(mark, mark), "begins with its name"),
         (lambda _: zc.step("a", zc.step, "b", mark, 1), "inside the step 'a'"),
@@ -271,7 +271,7 @@ async def test_mistakes_outside_of_a_job_are_named(desk):
     ]:
         with pytest.raises(zc.UsageError, match=text):
             await mistake()
-    with pytest.raises(zc.EncodeError, match="the arguments of the job work"):
+    with pytest.raises(zc.EncodeError, match=r"the arguments of the job work.*Nothing was sent"):
         await desk.begin(bytes(2**20))
     with pytest.raises(zc.NoSuchJob):
         await desk.work.result("é")

@@ -18,12 +18,13 @@ from zmqcluster.django.backend import the_backend
 from zmqcluster.django.command_line import suggest_manage_py
 from zmqcluster.django.unhosted import warn_of_unhosted
 from zmqcluster.durable.limits.limit import Limit
-from zmqcluster.errors import ClusterError, ConfigError
+from zmqcluster.errors import ClusterError, ConfigError, NameInUse
 from zmqcluster.program.settings import find_settings
 
 __all__ = ["Command"]
 
 NAME = "django@127.0.0.1"
+SECOND_NODE = "A second node on this host needs a name of its own, as in: manage.py runnode second@127.0.0.1"
 
 
 class Command(BaseCommand):
@@ -40,7 +41,9 @@ class Command(BaseCommand):
         try:
             code = _run(Namespace(**given))
         except ClusterError as error:
-            raise CommandError(error, returncode=WRONG if isinstance(error, ConfigError) else FAILED) from error
+            is_default_name_taken = isinstance(error, NameInUse) and error.name == NAME
+            message = f"{error} {SECOND_NODE}" if is_default_name_taken else error
+            raise CommandError(message, returncode=WRONG if isinstance(error, ConfigError) else FAILED) from error
         except KeyboardInterrupt:
             return
         if code:
