@@ -507,6 +507,25 @@ def test_script_is_told_of_a_running_node_that_it_cannot_reach(world):
     assert world.got["a"] == [0]
 
 
+@pytest.mark.parametrize("publisher", ["web", "c"])
+@pytest.mark.parametrize("topic", ["t", "group"])
+def test_node_that_was_down_is_told_of_a_publisher_that_came_and_left_meanwhile(world, publisher, topic):
+    world.start("a", "b")
+    world.subscribe("a", topic)
+    world.subscribe("b", topic)
+    world.subscribe("b", "group" if topic == "t" else "t", label="other scope")
+    world.cluster.cut(["b"], ["a", "c", "web"])
+    world.cluster.run_ms(5_000)
+    world.start(publisher)
+    world.publish(publisher, topic)
+    world.cluster.stop(publisher)
+    world.cluster.heal()
+    world.cluster.run_ms(15_000)
+    assert world.got["a"] == [0]
+    assert [(each.topic, each.count) for each in world.got["b"]] == [(topic, 0)]
+    assert world.got["other scope"] == []
+
+
 def test_script_that_reaches_no_node_is_told(world):
     assert script(world, lambda: bus.broadcast("t", (0,))) == ["a", "b", "c"]
 

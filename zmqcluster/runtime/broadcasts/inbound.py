@@ -5,6 +5,7 @@
     a session was lost ──the node returns──Total, which differs─> Lagged(0)       for each topic or group of the scope
                        └─it has restarted, or is not back in time─> the same, in each scope in which it has broadcast
 
+A Total also differs if another publisher has stopped while the session was lost: see ``Outbound.on_publisher_left``.
 A first session has no gap before it, unless a client has failed to reach this node. Nor has one after a goodbye.
 """
 
@@ -122,6 +123,8 @@ class Inbound:
 
     def on_down(self, node: str, reason: str) -> None:
         source = self._up.pop(node)
+        if reason == nodedown_reasons.LEFT:
+            self.outbound.on_publisher_left(source.totals)
         if reason in (nodedown_reasons.LEFT, nodedown_reasons.STOPPED) or not source.totals:
             return
         source.in_doubt = dict.fromkeys(source.totals)

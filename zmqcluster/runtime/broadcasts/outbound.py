@@ -7,7 +7,7 @@ session remains here, so that it can be told of a gap when it returns, or be nam
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from zmqcluster.core import Scheduler, current_scheduler
@@ -133,6 +133,16 @@ class Outbound:
         self._lost[node] = link
         if len(self._lost) > LOST_NODES_MAX:
             del self._lost[next(iter(self._lost))]
+
+    def on_publisher_left(self, scopes: Iterable[str]) -> None:
+        """Note a gap in ``scopes`` for each lost node, because another node that has broadcast there has stopped.
+
+        That publisher can no longer tell them what they have missed, and they may never have met it. They learn of the
+        gap when they return, because the totals of this node then differ from theirs.
+        """
+        for scope in scopes:
+            for lost in self._lost.values():
+                lost.totals[scope] += 1
 
     def on_listening(self, node: str) -> None:
         """``node`` has a receiver. If it is hidden, it gets all broadcasts from now on."""
