@@ -175,7 +175,8 @@ class NotInProcess(UsageError):
         if self.what in NEEDS_NODE_ONLY:
             return (
                 "a node: start main with zc.run, not asyncio.run; give a test the fixture node; where a loop runs"
-                " already, as in a web server, use zc.client or zc.running: see docs/guides/web.md"
+                " already, as in a web server, use zc.client or zc.running. In synchronous code, pass the function and"
+                " its arguments to a client, as in cluster.run(bus.broadcast, topic, message): see docs/guides/web.md"
             )
         place = "a process: the function that zc.run runs, or one that is spawned; a Task is none"
         if self.what == "receive()":

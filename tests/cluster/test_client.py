@@ -88,6 +88,10 @@ def test_script_delivers_its_casts_letters_and_first_broadcast(shop: CommandHost
         assert list(cluster.iterate(baskets["script"].count, 3)) == [0, 1, 2]
         with pytest.raises(zc.UsageError, match=r"pass it, or its Workers, to zc\.client"):
             cluster.run(zc.ClusterRegistry("unlisted").whereis, "ada")
+        with pytest.raises(zc.UsageError, match=r"PubSub\('unlisted'\) does not run on .*: pass it to zc\.client"):
+            cluster.run(zc.PubSub("unlisted").broadcast, "news", 1)
+        with pytest.raises(zc.UsageError, match=r"A ClusterSupervisor without Workers needs a node of zc\.run"):
+            cluster.run(zc.ClusterSupervisor("unlisted").which_children)
         with pytest.raises(zc.UsageError, match=r"no limit 'unlisted' runs on .* to zc\.client"):
             cluster.run(zc.Limit("unlisted").status)
 

@@ -94,6 +94,11 @@ def test_asyncio_run_instead_of_zc_run_then_the_error_says_so() -> None:
         asyncio.run(starts_a_server())
 
 
+def test_broadcast_in_synchronous_code_then_the_error_suggests_run_of_a_client() -> None:
+    with pytest.raises(zc.NotInProcess, match=r"In synchronous code, .* cluster\.run\(bus\.broadcast, topic"):
+        zc.PubSub("bus").broadcast("news", 1)
+
+
 def test_receive_in_a_task_then_the_error_suggests_its_timeout() -> None:
     with pytest.raises(zc.NotInProcess, match=r"a Task is none.* receive\(timeout_s=\.\.\.\), not asyncio.wait_for"):
         run(receives_in_a_task)

@@ -35,6 +35,7 @@ from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.registry import Registry
 from zmqcluster.otp.registry_table import TABLES
 from zmqcluster.runtime.broadcasts.outbound import OUTBOUND, on_subscribed
+from zmqcluster.runtime.current_node import node as current_node
 from zmqcluster.runtime.overload import report_overload
 
 __all__ = ["PubSub"]
@@ -122,7 +123,8 @@ class PubSub:
         scheduler = current_scheduler()
         table = scheduler.node_local.get(TABLES[self._name])
         if table is None or table.single is None:
-            raise UsageError(f"{self!r} does not run on {scheduler.node}: list it in the children of a supervisor")
+            remedy = "pass it to zc.client" if current_node().is_client() else "list it in the children of a supervisor"
+            raise UsageError(f"{self!r} does not run on {scheduler.node}: {remedy}")
         topics: Topics | None = scheduler.routes.get(self._name)
         if topics is not None and topics.table is table.single:
             return topics
