@@ -94,7 +94,7 @@ def test_pages_are_served_with_all_their_files() -> None:
 
 def test_type_checker_sees_the_stubs() -> None:
     wrong = 'async def wrong() -> None:\n    await donors["aisha"].give("ten")\n    zc.encode()\n'
-    Path("donor.py").write_text(f"{PROGRAMS[0]}\n{wrong}", encoding="utf-8")
+    Path("donor.py").write_text(f"{PROGRAMS[1]}\n{wrong}", encoding="utf-8")
     found = output_of(sys.executable, "-m", "mypy", "donor.py", exit_code=1)
     assert re.findall(r"error: .*\[([\w-]+)\]$", found, re.MULTILINE) == ["arg-type", "call-arg"], found
 
