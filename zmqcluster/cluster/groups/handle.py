@@ -76,7 +76,7 @@ class GroupsServer(MapReplica):
 
     def handle_call(self, request: Any, caller: Call) -> Any:
         """Take the profile of a peer that stops; see drain.py."""
-        if not isinstance(request, PeerMessage):
+        if not isinstance(request, PeerMessage) or not isinstance(request.node, str):
             return super().handle_call(request, caller)
         self.handle_info(request)
         self._scheduler.spawn(reply_after_calls(caller, request.node, list(self._memberships.picker.groups)))

@@ -77,7 +77,7 @@ class Inbound:
         match notice:
             case Listening():
                 self.outbound.on_listening(node)
-            case Dropped(str(scope), str() | bytes() | None as key, int(count)):
+            case Dropped(str(scope), str() | bytes() | None as key, int(count)) if count >= 0:
                 source.totals[scope] += count
                 if key is None:
                     has_receivers = report_scope_gap(self._scheduler, scope)
@@ -87,7 +87,7 @@ class Inbound:
                     self._warn(node, scope, "this node read them too slowly")
             case Total(str(scope), int(count), int(uptime_ms)):
                 has_missed = source.totals[scope] != count
-                was_running = self._scheduler.loop.time() - self._started_s >= uptime_ms / 1000
+                was_running = (self._scheduler.loop.time() - self._started_s) * 1000 >= uptime_ms
                 source.totals[scope] = count
                 source.in_doubt.pop(scope, None)
                 if has_missed and was_running:
