@@ -16,10 +16,10 @@ from collections.abc import Callable
 from random import Random
 
 from tests.fuzz.mutation import inputs
-from tests.fuzz.seeds import CORPUS
-from tests.fuzz.targets import TARGETS
+from tests.fuzz.targets import CORPUS, TARGETS
 
 SECONDS = 30.0
+INPUT_S_MAX = 1.0  # of CPU time
 
 
 def main() -> int:
@@ -28,7 +28,11 @@ def main() -> int:
     parser.add_argument("seconds", nargs="?", type=float, default=SECONDS)
     parser.add_argument("--seed", type=int, default=time.time_ns())
     parser.add_argument("--atheris", action="store_true", help="follow the coverage; needs a target")
+    parser.add_argument("--without-numpy", action="store_true", help="as on a node that cannot import numpy")
     options = parser.parse_args()
+    if options.without_numpy:
+        assert "numpy" not in sys.modules
+        sys.modules["numpy"] = None  # type: ignore[assignment]
     if options.atheris:
         follow_coverage(options.target, options.seconds)
         return 0
@@ -44,6 +48,7 @@ def run(name: str, seconds: float, seed: int) -> int:
             break
         count += 1
         if not survives(name, content):
+            print(f"after {count:,} inputs, seed {seed}", flush=True)  # it may depend on the earlier ones
             return 1
     print(f"{name}: {count:,} inputs, seed {seed}, no finding", flush=True)
     return 0
@@ -51,13 +56,21 @@ def run(name: str, seconds: float, seed: int) -> int:
 
 def survives(name: str, content: bytes) -> bool:
     try:
-        TARGETS[name](content)
+        # An input is slow if it is so twice: the first run may import modules.
+        is_slow = all(cpu_s_of(name, content) > INPUT_S_MAX for _ in range(2))
+        assert not is_slow, f"it takes more than {INPUT_S_MAX} s"
     except Exception as error:
         path = CORPUS / name / f"found-{hashlib.blake2b(content, digest_size=6).hexdigest()}"
         path.write_bytes(content)
         print(f"{name}: {type(error).__name__}: {error}\nwritten to {path}", flush=True)
         return False
     return True
+
+
+def cpu_s_of(name: str, content: bytes) -> float:
+    started_s = time.process_time()
+    TARGETS[name](content)
+    return time.process_time() - started_s
 
 
 def follow_coverage(name: str, seconds: float) -> None:

@@ -9,16 +9,18 @@ import datetime
 import decimal
 import struct
 import uuid
-from pathlib import Path
+from random import Random
 from typing import Any
 
 import numpy
 
-from tests.fuzz.targets import COOKIE, NOW_MS, OWN, PEER, with_parts
+from tests.fuzz.array_targets import Frame, Model, Pair
+from tests.fuzz.targets import COOKIE, CORPUS, NOW_MS, OWN, PEER, with_parts
 from tests.support import sessions
 from zmqcluster.core import encode
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.protocol.session.handshake import Goodbye, GoodbyeAck, Ready, Refused
+from zmqcluster.runtime.broadcasts.notices import Dropped, Listening, Total
 from zmqcluster.transport.security.auth_token import TOKEN_USER, make_token
 from zmqcluster.transport.security.datagram_crypto import DatagramCrypto
 from zmqcluster.transport.security.key_derivation import derive_key
@@ -28,7 +30,6 @@ from zmqcluster.wire.control_messages import encode_control
 from zmqcluster.wire.frames import Kind, delta_frame, heartbeat_prefix
 from zmqcluster.wire.udp_probe import UdpProbe, encode_udp_probe
 
-CORPUS = Path(__file__).parent / "corpus"
 PID, REF = Pid("a@10.0.0.1:7100", 17, 5), Ref("a@10.0.0.1:7100", 17, 9)
 
 VALUES: dict[str, Any] = {
@@ -43,6 +44,33 @@ VALUES: dict[str, Any] = {
     "buffers": [bytearray(b"ab"), memoryview(b"cd")],
     "addresses": [PID, REF, ("name", "b@10.0.0.2:7100")],
 }
+ARRAYS: dict[str, Any] = {
+    "grid": numpy.arange(6, dtype=">i2").reshape(2, 3),
+    "empty": numpy.zeros((3, 0, 2)),
+    "text": numpy.array(["ab", "é"]),
+    "times": numpy.array([7], "M8[25ms]"),
+    "structured": VALUES["structured"],
+    "record": VALUES["structured"][0],
+    "scalar": numpy.float32(1.5),
+    "strings": [numpy.str_("a"), numpy.bytes_(b"b")],
+    "buffers": VALUES["buffers"],
+    "dataclass": Frame(bytearray(b"ab"), numpy.ones(2, "u1")),
+    "tuple": Pair(b"ab", numpy.float64(2)),
+    "model": Model(pixels=numpy.ones(1, "?")),
+}
+PATTERNS = {  # for the bytes from 128 on, see PIECES in broadcast_targets.py
+    "overlapping": b"+a.*\n+*.b\n+a.>\n+>\n+a.b\na.b\n-a.*\na.b\n-a.>\na.b.c\na",
+    "literal": b"+*.*\n+*.>\n+*\n*.>\n>\na.*\n.\n\na..b",
+    "nested": b"+a\n+a.b\n+a.b.*\n+a.b\n-a.b\na.b.c\na.b\n-a.b.*\na",
+    "malformed": b"+\n+a.\n+a..b\n+>.a\n+a*\n-**\n-a\na",
+    "unicode": b"+\x90.*\n+\x92.\x93\n+\x97.>\n\x90.\x94\n\x91.a\na.b\n\x97.\x99",
+    "deep": b"+a\x9d\n+*\x9e\n+\x9c.>\na\x9d\n\x9c.a\n-*\x9e",
+}
+
+
+def choices(count: int) -> dict[str, bytes]:
+    """Return inputs for a target that reads them as choices, where any bytes are valid."""
+    return {f"choices-{number}": Random(number).randbytes(64) for number in range(count)}
 
 
 def control_frames() -> dict[str, bytes]:
@@ -103,6 +131,15 @@ def data_frames() -> dict[str, bytes]:
     named = {kind + 64: bytes((kind | 64,)) + by_name + b"\x05" + encode([1]) for kind in range(1, 16)}
     seeds = {f"kind-{kind}": with_parts(one(1, envelope)) for kind, envelope in (kinds | named).items()}
     seeds["several"] = with_parts(*(one(number, kinds[1], named[65]) for number in range(1, 5)))
+    broadcasts = {
+        "broadcast": encode(("scope", "a.b", None)) + encode([1, "x"]),
+        "broadcast-array": encode(("scope", encode(1), PID)) + encode(ARRAYS["grid"]),
+        "broadcast-listening": encode(Listening()),
+        "broadcast-dropped": encode(Dropped("scope", "a.b", 3)),
+        "broadcast-total": encode(Total("scope", 3, 0)),
+    }
+    seeds |= {name: with_parts(one(1, b"\x11" + content)) for name, content in broadcasts.items()}
+    seeds["pressure"] = with_parts(one(1, b"\x18" + by_name + b"\x02\x64"))
     seeds["acknowledgement"] = with_parts(one(0))
     return seeds
 
@@ -110,11 +147,15 @@ def data_frames() -> dict[str, bytes]:
 def main() -> None:
     corpus = {
         "decoder": {name: encode(value) for name, value in VALUES.items()},
+        "array_bytes": {name: encode(value) for name, value in ARRAYS.items()},
+        "array_structure": choices(24),
         "control": control_frames(),
         "mutual_auth": mutual_auth_frames(),
         "datagram": datagrams(),
         "zap": zap_requests(),
         "data_frame": data_frames(),
+        "patterns": PATTERNS,
+        "broadcasts": choices(8),
     }
     for target, seeds in corpus.items():
         folder = CORPUS / target

@@ -1,24 +1,32 @@
 """Fuzz targets: functions that read bytes from other nodes. A target returns, or raises a finding.
 
-decoder      a value                       the compiled decoder and the reference return the same, and a round trip
-                                           does not change it
-control      control frames                decoded, and given to a session in each state
-mutual_auth  mutual authentication         given to both ends of an unencrypted connection
-datagram     a datagram, a gossip frame    decoded, and verified
-zap          a ZAP request                 given to the ZAP handler
-data_frame   data frames                   given to the core in a session that is up
+decoder          a value                     the compiled decoder and the reference return the same, and a round trip
+                                             does not change it
+array_bytes      arrays and buffers          likewise, and they need little memory
+array_structure  a dtype, shape and items    likewise, also as the field of a class
+control          control frames              decoded, and given to a session in each state
+mutual_auth      mutual authentication       given to both ends of an unencrypted connection
+datagram         a datagram, a gossip frame  decoded, and verified
+zap              a ZAP request               given to the ZAP handler
+data_frame       data frames                 given to the core in a session that is up
+patterns         patterns and topics         a subscriber gets what a naive matcher says, from its node and a peer
+broadcasts       heads, notices, profiles    given to a whole node, which goes on working
 """
 
 from __future__ import annotations
 
 import contextlib
+from collections import defaultdict
 from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import Any
 
+from tests.fuzz.array_targets import array_bytes, array_structure
+from tests.fuzz.broadcast_targets import broadcasts, patterns
 from tests.reference import decoder as reference
 from tests.support import sessions
 from tests.support.scheduler_network import SchedulerNetwork
-from zmqcluster.core import decode, encode
+from zmqcluster.core import BroadcastSource, Receivers, Routes, decode, encode
 from zmqcluster.errors import DatagramRefused, DecodeError
 from zmqcluster.transport.security.auth_token import TokenVerifier
 from zmqcluster.transport.security.datagram_crypto import DatagramCrypto
@@ -30,8 +38,9 @@ from zmqcluster.wire.control_messages import decode_control, encode_control
 from zmqcluster.wire.frames import decode_gossip
 from zmqcluster.wire.udp_probe import decode_udp_probe, is_authentic
 
-__all__ = ["COOKIE", "NOW_MS", "TARGETS", "split_parts", "with_parts"]
+__all__ = ["COOKIE", "CORPUS", "NOW_MS", "TARGETS", "split_parts", "with_parts"]
 
+CORPUS = Path(__file__).parent / "corpus"
 COOKIE = "of the fuzzer"
 NOW_MS = 1_700_000_000_000
 KEYRING = Keyring(COOKIE)
@@ -122,6 +131,8 @@ def data_frame(content: bytes) -> None:
     if NETWORK["a"].connection_to("b") is None:
         NETWORK.connect("a", "b")
         NETWORK["a"].spawn(_listen(), name="listener")
+        NETWORK["a"].routes["scope"] = EveryKey(NETWORK["a"], "scope")
+        NETWORK.connection("a", "b").broadcast_source = SilentSource()
     live = NETWORK.connection("a", "b")
     head = b"\x01" + live.epoch.to_bytes(8, "big")
     NETWORK.deliver("b", "a", [head + frame for frame in split_parts(content)])
@@ -136,15 +147,38 @@ def data_frame(content: bytes) -> None:
         NETWORK.turn()
 
 
+class EveryKey(Routes):
+    """Routes in which each key has receivers, so that the core decodes the message of a broadcast."""
+
+    def find(self, key: Any) -> tuple[Receivers, ...]:
+        return (Receivers([], True, None),)
+
+
+class SilentSource(BroadcastSource):
+    """Ignores what the core reports. The target ``broadcasts`` has the real class."""
+
+    def __init__(self) -> None:
+        self.totals = defaultdict(int)
+
+    def _ignore(self, *_: Any) -> None:
+        """Do nothing."""
+
+    on_notice = on_heard = on_undecodable = _ignore
+
+
 async def _listen() -> Any:
     """Receive the messages."""
 
 
 TARGETS: Mapping[str, Callable[[bytes], None]] = {
     "decoder": decoder,
+    "array_bytes": array_bytes,
+    "array_structure": array_structure,
     "control": control,
     "mutual_auth": mutual_auth,
     "datagram": datagram,
     "zap": zap,
     "data_frame": data_frame,
+    "patterns": patterns,
+    "broadcasts": broadcasts,
 }

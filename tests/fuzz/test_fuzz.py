@@ -3,16 +3,26 @@
 from __future__ import annotations
 
 import itertools
+import subprocess
+import sys
+from collections.abc import Iterator
 from random import Random
 
 import pytest
 
+from tests.fuzz.broadcast_targets import stop_nodes
 from tests.fuzz.mutation import inputs
-from tests.fuzz.seeds import CORPUS
-from tests.fuzz.targets import TARGETS, split_parts, with_parts
+from tests.fuzz.targets import CORPUS, TARGETS, split_parts, with_parts
 
 RUNS_COUNT = 3_000
+SLOW_RUNS_COUNTS = {"array_bytes": 1_000, "array_structure": 500, "patterns": 200, "broadcasts": 300}
 SEED = 20_261_123
+
+
+@pytest.fixture(autouse=True)
+def nodes_are_stopped() -> Iterator[None]:
+    yield
+    stop_nodes()
 
 
 def corpus_of(target: str) -> list[bytes]:
@@ -30,7 +40,8 @@ def test_target_accepts_its_corpus(target: str) -> None:
 @pytest.mark.parametrize("target", TARGETS)
 def test_target_accepts_the_changed_corpus(target: str) -> None:
     run = TARGETS[target]
-    for content in itertools.islice(inputs(corpus_of(target), Random(SEED)), RUNS_COUNT):
+    count = SLOW_RUNS_COUNTS.get(target, RUNS_COUNT)
+    for content in itertools.islice(inputs(corpus_of(target), Random(SEED)), count):
         try:
             run(content)
         except Exception as error:
@@ -43,6 +54,18 @@ def test_target_accepts_random_bytes(target: str) -> None:
     random = Random(SEED)
     for size_bytes in range(200):
         TARGETS[target](random.randbytes(size_bytes))
+
+
+def test_arrays_are_refused_where_numpy_cannot_be_imported() -> None:
+    program = """
+import sys
+sys.modules["numpy"] = None
+from tests.fuzz.targets import CORPUS, TARGETS
+for name in ("array_bytes", "array_structure"):
+    for path in (CORPUS / name).iterdir():
+        TARGETS[name](path.read_bytes())
+"""
+    subprocess.run([sys.executable, "-c", program], cwd=CORPUS.parents[2], check=True, timeout=120)
 
 
 def test_equal_seeds_give_equal_and_changed_inputs() -> None:
