@@ -1,4 +1,7 @@
-"""An upgrade and its rollback under load, with jobs, letters, permits and an index. See test_upgrade.py."""
+"""An upgrade and a rollback of all nodes at once, with jobs, letters, permits and an index pending.
+
+test_upgrade_under_load.py replaces the nodes one at a time.
+"""
 
 from __future__ import annotations
 
@@ -75,25 +78,22 @@ def use_payments(site: Site) -> None:
 
 @needs_release
 @pytest.mark.parametrize(
-    ("site", "signal", "is_rolling"),
+    ("site", "signal"),
     [
-        pytest.param("sqlite", SIGKILL, True, id="sqlite-killed-rolling"),
-        pytest.param("postgres", SIGTERM, True, id="postgres-graceful-rolling"),
-        pytest.param("sqlite", SIGTERM, False, id="sqlite-graceful-all at once"),
-        pytest.param("postgres", SIGKILL, False, id="postgres-killed-all at once"),
+        pytest.param("sqlite", SIGTERM, id="sqlite-graceful"),
+        pytest.param("postgres", SIGKILL, id="postgres-killed"),
     ],
     indirect=["site"],
 )
-def test_each_call_job_and_letter_takes_effect_once(site: Site, signal: Signals, is_rolling: bool) -> None:
-    """The rolling deploy upgrades again after its rollback. The other leaves the pending work to the last release."""
+def test_each_call_job_and_letter_takes_effect_once(site: Site, signal: Signals) -> None:
+    """The rollback leaves the pending work to the last release."""
     use_payments(site)
     site.open_with(OLD)
-    rolling = [(python, [name]) for python in (NEW, OLD, NEW) for name in site.names]
-    restarts = rolling if is_rolling else [(NEW, site.names), (OLD, site.names)]
+    restarts, names = (NEW, OLD), site.names
 
     async def deploy() -> None:
         await site.wait_for_replies()
-        for number, (python, names) in enumerate(restarts):
+        for number, python in enumerate(restarts):
             assert all(await pending(site))
             await asyncio.gather(*(site.stop(name, signal) for name in names))
             assert {site.processes[name].returncode for name in names} == {0 if signal is SIGTERM else -SIGKILL}
