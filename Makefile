@@ -123,7 +123,7 @@ build/%/$(venv)/.ready: | $(venv)/.test
 bench: $(venv)/.built  ## measure the headline rows against their baselines, in about two minutes: [ARGS="--only link"]
 	@$(python) -m benchmarks.run $(ARGS)
 
-bench-all: $(venv)/.built  ## measure all rows, in half an hour: ARGS=--check judges the floors, ARGS=--record writes the figures
+bench-all: $(venv)/.built  ## measure all rows, in 50 minutes: ARGS=--check judges the floors, ARGS=--record writes the figures
 	@$(python) -m benchmarks.run --all $(ARGS)
 
 bench-scale: $(venv)/.built  ## measure up to 8 nodes and a million workers: ARGS=--record writes the figures

@@ -1,4 +1,4 @@
-# A tag such as v0.3.0 builds, tests and publishes. Started manually, this builds and tests without publishing.
+# A tag such as v0.4.0 builds, tests and publishes. Started manually, this builds and tests without publishing.
 name: release
 
 on:
