@@ -72,7 +72,7 @@ NAMES_OF_MODULES = {
     "cluster": "keyring",
     "cluster.groups.handle": "Groups",
     "cluster.groups.presence": "Presence",
-    "cluster.groups.pubsub": "PubSub",
+    "cluster.pubsub.handle": "PubSub",
     "cluster.supervisor.random_placement": "UniformRandom",
     "cluster.registry.handle": "ClusterRegistry",
     "cluster.supervisor.singleton": "Singleton",

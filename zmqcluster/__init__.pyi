@@ -8,7 +8,7 @@ from zmqcluster.cluster.groups.handle import Groups
 from zmqcluster.cluster.groups.presence import Presence
 from zmqcluster.cluster.groups.protocol.group_monitors import Joined, Left
 from zmqcluster.cluster.groups.protocol.presences import PresenceDiff, Tracked
-from zmqcluster.cluster.groups.pubsub import PubSub
+from zmqcluster.cluster.pubsub.handle import PubSub
 from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.strong_registry.handle import StrongRegistry
 from zmqcluster.cluster.supervisor.handle import ChildState, ClusterSupervisor

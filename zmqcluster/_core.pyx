@@ -71,7 +71,8 @@ functions, one topic per file. Read the files in this order, which is also that 
         send.pxi                finds the destination of messages, calls and casts
         backlogs.pxi            the bytes in the mailboxes, and their limits
         back_pressure.pxi       pauses or refuses the senders to a full mailbox
-        broadcast_routes.pxi    delivers a broadcast to the receivers on this node
+        broadcast_routes.pxi    finds the receivers of a broadcast
+        broadcast_receivers.pxi delivers it to those on this node
         links_monitors.pxi      links, monitors and exit signals
         process_api.pxi         the functions for the running process: send, receive, link, monitor, ...
         registry_entries.pxi    makes, looks up and selects the entries of registries
@@ -276,6 +277,7 @@ include "native/scheduler/work_scope.pxi"
 include "native/scheduler/send.pxi"
 include "native/scheduler/backlogs.pxi"
 include "native/scheduler/back_pressure.pxi"
+include "native/scheduler/broadcast_receivers.pxi"
 include "native/scheduler/broadcast_routes.pxi"
 include "native/scheduler/links_monitors.pxi"
 include "native/scheduler/process_api.pxi"

@@ -56,7 +56,7 @@ def modules_after(way: str, folder: Path) -> list[str]:
 @pytest.mark.parametrize("way", ["run", "Node", "running", "client", "Background", "command"])
 def test_bus_program_imports_no_durable_workers_or_sql_stores(way: str, run_folder: Path) -> None:
     modules = modules_after(way, run_folder)
-    assert "zmqcluster.cluster.groups.pubsub" in modules
+    assert "zmqcluster.cluster.pubsub.handle" in modules
     assert [each for each in modules if is_durable(each) or is_sql_store(each)] == []
 
 

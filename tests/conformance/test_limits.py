@@ -45,8 +45,8 @@ def figures() -> dict[str, list[float]]:
             of("otp.streams.source.BUFFERED_BYTES_MAX") / KIB,
         ],
         "topics whose subscribers": [
-            of("cluster.groups.topics.CACHED_ROUTES_MAX"),
-            of("cluster.groups.topics.CACHED_TOPIC_LENGTH_MAX"),
+            of("cluster.pubsub.topics.CACHED_ROUTES_MAX"),
+            of("cluster.pubsub.topics.CACHED_TOPIC_LENGTH_MAX"),
         ],
         "outcomes of a task stream": [of("otp.task_stream_server.BUFFERED_MAX")],
         "sent to a peer": [of("constants.WINDOW_BYTES_MAX") / MIB],

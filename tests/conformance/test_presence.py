@@ -13,7 +13,7 @@ from tests.support.group_simulation import HEAL_MS, PUSH_MS, end, member, nodes,
 from tests.support.running import arriving, run
 from zmqcluster.cluster.groups.presence import Presence
 from zmqcluster.cluster.groups.protocol.presences import PresenceDiff, Tracked
-from zmqcluster.cluster.groups.pubsub import PubSub
+from zmqcluster.cluster.pubsub.handle import PubSub
 from zmqcluster.errors import (
     AlreadyTracked,
     ConfigError,

@@ -12,7 +12,7 @@ from tests.support.running import arriving, run
 from zmqcluster import _core
 from zmqcluster.cluster.groups.handle import Groups
 from zmqcluster.cluster.groups.presence import Presence
-from zmqcluster.cluster.groups.pubsub import PubSub
+from zmqcluster.cluster.pubsub.handle import PubSub
 from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.protocol.node_events import NodeDown

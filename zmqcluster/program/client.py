@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeAlias, TypeGuard, Unpack
 
 from zmqcluster.cluster.groups.handle import Groups
 from zmqcluster.cluster.groups.presence import Presence
-from zmqcluster.cluster.groups.pubsub import PubSub
+from zmqcluster.cluster.pubsub.handle import PubSub
 from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.strong_registry.handle import StrongRegistry
 from zmqcluster.errors import ClusterError, ConfigError, NoConnectionError, UsageError

@@ -1,4 +1,4 @@
-"""Process groups, and what is built on them: publish-subscribe and presence."""
+"""Process groups, and presence."""
 
 from zmqcluster.cluster.groups.handle import Groups, GroupsServer
 

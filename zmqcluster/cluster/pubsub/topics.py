@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from zmqcluster.cluster.groups.protocol.patterns import PatternIndex
+from zmqcluster.cluster.pubsub.protocol.patterns import PatternIndex
 from zmqcluster.core import Scheduler, at_end
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import Pid

@@ -23,9 +23,9 @@ from __future__ import annotations
 from functools import lru_cache, partial
 from typing import Any
 
-from zmqcluster.cluster.groups.listener import Listener
-from zmqcluster.cluster.groups.protocol.patterns import check_pattern
-from zmqcluster.cluster.groups.topics import Topics, check_topic, pattern_key
+from zmqcluster.cluster.pubsub.listener import Listener
+from zmqcluster.cluster.pubsub.protocol.patterns import check_pattern
+from zmqcluster.cluster.pubsub.topics import Topics, check_topic, pattern_key
 from zmqcluster.cluster.replica import replica_name
 from zmqcluster.core import current_scheduler
 from zmqcluster.core import self as current_pid
