@@ -21,8 +21,8 @@ from collections.abc import AsyncIterator, Callable
 from datetime import UTC, datetime
 from typing import Any
 
-from zmqcluster.cluster.pubsub.protocol.patterns import check_pattern
 from zmqcluster.cluster.pubsub.handle import KIND, PubSub
+from zmqcluster.cluster.pubsub.protocol.patterns import check_pattern
 from zmqcluster.commands.brief_arrays import with_brief_arrays
 from zmqcluster.commands.command import Command, Options, add_security, security_of, to_json, utf_8_text
 from zmqcluster.commands.tapped_nodes import TappedNodes

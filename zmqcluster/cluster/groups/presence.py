@@ -20,8 +20,8 @@ from contextlib import suppress
 from typing import Any
 
 from zmqcluster.cluster.groups.protocol.presences import PresenceDiff, Presences, Tracked
-from zmqcluster.cluster.pubsub.handle import PubSub
 from zmqcluster.cluster.map_replica import MapReplica, pause_writer
+from zmqcluster.cluster.pubsub.handle import PubSub
 from zmqcluster.cluster.replica import notify_replica, replica_core, replica_name
 from zmqcluster.cluster.replica_keys import PRESENCES
 from zmqcluster.core import current_scheduler

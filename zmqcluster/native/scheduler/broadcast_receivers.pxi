@@ -32,17 +32,22 @@ cdef int deliver_route(Scheduler scheduler, tuple route, object key, object mess
 
 
 cdef int deliver_to_receivers(Scheduler scheduler, Receivers receivers, object message, object skipped) except -1:
+    for pid in receivers.pids:
+        if skipped is None or pid != skipped:
+            deliver_to_receiver(scheduler, receivers, <Pid?>pid, message)
+    return 0
+
+
+cdef int deliver_to_receiver(Scheduler scheduler, Receivers receivers, Pid pid, object message) except -1:
+    """Deliver to one process of ``receivers``, within all of its bounds."""
     cdef bint is_short_of_memory = (
         recent_bytes(scheduler.backlogs) * 100 > scheduler.backlogs.budget_bytes * SUBSCRIBER_PERCENT)
-    for pid in receivers.pids:
-        if skipped is not None and pid == skipped:
-            continue
-        if (is_short_of_memory or may_lag(scheduler, receivers, <Pid?>pid)) and not receivers.admit(pid):
-            continue
-        try:
-            deliver_unpaused(scheduler, pid, message)
-        except MailboxFull:                         # a mailbox with a bound of its own, which has reported that
-            pass
+    if (is_short_of_memory or may_lag(scheduler, receivers, pid)) and not receivers.admit(pid):
+        return 0
+    try:
+        deliver_unpaused(scheduler, pid, message)
+    except MailboxFull:                             # a mailbox with a bound of its own, which has reported that
+        pass
     return 0
 
 
