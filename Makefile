@@ -6,6 +6,7 @@ INPUT ?=
 ARGS ?=
 BASE ?=
 RELEASED_PYTHON ?=
+THIRD_PYTHON ?=
 SECOND_PYTHON ?=
 FIRST_PYTHON ?=
 
@@ -15,8 +16,9 @@ sources := pyproject.toml setup.py $(shell find zmqcluster -name "*.pyx" -o -nam
 sources += $(wildcard $(patsubst %.pxd,%.py,$(filter %.pxd,$(sources))))
 pip := $(python) -m pip install --quiet --disable-pip-version-check
 lowest := build/lowest
-# The commits of the last release, 0.3.0, and of 0.2.0 and 0.1.0.
-released := 766d7015
+# The commits of the last release, 0.4.0, and of 0.3.0, 0.2.0 and 0.1.0.
+released := b57d7293
+third := 766d7015
 second := d605f86e
 first := d315de1f
 # The Python that has a release, and what builds it unless a path is given: $(call python_of,COMMIT,PATH)
@@ -92,10 +94,11 @@ test-failover: $(venv)/.built  ## kill, freeze and cut off a PostgreSQL primary 
 test-overload: $(venv)/.built  ## a minute of each flood and of a store outage, with figures: [RELEASED_PYTHON=path]
 	@$(python) -m pytest -m soak -s tests/cluster/test_overload.py $(ARGS)
 
-test-upgrade: $(venv)/.built $(call build_of,$(released),$(RELEASED_PYTHON))
+test-upgrade: $(venv)/.built $(call build_of,$(released),$(RELEASED_PYTHON)) $(call build_of,$(third),$(THIRD_PYTHON))
 test-upgrade: $(call build_of,$(second),$(SECOND_PYTHON)) $(call build_of,$(first),$(FIRST_PYTHON))
-test-upgrade:  ## upgrade from 0.3.0 under load, roll back, and open the stores of 0.2.0 and 0.1.0
+test-upgrade:  ## upgrade from 0.4.0 under load, roll back, and open the stores of all earlier releases
 	@RELEASED_PYTHON="$(call python_of,$(released),$(RELEASED_PYTHON))" \
+		THIRD_PYTHON="$(call python_of,$(third),$(THIRD_PYTHON))" \
 		SECOND_PYTHON="$(call python_of,$(second),$(SECOND_PYTHON))" \
 		FIRST_PYTHON="$(call python_of,$(first),$(FIRST_PYTHON))" \
 		$(python) -m pytest -rs $(upgrade_tests) $(ARGS)

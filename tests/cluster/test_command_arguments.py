@@ -1,4 +1,4 @@
-"""A node converts the arguments of ``call`` and ``spawn`` for a command without the classes, also beside 0.3.0."""
+"""A node converts the arguments of ``call`` and ``spawn`` for a command without the classes, also beside 0.4.0."""
 
 from __future__ import annotations
 
@@ -120,13 +120,8 @@ def test_arguments_are_converted_or_nothing_is_called(host: Host) -> None:
 
 
 @needs_release
-def test_beside_the_last_release_no_wrong_type_is_saved_silently(host: Host) -> None:
-    with host.node(OLD, "a"):
-        code, reply, remark = host.call(NEW, "products/7", "correct", "5", "first")
-        assert (code, reply) == (0, "(5, 'first')") and "not converted or checked. They are: int, str" in remark
-        with host.node(NEW, "b"):
-            assert host.call(NEW, "products/7", "correct", "19.90", "1.10") == (0, CORRECTED, "")
-    with host.node(NEW, "b"):
-        code, _, problem = host.call(OLD, "products/7", "correct", "19.90")
-        assert code == 1 and "price takes a number that the command has not rounded" in problem
-        assert host.call(OLD, "products/7", "correct", '"19.90"', '"1.10"') == (0, CORRECTED, "")
+@pytest.mark.parametrize(("node", "command"), [(OLD, NEW), (NEW, OLD)], ids=["old node", "old command"])
+def test_arguments_are_converted_beside_the_last_release(host: Host, node: str, command: str) -> None:
+    with host.node(node, "a"):
+        assert host.call(command, "products/7", "correct", "19.90", "1.10") == (0, CORRECTED, "")
+        assert host.run(command, "spawn", "a", "check", '{"price": 0.1}', "--wait")[0] == 0

@@ -163,8 +163,8 @@ def test_message_that_cannot_be_read_is_a_line_too() -> None:
 
 
 @needs_release
-def test_node_of_the_last_release_is_named(site: Site) -> None:
-    site.publisher("a")
+def test_broadcasts_of_the_last_release_are_shown(site: Site) -> None:
+    old = site.publisher("a", OLD, PYTHONPATH=None)
     tap = site.tap()
-    site.publisher("old", OLD, PYTHONPATH=None)
-    await_remark(tap, "old@127.0.0.1 runs release 0.3, so its broadcasts are not shown")
+    publish(old, "orders.tin", "nan")
+    assert next_line(tap) == {"topic": "orders.tin", "message": "NaN"}

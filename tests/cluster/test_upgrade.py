@@ -25,7 +25,17 @@ from tests.support import upgrade_node
 from tests.support.cookie import COOKIE
 from tests.support.node_process import ROOT, free_name
 from tests.support.postgres_server import new_database
-from tests.support.releases import FIRST, NEW, OLD, SECOND, needs_first_release, needs_release, needs_second_release
+from tests.support.releases import (
+    FIRST,
+    NEW,
+    OLD,
+    SECOND,
+    THIRD,
+    needs_first_release,
+    needs_release,
+    needs_second_release,
+    needs_third_release,
+)
 from tests.support.running import run_real
 from tests.unit.stores.test_sqlite_files import OLD_TABLES
 from zmqcluster.durable.server.store_upgrade import StoreUpgrade
@@ -396,8 +406,14 @@ def test_shards_stay_through_an_upgrade_and_a_rollback(site: Site) -> None:
     site.run(main)
 
 
-@needs_release
-@pytest.mark.parametrize(("writer", "forgetter"), [(NEW, OLD), (OLD, NEW)], ids=["rollback", "upgrade"])
+@pytest.mark.parametrize(
+    ("writer", "forgetter"),
+    [
+        pytest.param(NEW, OLD, id="rollback", marks=needs_release),
+        pytest.param(OLD, NEW, id="upgrade", marks=needs_release),
+        pytest.param(THIRD, NEW, id="0.3.0", marks=needs_third_release),
+    ],
+)
 @pytest.mark.parametrize("site", ["sqlite"], indirect=True)
 def test_each_release_keeps_the_deadline_that_the_other_has_saved(site: Site, writer: str, forgetter: str) -> None:
     for python, step, states_count in ((writer, "add", 1), (forgetter, "until forgotten", 0)):

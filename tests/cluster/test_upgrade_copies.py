@@ -1,4 +1,4 @@
-"""The rule for the second copy changes in a rolling upgrade from 0.3.0 and in a rollback, under writes.
+"""Copies on two hosts in a rolling upgrade from the last release and in a rollback, under writes.
 
 The test's node and ``b`` are on one host, ``c`` and ``d`` on another: two addresses of the loopback interface.
 """
@@ -87,8 +87,8 @@ def test_upgrade_loss_of_a_host_and_rollback_lose_no_acknowledged_change(tmp_pat
             await kill(c, d)
             await start(NEW, c, d)
             await replace_each(OLD)
-            await kill(c)
-            await start(OLD, c)
+            await kill(c, d)
+            await start(OLD, c, d)
             for task in load:
                 task.cancel()
 

@@ -11,13 +11,13 @@ import pytest
 from tests.cluster import test_upgrade_expiry
 from tests.cluster.test_upgrade_expiry import until
 from tests.support.node_process import free_name
-from tests.support.releases import NEW, OLD, needs_release
+from tests.support.releases import NEW, OLD, THIRD, needs_release, needs_third_release
 
-pytestmark = [pytest.mark.cluster, needs_release]
+pytestmark = pytest.mark.cluster
 
 start = test_upgrade_expiry.start
-OLD_COMMITS = 6  # accept, grant, begin, step, finish, end
-NEW_COMMITS = 3
+COMMITS_OF_0_3 = 6  # accept, grant, begin, step, finish, end
+COMMITS = 3
 
 
 def leave_after_each_commit(node: Any, commits_count: int) -> dict[str, tuple[bool, bool]]:
@@ -37,19 +37,35 @@ def finish(node: Any, tasks: dict[str, tuple[bool, bool]]) -> None:
     assert len(set(tasks.values())) == 4
 
 
+def check_listed(node: Any, tasks: dict[str, tuple[bool, bool]]) -> None:
+    statuses = {each: "FAILED" if fails else "SUCCESSFUL" for each, (fails, _) in tasks.items()}
+    until(lambda: node("listed") == statuses)
+    assert {name for name, _ in node("open_jobs").values()} == {"tests.support.tasks_node.work"}
+
+
+@needs_third_release
+@pytest.mark.parametrize("start", ["sqlite"], indirect=True)
+def test_tasks_that_0_3_has_left_are_finished(start: Any, tmp_path: Path) -> None:
+    (tmp_path / "broken").touch()
+    with start(THIRD, free_name("old"), program="tasks_node") as old:
+        tasks = leave_after_each_commit(old, COMMITS_OF_0_3)
+    with start(NEW, free_name("new"), program="tasks_node") as new:
+        finish(new, tasks)
+        check_listed(new, tasks)
+
+
+@needs_release
 @pytest.mark.parametrize("start", ["sqlite"], indirect=True)
 def test_each_release_finishes_the_tasks_that_the_other_has_left(start: Any, tmp_path: Path) -> None:
     run = partial(start, program="tasks_node")
     old_name, new_name = free_name("old"), free_name("new")
     (tmp_path / "broken").touch()
     with run(OLD, old_name) as old:
-        of_old = leave_after_each_commit(old, OLD_COMMITS)
+        of_old = leave_after_each_commit(old, COMMITS)
     with run(NEW, new_name) as new:
         finish(new, of_old)
-        statuses = {each: "FAILED" if fails else "SUCCESSFUL" for each, (fails, _) in of_old.items()}
-        until(lambda: new("listed") == statuses)
-        assert {name for name, _ in new("open_jobs").values()} == {"tests.support.tasks_node.work"}
-        of_new = leave_after_each_commit(new, NEW_COMMITS)
+        check_listed(new, of_old)
+        of_new = leave_after_each_commit(new, COMMITS)
     with run(OLD, old_name) as old:
         finish(old, of_new)
         (tmp_path / "broken").unlink()

@@ -10,7 +10,7 @@ from zmqcluster.durable.jobs.saved_errors import decode_error, encode_error
 
 ECHO = """
 import sys
-from zmqcluster.otp.durable.jobs.saved_errors import decode_error, encode_error
+from zmqcluster.durable.jobs.saved_errors import decode_error, encode_error
 error = decode_error(sys.stdin.buffer.read()).exceptions[0]
 again = type(error)(error.errno, error.strerror)
 again.code = error.code

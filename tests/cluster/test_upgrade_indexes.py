@@ -9,15 +9,27 @@ import pytest
 from tests.cluster import test_upgrade_expiry
 from tests.cluster.test_upgrade_expiry import until
 from tests.support.node_process import free_name
-from tests.support.releases import NEW, OLD, needs_release
+from tests.support.releases import NEW, OLD, THIRD, needs_release, needs_third_release
 
-pytestmark = [pytest.mark.cluster, needs_release]
+pytestmark = pytest.mark.cluster
 
 start = test_upgrade_expiry.start
 
 
+@needs_third_release
+def test_index_that_0_3_has_built_is_continued(start: Any) -> None:
+    with start(THIRD, free_name("old"), program="index_node") as old:
+        assert old("mark", "x", "paid") is None
+        until(lambda: old("find", "paid") == ["x"])
+        catalog = old("catalog")
+    with start(NEW, free_name("new"), program="index_node") as new:
+        assert new("mark", "y", "paid") is None
+        assert new("find", "paid") == ["x", "y"]
+        assert new("catalog") == catalog
+
+
+@needs_release
 def test_index_stays_complete_through_an_upgrade_and_a_rollback(start: Any) -> None:
-    """The last release would withdraw it beside a node that does not announce the capability ``indexes``."""
     old_name, new_name = free_name("old"), free_name("new")
     with start(OLD, old_name, program="index_node") as old:
         assert old("mark", "x", "paid") is None

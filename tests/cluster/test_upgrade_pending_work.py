@@ -16,7 +16,7 @@ import zmqcluster as zc
 from tests.cluster import test_upgrade
 from tests.cluster.test_upgrade import KEYS, WITHIN_S, Site
 from tests.support.payments_node import KIND, Payer
-from tests.support.releases import NEW, OLD, SECOND, needs_release, needs_second_release
+from tests.support.releases import NEW, OLD, SECOND, THIRD, needs_release, needs_second_release, needs_third_release
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 
@@ -119,21 +119,44 @@ def test_each_call_job_and_letter_takes_effect_once(site: Site, signal: Signals)
     site.run(main)
 
 
+def leave_jobs(site: Site, python: str) -> None:
+    use_payments(site)
+    command = [python, "-c", "from tests.support.payments_node import fill; fill()", site.store, KEYS]
+    subprocess.run(command, cwd=site.folder, check=True, timeout=WITHIN_S)
+
+
+async def resume_jobs(site: Site) -> None:
+    await zc.Supervisor.start_link([site.client])
+    await site.restart(site.names[0], NEW)
+    assert all(await pending(site))
+    for key in KEYS:
+        await site.add(key, "first")
+        await site.add(key, "second")
+
+
 @needs_second_release
 @pytest.mark.parametrize("site", ["sqlite", "postgres"], indirect=True)
 def test_jobs_and_letters_that_0_2_has_left_take_effect_once(site: Site) -> None:
-    use_payments(site)
     (site.folder / "program of 0.2").touch()
-    command = [SECOND, "-c", "from tests.support.payments_node import fill; fill()", site.store, KEYS]
-    subprocess.run(command, cwd=site.folder, check=True, timeout=WITHIN_S)
+    leave_jobs(site, SECOND)
 
     async def main() -> None:
-        await zc.Supervisor.start_link([site.client])
-        await site.restart(site.names[0], NEW)
-        assert all(await pending(site))
-        for key in KEYS:
-            await site.add(key, "first")
-            await site.add(key, "second")
+        await resume_jobs(site)
         await finish(site, "restart 0")
+
+    site.run(main)
+
+
+@needs_third_release
+@pytest.mark.parametrize("site", ["sqlite", "postgres"], indirect=True)
+def test_jobs_letters_and_permits_that_0_3_has_left_take_effect_once(site: Site) -> None:
+    leave_jobs(site, THIRD)
+
+    async def main() -> None:
+        await resume_jobs(site)
+        for key in KEYS:
+            assert await site.client[key].pay.signal("approved")
+        await finish(site, "restart 0")
+        await check_index_and_permits(site)
 
     site.run(main)

@@ -78,14 +78,12 @@ class Deploy:
 
     def __init__(self, site: Site, purchases: asyncio.TaskGroup, journal: Journal) -> None:
         self.site, self.purchases, self.journal = site, purchases, journal
-        self.pythons: dict[int, str] = {}  # by pid
 
     async def start(self, name: str, python: str) -> None:
         if name == WEB:
             self.site.spawn(WEB, python, [self.site.web, *self.site.names])
         else:
             await self.site.restart(name, python)
-        self.pythons[self.site.processes[name].pid] = python
 
     async def wait_for_traffic(self) -> None:
         """Wait until each process has heard more from each, and the web server has completed more purchases."""
@@ -178,10 +176,9 @@ def check_broadcasts(journal: Journal) -> None:
     assert not any(count for _, count in journal.events["lagged"])  # a count of 0 is the precaution after a kill
 
 
-def check_last_broadcasts(journal: Journal, pythons: dict[int, str]) -> None:
+def check_last_broadcasts(journal: Journal) -> None:
     for publisher, count in journal.events["published"]:
-        if pythons.get(publisher) == NEW:  # only this release promises to send what waits before it stops
-            assert journal.heard[os.getpid(), publisher][-1] == count - 1
+        assert journal.heard[os.getpid(), publisher][-1] == count - 1
 
 
 def check_limit(journal: Journal) -> None:
@@ -267,7 +264,7 @@ def test_an_upgrade_and_a_rollback_lose_nothing_in_flight(site: Site, monkeypatc
             while await deploy.has_letters():
                 await asyncio.sleep(0.1)
         deploy.check()
-        check_last_broadcasts(journal, deploy.pythons)
+        check_last_broadcasts(journal)
         await check_orders(site, journal)
         has_ended.set()
 

@@ -79,6 +79,7 @@ class Payer(zc.GenServer, durable=KIND):
 
 
 payers = zc.Workers(Payer)
+children = [payers] if bank is None else [payers, bank]
 
 
 def ledger() -> Payer:
@@ -86,12 +87,12 @@ def ledger() -> Payer:
 
 
 async def serve() -> None:
-    await zc.Supervisor.start_link([payers] if bank is None else [payers, bank])
+    await zc.Supervisor.start_link(children)
     await asyncio.Event().wait()
 
 
 async def add_to_each(keys: str) -> None:
-    await zc.Supervisor.start_link([payers])
+    await zc.Supervisor.start_link(children)
     for key in keys:
         await payers[key].add.within(60).once("first")()
     for key in keys:
