@@ -35,6 +35,7 @@ from tests.support.releases import (
     needs_release,
     needs_second_release,
     needs_third_release,
+    second_and_third,
 )
 from tests.support.running import run_real
 from tests.unit.stores.test_sqlite_files import OLD_TABLES
@@ -226,12 +227,12 @@ def test_calls_in_a_web_process_name_the_node_that_is_too_old(tmp_path: Path, mo
         async with zc.running(Tree, store=tmp_path / "state.db"):
             has_entered.set()
             await until(lambda: not zc.node().scheduler.is_alive(first_pid()))
-            with pytest.raises(zc.UsageError, match=r"old@host runs a release before 0\.3\.0") as raised:
+            with pytest.raises(zc.UsageError, match=r"old@host runs a release before 0\.4\.0") as raised:
                 await workers["a"].read()
             errors.append(raised.value)
 
     monkeypatch.setattr("zmqcluster.durable.server.store_upgrade.find_old_nodes", find_old_nodes)
-    with pytest.raises(zc.ConfigError, match=r"old@host runs a release before 0\.3\.0"):
+    with pytest.raises(zc.ConfigError, match=r"old@host runs a release before 0\.4\.0"):
         asyncio.run(main())
     assert errors  # the ConfigError would hide a failure in the block
 
@@ -270,13 +271,13 @@ def test_a_store_is_not_migrated_beside_a_node_that_is_too_old(site: Site, pytho
     asyncio.run(main())
 
 
-@needs_second_release
+@second_and_third
 @pytest.mark.parametrize("site", ["sqlite"], indirect=True)
-def test_a_rolling_upgrade_from_0_2_stops_before_it_loses_the_copies(site: Site) -> None:
+def test_a_rolling_upgrade_that_skips_a_release_stops_before_it_loses_the_copies(site: Site, python: str) -> None:
     site.store = "copies"
 
     async def main() -> None:
-        await site.spawn_old(SECOND)
+        await site.spawn_old(python)
         await site.check_refusal()
 
     asyncio.run(main())

@@ -123,9 +123,7 @@ def test_new_frame_to_an_old_node_then_dropped_and_the_session_stays(
     assert old.counters["control_malformed"] == 1 and old.nodes() == [B]
 
 
-@pytest.mark.parametrize(
-    "lacking", ["errors", "receipts", "notes", "deadlines", "pressure", "mail", "shards", "indexes"]
-)
+@pytest.mark.parametrize("lacking", ["indexes", "broadcasts", "arguments", "pick", "alive", "forgets", "letters"])
 @pytest.mark.parametrize("dialler", ["old", "new", "both"])
 def test_node_before_the_last_release_then_refused_with_the_release_to_pass_through(
     cluster: MemoryCluster, dialler: str, lacking: str, caplog: pytest.LogCaptureFixture
@@ -139,22 +137,13 @@ def test_node_before_the_last_release_then_refused_with_the_release_to_pass_thro
         assert not cluster.run(asyncio.wait_for(attempt, 10))
     cluster.loop.run_ms(50)
     advice = (
-        f"{A} runs a release before 0.3.0: upgrade the cluster to zmqcluster 0.3.0 first, "
+        f"{A} runs a release before 0.4.0: upgrade the cluster to zmqcluster 0.4.0 first, "
         "or stop all nodes of the older release before you start this one"
     )
     assert {f"{B} refused {A}: {advice}", f"{A} was refused by {B}: {advice}"} <= set(caplog.messages)
     node, peer = dials[0]
     assert advice in str(node.last_problem(peer)) and old.nodes() == new.nodes() == []
     assert is_too_old(str(node.last_problem(peer))) and not is_too_old("nobody listens there")
-
-
-@pytest.mark.parametrize("dialler", ["old", "new"])
-def test_hidden_node_of_the_last_release_connects_without_indexes(cluster: MemoryCluster, dialler: str) -> None:
-    old = Node(A, transport=cluster.network.transport(A), timing=TIMING, hidden=True)
-    old.capabilities = tuple(each for each in old.capabilities if each != "indexes")
-    cluster.start(old)
-    new = cluster.node(B)
-    assert cluster.run(old.connect(B) if dialler == "old" else new.connect(A))
 
 
 def test_unknown_envelope_then_only_it_is_dropped() -> None:

@@ -226,7 +226,7 @@ def _send_total(nodes: Nodes, choices: Choices) -> None:
 
 
 def _send_fanout(nodes: Nodes, choices: Choices) -> None:
-    """Send a broadcast as a node of 0.3 does. A malformed key would be logged as an error of the event loop."""
+    """Send a broadcast as a joining client of 0.4 does. A malformed key would be logged as an error of the loop."""
     key = (_scope(choices), choices.of([each for each in ODD_VALUES if type(each) is str]))
     nodes.b.scheduler.deliver(node_pid(A), Fanout(key, *_fields(choices, 1, None)))
 

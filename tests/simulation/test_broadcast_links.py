@@ -10,7 +10,6 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.slow_links import SlowLinks
-from zmqcluster.protocol.session.handshake import BROADCASTS
 from zmqcluster.runtime import node as node_module
 from zmqcluster.runtime.broadcasts import inbound, link
 from zmqcluster.runtime.broadcasts.outbound import OUTBOUND
@@ -83,10 +82,6 @@ def start_with(world, name, monkeypatch, change):
         world.start(name)
 
 
-def as_of_release_0_3(capabilities):
-    return tuple(each for each in capabilities if each != BROADCASTS)
-
-
 # --- back pressure
 
 
@@ -100,16 +95,12 @@ def test_burst_to_receivers_that_are_all_slower_loses_nothing(world, subscribers
     assert all(world.got[name] == list(range(BURST)) for name in subscribers)
 
 
-@pytest.mark.parametrize("bystander", ["has listened long ago", "runs 0.3"])
-def test_node_that_may_have_no_subscriber_does_not_set_the_pace(world, bystander, monkeypatch):
+def test_node_that_has_listened_long_ago_does_not_set_the_pace(world):
     world.start("a", "b", subscribers="b")
-    if bystander == "runs 0.3":
-        start_with(world, "c", monkeypatch, as_of_release_0_3)
-    else:
-        world.start("c")
-        world.subscribe("c", "other")
-        world.publish(topic="other")
-        world.cluster.run_ms(61_000)
+    world.start("c")
+    world.subscribe("c", "other")
+    world.publish(topic="other")
+    world.cluster.run_ms(61_000)
     world.links.bytes_per_s["b"] = 10e6
     world.cluster.run_on("a", world.burst, 60_000)
     world.cluster.run_ms(5_000)
@@ -273,31 +264,6 @@ def test_memory_of_their_queues_counts_for_many_publishers_of_little(world, monk
     assert sum(each.count for each in world.lagged("b")) > 3_000
 
 
-def test_node_of_0_3_keeps_its_back_pressure_and_loses_nothing(world, monkeypatch):
-    world.start("a", "b")
-    start_with(world, "c", monkeypatch, as_of_release_0_3)
-    world.subscribe("b")
-    world.subscribe("c")
-    world.links.bytes_per_s["c"] = 10e6
-    world.cluster.run_on("a", world.burst, 60_000)
-    world.cluster.run_ms(5_000)
-    assert world.got["b"] == world.got["c"] == list(range(BURST))
-
-
-def test_full_node_of_0_3_raises_link_busy_after_the_others_have_got_it(world, monkeypatch):
-    world.start("a", "b")
-    start_with(world, "c", monkeypatch, as_of_release_0_3)
-    world.subscribe("a")
-    world.subscribe("b")
-    world.cluster.block("c")
-    with pytest.raises(zc.LinkBusy, match="c@"):
-        for _ in range(BURST):
-            world.publish(padding=PADDING)
-            world.cluster.run_ms(5)
-    world.cluster.run_ms(500)
-    assert world.got["a"] == world.got["b"] == list(range(next(world.numbers)))
-
-
 # --- lost sessions
 
 
@@ -403,11 +369,8 @@ def listen_to_pattern(world, name, pattern):
     world.cluster.run_ms(500)
 
 
-@pytest.mark.parametrize("is_old", [False, True], ids=["this release", "0.3"])
-def test_pattern_matches_on_the_receiving_node(world, monkeypatch, is_old):
-    """Two nodes of which one lacks the capability exchange a Fanout, as with a publisher of 0.3."""
-    world.start("a")
-    start_with(world, "b", monkeypatch, as_of_release_0_3 if is_old else tuple)
+def test_pattern_matches_on_the_receiving_node(world):
+    world.start("a", "b")
     listen_to_pattern(world, "b", "t.*")
     for topic in ("t.a", "u.a", "t.b"):
         world.publish(topic=topic)

@@ -21,8 +21,6 @@ from tests.simulation.test_copies_quorum import (
 )
 from zmqcluster.core import HashRing
 from zmqcluster.errors import StateUnreachable
-from zmqcluster.protocol.session.handshake import SPREAD
-from zmqcluster.stores.copies.store import CopiesStore
 from zmqcluster.testing import Simulation, checkers
 
 KEYS = [f"k{number}" for number in range(60)]
@@ -145,29 +143,3 @@ def test_nodes_of_two_hosts_are_lost_then_exactly_their_states_are_unreachable()
         unreachable = [key for key, each in zip(NEW_KEYS, answers, strict=True) if isinstance(each, StateUnreachable)]
         assert unreachable == [key for key in NEW_KEYS if spread_pair(simulation, hosts, key) <= set("def")]
         assert unreachable and answers.count(1) == len(NEW_KEYS) - len(unreachable)
-
-
-def test_copies_are_spread_only_while_no_holder_lacks_the_capability(monkeypatch: pytest.MonkeyPatch) -> None:
-    capabilities = CopiesStore._capabilities
-    old_nodes = {"d"}
-
-    def without_spread(store: CopiesStore, peer: str) -> tuple[str, ...]:
-        is_old = bool(old_nodes & {store._me.node[0], peer[0]})
-        return tuple(each for each in capabilities(store, peer) if not (is_old and each == SPREAD))
-
-    def replace_d() -> None:
-        simulation.stop("d")
-        old_nodes.symmetric_difference_update("d")
-        simulation.restart("d")
-        settle(simulation)
-
-    monkeypatch.setattr(CopiesStore, "_capabilities", without_spread)
-    hosts = ("ab", "cd")
-    with cluster(*hosts) as simulation:
-        as_released = [set(ring_order(simulation, key)[:2]) for key in KEYS]
-        assert [holders(simulation, key) for key in KEYS] == as_released
-        replace_d()
-        assert [holders(simulation, key) for key in KEYS] == [spread_pair(simulation, hosts, key) for key in KEYS]
-        replace_d()
-        assert [holders(simulation, key) for key in KEYS] == as_released
-        assert add(simulation, "a", 1) == [101] * len(KEYS)

@@ -13,9 +13,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
 from zmqcluster.errors import StateUnreachable
-from zmqcluster.protocol.session.handshake import VIEWS
 from zmqcluster.stores.copies.protocol import copy_transfer
-from zmqcluster.stores.copies.protocol.copy_messages import MemberView
 from zmqcluster.stores.copies.store import CopiesStore
 from zmqcluster.stores.store import Change, Key
 from zmqcluster.testing import Simulation, checkers
@@ -274,28 +272,3 @@ def test_check_on_a_node_that_wakes_says_yes_to_no_stale_writer(count: int) -> N
         simulation.resume("b")
         simulation.run_ms(2_000)
         assert isinstance(answers[0], OSError) and answers[-1] == [False] * len(KEYS)
-
-
-def test_node_without_views_is_sent_none_and_counts_while_connected(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    capabilities, send = CopiesStore._capabilities, CopiesStore._send
-
-    def without_views_on_c(store: CopiesStore, peer: str) -> tuple[str, ...]:
-        is_of_c = "c" in (store._me.node[0], peer[0])
-        return tuple(each for each in capabilities(store, peer) if not (is_of_c and each == VIEWS))
-
-    def note_views(store: CopiesStore, peer: str, content: Any) -> None:
-        if isinstance(content, MemberView):
-            told.add(peer[0])
-        send(store, peer, content)
-
-    told: set[str] = set()
-    monkeypatch.setattr(CopiesStore, "_capabilities", without_views_on_c)
-    monkeypatch.setattr(CopiesStore, "_send", note_views)
-    with cluster(3) as simulation:
-        simulation.cut("b", "ac")
-        simulation.run_ms(NOTICED_MS)
-        assert add(simulation, "a", 1) == [101] * len(KEYS)
-        assert all("has lost the majority" in answer for answer in add(simulation, "b", 0))
-        assert told == {"a", "b"}

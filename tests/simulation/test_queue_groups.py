@@ -12,8 +12,6 @@ import pytest
 import zmqcluster as zc
 from tests.support.slow_links import SlowLinks
 from zmqcluster.cluster.groups.protocol.memberships import NodeMembers
-from zmqcluster.protocol.session.handshake import PICK
-from zmqcluster.runtime import node_identity
 from zmqcluster.testing import Conditions, Simulation
 
 pricers = zc.Groups("pricers")
@@ -164,18 +162,6 @@ def test_an_empty_group_and_wrong_arguments_are_errors():
     for labels in ("region=eu", {"region": "eu"}, [""], [1], None):
         with pytest.raises(zc.ConfigError, match="list of non-empty strings"):
             zc.Groups("pricers", labels=labels)
-
-
-def test_a_node_without_the_capability_gets_no_profile(monkeypatch):
-    with Simulation(nodes=2) as cluster:
-        cluster.start("a", partial(program, 1, ["region=eu"]))
-        monkeypatch.setattr(node_identity, "PICK", f"not {PICK}")
-        cluster.start("b", partial(program, 1, ["region=eu"]))
-        cluster.run_ms(5_000)
-        assert picked_nodes(cluster, "b") == {"a", "b"}
-        assert picked_nodes(cluster, "b", near="region") == {"b"}
-        cluster.block("b")
-        assert stop_time_s(cluster, "a") < 4
 
 
 # --- the graceful stop

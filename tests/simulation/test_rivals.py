@@ -2,12 +2,12 @@
 
 import asyncio
 from contextlib import contextmanager
+from itertools import pairwise
 
 import pytest
 
 import zmqcluster as zc
 from tests.simulation.test_agenda import layouts, running
-from zmqcluster.runtime import node_identity
 from zmqcluster.stores.store import Key
 
 KEY = Key("contested archives", "x")
@@ -104,11 +104,12 @@ def test_a_dead_rival_delays_work_by_at_most_20_s(kind, cut_s, shards):
         cluster.eventually(lambda: BEGUN[-1][1] != dead, 20_000, step_ms=500)
 
 
-def test_beside_a_release_without_signs_a_node_yields_for_a_minute(monkeypatch):
-    monkeypatch.setattr(node_identity, "ALIVE", "not alive")
+def test_a_node_whose_signs_come_late_yields_for_a_minute(monkeypatch):
+    monkeypatch.setattr("zmqcluster.durable.state.rivals.SIGN_EVERY_S", 12.0)  # as if the work blocked the loop
     with partitioned("job", None, 3_000) as cluster:
-        cluster.run_ms(100_000)
-    assert 60 <= BEGUN[2][0] - BEGUN[1][0] <= 75
+        cluster.run_ms(200_000)
+    gaps_s = [later[0] - earlier[0] for earlier, later in pairwise(BEGUN)]
+    assert any(55 <= each <= 75 for each in gaps_s), gaps_s
 
 
 def test_a_sign_from_a_clock_that_is_ahead_does_not_prolong_the_wait():

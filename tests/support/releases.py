@@ -25,3 +25,11 @@ needs_release = pytest.mark.skipif(not OLD, reason="needs a built 0.4.0 in RELEA
 needs_third_release = pytest.mark.skipif(not THIRD, reason="needs a built 0.3.0 in THIRD_PYTHON")
 needs_second_release = pytest.mark.skipif(not SECOND, reason="needs a built 0.2.0 in SECOND_PYTHON")
 needs_first_release = pytest.mark.skipif(not FIRST, reason="needs a built 0.1.0 in FIRST_PYTHON")
+
+second_and_third = pytest.mark.parametrize(
+    "python",
+    [
+        pytest.param(SECOND, id="0.2.0", marks=needs_second_release),
+        pytest.param(THIRD, id="0.3.0", marks=needs_third_release),
+    ],
+)

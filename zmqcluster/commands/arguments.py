@@ -9,10 +9,8 @@ from zmqcluster.commands.command import json_or_text, print_remark
 from zmqcluster.errors import ConfigError, NoProcessError, UsageError
 from zmqcluster.monitoring import inspect
 from zmqcluster.native.notes import Undecoded
-from zmqcluster.protocol.session.handshake import ARGUMENTS
-from zmqcluster.runtime.current_node import node
 
-__all__ = ["Arguments", "arguments_for", "checked", "converts_arguments", "split_arguments", "unconverted"]
+__all__ = ["Arguments", "arguments_for", "checked", "split_arguments"]
 
 KEYWORD = re.compile(r"([A-Za-z_]\w*)=(.*)", re.DOTALL)
 
@@ -32,30 +30,24 @@ def split_arguments(words: list[str]) -> Arguments:
     return tuple(positional), keywords
 
 
-def converts_arguments(name: str) -> bool:
-    """Whether a connected node takes arguments as text."""
-    terms = node().terms(name)
-    return terms is not None and ARGUMENTS in terms.capabilities
-
-
-def unconverted(name: str, texts: Arguments, why: str = "runs release 0.3") -> Arguments:
+def _unconverted(name: str, texts: Arguments) -> Arguments:
     """Return the arguments as JSON, for a node that cannot convert them, and say so."""
     positional = tuple(map(json_or_text, texts[0]))
     keywords = {key: json_or_text(text) for key, text in texts[1].items()}
-    if positional or keywords:
-        types = ", ".join(type(each).__name__ for each in (*positional, *keywords.values()))
-        print_remark(f"zmqcluster: {name} {why}, so the arguments are not converted or checked. They are: {types}")
+    types = ", ".join(type(each).__name__ for each in (*positional, *keywords.values()))
+    remark = f"{name} runs no inspector, so the arguments are not converted or checked. They are: {types}"
+    print_remark(f"zmqcluster: {remark}")
     return positional, keywords
 
 
 async def arguments_for(name: str, server: str | None, function: str, texts: Arguments, timeout_s: float) -> Arguments:
     """Return the arguments for a method of a server of the node ``name``, or for a function that it exports."""
-    if not any(texts) or not converts_arguments(name):
-        return unconverted(name, texts)
+    if not any(texts):
+        return texts
     try:
         answer = checked(await inspect.ask_for_arguments(name, (server, function, *texts), timeout_s))
     except NoProcessError:
-        return unconverted(name, texts, "runs no inspector")
+        return _unconverted(name, texts)
     keywords = {key: Undecoded(encoded) for key, encoded in answer["keywords"].items()}
     return tuple(map(Undecoded, answer["arguments"])), keywords
 

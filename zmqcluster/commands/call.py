@@ -17,17 +17,9 @@ from __future__ import annotations
 import argparse
 import asyncio
 import time
-from contextlib import suppress
 from typing import Any
 
-from zmqcluster.commands.arguments import (
-    Arguments,
-    arguments_for,
-    checked,
-    converts_arguments,
-    split_arguments,
-    unconverted,
-)
+from zmqcluster.commands.arguments import Arguments, arguments_for, checked, split_arguments
 from zmqcluster.commands.command import (
     Command,
     Options,
@@ -49,7 +41,6 @@ from zmqcluster.transport.run_directory import RunDirectories
 __all__ = ["CALL"]
 
 RELAY_S = 1.0  # beyond the timeout, so that the error of the node that calls a worker arrives first
-PREFERENCE_SHARE = 0.25  # of the timeout: how long the search goes on after it has found only a node of 0.3
 
 
 def _configure(options: argparse.ArgumentParser) -> None:
@@ -113,9 +104,8 @@ async def _call_worker(nodes: list[NodeName], kind: str, key: str, options: Opti
     deadline_s = time.monotonic() + options.timeout
     texts = split_arguments(options.arguments)
     host = await _find_host(nodes, kind, options)
-    form, arguments = ("call text", texts) if converts_arguments(host) else ("call", unconverted(host, texts))
     left_s = _left_s(deadline_s)
-    request = (form, kind, key, options.method, *arguments, options.cast, left_s)
+    request = ("call text", kind, key, options.method, *texts, options.cast, left_s)
     answer = checked(await inspect.ask_about_workers(host, request, left_s + RELAY_S))
     return None if options.cast else shown(readable_value(answer["reply"]))
 
@@ -125,27 +115,19 @@ def _left_s(deadline_s: float) -> float:
 
 
 async def _find_host(nodes: list[NodeName], kind: str, options: Options) -> str:
-    """Return the first of ``nodes`` and their peers to answer that it runs workers of this kind.
-
-    A node that cannot convert the arguments is taken only if no other one is found.
-    """
+    """Return the first of ``nodes`` and their peers to answer that it runs workers of this kind."""
     limit_s = min(options.timeout, TIMEOUT_S)
     kinds: set[str] = set()
     problems: list[str] = []
     asked = set(map(str, nodes))
-    old_hosts: list[str] = []
-    patience = asyncio.timeout(None)
 
     async def search(name: str, known_to: str | None) -> str | None:
         try:
             await connect_to(name, limit_s, known_to=known_to)
             answer = await inspect.ask_about_workers(name, ("store",), limit_s)
             own = {each["kind"] for each in answer.get("kinds", ())}
-            if kind in own and (converts_arguments(name) or not options.arguments):
+            if kind in own:
                 return name
-            if kind in own and not old_hosts:
-                old_hosts.append(name)
-                patience.reschedule(asyncio.get_running_loop().time() + options.timeout * PREFERENCE_SHARE)
             kinds.update(own)
             problems.extend([answer["problem"]] if "problem" in answer else [])
             peers = (await inspect.at(name).overview.within(limit_s)()).peers
@@ -167,12 +149,9 @@ async def _find_host(nodes: list[NodeName], kind: str, options: Options) -> str:
             for task in searches:
                 task.cancel()
 
-    with suppress(TimeoutError):
-        async with patience:
-            if host := await first_of(set(asked)):
-                return host
-    if old_hosts:
-        return old_hosts[0]
+    host = await first_of(set(asked))
+    if host is not None:
+        return host
     text = (
         f"no node runs workers of the kind {kind!r}"
         if options.node

@@ -43,7 +43,7 @@ OUTCOMES = {
     "refused": "these jobs are unchanged",
     "skipped": "their workers have no room for more unfinished jobs. Run the command again later",
 }
-MOVED_ON = "it has started meanwhile, and has ended, or has got another id from release 0.3: list the jobs again"
+MOVED_ON = "it has started meanwhile, and has ended: list the jobs again"
 UNSURE = "zmqcluster: the command has ended early, and further repairs may be queued: see the command mail"
 
 

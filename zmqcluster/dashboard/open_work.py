@@ -48,7 +48,7 @@ class OpenWork:
     async def _ask(self, request: str, kind: str, readers: list[str], timeout_s: float) -> Fields:
         hosts = [name for name, each in self._nodes.items() if kind in each.get("surveyed", ())]
         incidents = sum(self._nodes[name]["surveyed"][kind] for name in hosts)
-        # A host of 0.3.0 counts no mail but the parked one, so it is the last choice.
+        # A host is no reader if its store cannot list letters.
         able = [name for name in hosts if name in readers] or readers or hosts
         if not able:
             return {"problem": "its nodes have no store"}

@@ -411,7 +411,7 @@ class Inspector(SystemServer):
 
     @call
     def port_of(self, peer: str) -> int | None:
-        """Return the TCP port at which a connected node listens. Only clients of release 0.3 have one."""
+        """Return the TCP port at which a connected node listens. A client has none."""
         links = own_node().links
         record = links.peers.get(peer) if links and peer in links.up else None
         endpoints = record.session.offer.node.endpoints if record and record.session.offer else ()

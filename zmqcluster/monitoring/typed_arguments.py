@@ -9,7 +9,6 @@ the text that was typed if that does not fit, and last as a ``repr``. Without an
 from __future__ import annotations
 
 import inspect
-import json
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -33,13 +32,11 @@ if sys.version_info >= (3, 14):
 else:
     _signature = inspect.signature
 
-__all__ = ["Readings", "encoded_arguments", "readings_of_json", "readings_of_text", "refusal", "typed_arguments"]
-
-Readings = Callable[[Any], list[Any]]  # returns what an argument may mean, the preferred first
+__all__ = ["encoded_arguments", "refusal", "typed_arguments"]
 
 
-def readings_of_text(text: str) -> list[Any]:
-    """Return the readings of an argument as it was typed."""
+def _readings_of(text: str) -> list[Any]:
+    """Return what an argument may mean, the preferred reading first."""
     value = parse_json(text)
     if not isinstance(value, str):
         return [value, text]
@@ -49,17 +46,11 @@ def readings_of_text(text: str) -> list[Any]:
     return [value]
 
 
-def readings_of_json(value: Any) -> list[Any]:
-    """Return the readings of an argument that the command of 0.3.0 has parsed. A float has lost its text."""
-    return [value, json.dumps(value)] if value is None or isinstance(value, int) else [value]
-
-
 def typed_arguments(
     function: Any,
     owner: type[Any] | None,
-    arguments: Sequence[Any],
-    keywords: Mapping[str, Any],
-    readings_of: Readings = readings_of_text,
+    arguments: Sequence[str],
+    keywords: Mapping[str, str],
     remark: Callable[[str], object] = lambda _: None,
 ) -> tuple[tuple[Any, ...], dict[str, Any]]:
     """Return the arguments with the types of their parameters. Those without a parameter are left to the call.
@@ -76,8 +67,8 @@ def typed_arguments(
     inner = {name: cls for each in reversed(getattr(owner, "__mro__", ())) for name, cls in inner_classes(each).items()}
     annotations, scope = annotations_of(defined), scope_of(defined, inner)
 
-    def typed(argument: Any, parameter: inspect.Parameter | None, name: str) -> Any:
-        readings = readings_of(argument)
+    def typed(argument: str, parameter: inspect.Parameter | None, name: str) -> Any:
+        readings = _readings_of(argument)
         if parameter is not None and readings[0] is None and parameter.default is None:  # as in ``note: str = None``
             return None
         hint = Hint(Any if parameter is None else annotations.get(parameter.name, Any), scope)

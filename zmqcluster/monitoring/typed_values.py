@@ -33,7 +33,6 @@ __all__ = ["Misfit", "Place", "converted", "field_hints", "first_that_fits", "pa
 
 # A text is tried as these after the other members of a union: "5" is how a Decimal is printed, and a date has no time.
 TRIED_LAST = (datetime, int, float, bool)
-ROUNDED = "a number that the command has not rounded: write it in double quotes, or use the command of this release"
 
 
 class Misfit(Exception):
@@ -191,8 +190,6 @@ def _is_undefined(hint: Hint) -> bool:
 def _scalar(value: Any, cls: type[Any], place: Place) -> Any:
     if type(value) is cls or (cls is float and type(value) in (int, Number)):
         return _plain(value)
-    if cls is Decimal and type(value) is float:  # from the command of 0.3.0
-        raise place.misfit(ROUNDED, value)
     is_number = cls is Decimal and type(value) in (int, Number)
     if not place.is_strict and (is_number or isinstance(value, str)):
         with suppress(ValueError):

@@ -7,7 +7,6 @@
     ("work kinds",)                 the kinds in the store, if the answer to "store" has said "surveys_any"
     ("find", text)                  the saved workers with this key, or KIND/KEY
     ("call text", kind, key, ...)   calls the worker, as a handle of ``Workers`` does: see typed_arguments.py
-    ("call", kind, key, ...)        the same from the command of 0.3.0, which has parsed the arguments as JSON
 
 Only a call starts a worker. Each answer is a dict of plain values; one that has failed has a "problem".
 """
@@ -37,7 +36,7 @@ from zmqcluster.monitoring.open_work.surveys import hosted_kinds
 from zmqcluster.monitoring.recent_events import RECENT_EVENTS
 from zmqcluster.monitoring.saved_worker import load_saved, saved_worker
 from zmqcluster.monitoring.shown_values import ShownValues, sendable
-from zmqcluster.monitoring.typed_arguments import Readings, readings_of_json, readings_of_text, refusal, typed_arguments
+from zmqcluster.monitoring.typed_arguments import refusal, typed_arguments
 from zmqcluster.monitoring.typed_values import Misfit
 from zmqcluster.monitoring.worker_counts import kind_counts
 from zmqcluster.native.codec import encode_noted
@@ -70,7 +69,7 @@ async def answer(request: tuple[Any, ...]) -> Fields:
         case ("find", str(text)):
             return await _read(lambda: _find(text)) if _starters() else {"found": []}
         case (
-            "call" | "call text" as form,
+            "call text",
             str(kind),
             str(key),
             str(method),
@@ -79,9 +78,8 @@ async def answer(request: tuple[Any, ...]) -> Fields:
             bool(is_cast),
             float(limit_s),
         ):
-            readings_of = readings_of_json if form == "call" else readings_of_text
             try:
-                return await _call(Key(kind, key), method, arguments, keywords, readings_of, is_cast, limit_s)
+                return await _call(Key(kind, key), method, arguments, keywords, is_cast, limit_s)
             except Exception as error:  # also those that the method declares
                 is_ours = isinstance(error, ClusterError)
                 return {"problem": sendable(str(error) if is_ours else f"{type(error).__name__}: {error}")}
@@ -201,7 +199,7 @@ async def _find(text: str) -> Fields:
 
 
 async def _call(
-    key: Key, name: str, arguments: tuple[Any, ...], keywords: Fields, readings: Readings, is_cast: bool, limit_s: float
+    key: Key, name: str, arguments: tuple[Any, ...], keywords: Fields, is_cast: bool, limit_s: float
 ) -> Fields:
     """The reply is encoded with its notes, so that a caller without its classes can read it."""
     if (starter := _starters().get(key.kind)) is None:
@@ -218,9 +216,7 @@ async def _call(
         raise UsageError(f"{starter.server.__name__}.{name} was not called: {error}") from None
     remarks: list[str] = []
     try:
-        arguments, keywords = typed_arguments(
-            method.function, starter.server, arguments, keywords, readings, remarks.append
-        )
+        arguments, keywords = typed_arguments(method.function, starter.server, arguments, keywords, remarks.append)
     except Misfit as misfit:
         return refusal(f"{starter.server.__name__}.{name}", misfit)
     if isinstance(method, CastMethod):

@@ -9,20 +9,7 @@ from random import SystemRandom
 from secrets import token_hex
 
 from zmqcluster.ids import NodeName
-from zmqcluster.protocol.session.handshake import (
-    ALIVE,
-    ARGUMENTS,
-    BROADCASTS,
-    CLIENT,
-    DIALS,
-    FORGETS,
-    HIDDEN,
-    LETTERS,
-    MESH,
-    PICK,
-    REQUIRED,
-    WATCH,
-)
+from zmqcluster.protocol.session.handshake import CLIENT, DIALS, HIDDEN, MESH, REQUIRED, WATCH
 
 __all__ = [
     "INCARNATION_RANDOM_BITS",
@@ -55,10 +42,9 @@ def new_incarnation() -> int:
 
 def capabilities_of(*, hidden: bool, connect_all: bool) -> tuple[str, ...]:
     """Return the capabilities of a node with these options, without those of its store."""
-    common = (BROADCASTS, ARGUMENTS, PICK, ALIVE, FORGETS, LETTERS)
     if hidden:
-        return (HIDDEN, *REQUIRED, *common)
-    return (MESH, *REQUIRED, WATCH, *common) if connect_all else (*REQUIRED, *common)
+        return (HIDDEN, *REQUIRED)
+    return (MESH, *REQUIRED, WATCH) if connect_all else REQUIRED
 
 
 def of_client(capabilities: tuple[str, ...]) -> tuple[str, ...]:

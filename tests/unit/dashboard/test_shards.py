@@ -113,7 +113,7 @@ def test_a_worker_of_another_node_is_found_even_without_a_saved_state() -> None:
         simulation.run_on("a", lambda: METERS["unsaved"].wait(0))
         assert [each["state"] for each in ask(simulation, "/find", text="unsaved")] == ["running"]
         assert ask(simulation, "/find", text="shard") == []
-        request = ("call", KIND, key, "add", (), {}, False, 1.0)
+        request = ("call text", KIND, key, "add", (), {}, False, 1.0)
         assert "reply" in simulation.run_on("a", lambda: inspect.ask_about_workers(zc.node().name, request, 2.0))
         simulation.block("b")
         assert [each["state"] for each in ask(simulation, "/find", text=key)] == ["unknown"]

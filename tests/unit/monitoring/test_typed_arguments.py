@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Generic, NewType, NotRequired,
 import pydantic
 import pytest
 
-from zmqcluster.monitoring.typed_arguments import readings_of_json, typed_arguments
+from zmqcluster.monitoring.typed_arguments import typed_arguments
 from zmqcluster.monitoring.typed_values import Misfit
 
 if TYPE_CHECKING:
@@ -183,12 +183,3 @@ def test_each_kind_of_parameter_is_converted() -> None:
     assert keywords["buyer"].hex == "1" * 32 and keywords["mode"] == "1.10"
     assert typed_arguments(Shop.order, Shop, ["1"], {"buyer": "null"})[1] == {"buyer": None}
     assert typed_arguments(Shop.search, Shop, [], {"since": "2030-01-31"})[1] == {"since": date(2030, 1, 31)}
-
-
-def test_json_of_the_last_release_is_converted_unless_it_was_rounded() -> None:
-    converted = typed_arguments(Shop.order, Shop, [1, "1.10", 2], {"note": 5}, readings_of_json)
-    assert repr(converted) == repr(((Shop.Mode.FAST, Decimal("1.10"), Decimal(2)), {"note": "5"}))
-    with pytest.raises(Misfit, match=r"prices takes .* write it in double quotes"):
-        typed_arguments(Shop.order, Shop, [1, 1.1], {}, readings_of_json)
-    with pytest.raises(Misfit, match="note takes a text"):
-        typed_arguments(Shop.order, Shop, [1], {"note": 1.1}, readings_of_json)

@@ -37,7 +37,6 @@ from zmqcluster.errors import CallTimeout, ClusterError, DecodeError, NotInProce
 from zmqcluster.exits import Kill, Superseded
 from zmqcluster.ids import Pid
 from zmqcluster.otp import erpc
-from zmqcluster.protocol.session.handshake import FORGETS
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.process import exit, spawn
@@ -153,9 +152,7 @@ async def _may_be_woken(writer: StateWriter, key: Key) -> bool:
 
 async def _announce_on_all_nodes(key: Key) -> None:
     """Keep all members from waking a worker. The deletion goes on without one that does not answer."""
-    here = node()
-    terms = {member: here.terms(member) for member in sorted(here.nodes_without_clients())}
-    members = [member for member, agreed in terms.items() if agreed is not None and FORGETS in agreed.capabilities]
+    members = sorted(node().nodes_without_clients())
     await asyncio.gather(announce_forget(*key), erpc.multicall(members, announce_forget, *key, timeout_s=END_S_MAX))
 
 

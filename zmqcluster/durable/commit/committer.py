@@ -58,7 +58,6 @@ from zmqcluster.ids import Pid
 from zmqcluster.node_log import RateLimit
 from zmqcluster.protocol.aligned_timers import until_multiple
 from zmqcluster.protocol.node_events import NodeDown, NodeUp
-from zmqcluster.protocol.session.handshake import ALIVE
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.process import send
@@ -184,10 +183,6 @@ class Committer(ChangeQueue):
         """Return for how long this node has run without seeing the loss of another."""
         since_s = self.started_s if self._staleness is None else max(self.started_s, self._staleness.peer_lost_s)
         return round((self.now_s() - since_s) * 1000)
-
-    def misses_node_without_signs(self) -> bool:
-        """Whether a node is missing whose release commits no signs of life for its contested servers."""
-        return self._staleness is not None and self._staleness.misses_node_without_signs()
 
     @property
     def has_work(self) -> bool:
@@ -804,7 +799,6 @@ class Staleness:
         self._pause_s = node.timing.suspect_ms / 1000  # half the time after which peers declare this node down
         self._peers: list[str] = []  # clients run no workers, and do not count
         self._lost: list[str] = []
-        self._without_signs: set[str] = set()  # the connected or lost peers that lack the capability ALIVE
         self._joined_s = -SETTLE_S  # when the last peer came
         self.peer_lost_s = -math.inf  # when the last peer went without a goodbye
         self._missing_since_s: dict[str, float] = {}
@@ -815,9 +809,6 @@ class Staleness:
     def is_cut_off_since(self, since_s: float) -> bool:
         """Whether a node is missing, and no node has joined since shortly before ``since_s``."""
         return bool(self._missing_since_s) and self._joined_s + SETTLE_S < since_s
-
-    def misses_node_without_signs(self) -> bool:
-        return not self._without_signs.isdisjoint(self._missing_since_s)
 
     def close(self) -> None:
         self._unwatch()
@@ -839,12 +830,6 @@ class Staleness:
         self._lost = self._node.links.lost_nodes()
         if isinstance(event, NodeDown) and event.node in before and event.reason != "left":
             self.peer_lost_s = self._loop.time()
-        self._without_signs.intersection_update([*self._lost, *self._missing_since_s])
-        for peer in self._peers:
-            if ALIVE in self._node.links.up[peer].capabilities:
-                self._without_signs.discard(peer)
-            else:
-                self._without_signs.add(peer)
         if self._update_missing() or self._peers != before:
             self.doubt()
 

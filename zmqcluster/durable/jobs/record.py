@@ -39,8 +39,8 @@ and deletes no rows but its outcome.
 
 A record may end before its optional fields, and may have further ones from a later release, which are kept.
 
-The entry in "zc.timeouts" is no timeout, and never fires. It is the time of the first job. Release 0.3 does not read
-"zc.jobs" for the time to start a sleeping server, so without that entry its edits of a state would lose the time.
+The entry in "zc.timeouts" is no timeout, and never fires. It caches the time of the first job, so that a commit
+need not read all records for the time to start a sleeping server.
 """
 
 from __future__ import annotations

@@ -5,11 +5,10 @@ record until its worker handles that. Such a letter is a *start*. Any other lett
 handler may start a job. Reading them needs only the store: no node, and no class of the program.
 
 The first job that a letter's handler starts has its id from the letter, so one id names it from the enqueue to its end.
-Release 0.3 gives it another id.
 
 To cancel such a job, its letter is replaced by a *cancellation*, which has another id. The store refuses the commit of
 a worker that consumes a letter that is gone, so either the job has started and the replacement fails, or the job never
-runs. The worker turns the cancellation into the job's outcome. Release 0.3 takes it for the repair of an unknown job.
+runs. The worker turns the cancellation into the job's outcome.
 
 A cancellation uses up the idempotency key of its letter, unless that is a *duplicate*: an earlier letter of the inbox
 has the same method and key. The cancellation may overtake that letter, whose job must still start.

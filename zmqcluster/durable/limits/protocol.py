@@ -123,7 +123,7 @@ TRANSITIONS: Final = {
 # --- the messages. Letters and calls carry a Request and a Pace as plain tuples
 
 GRANT = "@job grant"  # the call with which a limit delivers a grant to the job's worker
-# Follows the fields of the Request in a "release" whose job keeps its group's turn. Release 0.3 ignores it.
+# Follows the fields of the Request in a "release" whose job keeps its group's turn.
 RESERVE = "reserve"
 
 

@@ -11,8 +11,8 @@ A dead rival looks like one in a long step, so a contested instance commits a *s
 Taking over is a commit, so it is refused if the rival has committed since the load. A wrong guess, as from a clock
 that is ahead, therefore only repeats an attempt.
 
-Signs cannot be relied on beside a node of release 0.3, which commits none, nor if the work blocks the event loop. The
-node then yields for a minute, and twice as long after each further refusal.
+Signs cannot be relied on if the work blocks the event loop. The node then yields for a minute, and twice as long
+after each further refusal.
 """
 
 from __future__ import annotations
@@ -114,7 +114,7 @@ class Rivalry:
             del rivals[key]
 
     def _next_yield_s(self, now_s: float) -> float:
-        if not (self._was_silent or self._is_silent(now_s) or self._writer.misses_node_without_signs()):
+        if not (self._was_silent or self._is_silent(now_s)):
             return SILENCE_S
         last = self._last_refusal()
         has_yielded_in_vain = last is not None and self.is_contested and last.at_s + last.yield_s <= now_s

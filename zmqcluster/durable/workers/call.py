@@ -104,7 +104,6 @@ from zmqcluster.native.error_copies import RefusedCopy
 from zmqcluster.node_local import NodeKey
 from zmqcluster.otp import erpc
 from zmqcluster.otp.streams.method import BoundStream, StreamMethod
-from zmqcluster.protocol.session.handshake import FORGETS
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import let_others_run
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
@@ -678,16 +677,14 @@ def is_running(worker: Key) -> bool:
 
 
 def _node_of_remote_shard(worker: Key) -> str | None:
-    """Return the connected peer that has the shard of a worker, unless this node knows an instance.
-
-    A peer that is not told of a ``forget`` does not count: it could start the worker again after the deletion.
-    """
+    """Return the connected peer that has the shard of a worker, unless this node knows an instance."""
     starter = _starter_of(worker.kind)
     if starter is None or starter.layout.find(worker.name) is not None:
         return None
     home = starter.layout.node_of(worker.name)
-    terms = None if home is None else node().terms(home)
-    return home if terms is not None and FORGETS in terms.capabilities else None
+    if home is None or node().terms(home) is None:
+        return None
+    return home
 
 
 def _starter_of(kind: str) -> WorkerStarter | None:

@@ -54,7 +54,6 @@ from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.protocol.aligned_timers import until_multiple
 from zmqcluster.protocol.node_events import NodeDown, NodeUp
-from zmqcluster.protocol.session.handshake import LETTERS
 from zmqcluster.runtime.current_node import is_connected, node
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.overload import report_overload
@@ -294,8 +293,7 @@ class Waker:
             return
         home, _ = self._whereis(name)
         links = node().links
-        terms = None if links is None or home is None else links.up.get(home)
-        if home is None or terms is None or LETTERS not in terms.capabilities or len(letters) > HINTS_AT_ONCE:
+        if home is None or links is None or home not in links.up or len(letters) > HINTS_AT_ONCE:
             self.hint(name)
         else:
             fields = [(letter.id, *letter.sender, letter.body) for letter in letters]

@@ -48,10 +48,11 @@ VERSION_MAX = 1
 
 # The oldest release whose nodes may join, and its capabilities. A peer that lacks one of them is refused, so no code
 # checks for them. They are still announced, because nodes of that release look for them.
-OLDEST_RELEASE = "0.3.0"
+OLDEST_RELEASE = "0.4.0"
 REQUIRED = (  # see docs/internals/wire-format.md
     *("failures", "signed", "metadata", "hosts", "strong", "trace"),
     *("errors", "receipts", "notes", "deadlines", "pressure", "mail", "shards", "indexes"),
+    *("broadcasts", "arguments", "pick", "alive", "forgets", "letters"),
 )
 TOO_OLD = (
     f"runs a release before {OLDEST_RELEASE}: upgrade the cluster to zmqcluster {OLDEST_RELEASE} first, "
@@ -62,15 +63,10 @@ TOO_OLD = (
 HIDDEN = "hidden"  # not listed by nodes(). Source: the hidden nodes of Erlang
 MESH = "mesh"  # sends and reads NEIGHBOURS
 COPIES = "copies"  # has ``store="copies"``: holds replicas of saved states, and reads the messages ``copies.*``
-VIEWS = "views"  # has ``store="copies"``, and reads the message ``copies.view``
-SPREAD = "spread"  # has ``store="copies"``, and puts the two copies of a state on different hosts if all holders do
+WITH_COPIES = (COPIES, "views", "spread")  # always announced together: nodes of OLDEST_RELEASE look for each
 WATCH = "watch"  # reads WATCH and expects few digests in a large cluster: see failure_detector/watch_list.py
 BROADCASTS = "broadcasts"  # reads the envelope BROADCAST, and so can be told of lost ones: see runtime/broadcasts/
-ARGUMENTS = "arguments"  # converts the arguments of commands by their annotations: see monitoring/typed_arguments.py
 PICK = "pick"  # reads the message ``groups.profile``: see cluster/groups/protocol/picker.py
-ALIVE = "alive"  # its contested servers commit signs of life: see durable/state/rivals.py
-FORGETS = "forgets"  # answers the announcement of a ``forget``: see durable/state/state_writer.py
-LETTERS = "letters"  # takes hints that carry their letters: see durable/workers/waker.py
 CLIENT = "client"  # runs no workers and no cluster supervisor, see program/client.py. Its peers need not have it
 DIALS = "dials"  # may be unreachable, and dials the nodes that a RELAY frame names: see runtime/connections/relay/
 DUPLEX = "duplex"  # only in the HELLO of such a peer, over tcp
@@ -205,9 +201,8 @@ def local_endpoints(endpoints: Iterable[str]) -> tuple[str, ...]:
 
 
 def has_required(node: NodeDescription) -> bool:
-    """Return whether a node has the capabilities of OLDEST_RELEASE, whose hidden nodes do not announce "indexes"."""
-    excused = {"indexes"} if HIDDEN in node.capabilities else set()
-    return set(REQUIRED) - excused <= set(node.capabilities)
+    """Return whether a node has the capabilities of OLDEST_RELEASE."""
+    return set(REQUIRED) <= set(node.capabilities)
 
 
 def is_too_old(problem: str) -> bool:

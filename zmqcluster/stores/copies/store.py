@@ -24,7 +24,7 @@ from zmqcluster.node_log import RateLimit
 from zmqcluster.protocol.core_driver import CoreDriver, Tick
 from zmqcluster.protocol.effects import Effect
 from zmqcluster.protocol.node_events import NodeDown, NodeUp
-from zmqcluster.protocol.session.handshake import COPIES, SPREAD, VIEWS, Terms
+from zmqcluster.protocol.session.handshake import COPIES, Terms
 from zmqcluster.protocol.session.nodedown_reasons import LEFT
 from zmqcluster.protocol.timing import Timing
 from zmqcluster.stores.copies.protocol.copy_limits import CopyLimits
@@ -237,12 +237,9 @@ class CopiesStore(CoreDriver):
         match message:
             case CopiesMessage(peer, content):
                 self._on_peer_message(peer, content, now_ms)
-            case NodeUp(peer, node_type) if COPIES in (capabilities := self._capabilities(peer)):
+            case NodeUp(peer, node_type) if COPIES in self._capabilities(peer):
                 is_holder = node_type == "visible"
-                effects = self._core.on_node_up(
-                    peer, now_ms, is_holder=is_holder, has_views=VIEWS in capabilities, spreads=SPREAD in capabilities
-                )
-                self.perform(effects)
+                self.perform(self._core.on_node_up(peer, now_ms, is_holder=is_holder))
                 if is_holder:
                     self._join_until_s = None
             case NodeDown(peer, reason):

@@ -10,14 +10,12 @@ from itertools import pairwise
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.durable.cleanup.forgetting import announce_forget
 from zmqcluster.durable.commit.pending_rows import PendingRows
 from zmqcluster.durable.jobs.host import ServerJobs
 from zmqcluster.durable.limits.delivery import Lookahead
 from zmqcluster.durable.limits.settings import key_of_limit
 from zmqcluster.durable.workers.call import wake_job
 from zmqcluster.durable.workers.waker import Waker, waker_of
-from zmqcluster.runtime import node_identity
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import Simulation
@@ -251,17 +249,6 @@ def test_job_of_an_ordered_limit_does_not_pass_one_whose_hint_is_lost(monkeypatc
     assert [name for name, _, _ in queue.spans] == [key, "later"]
 
 
-def test_node_without_the_capability_gets_plain_hints(monkeypatch):
-    monkeypatch.setattr(node_identity, "LETTERS", "no letters")
-    monkeypatch.delattr(Waker, "on_carried")
-    with cluster_of("abc") as cluster:
-        queue = Queue(cluster, "abc", "step")
-        queue.fill(12)
-        queue.ask(queue.limit.reset)
-        queue.run(10)
-    assert len(queue.spans) == 12 and sorted(queue.handoffs())[5] <= 4
-
-
 def test_slow_starts_ahead_leave_room_for_the_starts_of_callers(monkeypatch):
     """Each ``init`` needs the only connection of a pool, so a caller's worker waits behind all that start ahead."""
     monkeypatch.setattr(f"{__name__}.WORK_S", 0)
@@ -326,15 +313,3 @@ def test_wakeup_of_a_job_outlasts_the_node_of_its_shard(fault):
         getattr(cluster, fault)("b")
         queue.run(25)
         assert worker.name in queue.started
-
-
-def test_node_that_hears_of_no_forget_is_not_left_to_start_a_worker_for_a_job(monkeypatch):
-    """Release 0.3.0 could check the store before the deletion, and start the worker after it."""
-    monkeypatch.setattr(node_identity, "FORGETS", "no forgets")
-    with cluster_of("abc") as cluster:
-        queue = Queue(cluster, "abc", "job", shards=6, sleeps=True)
-        worker, job_id = sleeping_job_in_a_shard_of(queue, "b")
-        queue.ask(announce_forget, *worker)
-        cluster.at("a", lambda: wake_job(*worker, job_id))
-        queue.run(1)
-        assert queue.started == []

@@ -2,11 +2,9 @@
 
 The hash ring decides by the server's name, as it does for the children of a ClusterSupervisor. A child therefore
 usually runs on the first holder of its state. The second holder is the next node of the ring that is on another host:
-the copies are *spread*. Nodes of 0.3 take the next node on any host, so all nodes do that while one of those is
-connected. The rule is part of the digest: nodes that follow different rules do not count as settled.
+the copies are *spread*.
 
-A peer that leaves gets no new copies, but is still asked for what it has. Hidden nodes are never holders, and do
-not affect the rule: they need only the first holder, and may be connected to only some of the nodes.
+A peer that leaves gets no new copies, but is still asked for what it has. Hidden nodes are never holders.
 """
 
 from __future__ import annotations
@@ -64,7 +62,6 @@ class CopyHolders:
         self._pairs: dict[tuple[str, ...], tuple[str, ...]] = {}  # one object for all servers with the same holders
         self.peers: list[str] = []  # sorted
         self.visible: list[str] = []  # the peers that may hold rows, sorted
-        self._old_peers: set[str] = set()  # the visible peers that do not spread copies
         self._is_spread = False
         self._settled: dict[str, int] = {}  # the peers that have sent ``Settled``, and for which holders
 
@@ -104,7 +101,7 @@ class CopyHolders:
 
     def _set_ring(self, ring: HashRing) -> None:
         self._ring = ring
-        self._is_spread = self.may_spread() and can_spread(ring.members)
+        self._is_spread = can_spread(ring.members)
         self._cache.clear()
         self._pairs.clear()
 
@@ -112,21 +109,15 @@ class CopyHolders:
         """Return the nodes that get copies."""
         return [node for node in (self.me, *self.visible) if node in self._ring]
 
-    def may_spread(self) -> bool:
-        """Whether all nodes that may hold rows put the second copy on another host."""
-        return not self._old_peers
-
     def digest(self) -> int:
         """Return a number that all nodes with the same holders have."""
         return self._ring.digest() ^ SPREAD_DIGEST if self._is_spread else self._ring.digest()
 
     # --- changes
 
-    def add(self, peer: str, *, is_holder: bool, spreads: bool) -> None:
+    def add(self, peer: str, *, is_holder: bool) -> None:
         self.peers = sorted({*self.peers, peer})
         if is_holder:
-            if not spreads:
-                self._old_peers.add(peer)
             self.visible = sorted({*self.visible, peer})
             self._set_ring(self._ring.add(peer))
 
@@ -137,14 +128,11 @@ class CopyHolders:
         return was_holder
 
     def remove(self, peer: str) -> bool:
-        """Remove a peer; return whether that changes the holders. One that has retired can still change the rule."""
-        digest = self.digest()
+        """Remove a peer; return whether that changes the holders."""
         self.peers = [each for each in self.peers if each != peer]
         self.visible = [each for each in self.visible if each != peer]
         self._settled.pop(peer, None)
-        self._old_peers.discard(peer)
-        self.retire(peer)
-        return self.digest() != digest
+        return self.retire(peer)
 
     # --- peers whose rows are where they belong
 

@@ -9,14 +9,13 @@ While it has peers, the node wants a tick several times in ``pause_ms``: a longe
 
 from __future__ import annotations
 
-from dataclasses import replace
 from functools import partial
 from typing import Any
 
 from zmqcluster.protocol.effects import Effect, Send
 from zmqcluster.stores.copies.protocol.copy_limits import CopyLimits
 from zmqcluster.stores.copies.protocol.copy_messages import FindRows, Loss, MemberView
-from zmqcluster.stores.copies.protocol.copy_quorum import UNKNOWN, CopyQuorum
+from zmqcluster.stores.copies.protocol.copy_quorum import CopyQuorum
 from zmqcluster.stores.copies.protocol.copy_requests import CopyRequests
 from zmqcluster.stores.copies.protocol.lost_holders import LostHolders
 from zmqcluster.stores.copies.protocol.quorum_gate import QuorumGate
@@ -39,8 +38,7 @@ class CopyMembership:
         self.quorum = CopyQuorum(me, incarnation, limits, is_voter=is_voter)
         self.gate = QuorumGate(self.quorum, limits.agree_ms)
         self.lost = LostHolders(limits.give_up_ms)
-        self._told: dict[str, MemberView | None] = {}  # the peers that support views, and the last sent to each
-        self._old_peers: set[str] = set()  # those that know nothing of spread copies
+        self._told: dict[str, MemberView | None] = {}  # the peers, and the last view sent to each
         self._heard: dict[str, MemberView] = {}
         self._ping_number = 0
         self._is_ping_due = False
@@ -56,13 +54,8 @@ class CopyMembership:
         self._is_ping_due = True
         return self.review()
 
-    def on_up(self, peer: str, *, is_voter: bool, has_views: bool, spreads: bool) -> None:
-        if not spreads:
-            self._old_peers.add(peer)
-        if has_views:
-            self._told[peer] = None
-        elif is_voter:
-            self.lost.on_back(peer, UNKNOWN)
+    def on_up(self, peer: str, *, is_voter: bool) -> None:
+        self._told[peer] = None
         if is_voter:
             self.quorum.on_up(peer)
             self._is_ping_due = True
@@ -70,7 +63,6 @@ class CopyMembership:
     def on_down(self, peer: str, *, has_left: bool) -> None:
         self._told.pop(peer, None)
         self._heard.pop(peer, None)
-        self._old_peers.discard(peer)
         if peer not in self.quorum.present:
             return
         if has_left:
@@ -100,7 +92,7 @@ class CopyMembership:
         return [*self._tell(), *self._ping(), *self.gate.release()]
 
     def term_of(self, node: str) -> int:
-        """Return the term of the changes that arrive from ``node`` now; 0 if it has no views."""
+        """Return the term of the changes that arrive from ``node`` now; 0 if it has won none."""
         known = self.quorum if node == self._me else self._heard.get(node)
         return known.term if known is not None and known.has_won else 0
 
@@ -121,7 +113,7 @@ class CopyMembership:
         view = MemberView(self._incarnation, quorum.term, quorum.number, quorum.has_won, members, present, losses)
         peers = sorted(peer for peer, told in self._told.items() if told != view)
         self._told.update(dict.fromkeys(peers, view))
-        return [Send(peer, _for_old_peer(view) if peer in self._old_peers else view) for peer in peers]
+        return [Send(peer, view) for peer in peers]
 
     def _ping(self) -> list[Effect]:
         if not self._is_ping_due:
@@ -138,11 +130,3 @@ class CopyMembership:
             return []
         self.quorum.unconfirmed.discard(peer)
         return self.review()
-
-
-def _for_old_peer(view: MemberView) -> MemberView:
-    """Return the view for a node of 0.3, which cannot tell which rows a loss of spread copies hides.
-
-    If no holder has stayed, it takes every missing row for unreachable, and so starts no server from its defaults.
-    """
-    return replace(view, losses=[([] if is_spread else stayed, gone) for stayed, gone, is_spread in view.losses])

@@ -9,7 +9,7 @@
     FindAlarms {kind, until_ms, after}   -> [(time, name), ...]
 
 A holder tells the others when its copies are where they belong (``Settled``), when it is about to stop (``Leaving``)
-and when it holds nothing more (``HolderLeft``). Nodes with the capability ``views`` tell each other whom they reach
+and when it holds nothing more (``HolderLeft``). Nodes tell each other whom they reach
 (``MemberView``).
 """
 
@@ -141,7 +141,7 @@ class MemberView:
 
     ``members`` has their incarnations, and ``number`` grows with each change of them. ``present`` are the holders that
     the sender is connected to, and itself. ``has_won``: its changes have the term, see ``CopyQuorum``.
-    ``losses`` has the fields of each ``Loss``; only the first two for a peer without the capability ``spread``.
+    ``losses`` has the fields of each ``Loss``.
     """
 
     incarnation: int

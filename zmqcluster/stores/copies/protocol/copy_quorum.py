@@ -8,8 +8,7 @@ Invariant: of two sides that were members together, only the larger one begins a
 of a change, so the writes of the smaller side lose against it.
 Rules: after each change of its connections, and after a pause, a node sends its view and pings its peers. It counts
 only when all have answered, so it never counts an unreachable node. A member is lost when no peer reaches it; one
-that has left or restarted is no longer a member. The members of the greatest term and number are valid. A node
-of a release without views is counted while it is connected.
+that has left or restarted is no longer a member. The members of the greatest term and number are valid.
 Source: Jajodia and Mutchler, "Dynamic Voting", 1987. There a tie has one winner; here both halves continue, because
 one of two nodes must survive the other.
 """
@@ -98,7 +97,7 @@ class CopyQuorum:
         return True
 
     def on_rows(self, term: int) -> None:
-        """This node holds rows of ``term``, which may have come through nodes without views."""
+        """This node holds rows of ``term``."""
         if (term, 1) > (self.term, self.number):
             self.term, self.number = term, max(self.number, 1)  # 1: it knows more than a node that has just started
             self.epoch += 1

@@ -12,7 +12,7 @@ that a joining node learns them too.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import lru_cache
 
 from zmqcluster.core import HashRing
@@ -31,23 +31,18 @@ class Period:
     gone: dict[str, int]
     until_ms: int = 0
     source: str | None = None  # a node that was alone when this one joined it: its rows have no second copy yet
-    rules: set[bool] = field(default_factory=set)  # of ``on_rule``; after a change, rows may follow either
 
-    def losses(self) -> list[Loss]:
-        """Return a loss for each rule by which the nodes that are gone may have both copies of a row."""
-        if not self.gone:
-            return []
-        stayed = sorted(self.stayed)
-        gone = sorted(self.gone)
-        losses = []
-        for is_spread in sorted({may_spread and can_spread({*stayed, *gone}) for may_spread in self.rules}):
-            places = {host_of(node) for node in gone} if is_spread else gone
-            if len(places) >= COPIES or self.source in self.gone:
-                losses.append(Loss(stayed, gone, is_spread))
-        return losses
+    def loss(self) -> Loss:
+        return Loss(sorted(self.stayed), sorted(self.gone), can_spread({*self.stayed, *self.gone}))
 
     def may_hide_rows(self) -> bool:
-        return bool(self.losses())
+        """Whether the nodes that are gone may have both copies of a row."""
+        if self.source in self.gone:
+            return True
+        if len(self.gone) < COPIES:
+            return False
+        hosts = {host_of(node) for node in self.gone}
+        return len(hosts) >= COPIES or not self.loss().is_spread
 
 
 class LostHolders:
@@ -62,10 +57,6 @@ class LostHolders:
         present = set(holders)
         awaited = [each for each in self._periods if each.may_hide_rows() and not present >= each.gone.keys()]
         self._periods = [*awaited, Period(present, {})]
-
-    def on_rule(self, may_spread: bool) -> None:
-        """Note the rule by which rows are placed now. Call it after each event."""
-        self._periods[-1].rules.add(may_spread)
 
     def on_joined(self, members: set[str]) -> None:
         """This node has met a cluster that it was no member of: the rows are on that one's members."""
@@ -99,7 +90,7 @@ class LostHolders:
         return min((period.until_ms for period in self._periods if period.may_hide_rows()), default=None)
 
     def losses(self) -> list[Loss]:
-        return [loss for period in self._periods for loss in period.losses()]
+        return [period.loss() for period in self._periods if period.may_hide_rows()]
 
 
 def absent_holders(name: str, losses: Sequence[Loss], present: Collection[str]) -> list[str]:

@@ -69,7 +69,6 @@ class ReplicatedCopies:
         self._transfer = CopyTransfer(self._holders, self.table, self._requests)
         self._membership = CopyMembership(me, incarnation, limits, self._requests, is_voter=is_holder)
         self._membership.lost.on_settled(self._membership.quorum.present)
-        self._membership.lost.on_rule(self._holders.may_spread())
         self.client = CopyClient(self._holders, self.table, self._requests, self._membership, limits.give_up_ms)
         self._is_leaving = not is_holder
 
@@ -102,14 +101,12 @@ class ReplicatedCopies:
 
     # --- events
 
-    def on_node_up(
-        self, peer: str, now_ms: int, *, is_holder: bool = True, has_views: bool = True, spreads: bool = True
-    ) -> list[Effect]:
-        """Handle a new session. ``spreads``: the peer can put the second copy of a row on another host."""
+    def on_node_up(self, peer: str, now_ms: int, *, is_holder: bool = True) -> list[Effect]:
+        """Handle a new session."""
         effects = self._membership.advance(now_ms)
         effects += self._transfer.begin()  # first: for the peer, any ``Settled`` means that it was offered all rows
-        self._holders.add(peer, is_holder=is_holder, spreads=spreads)
-        self._membership.on_up(peer, is_voter=is_holder, has_views=has_views, spreads=spreads)
+        self._holders.add(peer, is_holder=is_holder)
+        self._membership.on_up(peer, is_voter=is_holder)
         if self._is_leaving:
             effects.append(Send(peer, Leaving()))
         return effects + self._review()
@@ -158,7 +155,6 @@ class ReplicatedCopies:
             self._membership.quorum.on_rows(term_of(self.table.revision_max))
         if self._transfer.is_over and self._holders.are_settled():
             self._membership.lost.on_settled(self._holders.names())
-        self._membership.lost.on_rule(self._holders.may_spread())
         return self._membership.review()
 
     # --- answers
