@@ -73,6 +73,7 @@ functions, one topic per file. Read the files in this order, which is also that 
         back_pressure.pxi       pauses or refuses the senders to a full mailbox
         broadcast_routes.pxi    finds the receivers of a broadcast
         broadcast_receivers.pxi delivers it to those on this node
+        broadcast_copies.pxi    decides which of them get a copy
         links_monitors.pxi      links, monitors and exit signals
         process_api.pxi         the functions for the running process: send, receive, link, monitor, ...
         registry_entries.pxi    makes, looks up and selects the entries of registries
@@ -86,6 +87,7 @@ functions, one topic per file. Read the files in this order, which is also that 
         call_failures.pxi       sends the error of a call
         connection_lifecycle.pxi  the beginning and the end of a session
         flow_control.pxi        the order and the speed of sending
+        worker_senders.pxi      makes the processes of a durable worker one sender
         window.pxi              how many bytes may be in flight
         peer_pressure.pxi       reports full mailboxes to peers
         internal_traffic.pxi    the messages of the package's own processes, which no full connection refuses
@@ -150,6 +152,7 @@ from typing import Any
 from zmqcluster import constants, errors
 from zmqcluster.native.brief_text import brief_call
 from zmqcluster.native.codec import decode, encode, encode_noted
+from zmqcluster.native.data_copies import copy_data
 from zmqcluster.native.shapes.shape import is_partial
 from zmqcluster.native.plain_function import run_plain
 from zmqcluster.native.wire_names import wire_name
@@ -279,6 +282,7 @@ include "native/scheduler/backlogs.pxi"
 include "native/scheduler/back_pressure.pxi"
 include "native/scheduler/broadcast_receivers.pxi"
 include "native/scheduler/broadcast_routes.pxi"
+include "native/scheduler/broadcast_copies.pxi"
 include "native/scheduler/links_monitors.pxi"
 include "native/scheduler/process_api.pxi"
 include "native/scheduler/registry_entries.pxi"
@@ -291,6 +295,7 @@ include "native/connection/open_calls.pxi"
 include "native/connection/call_failures.pxi"
 include "native/connection/connection_lifecycle.pxi"
 include "native/connection/flow_control.pxi"
+include "native/connection/worker_senders.pxi"
 include "native/connection/peer_pressure.pxi"
 include "native/connection/internal_traffic.pxi"
 include "native/connection/broadcast_links.pxi"

@@ -20,7 +20,7 @@ from types import CoroutineType
 from typing import Any, Concatenate, Generic, NamedTuple, NoReturn, ParamSpec, Protocol, TypeVar, TypeVarTuple, overload
 
 from zmqcluster import telemetry
-from zmqcluster.core import CallMethod, decode, dictionary, new_tuple, running_state, set_label
+from zmqcluster.core import CallMethod, decode, dictionary, new_tuple, running_state, send_as_worker, set_label
 from zmqcluster.core import self as current_pid
 from zmqcluster.durable.jobs import commands
 from zmqcluster.durable.jobs.attempt import (
@@ -194,6 +194,7 @@ class JobMethod(JobFunction, Generic[P, R_co]):
         """Load the job, get its permit, run its function, and give the attempt its ending."""
         set_label(f"the job {attempt.cls.__qualname__}.{self.name}")
         dictionary()[OWN_KEY] = attempt.key
+        send_as_worker(attempt.key)
         origin = attempt.take_origin()
         record = None if isinstance(origin, bytes) else origin
         try:

@@ -14,11 +14,12 @@ from dataclasses import dataclass
 from functools import partial
 from typing import ParamSpec
 
-from zmqcluster.core import at_end, current_scheduler
+from zmqcluster.core import at_end, current_scheduler, send_as_worker
 from zmqcluster.durable.commit.committer import Committer
 from zmqcluster.durable.state.saved_state import SavedState, is_dry_run, own_state
 from zmqcluster.errors import ConfigError, TooManyCallbacks
 from zmqcluster.ids import Pid
+from zmqcluster.native.data_copies import copy_data
 from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
 from zmqcluster.runtime.overload import report_overload
@@ -49,6 +50,9 @@ def after_commit(function: Callable[P, object], /, *arguments: P.args, **keyword
     blocking code write ``after_commit(asyncio.to_thread, send_mail, address)``. The reply does not wait for it. A node
     that stops gives it 5 s after the servers have stopped.
 
+    The functions of one server start in the order of its commits, and what they send or broadcast arrives in the order
+    in which they do so. A function that awaits something first may be overtaken by the next one.
+
     Raises:
         UsageError: the caller is not a handler of a durable server.
         ConfigError: ``function`` cannot be called.
@@ -63,6 +67,9 @@ def after_commit(function: Callable[P, object], /, *arguments: P.args, **keyword
         return
     state = own_state("after_commit()")
     name = getattr(function, "__qualname__", type(function).__name__)
+    if _is_broadcast(function):  # a later handler may change the message, if that is a part of the state
+        arguments = copy_data(arguments)
+        keywords = copy_data(keywords)
     callback = CommitCallback(state.writer, state.store_key, name, partial(function, *arguments, **keywords))
     if state.has_forgotten_itself:  # that was its last commit
         callback()
@@ -71,6 +78,13 @@ def after_commit(function: Callable[P, object], /, *arguments: P.args, **keyword
         raise TooManyCallbacks(RUNNING_MAX)
     else:
         state.pending_rows().reserve(CALLBACK_BYTES, "the callback", name).callbacks.append(callback)
+
+
+def _is_broadcast(function: object) -> bool:
+    """Return whether this is a method of PubSub or Groups that broadcasts. The program may have imported neither."""
+    if not inspect.ismethod(function) or not inspect.isfunction(function.__func__):
+        return False
+    return "broadcast" in function.__name__ and function.__module__.startswith("zmqcluster.")
 
 
 def start_after_deletion(state: SavedState) -> None:
@@ -98,6 +112,7 @@ class CommitCallback:
             running.add(pid)
 
     async def _run(self) -> None:
+        send_as_worker(self.key)
         try:
             result = self.function()
             if inspect.isawaitable(result):

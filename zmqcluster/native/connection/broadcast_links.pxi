@@ -131,6 +131,7 @@ cdef int receive_broadcast(Scheduler scheduler, PeerConnection connection, Curso
     cdef BroadcastSource source = connection.broadcast_source
     cdef Routes routes
     cdef tuple route
+    cdef const char* head_at = cursor.at
     head = decode_value(cursor, 0)
     if scheduler.closed or source is None:
         return 0
@@ -148,12 +149,13 @@ cdef int receive_broadcast(Scheduler scheduler, PeerConnection connection, Curso
     cdef double now_s = clock_s(scheduler)
     if now_s >= source.next_listening_s:
         source.on_heard(now_s)
+    cdef const char* payload_at = cursor.at
     try:
         message = decode_message(routes, cursor)
     except (DecodeError, TypeError, ValueError) as error:
         source.on_undecodable(scope, key, error)
         return 0
-    return deliver_route(scheduler, route, key, message, skipped)
+    return deliver_decoded(routes, route, key, message, skipped, head_at, payload_at, cursor.end)
 
 
 cdef inline object decode_message(Routes routes, Cursor* cursor):

@@ -33,7 +33,7 @@ cdef Py_ssize_t write_broadcast(PeerConnection connection, const char* content, 
     cdef Py_ssize_t mark = connection.begin_envelope(BROADCAST, None)
     cdef char* at
     try:
-        at = reserve(&connection.out, content_bytes)
+        at = reserve(&connection.out, content_bytes + MARK_BYTES)
     except BaseException:
         connection.discard_envelope(mark)
         raise
@@ -49,6 +49,7 @@ cdef bint send_broadcast(PeerConnection connection, const char* content, size_t 
     if connection.status != UP:
         return False
     mark = write_broadcast(connection, content, content_bytes)
+    mark_if_of_worker(&connection.out, connection.out.used - content_bytes)
     if not must_queue(connection, sender, mark):
         connection.end_envelope_of(sender, mark, None)
         return False
@@ -91,6 +92,7 @@ cdef int queue_broadcast(PeerConnection connection, uint64_t sender, Py_ssize_t 
         frame.size_bytes = HEADER_BYTES
         append_envelope(frame, envelope, size_bytes)
         queue = append_to_queue(connection, sender, frame)
+    note_writer(queue, size_bytes)
     queue.broadcast_bytes += size_bytes
     connection.broadcast_bytes += size_bytes
     connection.sent_count += 1
@@ -132,6 +134,16 @@ cdef uint64_t broadcast_bytes_of(PeerConnection connection, uint64_t sender) exc
     return 0 if queue is None else queue.broadcast_bytes
 
 
+cdef uint64_t charged_broadcast_bytes(PeerConnection connection, uint64_t sender) except? 0:
+    """``broadcast_bytes_of``, but within the bound of one publisher if the running process is paused instead."""
+    cdef SenderQueue queue = queue_of(connection, sender)
+    if queue is None:
+        return 0
+    if connection.paces_publishers and is_filled_by_others(queue):
+        return min(queue.broadcast_bytes, BUFFER_BYTES_MAX)
+    return queue.broadcast_bytes
+
+
 cdef inline uint64_t broadcast_memory_bytes(PeerConnection connection) except? 0:
     cdef Py_ssize_t queues_count = 0 if connection.sender_queues is None else len(connection.sender_queues)
     return connection.broadcast_bytes + QUEUE_BYTES * queues_count
@@ -157,7 +169,7 @@ cdef int resume_publishers(PeerConnection connection) except -1:
     cdef Process process
     for process in list(connection.paused_publishers):
         if process.exited or not connection.paces_publishers \
-                or not is_publisher_ahead(connection, process.id, BUSY_BYTES // 2):
+                or not is_publisher_ahead(connection, process.sender_id, BUSY_BYTES // 2):
             del connection.paused_publishers[process]
             resume_process(process)
     return 0

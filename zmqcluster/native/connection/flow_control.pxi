@@ -47,6 +47,9 @@ cdef class SenderQueue:
     cdef uint64_t size_bytes            # without broadcast_bytes
     cdef uint64_t broadcast_bytes       # see broadcast_queues.pxi
     cdef uint64_t after_shared_count    # it waits until the connection has sent so many shared frames
+    cdef uint64_t writer_id             # the process that wrote last: a worker has several, see worker_senders.pxi
+    cdef uint64_t writer_bytes          # what it has written since another one did
+    cdef uint64_t server_id             # the last writer that was a durable server
 
 
 cdef int move_to_sender_queue(PeerConnection connection, uint64_t sender, Py_ssize_t mark) except -1:
@@ -109,12 +112,14 @@ cdef SenderQueue append_to_queue(PeerConnection connection, uint64_t sender, obj
 
 cdef int add_to_sender_queue(PeerConnection connection, uint64_t sender, object envelope) except -1:
     cdef SenderQueue queue = append_to_queue(connection, sender, envelope)
+    cdef uint64_t before_bytes = queue.size_bytes
     if type(envelope) is DeferredEnvelope:
         queue.size_bytes += (<DeferredEnvelope>envelope).size_bytes
         connection.deferred_bytes += (<DeferredEnvelope>envelope).size_bytes
     else:
         queue.size_bytes += (<Frame>envelope).size_bytes - HEADER_BYTES
         connection.queued_bytes += (<Frame>envelope).size_bytes - HEADER_BYTES
+    note_writer(queue, queue.size_bytes - before_bytes)
     return 0
 
 
@@ -141,7 +146,7 @@ cdef bint is_queue_full(PeerConnection connection, int kind) except -1:
     if connection.sender_queues is None:            # pending
         return connection.queued_bytes + connection.deferred_bytes > BUFFER_BYTES_MAX
     queue = connection.sender_queues.get(running_id())
-    return queue is not None and queue.size_bytes > BUFFER_BYTES_MAX
+    return queue is not None and queue.size_bytes > BUFFER_BYTES_MAX and not is_filled_by_others(queue)
 
 
 cdef int finish_frame(PeerConnection connection) except -1:
@@ -408,7 +413,7 @@ cdef bint is_busy_for(PeerConnection connection, Process process, uint64_t limit
         return True
     if connection.sender_queues is None:
         return connection.queued_bytes > limit_bytes    # pending
-    queue = connection.sender_queues.get(process.id)
+    queue = connection.sender_queues.get(process.sender_id)
     return queue is not None \
         and (queue.size_bytes > limit_bytes or connection.queued_bytes > BUSY_SENDERS_MAX * limit_bytes)
 

@@ -287,7 +287,7 @@ cdef int receive_call(Scheduler scheduler, PeerConnection connection, Cursor* cu
     cdef Call call = new_call(scheduler)
     call.connection = connection
     call.incoming = 1
-    call.replier_id = 0 if process is None else process.id
+    call.replier_id = 0 if process is None else process.sender_id
     if scheduler.busy_poll is not None:
         scheduler.busy_poll.received_count += 1
     get_varint(cursor, &call.number)
@@ -304,7 +304,7 @@ cdef int receive_call(Scheduler scheduler, PeerConnection connection, Cursor* cu
             if scheduler.long_start_queues_count and refuse_start(scheduler, address, call):
                 return 0
             process = find_worker(scheduler, address)
-            call.replier_id = 0 if process is None else process.id
+            call.replier_id = 0 if process is None else process.sender_id
     except Exception as error:
         call.fail_with(error)
         raise
@@ -420,7 +420,7 @@ cdef int receive_signal(Scheduler scheduler, PeerConnection connection, Cursor* 
         get_varint(cursor, &ref_number)
         ref = new_ref(connection.node, connection.incarnation, ref_number)
         if process is None:
-            connection.send_down(id, ref, NoProcess())
+            connection.send_down(sender_id_of(connection, id), ref, NoProcess())
         else:
             if process.ensure_extras().watchers is None:
                 process.extras.watchers = dict_of_ids()
@@ -436,4 +436,4 @@ cdef int send_no_process(PeerConnection connection, Pid gone, Pid sender) except
     cdef Py_ssize_t mark = connection.begin_envelope(EXIT_LINKED, sender)
     put_varint(&connection.out, gone.id)
     connection.put_reason(mark, NoProcess())
-    return connection.end_envelope_of(gone.id, mark, sender)
+    return connection.end_envelope_of(sender_id_of(connection, gone.id), mark, sender)

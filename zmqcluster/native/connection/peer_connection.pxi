@@ -241,7 +241,7 @@ cdef class PeerConnection:
         return self.end_envelope_of(running_id(), mark, dest)
 
     cdef int end_envelope_of(self, uint64_t sender, Py_ssize_t mark, object dest) except -1:
-        """``sender``: the process among whose envelopes this one keeps its order; 0: no local process."""
+        """``sender``: the sender id among whose envelopes this one keeps its order; 0: no local process."""
         cdef size_t length = self.out.used - mark - 4
         self.writing = 0
         if length > MESSAGE_BYTES_MAX:
@@ -419,7 +419,7 @@ cdef class PeerConnection:
         put_varint(&self.out, process.id)
         self.remote_links[(process.id, pid)] = None
         self.pending_unlinks.pop((process.id, pid), None)
-        return self.end_envelope_of(process.id, mark, pid)
+        return self.end_envelope_of(process.sender_id, mark, pid)
 
     cdef int send_unlink(self, Process process, Pid pid) except -1:
         cdef Py_ssize_t mark
@@ -430,22 +430,22 @@ cdef class PeerConnection:
         mark = self.begin_envelope(UNLINK, pid)
         put_varint(&self.out, process.id)
         put_varint(&self.out, self.last_number)
-        return self.end_envelope_of(process.id, mark, pid)
+        return self.end_envelope_of(process.sender_id, mark, pid)
 
     cdef int send_unlinked(self, uint64_t id, Pid pid, uint64_t number) except -1:
         cdef Py_ssize_t mark = self.begin_envelope(UNLINKED, pid)
         put_varint(&self.out, id)
         put_varint(&self.out, number)
-        return self.end_envelope_of(id, mark, pid)
+        return self.end_envelope_of(sender_id_of(self, id), mark, pid)
 
-    cdef int send_exit(self, uint64_t sender, Pid pid, object reason, bint linked) except -1:
+    cdef int send_exit(self, uint64_t sender, uint64_t id, Pid pid, object reason, bint linked) except -1:
         cdef Py_ssize_t mark
         if self.is_other_incarnation(pid) or self.status == CONNECTION_DOWN:
             return 0
         if linked:
-            self.remote_links.pop((sender, pid), None)
+            self.remote_links.pop((id, pid), None)
         mark = self.begin_envelope(EXIT_LINKED if linked else EXIT, pid)
-        put_varint(&self.out, sender)
+        put_varint(&self.out, id)
         self.put_reason(mark, reason)
         return self.end_envelope_of(sender, mark, pid)
 
@@ -461,16 +461,16 @@ cdef class PeerConnection:
         put_varint(&self.out, ref.id)
         watcher.extras.monitors[ref] = dest
         self.outgoing_monitors[ref] = (watcher.id, dest)
-        return self.end_envelope_of(watcher.id, mark, dest)
+        return self.end_envelope_of(watcher.sender_id, mark, dest)
 
-    cdef int send_demonitor(self, Ref ref) except -1:
+    cdef int send_demonitor(self, Process watcher, Ref ref) except -1:
         cdef Py_ssize_t mark
         entry = self.outgoing_monitors.pop(ref, None)
         if entry is None:
             return 0
         mark = self.begin_envelope(DEMONITOR, None)
         put_varint(&self.out, ref.id)
-        return self.end_envelope_of(entry[0], mark, None)
+        return self.end_envelope_of(watcher.sender_id, mark, None)
 
     cdef int send_down(self, uint64_t sender, Ref ref, object reason) except -1:
         cdef Py_ssize_t mark
@@ -509,8 +509,8 @@ cdef class PeerConnection:
         send_broadcast_notice(self, head, NO_SENDER if sender is None else sender)
 
     def broadcast_bytes_of(self, uint64_t sender):
-        """The bytes of the broadcasts of one publisher that wait."""
-        return broadcast_bytes_of(self, sender)
+        """The bytes of the broadcasts of one publisher that wait, as far as they count towards its bound."""
+        return charged_broadcast_bytes(self, sender)
 
     def queued_senders(self):
         """The senders that have a queue: an envelope in the name of any other may pass theirs."""

@@ -72,6 +72,7 @@ cdef class CommitTracker(UseEntry):
         self.fields = fields
         self.store_key = key
         self.pid = require_running("a durable server").pid()
+        running.sender_id = sender_id_of_worker(key)
         self.loaded_revision = 0
         self.writer = writer
         self.extra_fields = {}

@@ -69,7 +69,7 @@ cdef int refuse(Process process, Call call, str cause) except -1:
 cdef int send_overloaded(Process process, Call call, str cause, uint32_t queue_length) except -1:
     if call.incoming:                               # making an exception would take a third of the time
         call.state = FAILED
-        return call.connection.send_refusal(process.id, call, queue_length, cause, "")
+        return call.connection.send_refusal(process.sender_id, call, queue_length, cause, "")
     call.value = refusal_of_call(call, queue_length, cause, process.behaviour.name)     # see Call.on_timer
     call.lead_ms = 0
     call.timeout_s = -1

@@ -51,8 +51,8 @@ cdef Process running "zc_running"   # the process whose code runs now, or None
 
 
 cdef inline uint64_t running_id() noexcept:
-    """The id of the running process; 0 if there is none, or if it is not in the process table."""
-    return running.id if running is not None else 0
+    """The sender id of the running process; 0 if there is none, or if it is not in the process table."""
+    return running.sender_id if running is not None else 0
 
 
 @cython.final
@@ -98,6 +98,7 @@ cdef class Process(Runnable):
     """A mailbox, and the coroutine or server that reads it. Has the interface of asyncio.Task."""
     cdef Ring mailbox
     cdef readonly uint64_t id       # 0: runs in place of a Task, and is not in the process table
+    cdef uint64_t sender_id         # connections keep the order of each: see worker_senders.pxi
     cdef object coroutine
     cdef object context             # None: that of the node
     cdef object waiting_for         # the Call or future this process waits for
@@ -113,7 +114,7 @@ cdef class Process(Runnable):
     cdef object __weakref__
     cdef uint16_t receives_left     # awaits that may return at once, in this step
     cdef uint16_t flags
-    cdef ProcessBits bits           # one byte more would make each process 16 bytes larger
+    cdef ProcessBits bits
     cdef uint8_t mailbox_rules
     cdef uint8_t pause_count        # of full connections and mailboxes that it waits for; it runs only at 0
     cdef uint8_t receive_unawaited  # receive() was called and is not awaited yet

@@ -175,7 +175,7 @@ cdef inline PyObject* invoke_call(Behaviour behaviour, Process process, Call cal
     cdef PyObject* outer_call = current_call
     cdef PyObject* outer_server = current_server
     current_call, current_server = <PyObject*>call, <PyObject*>process
-    call.replier_id = process.id
+    call.replier_id = process.sender_id
     if call.method is None:
         result = invoke(<PyObject*>behaviour.handle_call, <PyObject*>process.server, <PyObject*>call.request,
                         <PyObject*>call)
@@ -290,6 +290,8 @@ cdef int await_handler(Process process, object coroutine, object message) except
     process.phase = HANDLING
     if process.ensure_extras().server_context is None:
         process.extras.server_context = process.scheduler.context if process.context is None else process.context
+        if is_durable(process):
+            process.extras.server_context = context_for_worker(process.extras.server_context)
     process.context = PyContext_Copy(process.extras.server_context)     # hides what one caller sets from the next
     continue_scope(process)
     step(process)
@@ -368,7 +370,7 @@ cdef int add_open_call(Process process, Call call) except -1:
     if call.state != OPEN or call.callee is not None:
         return 0
     call.callee = process
-    call.replier_id = process.id
+    call.replier_id = process.sender_id
     process.scheduler.open_calls_count += 1
     call.next_open = process.open_calls
     if process.open_calls is not None:

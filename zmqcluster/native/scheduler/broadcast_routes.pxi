@@ -33,13 +33,13 @@ cdef class Routes:
         cdef tuple route = route_of(self, key)
         cdef Publisher publisher = self.scheduler.publisher
         busy = None if publisher is None else publish(publisher, self.scope, key, message, skipped, nodes, len(route))
-        deliver_route(self.scheduler, route, key, message, skipped)
+        deliver_local(self.scheduler, route, key, message, skipped)
         if busy is not None:
             raise busy
 
     def deliver(self, key, message, skipped=None):
         """Send to the receivers of ``key`` on this node, except ``skipped``."""
-        deliver_route(self.scheduler, route_of(self, key), key, message, skipped)
+        deliver_local(self.scheduler, route_of(self, key), key, message, skipped)
 
 
 cdef inline tuple route_of(Routes routes, object key):

@@ -72,7 +72,8 @@ cdef int send_exit(Scheduler scheduler, object sender, Pid pid, object reason) e
     connection = connection_for(scheduler, pid)
     if connection is not None:
         is_ours = type(sender) is Pid and scheduler.is_local(<Pid>sender)
-        connection.send_exit(sender.id if is_ours else 0, pid, reason, False)
+        id = sender.id if is_ours else 0
+        connection.send_exit(sender_id_of(connection, id), id, pid, reason, False)
     return 0
 
 
@@ -203,7 +204,7 @@ cdef int end_monitor(Process watcher, Ref ref, object what) except -1:
     else:
         connection = scheduler.connections.get((<Pid>what).node if type(what) is Pid else what[1])
         if connection is not None:
-            connection.send_demonitor(ref)
+            connection.send_demonitor(watcher, ref)
     return 0
 
 
@@ -235,7 +236,7 @@ cdef int send_exit_signal(object ended, object reason, object entry) except -1:
     if scheduler.is_local(link):
         return deliver_exit(scheduler.find_pid(link), process.pid(), reason, True)
     connection = scheduler.connections.get((link).node)
-    return 0 if connection is None else connection.send_exit(process.id, link, reason, True)
+    return 0 if connection is None else connection.send_exit(process.sender_id, process.id, link, reason, True)
 
 
 cdef int send_down_signal(object ended, object reason, object entry) except -1:
@@ -254,5 +255,5 @@ cdef int send_down_signal(object ended, object reason, object entry) except -1:
         connection = scheduler.connections.get(pid.node)
         if connection is not None and connection.incarnation == pid.incarnation:
             connection.incoming_monitors.pop(ref, None)
-            connection.send_down(watched.id, ref, reason)
+            connection.send_down(watched.sender_id, ref, reason)
     return 0

@@ -52,6 +52,7 @@ cdef int table_add(Table* table, Process process) except -1:
     slot = table.first_free
     table.first_free = <uint32_t>table.slots[slot] >> 1
     process.id = table.slots[slot] >> 32 << 32 | slot
+    process.sender_id = process.id
     Py_INCREF(process)
     lock(&process.scheduler.table_lock)
     table.slots[slot] = <Slot><PyObject*>process

@@ -353,7 +353,7 @@ cdef class Scheduler(FrameReceiver):
         It keeps its order with the other messages of ``sender``; None stands for the running process.
         """
         if is_remote(self, dest):
-            send_internal(self, running_id() if sender is None else sender.id, dest, message)
+            send_internal(self, running_id() if sender is None else sender_id_here(self, sender.id), dest, message)
         else:
             deliver_unpaused(self, dest, message)
 
