@@ -189,6 +189,22 @@ async def test_forgets(node):
     assert "task sleep, started in test_forgets at " in printed
 
 
+def test_a_timer_that_the_library_starts_in_a_call_of_the_test_is_no_leak(pytester: pytest.Pytester) -> None:
+    ran(
+        pytester,
+        """
+async def test_joins(node):
+    groups = await zc.Groups("groups").start_link()
+    groups.join("all")
+
+async def test_tracks(node):
+    online = await zc.Presence("online").start_link()
+    online.track("hall", "ada")
+""",
+        passed=2,
+    )
+
+
 def test_linked_processes_and_those_that_end_soon_are_no_leaks(pytester: pytest.Pytester) -> None:
     ran(
         pytester,

@@ -4,7 +4,8 @@
     leaks() ──> "process <a 7.0> processor, started in test_x at tests/test_a.py:12"
 
 Rules: a timer or task without user code on its stack belongs to the library, so it is not a leak. A process without
-user code on its stack, such as a child of a supervisor, is shown with its parent instead of a line.
+user code on its stack, such as a child of a supervisor, is shown with its parent instead of a line. A timer
+that the library starts for itself is no leak either, even if it does so in a function that the user has called.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from typing import Any
 
 from zmqcluster.core import Scheduler
 from zmqcluster.ids import Pid, Ref
+from zmqcluster.runtime.process import send_after, start_timer
 
 __all__ = ["LeakCheck"]
 
@@ -45,7 +47,7 @@ class LeakCheck:
             site = call_site(sys._getframe(1))
             if isinstance(started, Pid):
                 self._processes[started] = (scheduler, site)
-            elif site is not None:
+            elif site is not None and not is_timer_of_library(sys._getframe(1)):
                 self._timers[started] = (scheduler, site)
 
         scheduler.start_observer = on_start
@@ -93,6 +95,13 @@ class LeakCheck:
             if not task.done():
                 coroutine = task.get_coro()
                 yield f"task {getattr(coroutine, '__qualname__', coroutine)}, started in {site}"
+
+
+def is_timer_of_library(frame: FrameType) -> bool:
+    """Whether the code that starts a timer in ``frame``, directly or by a public function, is in this package."""
+    while frame.f_back is not None and frame.f_code in (send_after.__code__, start_timer.__code__):
+        frame = frame.f_back
+    return frame.f_code.co_filename.startswith(PACKAGE)
 
 
 def call_site(frame: FrameType | None) -> str | None:
