@@ -7,7 +7,7 @@ the top: the first element that cannot be encoded by itself is the next step of 
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping, Set
+from collections.abc import Callable, Iterator, Mapping, Sequence, Set, ValuesView
 from contextlib import suppress
 from types import BuiltinFunctionType, FunctionType, MethodType
 from typing import Any
@@ -31,8 +31,13 @@ CONVERSIONS: dict[type, str] = {
     Mapping: "dict",
     Set: "set",
     tuple: "tuple",
-    Iterable: "list",
+    # Not every iterable: a table yields only the names of its columns, and a graph only its nodes.
+    Sequence: "list",
+    Iterator: "list",
+    ValuesView: "list",
 }
+# The methods by which tables and arrays of other libraries return their values; the first match counts.
+EXPORTS = ("to_pydict", "to_pylist", "to_dicts", "tolist", "to_list", "to_dict")
 
 
 def path_to_problem(value: object, depth: int, is_unencodable: Callable[[object, int], bool]) -> str:
@@ -80,8 +85,13 @@ def _advice(value: object, cls: type) -> str:
         return ": send the pid behind it"
     if isinstance(value, getattr(sys.modules.get("numpy"), "ndarray", ())):
         return ": a subclass may hold more than its items, such as a mask; send that apart, and take numpy.asarray(...)"
-    if hasattr(cls, "tolist"):
-        return ": take its tolist()"
+    if hasattr(cls, "values_list"):  # a QuerySet of Django
+        return ": take list(...) of its values()"
+    if hasattr(cls, "to_dict") and hasattr(cls, "itertuples"):  # a DataFrame of pandas, whose index may have duplicates
+        return ': take its to_dict("split")'
+    for method in EXPORTS:
+        if hasattr(cls, method):
+            return f": take its {method}()"
     if isinstance(value, FunctionType | BuiltinFunctionType | MethodType):
         return ": code does not travel; @remote lets other nodes call a function by its name"
     base = next((base for base in CONVERSIONS if issubclass(cls, base)), None)

@@ -17,6 +17,7 @@ from tests.support.values import (
 )
 from zmqcluster import exits
 from zmqcluster.errors import EncodeError
+from zmqcluster.native.encode_errors import describe_problem
 from zmqcluster.otp.gen_server import GenServer
 
 
@@ -110,3 +111,18 @@ def test_encode_error_has_the_reason_and_an_advice(codec: Any, value: object, pr
     with pytest.raises(EncodeError) as caught:
         codec.encode([value])
     assert caught.value.args == ("message[0]", problem)
+
+
+@pytest.mark.parametrize(
+    ("methods", "ending"),
+    [
+        ("to_dict itertuples", 'take its to_dict("split")'),
+        ("to_dict to_dicts", "take its to_dicts()"),
+        ("to_pydict", "take its to_pydict()"),
+        ("", "cannot be encoded"),
+    ],
+    ids=["pandas", "polars", "arrow", "unknown"],
+)
+def test_the_advice_for_a_table_keeps_its_values(methods: str, ending: str) -> None:
+    table = type("Table", (), dict.fromkeys(["__iter__", *methods.split()], print))
+    assert describe_problem(table()).endswith(ending)
