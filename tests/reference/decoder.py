@@ -311,11 +311,22 @@ class _Payload:
         values = []
         for name in (message_type.field_names or ())[:count]:
             try:
-                values.append(self.reader.value(depth))
+                is_entries = message_type.has_entries and len(values) == count - 1
+                values.append(self.entries(depth) if is_entries else self.reader.value(depth))
             except DecodeError as error:
                 place = "" if message_type.shape is None else f", in {message_type.cls.__qualname__}.{name}"
                 raise DecodeError(error.offset, error.problem + place) from None
         return values
+
+    def entries(self, depth: int) -> list[object]:
+        self.reader.nesting(self.reader.at, depth)
+        return [self.reader.extension().entry(depth + 1) for _ in range(self.count())]
+
+    def entry(self, depth: int) -> object:
+        if self.code != EXT_TUPLE:
+            raise DecodeError(self.start, "not a tuple")
+        self.reader.nesting(self.start, depth)
+        return self.last(tuple(self.reader.value_or_bytes(depth + 1) for _ in range(self.count())))
 
     def built(self, message_type: MessageType, build: Callable[[Any], object], parts: object) -> object:
         try:

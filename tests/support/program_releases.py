@@ -46,10 +46,11 @@ class Releases:
             message_types.COMPILED_TYPES.pop(cls, None)
             message_types.MESSAGE_TYPES_BY_TAG.pop(tag, None)
             message_types.COMPILED_TYPES_BY_TAG.pop(tag, None)
-        for cls in [each for each in declarations._declared if each.__module__.startswith(PACKAGE)]:
-            del declarations._declared[cls]
-        declarations._moved.clear()
-        declarations._open[:] = [each for each in declarations._open if PACKAGE not in each[1].get("__name__", "")]
+        for classes in declarations._in_order():
+            for cls in [each for each in classes.declared if each.__module__.startswith(PACKAGE)]:
+                del classes.declared[cls]
+            classes._moved.clear()
+            classes._open[:] = [each for each in classes._open if PACKAGE not in each[1].get("__name__", "")]
         for kind in [kind for kind, name in fields._classes.items() if name.startswith(PACKAGE)]:
             del fields._classes[kind]
         for name in [each for each in sys.modules if each.startswith(PACKAGE)]:

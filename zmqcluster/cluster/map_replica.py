@@ -11,6 +11,7 @@ writing processes while one of those, or this replica, is behind.
 
 from __future__ import annotations
 
+import logging
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
@@ -20,18 +21,24 @@ from zmqcluster.cluster.replica_readers import ReplicaReaders
 from zmqcluster.core import Down, LocalMessage, at_end, current_scheduler, message
 from zmqcluster.exits import is_expected
 from zmqcluster.ids import Pid
+from zmqcluster.node_log import RateLimit
 from zmqcluster.protocol.effects import Effect, ReplicaJoined
 from zmqcluster.protocol.replication.entries import PID, Entry
 from zmqcluster.protocol.replication.keys import Key
 from zmqcluster.protocol.replication.reader_window import SLOW_BYTES
 from zmqcluster.protocol.replication.replicated_map import ReplicatedMap
 from zmqcluster.protocol.replication.replication_messages import MarkReached, StreamDelta, StreamFetch, StreamSnapshot
+from zmqcluster.protocol.replication.undecoded_entries import EntryUndecoded
 from zmqcluster.runtime.process import monitor, send, trap_exits
+from zmqcluster.shown_text import printable
 
 __all__ = ["CatchUp", "MapReplica", "pause_writer", "stale_names"]
 
+log = logging.getLogger("zmqcluster.cluster")
+
 M = TypeVar("M", bound=ReplicatedMap)
 
+PROBLEM_CHARS_MAX = 500
 SESSIONS_MAX = 10  # peers that get changes over their sessions; with more, one gossip frame is cheaper
 
 
@@ -74,6 +81,7 @@ class MapReplica(Replica):
         self._map = core
         self._digests = core.digests
         self._is_step_due = False
+        self._logged = RateLimit()
         self._holder_ended = self._on_holder_ended
         self._readers = ReplicaReaders(name.partition(":")[2], super()._send_now)
         self._writers = PausedWriters(current_scheduler(), name.partition(":")[2])
@@ -169,6 +177,10 @@ class MapReplica(Replica):
         if isinstance(event, ReplicaJoined):
             monitor(event.replica)
             self._readers.add(event.replica.node)
+        elif isinstance(event, EntryUndecoded):
+            problem = printable(event.problem[:PROBLEM_CHARS_MAX])
+            if self._logged.allows((event.peer, problem), self.now_ms()):
+                log.warning("%s: left out an entry of %s that cannot be decoded: %s", self._name, event.peer, problem)
 
     def on_info(self, message: Any) -> None:
         match message:

@@ -16,7 +16,7 @@ from typing import Annotated, Any, ClassVar, Literal, TypeVar, get_args, get_ori
 if sys.version_info >= (3, 14):
     from annotationlib import Format, get_annotations
 
-__all__ = ["Scope", "annotations_of", "inner_classes", "named_by", "scope_of"]
+__all__ = ["Scope", "annotations_of", "inner_classes", "local_names", "named_by", "scope_of"]
 
 Scope = Mapping[str, Any]
 
@@ -36,6 +36,16 @@ def scope_of(defined: Any, local: Scope) -> Scope:
     of_module = getattr(defined, "__globals__", None) or getattr(module, "__dict__", {})
     scopes: list[Any] = [local, of_module, vars(builtins)]
     return ChainMap(inner_classes(defined) if isinstance(defined, type) else {}, *scopes)
+
+
+def local_names(cls: type[Any]) -> Scope:
+    """Return the types among the local names of the function that defines ``cls``, while it does."""
+    function = cls.__qualname__.rpartition(".<locals>.")[0]
+    frame = sys._getframe() if function else None
+    while frame is not None and frame.f_code.co_qualname != function:
+        frame = frame.f_back
+    found = {} if frame is None else frame.f_locals
+    return {name: each for name, each in found.items() if isinstance(each, type) or get_args(each)}
 
 
 def inner_classes(cls: type[Any]) -> dict[str, Any]:

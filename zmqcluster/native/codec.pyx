@@ -37,7 +37,7 @@ import sys
 import uuid
 
 from zmqcluster.native import message_types, notes
-from zmqcluster.native.declarations import find_by_class, find_by_tag, unknown_tag
+from zmqcluster.native.declarations import check_field_class, find_by_class, find_by_tag, unknown_tag
 from zmqcluster.native.encode_errors import describe_problem, path_to_problem
 from zmqcluster.native.extension_types import FROM_PAYLOAD, TO_PAYLOAD
 from zmqcluster.native.message_types import message, register_message, register_str
@@ -187,6 +187,8 @@ cdef class CompiledType:
     cdef dict members  # of an enum, by name; None for other classes
     cdef bint by_keyword
     cdef bint has_own_fields
+    cdef bint has_entries
+    cdef bint is_of_field
     cdef object shape  # None for the package's own classes, and for an enum
     cdef bytes names  # of the fields, each as a str: the start of every note
     cdef bytes plain_note  # the note that has only them
@@ -213,6 +215,8 @@ cdef CompiledType compile_type(object message_type):
     compiled.cls = message_type.cls
     compiled.field_names = message_type.field_names
     compiled.by_keyword = message_type.by_keyword
+    compiled.has_entries = message_type.has_entries
+    compiled.is_of_field = message_type.is_of_field
     compiled.has_own_fields = issubclass(message_type.cls, OwnFields)
     if compiled.field_names is None:
         compiled.members = message_type.cls._member_map_

@@ -5,6 +5,9 @@ is first missed, because then the names in them are defined. Only numpy is impor
 class is ever built.
 
 A tag that no class has stands for the one declared class of the same name: that class has moved to another module.
+
+The fields of a class with ``@message`` declare classes too. These are kept apart and searched last, because what
+release 0.4.0 has saved depends on the others alone: which class has moved, and the fingerprints of steps.
 """
 
 from __future__ import annotations
@@ -18,35 +21,27 @@ from typing import Any
 
 from zmqcluster.errors import EncodeError
 from zmqcluster.lazy_imports import import_all, import_common
-from zmqcluster.native.annotations import Scope, annotations_of, named_by, scope_of
+from zmqcluster.native.annotations import Scope
+from zmqcluster.native.declared_classes import DeclaredClasses
 from zmqcluster.native.extension_types import TO_PAYLOAD
 from zmqcluster.native.message_types import (
     MESSAGE_TYPES,
     MESSAGE_TYPES_BY_TAG,
+    UNREAD_MESSAGES,
     MessageType,
     register_declared,
     register_numpy,
 )
-from zmqcluster.native.newer_types import check_newer_type
+from zmqcluster.native.newer_types import check_newer_type, refuses_field_classes
 from zmqcluster.native.shapes.library_shape import LibraryShape
-from zmqcluster.native.shapes.model_shape import is_model
 from zmqcluster.native.shapes.numpy_shapes import NUMPY_PREFIX
 from zmqcluster.native.wire_names import wire_name
 
-__all__ = ["declare", "find_by_class", "find_by_name", "find_by_tag", "unknown_tag"]
-
-MOVED_MAX = 1_000
-# A field of one of their classes, such as BaseModel or Enum, does not declare all its subclasses.
-GENERAL = ("builtins", "typing", "abc", "enum", "collections", "pydantic.main", "pydantic.root_model", "zmqcluster")
+__all__ = ["check_field_class", "declare", "find_by_class", "find_by_name", "find_by_tag", "unknown_tag"]
 
 _lock = threading.RLock()
-_defined: list[tuple[Any, Scope, Container[str] | None]] = []  # the arguments of ``declare``
-_unread: list[tuple[Any, Scope, Scope]] = []  # an annotation, its scope, and the local names where it was written
-_declared: dict[type[Any], None] = {}
-_annotated: set[type[Any]] = set()  # also the general ones
-_undefined: set[str] = set()  # names in annotations that were not defined when these were read
-_open: list[tuple[Any, Scope, Scope]] = []  # the annotations with such names
-_moved: dict[str, type[Any]] = {}  # by an earlier tag
+_of_servers = DeclaredClasses(is_of_field=False)
+_of_messages = DeclaredClasses(is_of_field=True)
 
 
 def declare(defined: Any, local: Scope | None = None, names: Container[str] | None = None) -> None:
@@ -57,7 +52,7 @@ def declare(defined: Any, local: Scope | None = None, names: Container[str] | No
         names: of the annotations that count; by default all.
     """
     with _lock:
-        _defined.append((defined, local or {}, names))
+        _of_servers.declare(defined, local or {}, names)
 
 
 def find_by_class(cls: type[Any]) -> MessageType | None:
@@ -68,10 +63,9 @@ def find_by_class(cls: type[Any]) -> MessageType | None:
     with _lock:
         if cls.__module__ == "numpy":
             register_numpy()
-        _read()
-        if cls not in MESSAGE_TYPES and any(each in _declared or each.__name__ in _undefined for each in cls.__mro__):
-            _add(cls, {})
-            _read()
+        for classes in _in_order():
+            if cls not in MESSAGE_TYPES:
+                classes.reaches(cls)
     return MESSAGE_TYPES.get(cls)
 
 
@@ -83,13 +77,12 @@ def find_by_tag(tag: str) -> MessageType | None:
         if tag.startswith(NUMPY_PREFIX):
             with suppress(ImportError):  # ``unknown_tag`` reports it
                 register_numpy()
-        _read()
-        if tag not in MESSAGE_TYPES_BY_TAG and tag not in _moved and len(found := _candidates(tag)) == 1:
-            if len(_moved) >= MOVED_MAX:
-                _moved.clear()
-            _moved[tag] = found[0]
-        if tag not in MESSAGE_TYPES_BY_TAG and tag in _moved:
-            return MESSAGE_TYPES[_moved[tag]]
+        for classes in _in_order():
+            found = classes.find_by_tag(tag)
+            if found is not None:
+                return found
+            if classes.candidates(tag):  # several, and a later set must not choose among them
+                break
     if tag not in MESSAGE_TYPES_BY_TAG and (":" not in tag or tag.startswith("zmqcluster.")):
         import_common()  # what the program has not used of this package
         if tag not in MESSAGE_TYPES_BY_TAG:
@@ -100,8 +93,8 @@ def find_by_tag(tag: str) -> MessageType | None:
 def find_by_name(name: str) -> type[Any] | None:
     """Return the declared class with this bare name, if there is exactly one."""
     with _lock:
-        _read()
-        found = [cls for cls in _declared if cls.__name__ == name]
+        _of_servers.read()
+        found = [cls for cls in _of_servers.declared if cls.__name__ == name]
     return found[0] if len(found) == 1 else None
 
 
@@ -110,93 +103,26 @@ def unknown_tag(tag: str) -> str:
     if tag.startswith(NUMPY_PREFIX) and sys.modules.get("numpy") is None:
         return f"a {tag} needs numpy, which this node cannot import: pip install numpy"
     with _lock:
-        found = sorted(map(wire_name, _candidates(tag)))
+        found = sorted({wire_name(cls) for classes in _in_order() for cls in classes.candidates(tag)})
     if not found:
         return f"unknown tag {tag!r}"
     return f"unknown tag {tag!r}, which may be {' or '.join(found)}: give that class @zc.message(tag={tag!r})"
 
 
-def _read() -> None:
-    while _defined or _unread:
-        if not _unread:
-            defined, local, names = _defined.pop(0)
-            hints, scope = annotations_of(defined), scope_of(defined, local)
-            _unread.extend((hint, scope, local) for name, hint in hints.items() if names is None or name in names)
-            continue
-        hint, scope, local = entry = _unread.pop(0)
-        found = list(named_by(hint, scope))
-        for each in found:
-            if isinstance(each, str):
-                _undefined.add(each)
-            else:
-                _add(each, local)
-        if any(isinstance(each, str) for each in found):
-            _open.append(entry)
+def check_field_class(cls: type[Any]) -> None:
+    """Raise EncodeError within ``without_newer_types``, if only the fields of messages declare ``cls``."""
+    if refuses_field_classes():
+        with _lock:
+            if not _of_servers.reaches(cls):
+                raise EncodeError("message", f"a value of type {cls.__name__} is left out here")
 
 
-def _add(cls: type[Any], local: Scope) -> None:
-    is_general = cls.__module__ in GENERAL or cls.__module__.startswith(("zmqcluster.", "collections."))
-    if cls in _declared or cls in TO_PAYLOAD:
-        return
-    _annotated.add(cls)
-    is_registered = register_declared(cls)
-    if is_general and not cls.__module__.startswith("zmqcluster.demo") and "[" not in cls.__name__:
-        return
-    _declared[cls] = None
-    _moved.clear()
-    local = local if "<locals>" in cls.__qualname__ else {}
-    if is_registered or hasattr(cls, "__total__"):  # a TypedDict
-        for each in cls.__mro__:
-            if not each.__module__.startswith("pydantic."):
-                declare(each, local)
-    if is_model(cls):
-        generic = cls.__pydantic_generic_metadata__
-        hints = [generic["origin"], *generic["args"], *(field.annotation for field in cls.model_fields.values())]
-        _unread.extend((hint, scope_of(cls, local), local) for hint in hints)
-    if cls.__module__ == "pydantic.networks":  # before version 2.10 all its URLs were of these two classes
-        _unread.append(("Url | MultiHostUrl", vars(sys.modules["pydantic_core"]), {}))
-    for subclass in type.__subclasses__(cls):
-        _add(subclass, local)
-
-
-def _candidates(tag: str) -> list[type[Any]]:
-    """Return the declared classes that may have had this default tag."""
-    module, _, name = tag.partition(":")
-    if not name:
-        return []
-    _declare_late_classes()
-    there = _class_in(module, name)
-    if there is not None and there.__name__ in _undefined:
-        _add(there, {})
-        _read()
-    if tag in MESSAGE_TYPES_BY_TAG:
-        return [MESSAGE_TYPES_BY_TAG[tag].cls]
-    if there is not None:  # it has not moved, or its old module imports it
-        return [there] if there in _declared and there in MESSAGE_TYPES else []
-    return list(_named(name)) or list(_named(name.partition("[")[0]))  # Page[Item] is a Page
-
-
-def _declare_late_classes() -> None:
-    """Declare the subclasses, and the names in annotations, that were defined since these were read."""
-    _unread.extend(_open)
-    _open.clear()
-    for cls in list(_declared):
-        for subclass in type.__subclasses__(cls):
-            _add(subclass, {})
-    _read()
-
-
-def _class_in(module: str, name: str) -> type[Any] | None:
-    found: Any = sys.modules.get(module)
-    for part in name.split("."):
-        found = getattr(found, "__dict__", {}).get(part)
-    return found if isinstance(found, type) else None
-
-
-def _named(name: str) -> Iterator[type[Any]]:
-    for cls in _declared:
-        if cls.__qualname__ == name and (found := MESSAGE_TYPES_BY_TAG.get(wire_name(cls))) and found.cls is cls:
-            yield cls
+def _in_order() -> Iterator[DeclaredClasses]:
+    """Yield the sets of declared classes, in the order in which they are searched."""
+    yield _of_servers
+    while UNREAD_MESSAGES:
+        _of_messages.declare_fields(*UNREAD_MESSAGES.pop(0))
+    yield _of_messages
 
 
 def _bytearray_parts(value: bytearray) -> Sequence[object]:
@@ -205,8 +131,8 @@ def _bytearray_parts(value: bytearray) -> Sequence[object]:
         check_newer_type(value)
     except EncodeError:
         with _lock:
-            _read()
-            if bytearray not in _annotated:
+            _of_servers.read()
+            if bytearray not in _of_servers.annotated:
                 raise
     return (bytes(value),)
 

@@ -10,12 +10,13 @@ from __future__ import annotations
 import inspect
 import sys
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, fields, is_dataclass
+from dataclasses import dataclass, fields, is_dataclass, replace
 from enum import Enum, Flag
 from typing import Any, TypeVar, overload
 
 from zmqcluster import exits
 from zmqcluster.errors import ConfigError
+from zmqcluster.native.annotations import Scope, local_names
 from zmqcluster.native.notes import DETAIL, LAYOUT
 from zmqcluster.native.shapes.dataclass_shape import DataclassShape
 from zmqcluster.native.shapes.library_shape import COLLECTIONS, FACTORIES, library_shape
@@ -36,6 +37,7 @@ __all__ = [
     "register_signal",
     "register_stand_in",
     "register_str",
+    "with_entries",
 ]
 
 T = TypeVar("T")
@@ -53,6 +55,8 @@ class MessageType:
     by_keyword: bool = False  # the fields are not the first positional parameters of the class
     shape: Shape | None = None  # of a program's class. The fields of the package's own are frozen, and have no notes
     is_declared: bool = False  # by an annotation alone
+    is_of_field: bool = False  # that annotation was reached through the fields of a class with ``@message``
+    has_entries: bool = False  # see ``with_entries``
 
     def build(self, values: Sequence[object]) -> object:
         """Return the value with these fields, by position. The ``__init__`` of a class without a shape checks them."""
@@ -107,12 +111,15 @@ MESSAGE_TYPES_BY_TAG: dict[str, MessageType] = {}
 COMPILED_TYPES: dict[type, object] = {}  # the caches of the compiled codec
 COMPILED_TYPES_BY_TAG: dict[str, object] = {}
 STR_TYPES: set[type] = set()
+# The program's classes with ``@message`` whose annotations declarations.py has yet to read, with their local names.
+UNREAD_MESSAGES: list[tuple[type, Scope]] = []
 
 
 def register_message(cls: type[T], tag: str | None = None) -> type[T]:
     """Register ``cls``, so that its values can be sent: a dataclass, a pydantic model, a NamedTuple or an enum.
 
-    A class that the annotation of a durable attribute or a typed method names needs no registration. Returns ``cls``.
+    A class needs no registration if the annotation of a durable attribute, of a typed method, or of a field of a
+    registered class names it. Returns ``cls``.
 
     Args:
         cls: this class only; subclasses need a registration of their own.
@@ -133,10 +140,21 @@ def register_message(cls: type[T], tag: str | None = None) -> type[T]:
         raise ConfigError(f"{cls!r} is registered already, as {known.tag!r}")
     _check_free(chosen, cls)
     _enter(message_type)
+    if message_type.shape is not None:
+        UNREAD_MESSAGES.append((cls, local_names(cls)))
     return cls
 
 
-def register_declared(cls: type) -> bool:
+def with_entries(cls: type[T]) -> type[T]:
+    """Decorator of a message of this package whose last field is a list of tuples that hold the program's values.
+
+    An element of such a tuple that the receiver cannot decode arrives as ``Undecoded``, and the rest arrives intact.
+    """
+    _enter(replace(MESSAGE_TYPES[cls], has_entries=True))
+    return cls
+
+
+def register_declared(cls: type, *, is_of_field: bool = False) -> bool:
     """Register a class that an annotation names, unless it is registered. Return whether its values can be sent."""
     if cls not in MESSAGE_TYPES and cls not in STR_TYPES:
         message_type = _message_type(cls, wire_name(cls), True)
@@ -144,7 +162,7 @@ def register_declared(cls: type) -> bool:
             return False
         holder = MESSAGE_TYPES_BY_TAG.get(message_type.tag)
         if holder is None or holder.is_declared or _is_same_definition(holder.cls, cls):
-            _enter(message_type)
+            _enter(replace(message_type, is_of_field=is_of_field))
     return cls in MESSAGE_TYPES
 
 

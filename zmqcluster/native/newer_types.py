@@ -1,9 +1,11 @@
-"""The types that release 0.3.0 cannot encode: numpy's, a memoryview, and a bytearray that no annotation declares.
+"""The types that an earlier release cannot encode. Some values are still encoded without them.
 
-Some values are still encoded without them:
+*Buffers* are numpy's types, a memoryview, and a bytearray that no annotation declares: release 0.3.0 lacks them.
+*Field classes* are declared only through the fields of a class with ``@message``: release 0.4.0 lacks them.
 
-- an attribute that may be left out, so that a program does not begin to send and save its caches;
-- the arguments of a step, so that a job finds the same fingerprints after an upgrade or a rollback.
+- An attribute that may be left out is encoded without buffers, so that a program does not begin to save its caches.
+- The arguments of a step are encoded without both, so that a job finds the same fingerprints after an upgrade or a
+  rollback.
 """
 
 from __future__ import annotations
@@ -14,30 +16,48 @@ from typing import TypeVar, TypeVarTuple
 
 from zmqcluster.errors import EncodeError
 
-__all__ = ["check_newer_type", "without_newer_types"]
+__all__ = ["IS_BUFFER", "check_newer_type", "refuses_field_classes", "without_buffers", "without_newer_types"]
 
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
 
+IS_BUFFER = "it holds a value of numpy or a buffer, which counts as a cache there"
+
 
 class _Mode(threading.local):
-    refuses = False
+    refuses_buffers = False
+    refuses_field_classes = False
 
 
 _mode = _Mode()
 
 
-def without_newer_types(function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
-    """Call ``function``. Until it returns, the encoder raises EncodeError for a newer type in this thread."""
-    before = _mode.refuses
-    _mode.refuses = True
+def without_buffers(function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+    """Call ``function``. Until it returns, the encoder raises EncodeError for a buffer in this thread."""
+    before = _mode.refuses_buffers
+    _mode.refuses_buffers = True
     try:
         return function(*arguments)
     finally:
-        _mode.refuses = before
+        _mode.refuses_buffers = before
+
+
+def without_newer_types(function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+    """As ``without_buffers``, and the encoder refuses field classes too."""
+    before = _mode.refuses_field_classes
+    _mode.refuses_field_classes = True
+    try:
+        return without_buffers(function, *arguments)
+    finally:
+        _mode.refuses_field_classes = before
+
+
+def refuses_field_classes() -> bool:
+    """Whether this thread is within ``without_newer_types``."""
+    return _mode.refuses_field_classes
 
 
 def check_newer_type(value: object) -> None:
-    """Raise EncodeError within ``without_newer_types``. Called before a value of such a type is encoded."""
-    if _mode.refuses:
-        raise EncodeError("message", f"a value of type {type(value).__name__} is left out here")
+    """Raise EncodeError within ``without_buffers``. Called before the buffer ``value`` is encoded."""
+    if _mode.refuses_buffers:
+        raise EncodeError(type(value).__name__, IS_BUFFER)

@@ -28,6 +28,7 @@ from zmqcluster.core import Addressed, Behaviour, Call, call, caller, cast, chec
 from zmqcluster.errors import ConfigError, NotRegistered, Refusal, ServerExited, UsageError
 from zmqcluster.exits import Normal
 from zmqcluster.ids import Pid, Ref
+from zmqcluster.native.annotations import local_names
 from zmqcluster.otp.server.attributes import attributes_of
 from zmqcluster.otp.server.callback_arguments import Undelivered
 from zmqcluster.otp.server.callbacks import apply_action, behaviour_of, end_with_error
@@ -39,7 +40,6 @@ from zmqcluster.otp.server.server_classes import (
     check_methods,
     check_settings,
     declare_methods,
-    local_names,
     misspelt,
     register_server_class,
 )

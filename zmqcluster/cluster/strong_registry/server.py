@@ -29,11 +29,12 @@ from zmqcluster.cluster.strong_registry.protocol.claims import LeaseEnding, Name
 from zmqcluster.cluster.strong_registry.protocol.held_names import OF_STRONG_NAMES, HeldNames
 from zmqcluster.cluster.strong_registry.protocol.lease_limits import LeaseLimits
 from zmqcluster.cluster.strong_registry.protocol.lease_messages import BATCH_MAX, LeaseBatch
+from zmqcluster.cluster.strong_registry.protocol.lock_names import user_key
 from zmqcluster.cluster.strong_registry.protocol.strong_names import OtherVoters, StrongNames
 from zmqcluster.cluster.strong_registry.protocol.voter import HeartbeatCounted, LeaseStarted, LeaseTooLong
 from zmqcluster.cluster.strong_registry.thread_lease import ThreadLease
 from zmqcluster.core import NoReply, message
-from zmqcluster.errors import NoProcessError, Refusal, UsageError
+from zmqcluster.errors import DecodeError, NoProcessError, Refusal, UsageError
 from zmqcluster.etcd.settings import Etcd
 from zmqcluster.exits import is_expected
 from zmqcluster.ids import Pid
@@ -138,6 +139,7 @@ class StrongRegistryServer(MapReplica):
     @call
     def register(self, name: Key, pid: Pid, value: Any, waits: bool, within_ms: int | None, ticket: Ticket) -> NoReply:
         """Register ``pid``, a process of this node; the reply is its fencing token."""
+        _check_name(name)
         until_ms = None if waits and within_ms is None else self._until_ms(within_ms)
         self._request_for(
             pid,
@@ -178,6 +180,7 @@ class StrongRegistryServer(MapReplica):
     @call
     def unregister(self, name: Key, pid: Pid) -> NoReply:
         """Release ``name``; the reply comes when others can have it."""
+        _check_name(name)
         self._held.remove_name(name, pid)
         caller, until_ms = core.caller(), self._until_ms(None)
         self._request(lambda: self._strong.unregister(caller, name, pid, self.now_ms(), until_ms))
@@ -437,3 +440,11 @@ class StrongRegistryServer(MapReplica):
         self._is_recount_due = False
         if running_replica(self._node.scheduler, self._name) is self:
             self._lease.recount_lenders()
+
+
+def _check_name(name: Key) -> None:
+    """Refuse a name that this node cannot decode. Another node may request one for a process of this node."""
+    try:
+        user_key(name)
+    except DecodeError as error:
+        raise Refusal(error) from None

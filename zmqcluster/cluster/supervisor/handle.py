@@ -177,7 +177,8 @@ class ClusterSupervisor:
         if max_children is not None and (type(max_children) is not int or max_children < 0):
             raise ConfigError(f"{self!r}: max_children is None or an int of at least 0, not {max_children!r}")
         check_backoff(backoff)
-        profile = HostProfile(tuple(sorted(set(names))), weight)
+        texts = {str.__str__(each) for each in names}  # another node may lack the member of a StrEnum
+        profile = HostProfile(tuple(sorted(texts)), weight)
         self._host = HostOptions(hosts, profile, redistribute, max_children, backoff)
 
     @property

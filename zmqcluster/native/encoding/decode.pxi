@@ -430,7 +430,37 @@ cdef object get_message(Cursor* payload, const char* start, int code, int depth)
         return get_own_fields(payload, start, compiled, depth + 1)
     if compiled.shape is not None:
         return build_message(payload, start, compiled, get_fields(payload, compiled, count - 1, depth + 1))
+    if compiled.has_entries:
+        return build_message(payload, start, compiled, get_fields_and_entries(payload, count - 1, depth + 1))
     return build_message(payload, start, compiled, get_parts(payload, count - 1, depth + 1))
+
+
+cdef tuple get_fields_and_entries(Cursor* payload, size_t count, int depth):
+    """``get_parts`` for a class whose last field is a list of entries: see ``with_entries`` in message_types.py."""
+    cdef tuple fields = get_parts(payload, count - 1, depth)
+    cdef size_t entries_count, _
+    check_nesting(payload, payload.at, depth)
+    entries_count = get_count(payload)
+    return fields + ([get_entry(payload, depth + 1) for _ in range(entries_count)],)
+
+
+cdef tuple get_entry(Cursor* cursor, int depth):
+    """Read a value that must be a tuple. An element that cannot be decoded becomes an Undecoded."""
+    cdef const char* start = cursor.at
+    cdef Cursor payload
+    cdef size_t count, i
+    if get_extension_header(cursor, &payload) != 1:
+        raise_decode_error(cursor, start, "not a tuple")
+    check_nesting(cursor, start, depth)
+    count = get_count(&payload)
+    cdef tuple entry = PyTuple_New(count)
+    for i in range(count):
+        part = get_or_skip(&payload, depth + 1)
+        Py_INCREF(part)
+        PyTuple_SET_ITEM(entry, i, part)
+    if payload.at != payload.end:
+        raise_decode_error(cursor, start, f"{payload.end - payload.at} bytes too many in extension 1")
+    return entry
 
 
 cdef int raise_wrong_count(Cursor* payload, const char* start, CompiledType compiled, Py_ssize_t count) except -1:

@@ -514,6 +514,8 @@ cdef bytes message_header(str tag, int parts):
 
 cdef int put_message(Buffer* buffer, object value, CompiledType compiled, int depth) except -1:
     check_depth(depth)
+    if compiled.is_of_field:
+        check_field_class(compiled.cls)
     if compiled.shape is not None:
         return put_shaped(buffer, value, compiled, depth)
     if compiled.field_names is None:

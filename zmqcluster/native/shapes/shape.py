@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
 from zmqcluster.errors import DecodeError, EncodeError, FrameTooLarge
-from zmqcluster.native.newer_types import without_newer_types
+from zmqcluster.native.newer_types import IS_BUFFER, refuses_field_classes, without_buffers
 from zmqcluster.native.notes import DETAIL, ESSENTIAL, LAYOUT, Undecoded, warn_once
 
 __all__ = ["MISSING", "PARTIAL", "EncodePart", "FieldError", "Shape", "is_partial", "not_set"]
@@ -24,6 +24,7 @@ __all__ = ["MISSING", "PARTIAL", "EncodePart", "FieldError", "Shape", "is_partia
 MISSING: Final[Any] = object()
 PARTIAL = "#partial"  # an attribute was left out, because it cannot be encoded
 OPTIONAL_DEPTH_MAX = 4  # of attributes that may be left out, within each other: more are a cycle, as of parent links
+REPORTED_MAX = 100  # attributes of one class that the log names as left out
 IMMUTABLE = frozenset((type(None), bool, int, float, str, bytes))
 SIMPLE_TYPES = {"str": (str,), "bytes": (bytes,), "bool": (bool, int), "int": (int, float), "float": (int, float)}
 
@@ -69,6 +70,7 @@ class Shape:
         self.all_names = frozenset((*names, *all_names))
         self.rank = ESSENTIAL  # the lowest of its notes
         self.kept: dict[int, dict[str, object]] = {}  # by the id of a value: its fields that this class does not have
+        self._reported: set[str] = set()
 
     # --- what a subclass knows of its kind of classes
 
@@ -118,11 +120,33 @@ class Shape:
         is_layout = not (required or kept) and all(self.is_default(name, part) for name, part in optional.items())
         found = {**required, **(kept or {})}
         for name, part in optional.items():
-            if (encodable := _encodable(part, encode_part, depth)) is MISSING:
+            try:
+                found[name] = _encoded(part, encode_part, depth)
+            except EncodeError as error:
                 found[PARTIAL] = True
-            else:
-                found[name] = encodable
+                self._report_left_out(name, error.problem)
         return max(self.rank, LAYOUT if is_layout else DETAIL), [each for pair in found.items() for each in pair]
+
+    def _report_left_out(self, name: str, problem: str) -> None:
+        """Warn once that an optional part is not encoded."""
+        if name in self._reported or len(self._reported) >= REPORTED_MAX:
+            return
+        if refuses_field_classes():  # a fingerprint is computed: nothing is sent or saved
+            return
+        is_derived = name.startswith(".") and name[1:] in self.derived_names
+        if is_derived and problem != IS_BUFFER:  # such as a lock, which the receiver makes again
+            return
+        self._reported.add(name)
+        text = f"{self._place(name)} is left out when its object is saved or sent to another node: {problem}"
+        if problem == IS_BUFFER and name in self.all_names:
+            text += ". To keep it, remove compare=False, and give the class eq=False or its own __eq__"
+        elif problem == IS_BUFFER:
+            text += ". To keep it, make it a field"
+        warn_once(text)
+
+    def _place(self, name: str) -> str:
+        escaped = repr(name.removeprefix("."))[1:-1]  # it may come from a peer
+        return f"{self.cls.__qualname__}.{escaped:.80}"
 
     # --- decoding
 
@@ -139,11 +163,16 @@ class Shape:
             if name in self.all_names:
                 if type(part) is Undecoded:
                     self._check_optional(name, part)
+                    self._report_undecoded(name, part)
                     others[PARTIAL] = True
                 else:
                     fields[name] = part
             elif name[:1] in (".", "#"):
-                others[PARTIAL if type(part) is Undecoded else name] = part
+                if type(part) is Undecoded:
+                    self._report_undecoded(name, part)
+                    others[PARTIAL] = True
+                else:
+                    others[name] = part
             else:
                 (fields if self.takes_unknown() and type(part) is not Undecoded else unknown)[name] = part
         is_complete = self._check_missing(fields)
@@ -197,6 +226,11 @@ class Shape:
         if name in self.names or not self.has_default(name):
             raise DecodeError(part.error.offset, f"{part.error.problem}, in {self.cls.__qualname__}.{name}")
 
+    def _report_undecoded(self, name: str, part: Undecoded) -> None:
+        assert part.error is not None
+        problem = part.error.problem
+        warn_once(f"{self._place(name)} of a sent or saved value cannot be decoded, and is left out: {problem:.300}")
+
     def _check_types(self, fields: dict[str, Any]) -> None:
         """Raise FieldError if the types show that a new field is not the last one."""
         for name, part in fields.items():
@@ -221,8 +255,8 @@ class Shape:
             warn_once(f"{self.cls.__qualname__} has no field {name!r:.80}, which a sent or saved value has: {fate}")
 
 
-def _encodable(part: object, encode_part: EncodePart, depth: int) -> object:
-    """Return ``part``, or its bytes; MISSING if it cannot be encoded, or needs one of newer_types.py."""
+def _encoded(part: object, encode_part: EncodePart, depth: int) -> object:
+    """Return ``part``, or its bytes. Raises EncodeError, also for the buffers of newer_types.py."""
     if type(part) in IMMUTABLE and type(part) is not str:
         return part
     level: int = getattr(_nesting, "level", 0)
@@ -230,12 +264,13 @@ def _encodable(part: object, encode_part: EncodePart, depth: int) -> object:
         raise _Cycle
     _nesting.level = level + 1
     try:
-        return Undecoded(without_newer_types(encode_part, part, depth))
-    except (EncodeError, FrameTooLarge):
-        return MISSING
+        return Undecoded(without_buffers(encode_part, part, depth))
+    except FrameTooLarge:
+        raise EncodeError("message", "it is too large") from None
     except _Cycle:
         if level:
             raise
-        return MISSING
+        problem = f"it is part of a cycle, or of more than {OPTIONAL_DEPTH_MAX} such attributes within each other"
+        raise EncodeError("message", problem) from None
     finally:
         _nesting.level = level

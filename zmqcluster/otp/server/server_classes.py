@@ -7,7 +7,6 @@ or first used, so that it cannot crash a server later.
 from __future__ import annotations
 
 import inspect
-import sys
 from collections.abc import Iterable
 from difflib import get_close_matches
 from functools import lru_cache
@@ -25,7 +24,6 @@ __all__ = [
     "check_methods",
     "check_settings",
     "declare_methods",
-    "local_names",
     "misspelt",
     "register_server_class",
     "resolve_server",
@@ -47,16 +45,6 @@ def resolve_server(name: str) -> type[Any]:
         return _servers[name]
     except KeyError:
         raise ConfigError(f"no server class {name!r}: every program that runs it must import its module") from None
-
-
-def local_names(cls: type[Any]) -> Scope:
-    """Return the types among the local names of the function that defines ``cls``, while it does."""
-    function = cls.__qualname__.rpartition(".<locals>.")[0]
-    frame = sys._getframe() if function else None
-    while frame is not None and frame.f_code.co_qualname != function:
-        frame = frame.f_back
-    found = {} if frame is None else frame.f_locals
-    return {name: each for name, each in found.items() if isinstance(each, type) or get_args(each)}
 
 
 def declare_methods(cls: type[Any], local: Scope) -> None:

@@ -11,6 +11,8 @@ from libc.stdint cimport uint64_t
 
 from zmqcluster.native.hash_ring cimport key_hash
 
+from zmqcluster.native import notes
+
 __all__ = ["ChecksummedEntries", "gc_untrack"]
 
 cdef extern from "Python.h":
@@ -19,7 +21,10 @@ cdef extern from "Python.h":
 
 cdef enum:
     KEY = 0
+    VALUE = 2
     TIME = 3
+
+cdef object Undecoded = notes.Undecoded
 
 
 def gc_untrack(container):
@@ -32,20 +37,26 @@ cdef class ChecksummedEntries:
     """Entries by key, with a checksum: the sum of their hashes, which does not depend on the order of changes.
 
     The hash of an entry is that of its key and its time, which also identifies its pid and value.
+    ``undecoded`` has the keys of the undecoded entries: see undecoded_entries.py.
     """
 
     def __init__(self):
         self.by_key = {}
+        self.undecoded = {}
 
     @property
     def checksum(self):
         return self.sum
 
     def apply(self, list changes not None):
-        """Put or drop entries."""
+        """Put or drop entries of another node."""
         cdef tuple change
         for change in changes:
             self.apply_one(change)
+            if len(change) > VALUE and type(change[VALUE]) is Undecoded:
+                self.undecoded[change[KEY]] = None
+            elif self.undecoded:
+                self.undecoded.pop(change[KEY], None)
 
     cpdef apply_one(self, tuple change):
         """Put or drop one entry."""

@@ -32,7 +32,7 @@ from zmqcluster.protocol.backlog import STEP_ITEMS_MAX, Backlog
 from zmqcluster.protocol.effects import Broadcast, Effect, Emit, ReplicaJoined, Send
 from zmqcluster.protocol.replication.change_stream import ChangeStream
 from zmqcluster.protocol.replication.digest_schedule import DigestSchedule
-from zmqcluster.protocol.replication.entries import ENTRY_FIELDS, KEY, PID, RANK, TIME, Change, Entry
+from zmqcluster.protocol.replication.entries import ENTRY_FIELDS, KEY, PID, RANK, TIME, VALUE, Change, Entry
 from zmqcluster.protocol.replication.keys import Key
 from zmqcluster.protocol.replication.parts import Answer, Parts
 from zmqcluster.protocol.replication.reader_window import share_bytes
@@ -46,6 +46,7 @@ from zmqcluster.protocol.replication.replication_messages import (
     StreamSnapshot,
 )
 from zmqcluster.protocol.replication.stream_copy import StreamCopy
+from zmqcluster.protocol.replication.undecoded_entries import EntryUndecoded, as_undecoded, decode_again, decode_problem
 
 __all__ = ["DIGEST_MS", "SUCCESSOR_MS", "ReplicatedMap"]
 
@@ -85,7 +86,11 @@ class ReplicatedMap:
         self._now_ms = 0
 
     def parse(self, key: Key) -> Any:
-        """Return what ``key`` stands for. Raises DecodeError or TypeError if a peer sent an invalid one."""
+        """Return what ``key`` stands for.
+
+        Raises:
+            DecodeError: this node cannot decode the program's part of it. Any other error means that it is invalid.
+        """
         return key if isinstance(key, str) else decode(key)
 
     def is_entry(self, entry: Entry) -> bool:
@@ -93,7 +98,7 @@ class ReplicatedMap:
         return type(entry[PID]) is Pid and type(entry[TIME]) is int and type(entry[RANK]) is int
 
     def merge(self, copy: StreamCopy, changes: list[Change], *, of_node: bool = False) -> list[Effect]:
-        """Handle ``changes`` that were applied to ``copy``, in their order.
+        """Handle ``changes`` that were applied to ``copy``, in their order. Only one that ``is_visible`` is shown.
 
         Args:
             of_node: whether they are unordered, because all entries of the node arrived, left, or were resent.
@@ -225,14 +230,16 @@ class ReplicatedMap:
         self._now_ms = now_ms
         match message:
             case StreamDelta():
-                return self._keep_up(self._on_delta(peer, message, now_ms))
+                reports = self._admit(peer, message.changes)
+                return reports + self._keep_up(self._on_delta(peer, message, now_ms))
             case StreamDigest():
                 self._digest_received_ms[peer] = now_ms
                 return self._on_digest(peer, message, now_ms)
             case StreamHello():
                 return self._on_hello(peer, message)
             case StreamSnapshot():
-                return self._keep_up(self._on_snapshot(peer, message, now_ms))
+                reports = self._admit(peer, message.entries)
+                return reports + self._keep_up(self._on_snapshot(peer, message, now_ms))
             case StreamFetch():
                 return self._on_fetch(peer, message, now_ms)
             case ReadMark():
@@ -252,7 +259,15 @@ class ReplicatedMap:
         # With unsent changes, the copies would fetch them as if they were lost.
         if not self.has_unsent and self.digests.is_due(digest := self._own.digest()):
             published.append(Broadcast(digest))
-        return [*dropped, *published, *self._fetch_without_digests(now_ms)]
+        return [*dropped, *published, *self._fetch_without_digests(now_ms), *self._merge_decodable()]
+
+    def _merge_decodable(self) -> list[Effect]:
+        """Merge the undecoded entries whose classes the program has defined in the meantime."""
+        effects: list[Effect] = []
+        for copy in self._copies.values():
+            if copy.entries.undecoded:
+                effects += self.backlog.do(decode_again(copy.entries, self.parse), partial(self.merge, copy))
+        return effects
 
     def _fetch_without_digests(self, now_ms: int) -> list[Effect]:
         missed_ms, received = MISSED_DIGESTS * self._digest_ms, self._digest_received_ms
@@ -293,17 +308,27 @@ class ReplicatedMap:
         if (answer := self._answers.pop(peer, None)) is not None:
             answer.cancel()
 
-    def _check(self, changes: list[Change]) -> None:
-        """Raise if any change is invalid, before any is applied: applied changes cannot be undone."""
-        for change in changes:
-            self.parse(change[KEY])
+    def _admit(self, peer: str, changes: list[Change]) -> list[Effect]:
+        """Mark the undecoded entries in ``changes``, in place; return an event for each.
+
+        Raises if any change is invalid, before any is applied: applied changes cannot be undone.
+        """
+        reports: list[Effect] = []
+        for position, change in enumerate(changes):
             if type(change) is not tuple or (
                 len(change) != 1 and not (len(change) == ENTRY_FIELDS and self.is_entry(change))
             ):
                 raise RemoteProtocolError(f"{change!r:.200} is not an entry")
+            if len(change) == 1:
+                decode_problem(change[KEY], None, self.parse)  # raises for an invalid key
+                continue
+            problem = decode_problem(change[KEY], change[VALUE], self.parse)
+            if problem is not None:
+                changes[position] = as_undecoded(change)
+                reports.append(Emit(EntryUndecoded(peer, problem)))
+        return reports
 
     def _on_snapshot(self, peer: str, snapshot: StreamSnapshot, now_ms: int) -> list[Effect]:
-        self._check(snapshot.entries)
         copy = self._copies.get(peer)
         if copy is None:
             copy = self._copies[peer] = StreamCopy(snapshot.stream)
@@ -325,7 +350,6 @@ class ReplicatedMap:
         copy = self._copies.get(peer)
         if copy is None or copy.pid != delta.stream:
             return []
-        self._check(delta.changes)
         changes = copy.apply(delta)
         if changes is None:
             return self._fetch(peer, copy, now_ms)

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from zmqcluster.core import message
 from zmqcluster.ids import Pid
+from zmqcluster.native.message_types import with_entries
 from zmqcluster.protocol.replication.entries import Change
 
 __all__ = [
@@ -32,6 +33,7 @@ class StreamHello:
     stream: Pid
 
 
+@with_entries
 @message(tag="stream.snapshot")
 @dataclass(frozen=True, slots=True)
 class StreamSnapshot:
@@ -44,6 +46,7 @@ class StreamSnapshot:
     entries: list[Change]
 
 
+@with_entries
 @message(tag="stream.delta")
 @dataclass(frozen=True, slots=True)
 class StreamDelta:
@@ -89,6 +92,7 @@ class MarkReached(NamedTuple):
     answered_bytes: int
 
 
+@with_entries
 @message(tag="registry.values")
 @dataclass(frozen=True, slots=True)
 class ValuesUpdate:

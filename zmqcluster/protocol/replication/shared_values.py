@@ -5,6 +5,7 @@
 
 Invariant: for each key every replica has the greatest (time, node) that it was sent, in whatever order. A deletion is
 kept as long as the registry runs, because a node that was partitioned would otherwise bring the old value back.
+A value that this node cannot decode counts as missing here, and is passed on to other nodes as it came.
 """
 
 from __future__ import annotations
@@ -14,10 +15,12 @@ from itertools import islice
 from typing import Any
 
 from zmqcluster.core import decode, message_bytes
-from zmqcluster.errors import RemoteProtocolError
+from zmqcluster.errors import DecodeError, RemoteProtocolError
+from zmqcluster.native.notes import Undecoded
 from zmqcluster.protocol.replication.hybrid_clock import HybridClock
-from zmqcluster.protocol.replication.keys import Key, encode_key
+from zmqcluster.protocol.replication.keys import Key, decode_key, encode_key
 from zmqcluster.protocol.replication.replication_messages import SharedValue, ValuesUpdate
+from zmqcluster.protocol.replication.undecoded_entries import decode_problem
 from zmqcluster.protocol.transfer import Transfer, count_for_part
 
 __all__ = ["SharedValues", "UnsentValues"]
@@ -38,7 +41,14 @@ class SharedValues:
 
     def get(self, key: Key, default: Any) -> Any:
         value = self.by_key.get(key, ())
-        return value[3] if len(value) > 3 else default
+        if len(value) <= 3:
+            return default
+        if type(value[3]) is not Undecoded:
+            return value[3]
+        try:
+            return decode(value[3].content)  # the program may have imported its class since
+        except DecodeError:  # it was logged when it arrived
+            return default
 
     def set_first(self, values: Mapping[Any, Any]) -> None:
         """Set the initial values, which any write replaces. Every node sets them, so nothing is sent."""
@@ -57,18 +67,27 @@ class SharedValues:
         written, self._written = self._written, []
         return written
 
-    def receive(self, values: list[SharedValue], now_ms: int) -> None:
-        """Merge the values of another node. Raises RemoteProtocolError or DecodeError if one is invalid."""
+    def receive(self, values: list[SharedValue], now_ms: int) -> list[str]:
+        """Merge the values of another node; return the problem of each that cannot be decoded.
+
+        Raises:
+            RemoteProtocolError: one is invalid.
+        """
+        problems: list[str] = []
         for value in values:
             match value:
-                case (str() | bytes() as key, int(), str()) | (str() | bytes() as key, int(), str(), _):
-                    if isinstance(key, bytes):
-                        decode(key)
+                case (str() | bytes(), int(), str()):
+                    pass
+                case (str() | bytes() as key, int(), str(), content):
+                    problem = decode_problem(key, content, decode_key)
+                    if problem is not None:
+                        problems.append(problem)
                 case _:
                     raise RemoteProtocolError(f"{value!r:.200} is not a shared value")
         for value in values:
             self._clock.observe(value[1], now_ms)
             self._keep(value)
+        return problems
 
     def _keep(self, value: SharedValue) -> None:
         known = self.by_key.get(value[0])

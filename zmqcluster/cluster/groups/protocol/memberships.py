@@ -19,7 +19,7 @@ from typing import Any, cast
 from zmqcluster.cluster.groups.protocol.group_monitors import GroupMonitors, MembershipChange
 from zmqcluster.cluster.groups.protocol.picker import Candidates, NodeProfile, Picker
 from zmqcluster.core import decode, encode
-from zmqcluster.errors import RemoteProtocolError
+from zmqcluster.errors import DecodeError, RemoteProtocolError
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.protocol.effects import Effect
 from zmqcluster.protocol.replication.checksummed_entries import gc_untrack
@@ -27,6 +27,7 @@ from zmqcluster.protocol.replication.entries import KEY, PID, VALUE, Change, Ent
 from zmqcluster.protocol.replication.keys import Key, decode_key, encode_key
 from zmqcluster.protocol.replication.replicated_map import DIGEST_MS, ReplicatedMap
 from zmqcluster.protocol.replication.stream_copy import StreamCopy
+from zmqcluster.protocol.replication.undecoded_entries import is_visible
 
 __all__ = ["Memberships", "NodeMembers"]
 
@@ -57,8 +58,12 @@ class Memberships(ReplicatedMap):
         self.picker = Picker(me)
         self._time = 0  # of the last write
 
-    def parse(self, key: Key) -> tuple[Key, int]:
-        return _group_and_id(key)
+    def parse(self, key: Key) -> tuple[Any, int]:
+        try:
+            name, pid_id = _group_and_id(key)
+        except DecodeError as error:  # the pair itself has none of the program's classes
+            raise RemoteProtocolError(f"{key!r:.200} is not a membership") from error
+        return decode_key(name), pid_id
 
     def is_entry(self, entry: Entry) -> bool:
         return super().is_entry(entry) and type(entry[VALUE]) is int
@@ -174,7 +179,12 @@ class Memberships(ReplicatedMap):
         differences: list[MembershipChange] = []
         for change in changes:
             name, pid_id = _group_and_id(change[KEY])
-            pid, count = (change[PID], change[VALUE]) if len(change) > 1 else (Pid(node, incarnation, pid_id), 0)
+            if is_visible(change):
+                pid = change[PID]
+                count = change[VALUE]
+            else:
+                pid = Pid(node, incarnation, pid_id)
+                count = 0
             differences.append((name, pid, self._set_count(name, pid, count)))
         return differences
 

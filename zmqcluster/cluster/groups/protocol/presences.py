@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from typing import Any, cast
 
 from zmqcluster.core import decode, encode, message
-from zmqcluster.errors import AlreadyTracked, NotTracked
+from zmqcluster.errors import AlreadyTracked, DecodeError, NotTracked
 from zmqcluster.ids import Pid
 from zmqcluster.protocol.effects import Effect, Emit
 from zmqcluster.protocol.replication.checksummed_entries import gc_untrack
@@ -28,6 +28,7 @@ from zmqcluster.protocol.replication.entries import KEY, PID, TIME, VALUE, Chang
 from zmqcluster.protocol.replication.keys import Key
 from zmqcluster.protocol.replication.replicated_map import DIGEST_MS, ReplicatedMap
 from zmqcluster.protocol.replication.stream_copy import StreamCopy
+from zmqcluster.protocol.replication.undecoded_entries import is_visible
 
 __all__ = ["PresenceDiff", "Presences", "Tracked"]
 
@@ -154,8 +155,11 @@ class Presences(ReplicatedMap):
     def merge(self, copy: StreamCopy, changes: list[Change], *, of_node: bool = False) -> list[Effect]:
         node, incarnation, diffs = copy.pid.node, copy.pid.incarnation, DiffBuilder()
         for change in changes:
-            topic, key, pid_id = _decoded_name(change[KEY])
-            if len(change) == 1:
+            try:
+                topic, key, pid_id = _decoded_name(change[KEY])
+            except DecodeError:  # such as a member of a StrEnum: it was reported, and has never entered the view
+                continue
+            if not is_visible(change):
                 self._update_view(topic, key, Pid(node, incarnation, pid_id), None, diffs)
             else:
                 tracked = Tracked(change[PID], change[VALUE], change[TIME])

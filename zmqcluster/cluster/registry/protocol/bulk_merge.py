@@ -7,6 +7,7 @@ Compiled: as plain Python, ``names.join_100k_ms`` takes 28 % longer.
 from __future__ import annotations
 
 from zmqcluster.ids import Pid
+from zmqcluster.native.notes import Undecoded
 from zmqcluster.protocol.replication.entries import ENTRY_FIELDS, KEY, TIME, Change, Entry
 from zmqcluster.protocol.replication.keys import Key
 
@@ -19,8 +20,8 @@ def are_plain(changes: list[Change]) -> bool:
         if type(change) is not tuple or not change or type(change[KEY]) is not str:
             return False
         if len(change) == ENTRY_FIELDS:
-            _, pid, _, time, rank = change
-            if type(pid) is not Pid or type(time) is not int or type(rank) is not int:
+            _, pid, value, time, rank = change
+            if type(pid) is not Pid or type(time) is not int or type(rank) is not int or type(value) is Undecoded:
                 return False
         elif len(change) != 1:
             return False

@@ -7,7 +7,7 @@ from zmqcluster.protocol.replication.change_stream cimport ChangeStream
 @cython.final
 cdef class Registrar:
     cdef ChangeStream _own
-    cdef dict _view, _awaited
+    cdef dict _view, _hidden, _awaited
     cdef object _clock, _is_alive, _register_now
     cdef bint _has_listeners
     cdef int _count

@@ -26,7 +26,7 @@ class Registrar:
     All other cases go to ``register_now``. So does the first registration after a flush, which reads the clock.
 
     Args:
-        own, view, awaited, clock, has_listeners: the attributes of the registry's ``UniqueNames``.
+        own, view, hidden, awaited, clock, has_listeners: the attributes of the registry's ``UniqueNames``.
         is_alive: whether a process of this node is alive.
         register_now: called with the key, the rank, the process and the value.
     """
@@ -35,6 +35,7 @@ class Registrar:
         self,
         own: ChangeStream,
         view: dict[Key, Entry],
+        hidden: dict[Key, Entry],
         awaited: dict[Key, list[Any]],
         clock: HybridClock,
         has_listeners: bool,
@@ -43,6 +44,7 @@ class Registrar:
     ) -> None:
         self._own, self._view, self._awaited, self._clock = own, view, awaited, clock
         self._has_listeners, self._is_alive, self._register_now = has_listeners, is_alive, register_now
+        self._hidden = hidden
         self._count = 0
 
     def register(self, key: Any, pid: Pid, value: Any, rank: int) -> bool:
@@ -57,7 +59,7 @@ class Registrar:
 
     def _register_next(self, key: Any, pid: Pid) -> bool:
         """Add the registration to the changes that wait for a flush; return whether that was possible."""
-        if not self._own.unsent_count or self._awaited or self._has_listeners:
+        if not self._own.unsent_count or self._hidden or self._awaited or self._has_listeners:
             return False
         if type(key) is not str or not key.isascii():
             return False

@@ -10,6 +10,7 @@ Invariant: the view has, for each key, the entry that is first by ``precedence``
 that know the same streams therefore agree, in whatever order they received them. A node that learns that its entry
 is not the first removes it, so a hidden entry never becomes visible later. The exception are two children of cluster
 supervisors, usually runs of one child: one of them exits, and from then on the other has the name.
+If this node cannot decode the first entry, that is in ``hidden`` instead: no lookup finds it, but it holds the name.
 Source: Syn. Horde (PR #291) deletes the names of a lost node on all nodes, the lost one included, permanently.
 """
 
@@ -39,6 +40,7 @@ from zmqcluster.protocol.replication.replicated_map import DIGEST_MS, Replicated
 from zmqcluster.protocol.replication.replication_messages import StreamHello, ValuesUpdate
 from zmqcluster.protocol.replication.shared_values import SharedValues
 from zmqcluster.protocol.replication.stream_copy import StreamCopy
+from zmqcluster.protocol.replication.undecoded_entries import EntryUndecoded, is_visible
 
 __all__ = ["Conflict", "NameFreed", "UniqueNames", "ViewChange", "precedence"]
 
@@ -78,6 +80,7 @@ class UniqueNames(ReplicatedMap):
     def __init__(self, me: Pid, *, digest_ms: int = DIGEST_MS) -> None:
         super().__init__(me, digest_ms=digest_ms)
         self.view: dict[Key, Entry] = {}
+        self.hidden: dict[Key, Entry] = {}
         self.choose: Choose | None = None
         self.has_listeners = False
         self.changes: list[ViewChange] = []
@@ -103,13 +106,13 @@ class UniqueNames(ReplicatedMap):
         """
         name = key if type(key) is str and key.isascii() else encode_key(key)
         entry = (name, pid, value, self._clock.next(now_ms), rank)
-        if name in self.view and (held := self._present_entry(name)) is not None:
+        if (name in self.view or name in self.hidden) and (held := self._present_entry(name)) is not None:
             if held[PID].node == self.me.node or not (self._is_one_child(name, held, entry) or outranks(entry, held)):
                 raise AlreadyRegistered(key, held[PID])
             if name in self._own.entries.by_key:  # of a child that has lost it
                 self._remove(name)
             self._replaced[name] = held[PID]
-        if self.has_listeners or self.awaited:
+        if self.has_listeners or self.awaited or self.hidden:
             self._show(name, entry)
         else:
             self.view[name] = entry
@@ -118,16 +121,19 @@ class UniqueNames(ReplicatedMap):
     def make_registrar(self, is_alive: Callable[[Pid], bool], register_now: Callable[..., None]) -> None:
         """Let processes register by ``registrar``, which calls ``register_now`` in unusual cases."""
         self.registrar = Registrar(
-            self._own, self.view, self.awaited, self._clock, self.has_listeners, is_alive, register_now
+            self._own, self.view, self.hidden, self.awaited, self._clock, self.has_listeners, is_alive, register_now
         )
 
     def _present_entry(self, name: Key) -> Entry | None:
         """Return the entry that holds ``name``. The view may still have one whose process or node is gone."""
-        if self.view[name][PID] in self._ended:
+        if self._first_entry(name)[PID] in self._ended:
             self._remove(name)
         else:
             self._update_view(name)
-        return self.view.get(name)
+        return self.view.get(name) or self.hidden.get(name)
+
+    def _first_entry(self, name: Key) -> Entry:
+        return self.view.get(name) or self.hidden[name]
 
     def unregister(self, key: Any, pid: Pid) -> None:
         """Remove ``key``.
@@ -218,8 +224,8 @@ class UniqueNames(ReplicatedMap):
 
     def on_message(self, peer: str, message: Any, now_ms: int) -> list[Effect]:
         if isinstance(message, ValuesUpdate):
-            self.meta.receive(message.values, now_ms)
-            return []
+            problems = self.meta.receive(message.values, now_ms)
+            return [Emit(EntryUndecoded(peer, problem)) for problem in problems]
         return super().on_message(peer, message, now_ms)
 
     def _on_hello(self, peer: str, hello: StreamHello) -> list[Effect]:
@@ -234,9 +240,10 @@ class UniqueNames(ReplicatedMap):
         self._replaced = {name: pid for name, pid in self._replaced.items() if pid.node != peer}
         return super().on_node_down(peer, now_ms)
 
-    def _check(self, changes: list[Change]) -> None:
-        if not are_plain(changes):
-            super()._check(changes)
+    def _admit(self, peer: str, changes: list[Change]) -> list[Effect]:
+        if are_plain(changes):
+            return []
+        return super()._admit(peer, changes)
 
     def _merge_current(self, copy: StreamCopy, entries: list[Change]) -> list[Effect]:
         return self.merge(copy, entries, of_node=True)  # it reads only their keys
@@ -246,7 +253,7 @@ class UniqueNames(ReplicatedMap):
         conflicts: list[Effect] = []
         view, entries, latest = self.view, copy.entries.by_key, 0
         written = self._own.sequence
-        if not self.has_listeners and not self.awaited:
+        if not (self.has_listeners or self.awaited or self.hidden or copy.entries.undecoded):
             others = [each.entries.by_key for each in self._copies.values() if each is not copy]
             others.append(self._own.entries.by_key)
             changes, latest = show_unshared(view, entries, others, changes)  # usually all
@@ -259,8 +266,10 @@ class UniqueNames(ReplicatedMap):
             ours = self._own.entries.by_key.get(name)
             if ours is not None and theirs is not None and (ours[PID] in self._stopping or ours[PID] in self._ended):
                 self._remove(name)
-            elif ours is not None and view[name] is not ours and not self._is_one_child(name, view[name], ours):
-                conflicts += self._settle(name, view[name], ours)
+            elif ours is not None:
+                first = self._first_entry(name)
+                if first is not ours and not self._is_one_child(name, first, ours):
+                    conflicts += self._settle(name, first, ours)
         self._clock.observe(latest, self._now_ms)
         return [*self.flush(), *conflicts] if self._own.sequence != written else conflicts
 
@@ -272,7 +281,7 @@ class UniqueNames(ReplicatedMap):
         """
         if is_child(first) and is_child(ours):
             return self._stand_by(name, first[PID], ours)
-        if self.choose is None or first[RANK] or is_child(ours):
+        if self.choose is None or first[RANK] or is_child(ours) or not is_visible(first):
             return [self._lose(name, ours)]
         chosen = self.choose(name, first, ours)
         if chosen == first[PID]:
@@ -295,7 +304,7 @@ class UniqueNames(ReplicatedMap):
         return [Emit(Conflict(decode_key(name), ours[VALUE], ours[PID], winner))]
 
     def _lose(self, name: Key, ours: Entry) -> Emit:
-        winner = self.view[name][PID]
+        winner = self._first_entry(name)[PID]
         self._remove(name)
         return Emit(Conflict(decode_key(name), ours[VALUE], ours[PID], winner))
 
@@ -320,7 +329,11 @@ class UniqueNames(ReplicatedMap):
         self._show(name, entries[0] if entries else None)
 
     def _show(self, name: Key, entry: Entry | None) -> None:
-        """Put ``entry`` into the view."""
+        """Put ``entry`` into the view, or into ``hidden``."""
+        self.hidden.pop(name, None)
+        if entry is not None and not is_visible(entry):
+            self.hidden[name] = entry
+            entry = None
         if self.has_listeners or self.awaited:
             before = self.view.get(name)
             if (before and before[PID]) != (entry and entry[PID]):

@@ -25,6 +25,7 @@ from zmqcluster.protocol.replication.keys import Key
 from zmqcluster.protocol.replication.replicated_map import DIGEST_MS, ReplicatedMap
 from zmqcluster.protocol.replication.replication_messages import StreamHello
 from zmqcluster.protocol.replication.stream_copy import StreamCopy
+from zmqcluster.protocol.replication.undecoded_entries import is_visible
 
 __all__ = ["OF_STRONG_NAMES", "HeldNames"]
 
@@ -128,7 +129,9 @@ class HeldNames(ReplicatedMap):
 
     def _update_view(self, name: Key) -> None:
         streams = [self._own.entries, *(copy.entries for copy in self._copies.values())]
-        if entries := [stream.by_key[name] for stream in streams if name in stream.by_key]:
-            self.view[name] = max(entries, key=lambda entry: entry[TIME])
+        entries = [stream.by_key[name] for stream in streams if name in stream.by_key]
+        latest = max(entries, key=lambda entry: entry[TIME], default=None)
+        if latest is not None and is_visible(latest):
+            self.view[name] = latest
         else:
             self.view.pop(name, None)
