@@ -102,7 +102,7 @@ class GroupsServer(MapReplica):
         if not picker.profile_of(me).is_picking:
             profile = replace(picker.profile_of(me), is_picking=True)
             picker.set_profile(me, profile)
-            for peer in filter(self._can_pick, self._node.nodes("connected")):
+            for peer in filter(self._can_pick, self._node.nodes()):
                 self._send_now(peer, profile)
         if near is not None and near not in self._missing_labels and not picker.labels_named(me, near):
             self._missing_labels.add(near)
@@ -115,7 +115,7 @@ class GroupsServer(MapReplica):
         profile = replace(picker.profile_of(me), is_stopping=True)
         picker.set_profile(me, profile)
         request = PeerMessage(me, profile)
-        peers = filter(self._can_pick, self._node.nodes("connected"))
+        peers = filter(self._can_pick, self._node.nodes())
         return {peer: self._scheduler.call_internal((self._name, peer), request, None, None) for peer in peers}
 
     def _can_pick(self, peer: str) -> bool:
