@@ -41,6 +41,8 @@ functions, one topic per file. Read the files in this order, which is also that 
         delivery.pxi            delivery into a mailbox, which may be full
         message_bytes.pxi       estimates the memory of a message
         receive.pxi             the awaitables of receive()
+        origins.pxi             the subscription that each message of a mailbox came from
+        eviction.pxi            drops messages that are in a mailbox already
         mailbox_reader.pxi      lets a plain task read the mailbox of a process
         run_coroutine.pxi       runs a coroutine until it waits
         run_server.pxi          calls the handlers of a server
@@ -252,6 +254,8 @@ include "native/process/start_shedding.pxi"
 include "native/process/delivery.pxi"
 include "native/process/message_bytes.pxi"
 include "native/process/receive.pxi"
+include "native/process/origins.pxi"
+include "native/process/eviction.pxi"
 include "native/process/mailbox_reader.pxi"
 include "native/process/run_coroutine.pxi"
 include "native/process/run_server.pxi"

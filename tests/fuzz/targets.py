@@ -151,7 +151,7 @@ class EveryKey(Routes):
     """Routes in which each key has receivers, so that the core decodes the message of a broadcast."""
 
     def find(self, key: Any) -> tuple[Receivers, ...]:
-        return (Receivers([], True, None),)
+        return (Receivers("fuzz", [], True, None),)
 
 
 class SilentSource(BroadcastSource):

@@ -5,24 +5,38 @@
 
 A subscriber is full at ``SUBSCRIBER_PERCENT`` of the node's budget for mailboxes. When all mailboxes together have
 ``NODE_PERCENT`` of it, each with more than ``READING_BYTES_MAX`` is full, and from ``CROWD_PERCENT`` on each that has
-any: many that do not read share one bound. A listener is also full at its ``backlog_max``.
+any: many that do not read share one bound. Before a subscriber loses a message for that reason, those that are far
+worse lose their newest broadcasts: see stuck_subscribers.py. A subscriber is also full at its ``backlog_max`` or
+``mailbox_bound``. With the policy ``drop_old`` the gap is at the front instead: see native/process/eviction.pxi.
 Invariant: the messages of a subscription and the counts of its ``Lagged`` add up to what was published, in its order.
 Rule: a process that is never paused, such as a replica, loses nothing. Source: the broadcast channel of Tokio.
 """
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Mapping
-from dataclasses import dataclass
+import math
+from collections import Counter
+from collections.abc import Hashable, Iterable
+from dataclasses import dataclass, field
 from typing import Any, Literal, cast
 
 from zmqcluster.constants import SUBSCRIBER_PERCENT
-from zmqcluster.core import Scheduler, UndroppableMessage, is_never_paused
+from zmqcluster.core import (
+    Receivers,
+    Scheduler,
+    UndroppableMessage,
+    behind_for_s,
+    current_scheduler,
+    evict_broadcasts,
+    evictable_backlogs,
+    is_never_paused,
+)
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.overload import report_overload
+from zmqcluster.runtime.stuck_subscribers import SubscriberBacklog, beyond_spared, is_far_costlier
 
-__all__ = ["Kind", "Lagged", "Pattern", "Subscription", "gaps_of", "publish_locally", "report_lost"]
+__all__ = ["Kind", "Lagged", "Pattern", "Subscribers", "Subscription", "gaps_of", "publish_locally"]
 
 NODE_PERCENT = 65  # the rest is reserved for messages that must not be lost
 CROWD_PERCENT = 80  # thousands of stuck subscribers reach it with less than READING_BYTES_MAX each
@@ -58,34 +72,68 @@ class Lagged(UndroppableMessage):
     count: int
 
 
+Notice = Lagged | tuple[str, Lagged]
+
+
+class Subscribers(Receivers):
+    """The processes of this node that have one subscription, such as to a topic, a pattern or a group."""
+
+    __slots__ = ()
+
+    def __init__(
+        self, subscription: Subscription, pids: list[Pid], backlog_maxes: dict[Pid, int] | None = None
+    ) -> None:
+        _kind, _scope, topic = subscription
+        super().__init__(subscription, pids, type(topic) is Pattern, backlog_maxes)
+
+    def admit(self, scheduler: Scheduler, pid: Pid, reached_bound: int | None, count: int = 1) -> bool:
+        """Return whether a process that may be behind gets the next message; otherwise count ``count`` as lost.
+
+        Args:
+            reached_bound: its ``mailbox_bound``, if it has no room within that.
+        """
+        gaps = gaps_of(scheduler)
+        backlog_max = (self.backlog_maxes or {}).get(pid)
+        if reached_bound is not None:
+            gaps.open(pid, reached_bound).mailbox_bound = reached_bound
+        elif backlog_max is not None and scheduler.mailbox_length(pid) >= backlog_max:
+            gaps.open(pid, backlog_max)
+        elif gaps.has_room(pid, self.subscription):
+            return True
+        gaps.add_lost(pid, self.subscription, count)
+        return False
+
+    def report_gap(self, count: int) -> None:
+        """Tell them of ``count`` broadcasts that never reached this node. For one that lags, these add to its gap."""
+        scheduler = current_scheduler()
+        notice = _notice(self.subscription, count)
+        for pid in self.pids:
+            if self.admit(scheduler, pid, None, count):
+                scheduler.deliver_unpaused(pid, notice)
+
+    @staticmethod
+    def add_loss(subscription: Subscription, earlier: Notice | None) -> Notice:
+        """Return the notice of one more lost message than ``earlier`` has, for the policy ``drop_old``."""
+        if earlier is None:
+            return _notice(subscription, 1)
+        if isinstance(earlier, tuple):
+            earlier = earlier[1]
+        return _notice(subscription, earlier.count + 1)
+
+
 def publish_locally(scheduler: Scheduler, pids: Iterable[Pid], message: Any, subscription: Subscription) -> None:
     """Send ``message`` to processes of this node, once per occurrence in ``pids``. A full one affects no other.
 
     The topic of a monitor of groups is its ref: the alias through which its process gets the message.
     """
-    gaps = scheduler.node_local.get(GAPS)
-    if gaps is None and scheduler.mailboxes_bytes * 100 > scheduler.mailbox_bytes_max * SUBSCRIBER_PERCENT:
-        gaps = Gaps(scheduler)
-    if gaps is not None:
-        pids = (pid for pid in pids if gaps.admit(pid, subscription))  # each after the delivery to the one before
-    alias = _alias_of(subscription)
-    scheduler.deliver_to_all(pids if alias is None else (alias for _ in pids), message)
-
-
-def report_lost(
-    scheduler: Scheduler, pids: Iterable[Pid], subscription: Subscription, count: int, backlog_maxes: Mapping[Pid, int]
-) -> None:
-    """Tell subscribers of ``count`` messages that never reached this node. For one that lags, they add to its gap."""
-    gaps = gaps_of(scheduler)
-    readers = (pid for pid in pids if gaps.admit(pid, subscription, count, backlog_max=backlog_maxes.get(pid)))
-    scheduler.deliver_to_all(readers, _notice(subscription, count))
+    Subscribers(subscription, list(pids)).deliver(scheduler, message, _alias_of(subscription))
 
 
 def gaps_of(scheduler: Scheduler) -> Gaps:
     return scheduler.node_local.get(GAPS) or Gaps(scheduler)
 
 
-def _notice(subscription: Subscription, count: int) -> Lagged | tuple[str, Lagged]:
+def _notice(subscription: Subscription, count: int) -> Notice:
     """Return the message for a gap. The subscriber of a pattern gets only pairs, so this is one too."""
     kind, scope, topic = subscription
     if type(topic) is Pattern:
@@ -98,35 +146,85 @@ def _alias_of(subscription: Subscription) -> Ref | None:
     return cast(Ref, topic) if kind == "group_monitor" else None
 
 
+@dataclass(slots=True)
+class Gap:
+    """What one process has lost since it began to lag."""
+
+    counts: Counter[Subscription] = field(default_factory=Counter)
+    resume_length: float = math.inf  # it lags at least until its mailbox is this short
+    mailbox_bound: int = 0  # if it has reached that
+
+
 class Gaps:
     """The subscribers of one node that lag, and how many messages each has lost. In ``node_local`` while one does."""
 
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
-        self._lost: dict[Pid, dict[Subscription, int]] = scheduler.lagging
-        self._backlog_maxes: dict[Pid, int] = {}  # of those in ``_lost`` that have one
+        self._gaps: dict[Pid, Gap] = scheduler.lagging
+        self._highest_cost = math.inf  # of an evictable backlog, if a search since the last look has evicted none
 
-    def admit(self, pid: Pid, subscription: Subscription, count: int = 1, *, backlog_max: int | None = None) -> bool:
-        """Return whether ``pid`` gets the next message of ``subscription``; else count it as ``count`` lost ones."""
-        if pid in self._lost:
-            if self._close_gap(pid):
-                return True
-        elif backlog_max is not None and self._scheduler.mailbox_length(pid) >= backlog_max:
-            self._backlog_maxes[pid] = backlog_max
-        elif not self._is_full(pid, subscription[0] != "nodes") or is_never_paused(self._scheduler, pid):
+    def has_room(self, pid: Pid, subscription: Subscription) -> bool:
+        """Return whether ``pid`` does not lag, or no longer, and the node's budget has room for its next message."""
+        if pid in self._gaps:
+            return self._close_gap(pid)
+        if is_never_paused(self._scheduler, pid):
             return True
-        if GAPS not in self._scheduler.node_local:
-            self._scheduler.node_local[GAPS] = self
-            self._look_later()
-        lost = self._lost.setdefault(pid, {})
-        lost[subscription] = lost.get(subscription, 0) + count
+        if subscription[0] == "nodes":
+            return not self._is_full(pid, counts_others=False)
+        is_crowded = self._scheduler.mailboxes_bytes * 100 > self._scheduler.mailbox_bytes_max * CROWD_PERCENT
+        if not is_crowded and not self._is_full(pid, counts_others=True):
+            return True
+        self._evict_for(pid)
+        return not self._is_full(pid, counts_others=True)
+
+    def open(self, pid: Pid, full_length: float = math.inf) -> Gap:
+        """Make ``pid`` lag, at least until it has only half of ``full_length`` messages left."""
+        self._keep_looking()
+        if pid not in self._gaps:
+            self._gaps[pid] = Gap()
+        gap = self._gaps[pid]
+        gap.resume_length = min(gap.resume_length, full_length / 2)
+        return gap
+
+    def add_lost(self, pid: Pid, subscription: Subscription, count: int) -> None:
+        gap = self._gaps.get(pid) or self.open(pid)
+        gap.counts[subscription] += count
         report_overload(self._scheduler, "subscriber_lagged", subscription[1] or subscription[0], count)
-        return False
 
     def forget(self, pid: Pid) -> None:
         """Discard what ``pid`` has lost so far, without a ``Lagged``."""
-        self._lost.pop(pid, None)
-        self._backlog_maxes.pop(pid, None)
+        self._gaps.pop(pid, None)
+
+    def _evict_for(self, pid: Pid) -> None:
+        """Evict the backlogs that cost far more than that of ``pid``, until the node has room."""
+        scheduler = self._scheduler
+        if not is_far_costlier(self._highest_cost, self._backlog_of(pid).cost):
+            return
+        holders = evictable_backlogs(scheduler, have_shares_changed=False)
+        while scheduler.mailboxes_bytes * 100 > scheduler.mailbox_bytes_max * SUBSCRIBER_PERCENT:
+            backlogs = beyond_spared(map(self._backlog_of, holders), scheduler.mailbox_bytes_max)
+            own_cost = self._backlog_of(pid).cost
+            stuck = [each.pid for each in backlogs if is_far_costlier(each.cost, own_cost)]
+            if not stuck:
+                self._highest_cost = max((each.cost for each in backlogs), default=0)
+                self._keep_looking()
+                return
+            for each in stuck:
+                self._evict(each)
+            # What they shared with others is not freed, and now counts for those.
+            holders = evictable_backlogs(scheduler, have_shares_changed=True)
+        self._highest_cost = math.inf
+
+    def _evict(self, pid: Pid) -> None:
+        for subscription, count in evict_broadcasts(self._scheduler, pid).items():
+            self.open(pid, self._scheduler.mailbox_length(pid))
+            self.add_lost(pid, subscription, count)
+
+    def _backlog_of(self, pid: Pid) -> SubscriberBacklog:
+        scheduler = self._scheduler
+        return SubscriberBacklog(
+            pid, scheduler.mailbox_length(pid), scheduler.mailbox_bytes(pid), behind_for_s(scheduler, pid)
+        )
 
     def _is_full(self, pid: Pid, counts_others: bool, times: int = 1) -> bool:
         """Whether ``times`` as much as the mailbox holds is too much. Node events are too few to fill a node."""
@@ -141,23 +239,27 @@ class Gaps:
 
     def _close_gap(self, pid: Pid) -> bool:
         """Send ``pid`` its ``Lagged`` messages if its mailbox is at most half full; return whether they were sent."""
-        if self._is_full(pid, True, times=2):
+        if self._scheduler.mailbox_length(pid) > self._gaps[pid].resume_length or self._is_full(pid, True, times=2):
             return False
-        if pid in self._backlog_maxes:
-            if 2 * self._scheduler.mailbox_length(pid) > self._backlog_maxes[pid]:
-                return False
-            del self._backlog_maxes[pid]
-        for subscription, count in self._lost.pop(pid).items():
+        for subscription, count in self._gaps.pop(pid).counts.items():
             self._scheduler.deliver_unpaused(_alias_of(subscription) or pid, _notice(subscription, count))
         return True
+
+    def _keep_looking(self) -> None:
+        if GAPS not in self._scheduler.node_local:
+            self._scheduler.node_local[GAPS] = self
+            self._look_later()
 
     def _look_later(self) -> None:
         self._scheduler.loop.call_later(LOOK_S, self._look, context=self._scheduler.context.copy())
 
     def _look(self) -> None:
-        for pid in list(self._lost):
+        self._highest_cost = math.inf
+        for pid, gap in list(self._gaps.items()):
+            # Direct messages may keep a bounded mailbox above half. Room for the Lagged and one message is enough now.
+            gap.resume_length = max(gap.resume_length, gap.mailbox_bound - 2)
             self._close_gap(pid)
-        if self._lost:
+        if self._gaps:
             self._look_later()
         else:
             self._scheduler.node_local.pop(GAPS, None)

@@ -102,12 +102,14 @@ cdef int remove_expired(Process process, double now_s) except -1:
             break
     else:
         return 0
+    cdef dict origins = save_origins(process)
     for position in range(slots_count - process.mailbox.holes):
         message = steal(ring_pop(&process.mailbox))
         if has_expired(process, message, now_s):
             expired.append(message)
         else:
             ring_push(&process.mailbox, message)
+    restore_origins(process, origins)
     process.ensure_extras()
     process.extras.dropped_count += slots_count     # a selective receive starts again
     return report_shed(process, "call_expired", len(expired))

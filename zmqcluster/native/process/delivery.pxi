@@ -10,11 +10,43 @@ cdef uint32_t LONG_MAILBOX = 65536      # from this length on, each doubling of 
 cdef inline int deliver(Process process, object message) except -1:
     if process.exited or process.exiting:
         return 0
-    if process.mailbox_rules & HAS_BOUND and not make_room(process, message):
-        return 0
-    if process.mailbox.used == process.mailbox.capacity and process.mailbox.capacity >= MEASURED_MAILBOX:
+    if process.mailbox_rules & (HAS_BOUND | HAS_ORIGINS):
+        return deliver_by_rules(process, message)
+    if must_grow(process):
         held = process                              # a hook may end it
         notice_growth(process)
+    return push_message(process, message)
+
+
+cdef int deliver_by_rules(Process process, object message) except -1:
+    held = process                                  # a hook may end it
+    if process.mailbox_rules & HAS_BOUND and not make_room(process, message):
+        return 0
+    return push_with_origin(process, message, None)
+
+
+cdef int push_with_origin(Process process, object message, Receivers receivers) except -1:
+    """Append a broadcast to ``receivers``, or with None a direct message, whatever the bound."""
+    if must_grow(process):
+        notice_growth(process)
+    if process.exited or process.exiting:           # a hook ended it
+        return 0
+    if process.mailbox.used == 0:
+        end_origins(process)
+    if receivers is not None:
+        if not process.mailbox_rules & HAS_ORIGINS:
+            begin_origins(process, receivers.add_loss)
+        record_origin(process, receivers.subscription)
+    elif process.mailbox_rules & HAS_ORIGINS:
+        record_origin(process, None)
+    return push_message(process, message)
+
+
+cdef inline bint must_grow(Process process) noexcept:
+    return process.mailbox.used == process.mailbox.capacity and process.mailbox.capacity >= MEASURED_MAILBOX
+
+
+cdef inline int push_message(Process process, object message) except -1:
     ring_push(&process.mailbox, message)
     if process.waiting:
         process.waiting = 0
@@ -70,15 +102,13 @@ cdef bint make_room(Process process, object message) except -1:
     """Whether a bounded mailbox accepts ``message``; drops another one for it if its policy says so."""
     if process.mailbox.used - process.mailbox.holes < process.extras.bound or is_undroppable(process, message):
         return True
-    process.scheduler.dropped_messages += 1
-    process.scheduler.call_hook("on_overload", ("mailbox_full", subject_of(process), 1))
-    process.scheduler.call_hook("on_full_mailbox", (process.pid(), process.extras.bound))
+    report_full(process)
     if process.exiting or process.exited:           # the hook ended it
         if type(message) is Call:
             (<Call>message).fail_with(ServerExited(process.pid(), process.outcome))
         return False
     if process.extras.policy == DROP_OLD:
-        drop_oldest(process)
+        drop_oldest(process, message)
         return True
     error = MailboxFull(process.pid(), process.extras.bound)
     if type(message) is Call:
@@ -94,17 +124,8 @@ cdef bint is_undroppable(Process process, object message) except -1:
             or is_system_message(process, message))
 
 
-cdef int drop_oldest(Process process) except -1:
-    """Drop the first message that is not undroppable."""
-    cdef uint32_t position
-    cdef PyObject* message
-    for position in range(process.mailbox.used):
-        message = ring_at(&process.mailbox, position)
-        if message == NULL or is_undroppable(process, <object>message):
-            continue
-        dropped = steal(ring_take(&process.mailbox, position))
-        process.extras.dropped_count += 1
-        if type(dropped) is Call:
-            (<Call>dropped).fail_with(MailboxFull(process.pid(), process.extras.bound))
-        break
+cdef int report_full(Process process) except -1:
+    process.scheduler.dropped_messages += 1
+    process.scheduler.call_hook("on_overload", ("mailbox_full", subject_of(process), 1))
+    process.scheduler.call_hook("on_full_mailbox", (process.pid(), process.extras.bound))
     return 0

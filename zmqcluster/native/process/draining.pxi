@@ -73,10 +73,11 @@ cdef int move_exit(Process process, object sender, Py_ssize_t position) except -
 
 
 cdef int replace_mailbox(Process process, list messages) except -1:
+    cdef dict origins = save_origins(process)
     ring_clear(&process.mailbox)
     for message in messages:
         ring_push(&process.mailbox, message)
-    return 0
+    return restore_origins(process, origins)
 
 
 def is_draining_at(Pid pid not None):

@@ -73,6 +73,17 @@ cdef inline PyObject* ring_at(Ring* ring, uint32_t position) noexcept:
     return ring.slots[(ring.head + position) & (ring.capacity - 1)]
 
 
+cdef inline uint32_t ring_slot(Ring* ring, uint32_t position) noexcept:
+    return (ring.head + position) & (ring.capacity - 1)
+
+
+cdef void ring_replace(Ring* ring, uint32_t position, object message) noexcept:
+    cdef PyObject* replaced = ring_at(ring, position)
+    Py_INCREF(message)
+    ring.slots[ring_slot(ring, position)] = <PyObject*>message
+    Py_XDECREF(replaced)
+
+
 cdef inline PyObject* ring_take(Ring* ring, uint32_t position) noexcept:
     """Take the message ``position`` slots after the head; the others keep their order."""
     cdef uint32_t slot = (ring.head + position) & (ring.capacity - 1)

@@ -14,6 +14,8 @@ cdef extern from *:
     #define zc_text_bytes(text) (PyUnicode_GET_LENGTH(text) * PyUnicode_KIND(text))
     #define zc_is_code(object) (PyType_Check(object) || PyModule_Check(object) || PyFunction_Check(object))
     #define zc_visit_referents(object, visit, arg) (Py_TYPE(object)->tp_traverse((object), (visit), (arg)))
+    #define zc_is_instance(object, cls) PyObject_TypeCheck((object), (PyTypeObject*)(cls))
+    #define zc_read_descriptor(descriptor, object) (Py_TYPE(descriptor)->tp_descr_get((descriptor), (object), NULL))
     #ifdef Py_GIL_DISABLED
     #define zc_collector_bytes 0
     #else
@@ -24,6 +26,8 @@ cdef extern from *:
     object PyObject_GenericGetDict(object value, void* context)
     Py_ssize_t zc_basic_bytes(object value)
     Py_ssize_t zc_text_bytes(object text)
+    bint zc_is_instance(object value, object cls)
+    object zc_read_descriptor(object descriptor, object value)
     bint zc_is_code(object value)
     int zc_visit_referents(object value, int (*visit)(PyObject*, void*) noexcept, void* arg)
 
@@ -31,13 +35,17 @@ cdef enum:
     ITEMS_READ_MAX = 32             # of one container
     OBJECTS_READ_MAX = 256          # of one message
     DEPTH_READ_MAX = 8
-    SHARES_MAX = 1024               # an object with more references costs each of them nothing
+    SHARES_MAX = 1 << 28            # an object with more references is immortal
+    VIEWS_MAX = 8                   # see view_bytes
+    ARRAY_BYTES = 48                # what the allocator adds to the items and the shape of an array
+    MEMORYVIEW_BYTES = 168          # its shape, and its managed buffer
     SENDER_REFERENCES = 4           # that variables and arguments may hold while a message is sent
     AS_COPY = -1                    # nothing is shared
     AS_OWNED = -2                   # what is shared costs nothing
     SLOT_BYTES = 16                 # in the ring, which is up to half empty
 
 cdef object DICT_ITEMS = vars(dict)["items"]
+cdef dict NDARRAY = {}              # the class and its descriptors, once the program has imported numpy
 
 cdef struct Estimate:
     Py_ssize_t passing_references   # not counted, because they will be gone soon; or AS_COPY, AS_OWNED
@@ -101,7 +109,7 @@ cdef double content_bytes(object value, Estimate* estimate) noexcept:
         return (share_of(<PyObject*>(<Cast>value).request, estimate)
                 + share_of(<PyObject*>(<Cast>value).keywords, estimate))
     if PyObject_CheckBuffer(value):
-        return buffer_bytes(value)
+        return buffer_bytes(value, estimate)
     if not PyObject_IS_GC(<PyObject*>value) or zc_is_code(value) or isinstance(value, (Runnable, Scheduler)):
         return 0
     return 16 + zc_collector_bytes + (copied_bytes(value, estimate) if FREE_THREADED
@@ -175,16 +183,64 @@ cdef double dict_bytes(object items, Estimate* estimate) noexcept:
     return max(120, 32 * length) + length * size_bytes / max(1, count)
 
 
-cdef double buffer_bytes(object value) noexcept:
+cdef double buffer_bytes(object value, Estimate* estimate) noexcept:
     """Of a bytearray, an array and the like."""
     cdef Py_buffer view
     try:
+        if type(value) is memoryview:
+            return memoryview_bytes(value, estimate)
+        if is_ndarray(value):
+            return array_bytes(value, estimate)
         PyObject_GetBuffer(value, &view, PyBUF_INDIRECT)    # without the format: numpy has none for datetime64
     except Exception:                               # such as a released memoryview
         return 0
     cdef double size_bytes = view.len
     PyBuffer_Release(&view)
     return size_bytes
+
+
+cdef bint is_ndarray(object value) except -1:
+    if not NDARRAY:
+        ndarray = getattr(sys.modules.get("numpy"), "ndarray", None)
+        if not isinstance(ndarray, type):
+            return False
+        NDARRAY.update({"class": ndarray, "nbytes": ndarray.nbytes, "ndim": ndarray.ndim, "base": ndarray.base})
+    return zc_is_instance(value, NDARRAY["class"])
+
+
+cdef double array_bytes(object array, Estimate* estimate) except -1:
+    """No code of a subclass runs."""
+    cdef double size_bytes = zc_read_descriptor(NDARRAY["nbytes"], array)
+    cdef int dimensions = zc_read_descriptor(NDARRAY["ndim"], array)
+    owner = zc_read_descriptor(NDARRAY["base"], array)
+    if owner is not None:
+        size_bytes = view_bytes(size_bytes, owner, Py_REFCNT(<PyObject*>owner) - 1, estimate)
+    return ARRAY_BYTES + 16 * dimensions + size_bytes
+
+
+cdef double memoryview_bytes(object view, Estimate* estimate) except -1:
+    cdef Py_ssize_t slices = 1                      # they share a managed buffer, which refers to the owner once
+    owner = view.obj
+    zc_visit_referents(view, read_references, &slices)
+    return MEMORYVIEW_BYTES + view_bytes(view.nbytes, owner, Py_REFCNT(<PyObject*>owner) - 2 + slices, estimate)
+
+
+cdef int read_references(PyObject* value, void* result) noexcept:
+    (<Py_ssize_t*>result)[0] = Py_REFCNT(value)
+    return 1
+
+
+cdef double view_bytes(double shown_bytes, object owner, Py_ssize_t references, Estimate* estimate) noexcept:
+    """A view keeps all memory of its owner alive, as a crop does with its picture.
+
+    An owner with many references is rather a table that the program keeps anyway, and sends row by row.
+    """
+    cdef Py_ssize_t references_max = 1
+    if estimate.passing_references >= 0:
+        references_max = VIEWS_MAX
+    if references > references_max:
+        return shown_bytes
+    return max(shown_bytes, share_among(<PyObject*>owner, references, estimate))
 
 
 cdef double referents_bytes(object value, Estimate* estimate) noexcept:

@@ -31,6 +31,7 @@ cdef enum ProcessFlag:              # see server_flags.pxi
 cdef enum MailboxRule:              # with one of them a message does not take the fast path into the mailbox
     HAS_BOUND = 1                   # extras.bound
     TAKES_COPIES = 2                # see durable_messages.pxi
+    HAS_ORIGINS = 64                # extras.origins
     HAS_PRESSURE = 128              # see backlogs.pxi
 
 cdef extern from *:
@@ -80,6 +81,7 @@ cdef class ProcessExtras:
     cdef uint32_t bound             # messages the mailbox holds at most
     cdef uint32_t dropped_count     # messages dropped by the policy drop_old
     cdef uint8_t policy
+    cdef Origins origins
     cdef object label
     cdef object name                # that of a Task
     cdef object span                # of the plain handler that runs, if its message is traced

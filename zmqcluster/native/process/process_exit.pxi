@@ -290,6 +290,7 @@ def take_refused_calls(Process process):
     cdef Ring mailbox = process.mailbox
     cdef bint may_repeat = invites_retries(process)
     calls = []
+    cdef dict origins = save_origins(process)
     process.mailbox = Ring(slots=NULL, capacity=0, head=0, used=0, holes=0)
     while mailbox.used:
         message = steal(ring_pop(&mailbox))
@@ -297,6 +298,7 @@ def take_refused_calls(Process process):
             calls.append(as_unhandled(message, may_repeat))
         else:
             ring_push(&process.mailbox, message)
+    restore_origins(process, origins)
     ring_clear(&mailbox)
     message = None
     calls.reverse()

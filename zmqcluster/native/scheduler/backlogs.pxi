@@ -40,6 +40,7 @@ cdef enum Pressure:
     REFUSING = 6
 
 cdef uint32_t SHORT_MAILBOX = 64    # with a huge message, it is read again at each look
+cdef int64_t RESCANNED_MAX = 16_384  # messages of all mailboxes together
 cdef int64_t BACKLOG_BYTES_MIN = constants.BACKLOG_BYTES_MIN
 cdef int64_t SAMPLE_BYTES = constants.SAMPLE_BYTES
 cdef int64_t SAMPLE_INTERVAL_MAX = constants.SAMPLE_INTERVAL_MAX
@@ -58,6 +59,7 @@ cdef class MailboxBacklog:
     cdef int64_t scanned_bytes          # when all messages were last read
     cdef uint32_t scanned_length
     cdef int64_t added_bytes            # since then
+    cdef int64_t probed_bytes           # the largest message for which ``probe_shares`` has read them
     cdef int64_t extra_bytes            # by which its limit for FULL has risen
     cdef uint64_t review_ns             # when extra_bytes changes next
     cdef uint64_t full_turn             # of the scheduler, in which it became full
@@ -82,6 +84,7 @@ cdef class Backlogs(Runnable):
     cdef uint64_t recount_ns            # when all_bytes is next corrected for a reader
     cdef int64_t filled_count           # of backlogs that are not empty
     cdef int64_t sample_interval        # in messages
+    cdef int64_t until_broadcast_sample  # in deliveries: see broadcast_receivers.pxi
     cdef int64_t peak_bytes             # under pressure, since memory was last returned to the system
     cdef MailboxBacklog spared          # has the huge message that does not count in full
     cdef int64_t spared_bytes           # of that message, which are not counted
@@ -212,6 +215,16 @@ cdef bint has_gained_shares(Process process, MailboxBacklog backlog) noexcept:
             > backlog.size_bytes + backlog.size_bytes // 16 + process.scheduler.backlogs.budget_bytes // 128)
 
 
+cdef void probe_shares(Process process, MailboxBacklog backlog) noexcept:
+    """``has_gained_shares`` for a mailbox at which nothing arrives. Each scan needs a larger message than the last."""
+    if not process.mailbox.used or not backlog.length:
+        return
+    cdef int64_t size_bytes = charged_bytes(process, process.mailbox.used // 2, 0)
+    if size_bytes > max(backlog.size_bytes // backlog.length, backlog.probed_bytes) * 3 // 2:
+        backlog.probed_bytes = size_bytes
+        rescan(process, backlog)
+
+
 cdef MailboxBacklog ensure_backlog(Process process):
     cdef MailboxBacklog backlog = process.scheduler.backlogs.by_id.get(process.id)
     if backlog is None:
@@ -255,9 +268,29 @@ cdef void scan(Process process, MailboxBacklog backlog) noexcept:
         size_bytes += each_bytes
         largest_bytes = max(largest_bytes, each_bytes)
     size_bytes -= spare(backlogs, backlog, max(0, largest_bytes - huge_bytes(backlogs)))
-    resize(backlogs, backlog, size_bytes)
+    set_scanned(process, backlog, size_bytes)
+
+
+cdef void rescan(Process process, MailboxBacklog backlog) noexcept:
+    """``scan`` for when it is the turn of all mailboxes, which may have millions of messages: it reads only some."""
+    cdef Backlogs backlogs = process.scheduler.backlogs
+    cdef uint32_t used = process.mailbox.used
+    cdef uint32_t count = max(16, RESCANNED_MAX // max(1, backlogs.filled_count))
+    cdef uint64_t index
+    cdef int64_t size_bytes = 0
+    if used <= count or backlog.has_huge:
+        scan(process, backlog)
+        return
+    for index in range(count):                      # in steps of a prime, from which no regular pattern hides
+        size_bytes += charged_bytes(process, (process.id + index * 2_147_483_647) % used, 0)
+    set_scanned(process, backlog, size_bytes * used // count)
+
+
+cdef void set_scanned(Process process, MailboxBacklog backlog, int64_t size_bytes) noexcept:
+    resize(process.scheduler.backlogs, backlog, size_bytes)
     backlog.length = queued_at(<PyObject*>process)
-    backlog.scanned_bytes, backlog.scanned_length = size_bytes, backlog.length
+    backlog.scanned_bytes = size_bytes
+    backlog.scanned_length = backlog.length
     backlog.added_bytes = 0
 
 
@@ -321,6 +354,7 @@ cdef bint refresh_all(Backlogs backlogs) except -1:
             backlog.passed_until_ns = 0
             set_pressure(backlogs, backlog, NO_PRESSURE)
         else:
+            probe_shares(process, backlog)
             update_pressure(process, backlog)
         if backlog.pressure or backlog.passed_until_ns:
             has_pressure = True

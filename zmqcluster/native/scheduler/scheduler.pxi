@@ -369,14 +369,6 @@ cdef class Scheduler(FrameReceiver):
         """Send a hint of the package to another node; return False if there is no room for it. It pauses nobody."""
         return offer_internal(self, dest, message)
 
-    def deliver_to_all(self, dests, message):
-        """``deliver_unpaused`` to each. A mailbox that refuses it by its own bound has reported that."""
-        for dest in dests:
-            try:
-                deliver_unpaused(self, dest, message)
-            except MailboxFull:
-                pass
-
     def call(self, dest, request, timeout_s, str method=None, dict keywords=None):
         """Send a request to ``dest``; await the returned Call for the reply.
 

@@ -10,35 +10,13 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any
 
-from zmqcluster.core import Receivers, Routes, Scheduler, current_scheduler, message
+from zmqcluster.core import Routes, Scheduler, current_scheduler, message
 from zmqcluster.ids import Pid
 from zmqcluster.protocol.replication.keys import Key
 from zmqcluster.runtime.remote.service import NodeMessage
-from zmqcluster.runtime.subscribers import Pattern, Subscription, gaps_of, report_lost
+from zmqcluster.runtime.subscribers import Subscribers
 
 __all__ = ["Fanout", "Route", "ScopeRoutes", "Subscribers", "report_gap", "report_scope_gap"]
-
-
-class Subscribers(Receivers):
-    """The processes of this node that have one subscription: to a topic, a pattern or a group."""
-
-    __slots__ = ("_subscription",)
-
-    def __init__(
-        self, subscription: Subscription, pids: list[Pid], backlog_maxes: dict[Pid, int] | None = None
-    ) -> None:
-        _kind, _scope, topic = subscription
-        super().__init__(pids, type(topic) is Pattern, backlog_maxes)
-        self._subscription = subscription
-
-    def admit(self, pid: Pid) -> bool:
-        """Return whether a process that may be behind gets the next message; otherwise count it as lost."""
-        backlog_max = None if self.backlog_maxes is None else self.backlog_maxes.get(pid)
-        return gaps_of(current_scheduler()).admit(pid, self._subscription, backlog_max=backlog_max)
-
-    def report_gap(self, count: int) -> None:
-        """Send them a ``Lagged`` for ``count`` broadcasts that never reached this node."""
-        report_lost(current_scheduler(), self.pids, self._subscription, count, self.backlog_maxes or {})
 
 
 Route = tuple[Subscribers, ...]  # all that get the broadcasts to one key; none of them is empty

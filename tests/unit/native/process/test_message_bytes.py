@@ -9,9 +9,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
+import numpy
 import pytest
 
-from zmqcluster.core import _core
+from zmqcluster.core import _core, decode, encode
 
 
 @dataclass
@@ -33,6 +34,10 @@ MESSAGES: dict[str, Callable[[int], Any]] = {
     "rows": lambda size: [{"id": 1000 + number, "name": f"n{number}"} for number in range(size // 64)],
     "set": lambda size: {f"{number:0100}" for number in range(size // 64)},
     "deque": lambda size: deque(bytes(1000) for _ in range(size // 1000)),
+    "small arrays": lambda size: [numpy.zeros(3) for _ in range(size // 64)],
+    "received arrays": lambda size: [decode(encode(numpy.zeros(3))) for _ in range(size // 64)],
+    "view of an array": lambda size: numpy.zeros(size)[::100],
+    "memoryview": lambda size: memoryview(bytes(size))[:10],
     "object": lambda size: Plain(Slotted({"a": 1, "b": ("c", bytes(size))})),
 }
 
