@@ -27,7 +27,6 @@ def test_index_equals_a_filter_over_the_states_after_each_reply() -> None:
         assert counts[event] >= SEEDS_COUNT, event
 
 
-@pytest.mark.quick
 def test_faults_with_a_few_other_seeds() -> None:
     Deploys.run_seeds(range(SEEDS_COUNT, SEEDS_COUNT + 2))
 

@@ -25,7 +25,6 @@ def test_limits_hold_at_each_commit_and_all_jobs_end() -> None:
         assert counts[event] >= 5, event
 
 
-@pytest.mark.quick
 def test_faults_with_a_few_other_seeds() -> None:
     Limits.run_seeds(range(SEEDS_COUNT, SEEDS_COUNT + 2))
 
