@@ -15,6 +15,9 @@ python := $(venv)/bin/python
 sources := pyproject.toml setup.py $(shell find zmqcluster -name "*.pyx" -o -name "*.px[di]")
 sources += $(wildcard $(patsubst %.pxd,%.py,$(filter %.pxd,$(sources))))
 pip := $(python) -m pip install --quiet --disable-pip-version-check
+# pytest, as the last command of a line. All that it has started ends when it or make ends, also by a signal.
+pytest_of = exec $(1) -I -S benchmarks/harness/reaper.py --foreground $$PPID $(1) -m pytest
+pytest = $(call pytest_of,$(python))
 lowest := build/lowest
 # The commits of the last release, 0.4.0, and of 0.3.0, 0.2.0 and 0.1.0.
 released := b57d7293
@@ -59,13 +62,13 @@ demo: $(venv)/.compiled  ## 3 nodes process donations, one is killed: make demo 
 	@$(python) -m zmqcluster demo $(if $(INPUT),"$(INPUT)")
 
 test: $(venv)/.built  ## run the quick tests, or all tests of a path: make test [ARGS=tests/unit/otp] [PYTHON=python3.14]
-	@$(python) -m pytest -n auto --selection=quick $(ARGS)
+	@$(pytest) -n auto --selection=quick $(ARGS)
 
 test-rest: $(venv)/.built released  ## run exactly the tests that `make test` leaves out
-	@$(with_release) $(python) -m pytest -n auto --selection=rest $(ARGS)
+	@$(with_release) $(pytest) -n auto --selection=rest $(ARGS)
 
 test-all: $(venv)/.built released  ## run the tests of both `make test` and `make test-rest`
-	@$(with_release) $(python) -m pytest -n auto $(ARGS)
+	@$(with_release) $(pytest) -n auto $(ARGS)
 
 # In a copy of this folder, which has its own venv and extension, and on the oldest Python: old releases have wheels for it.
 test-lowest:  ## install the lowest versions that pyproject.toml allows, and run the tests that use them
@@ -73,26 +76,26 @@ test-lowest:  ## install the lowest versions that pyproject.toml allows, and run
 	@tar -c --exclude '*.so' --exclude __pycache__ --exclude $(notdir $(development)) \
 		$(filter-out build dist %.egg-info,$(wildcard *)) .ci | tar -x -C $(lowest)
 	@$(MAKE) --no-print-directory -C $(lowest) develop PYTHON=python3.11 LOWEST=yes
-	@cd $(lowest) && .venv-python3.11/bin/python -m pytest -n auto $(or $(ARGS),$(library_tests))
+	@cd $(lowest) && $(call pytest_of,.venv-python3.11/bin/python) -n auto $(or $(ARGS),$(library_tests))
 	@$(if $(ARGS),,cd $(lowest) && rm .venv-python3.11/.test && python=.venv-python3.11/bin/python \
 		&& $$python -m pip install --quiet $$($$python .ci/requirements --lowest pydantic-ai) \
-		&& $$python -m pytest -n auto tests/unit/pydantic_ai tests/conformance/test_pydantic_ai_engine.py)
+		&& $(call pytest_of,$$python) -n auto tests/unit/pydantic_ai tests/conformance/test_pydantic_ai_engine.py)
 	@$(if $(ARGS),,cd $(lowest) && PYTHONPATH=. .venv-python3.11/bin/python docs/site/build.py build/docs)
 
 test-kubernetes: $(venv)/.built  ## apply the manifests to a real control plane and run their pods; needs root
-	@$(python) -m pytest -m kubernetes -rs tests/kubernetes $(ARGS)
+	@$(pytest) -m kubernetes -rs tests/kubernetes $(ARGS)
 
 test-image: $(venv)/.built  ## build the image with buildah, podman or docker, and scrape it: [BASE=python:3.13-slim]
-	@BASE_IMAGE=$(BASE) $(python) -m pytest -m image -rs tests/kubernetes $(ARGS)
+	@BASE_IMAGE=$(BASE) $(pytest) -m image -rs tests/kubernetes $(ARGS)
 
 test-arm64: $(venv)/.required  ## cross-compile, and run the core's tests under qemu-user; needs Debian on x86-64
 	@.ci/arm64 $(python) $(or $(ARGS),tests/unit/native)
 
 test-failover: $(venv)/.built  ## kill, freeze and cut off a PostgreSQL primary under load; needs root, patroni, etcd and pgbouncer
-	@$(python) -m pytest -m soak -s tests/netlab/test_postgres_failover.py $(ARGS)
+	@$(pytest) -m soak -s tests/netlab/test_postgres_failover.py $(ARGS)
 
 test-overload: $(venv)/.built  ## a minute of each flood and of a store outage, with figures: [RELEASED_PYTHON=path]
-	@$(python) -m pytest -m soak -s tests/cluster/test_overload.py $(ARGS)
+	@$(pytest) -m soak -s tests/cluster/test_overload.py $(ARGS)
 
 test-upgrade: $(venv)/.built $(call build_of,$(released),$(RELEASED_PYTHON)) $(call build_of,$(third),$(THIRD_PYTHON))
 test-upgrade: $(call build_of,$(second),$(SECOND_PYTHON)) $(call build_of,$(first),$(FIRST_PYTHON))
@@ -101,7 +104,7 @@ test-upgrade:  ## upgrade from 0.4.0 under load, roll back, and open the stores 
 		THIRD_PYTHON="$(call python_of,$(third),$(THIRD_PYTHON))" \
 		SECOND_PYTHON="$(call python_of,$(second),$(SECOND_PYTHON))" \
 		FIRST_PYTHON="$(call python_of,$(first),$(FIRST_PYTHON))" \
-		$(python) -m pytest -rs $(upgrade_tests) $(ARGS)
+		$(pytest) -rs $(upgrade_tests) $(ARGS)
 
 released: $(if $(has_release),$(call build_of,$(released),$(RELEASED_PYTHON)))  ## build the last release from the git history
 	@$(if $(has_release),,echo "WARNING: THE UPGRADE TESTS ARE SKIPPED. $(call no_commit,$(released))")

@@ -1,10 +1,13 @@
 """Subreaper: runs a command, and ends all of its descendants when the command or the caller ends, or at SIGTERM.
 
-    python reaper.py PID_OF_CALLER COMMAND...
+    python reaper.py [--foreground] PID_OF_CALLER COMMAND...
 
 A process group is not enough: PostgreSQL, Erlang's ports and ``node --processes`` start sessions of their own. Linux
 gives their orphans to this process, which signals only its own children. Other systems have only the group.
 The command gets a temporary folder of its own, because a killed process does not remove its files.
+
+The Makefile runs the tests with --foreground. The command then keeps the caller's process group and temporary folder,
+so it can read the terminal and gets Ctrl-C. The reaper leaves that group, and thus survives a SIGKILL of it.
 """
 
 from __future__ import annotations
@@ -24,6 +27,7 @@ from typing import Any
 GRACE_S = 2.0  # from SIGTERM to SIGKILL; PostgreSQL frees its shared memory in that time
 END_S_MAX = 30.0
 SIGNALS = {signal.SIGCHLD, signal.SIGTERM, signal.SIGINT, signal.SIGHUP}
+RESTORED = (signal.SIGPIPE, signal.SIGXFSZ)  # Python ignores them, which the command must not inherit
 PR_SET_PDEATHSIG, PR_SET_CHILD_SUBREAPER = 1, 36  # of linux/prctl.h
 
 
@@ -117,9 +121,9 @@ def main(caller_pid: int, command: list[str]) -> int:
         return 1
     with tempfile.TemporaryDirectory(prefix="", ignore_cleanup_errors=True) as folder:  # short: sockets lie in it
         os.chmod(folder, 0o711)  # PostgreSQL runs as another user
-        environment, defaults = {**os.environ, "TMPDIR": folder}, (signal.SIGPIPE, signal.SIGXFSZ)
+        environment = {**os.environ, "TMPDIR": folder}
         try:
-            pid = os.posix_spawnp(command[0], command, environment, setpgroup=0, setsigmask=(), setsigdef=defaults)
+            pid = os.posix_spawnp(command[0], command, environment, setpgroup=0, setsigmask=(), setsigdef=RESTORED)
         except OSError as problem:
             print(problem, file=sys.stderr)
             return 127
@@ -133,5 +137,22 @@ def main(caller_pid: int, command: list[str]) -> int:
                     os.killpg(pid, signal.SIGKILL)
 
 
+def main_in_foreground(caller_pid: int, command: list[str]) -> int:
+    if sys.platform != "linux":
+        os.execvp(command[0], command)  # the group is the caller's, so there is nothing that we may end
+    signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
+    adopt_orphans()
+    if os.getppid() != caller_pid:
+        return 1
+    pid = os.posix_spawnp(command[0], command, os.environ, setsigmask=(), setsigdef=RESTORED)
+    try:
+        os.setpgid(0, 0)
+        return wait_for(pid)
+    finally:
+        end_descendants()
+
+
 if __name__ == "__main__":
+    if sys.argv[1] == "--foreground":
+        sys.exit(main_in_foreground(int(sys.argv[2]), sys.argv[3:]))
     sys.exit(main(int(sys.argv[1]), sys.argv[2:]))
