@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import socket
 import struct
+import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from functools import partial
@@ -13,7 +16,7 @@ import pytest
 from tests.support.cookie import COOKIE
 from tests.support.netlab import Host, Lab
 from tests.support.netlab.namespaces import enter_host, inside
-from tests.support.node_process import NodeProcess
+from tests.support.node_process import ROOT, NodeProcess
 from zmqcluster.discovery.multicast import DATAGRAM_BYTES_MAX, GROUP, PORT, SILENT_INTERVALS
 
 GROUP_V6 = "ff15::7a6d"
@@ -97,3 +100,45 @@ def test_broadcast_then_nodes_of_a_network_without_multicast_meet(lab: Lab) -> N
     a, b = (lab[letter].start_node(topology="Multicast(broadcast=True)") for letter in "ab")
     for node in (a, b):
         node.expect_peers(a, b)
+
+
+CLIENT = """
+import asyncio, socket, zmqcluster as zc
+from zmqcluster import Multicast
+
+async def main():
+    async with zc.client(cookie={cookie!r}, topologies=[{topologies}]), asyncio.timeout(30):
+        while not zc.nodes():
+            await asyncio.sleep(0.02)
+        print(*zc.nodes())
+
+socket.gethostname = lambda: "localhost"  # on Debian, the name of a host resolves to loopback too
+asyncio.run(main())
+"""
+
+
+def found_by_client(lab: Lab, topologies: str) -> str:
+    """Run a client without a name on the host b, and return the nodes that it finds."""
+    command = [sys.executable, "-c", CLIENT.format(cookie=COOKIE, topologies=topologies)]
+    enter = partial(enter_host, lab["b"].namespace, lab.run_dir)
+    environment = os.environ | {"ZMQCLUSTER_RUN_DIR": str(lab.run_dir)}
+    return subprocess.check_output(command, preexec_fn=enter, env=environment, cwd=ROOT, text=True).strip()
+
+
+@pytest.mark.parametrize(
+    ("options", "has_route"), [("", True), ("", False), ("broadcast=True", False), ("interface='eth0'", False)]
+)
+def test_client_whose_host_name_is_loopback_finds_another_host(lab: Lab, options: str, has_route: bool) -> None:
+    lab["b"].ip("route replace default dev eth0")
+    if not has_route:
+        lab["b"].ip("route del default")
+    topology = f"Multicast({options})"
+    node = lab["a"].start_node(topology=topology)
+    assert found_by_client(lab, topology) == node.name
+
+
+def test_client_whose_host_name_is_loopback_finds_a_node_on_loopback(lab: Lab) -> None:
+    enter = partial(enter_host, lab["b"].namespace, lab.run_dir)
+    node = NodeProcess("b@127.0.0.1:7100", lab.run_dir, cookie=COOKIE, topology="Multicast()", enter=enter)
+    lab["b"].nodes.append(node)
+    assert found_by_client(lab, "Multicast()") == node.name

@@ -21,6 +21,7 @@ import socket
 import struct
 import time
 from collections.abc import Collection
+from contextlib import suppress
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Any, Unpack
@@ -148,6 +149,33 @@ class Multicast(Discovery):
     async def wait(self) -> None:
         """Return when a node was heard for the first time, or after about ``interval_s``."""
         await self.wait_for(self._news)
+
+    def default_address(self) -> str | None:
+        """Return the address of an interface that leads to other hosts; None if there is none, or one was given."""
+        if self._interface is not None:
+            return None
+        indexes: list[int] = []
+        with suppress(OSError):  # the list needs netlink, which a unit of systemd may forbid
+            indexes = [index for index, _ in socket.if_nameindex()]
+        for index in (0, *indexes):  # with 0 the system chooses, which fails in a network without a default route
+            address = self._address_of(index)
+            if address != ANY and not address.is_loopback:
+                return str(address)
+        return None
+
+    def _address_of(self, index: int) -> IPv4Address:
+        """Return the source address of datagrams on an interface; ANY if it is down. Sends nothing."""
+        group = self._group
+        if self._is_broadcast or group.version == 6:
+            group = IPv4Address(GROUP)
+        interface = struct.pack("4s4si", group.packed, ANY.packed, index)
+        try:
+            with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+                probe.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, interface)
+                probe.connect((str(group), self._port))
+                return IPv4Address(probe.getsockname()[0])
+        except OSError:
+            return ANY
 
     # --- datagrams
 

@@ -11,6 +11,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from zmqcluster.discovery.local import Local
+from zmqcluster.discovery.multicast import Multicast
 from zmqcluster.discovery.static import Static
 from zmqcluster.ids import NodeName
 from zmqcluster.monitoring.hidden_node import own_address
@@ -21,6 +22,8 @@ from zmqcluster.runtime.node_identity import unique_name
 from zmqcluster.runtime.node_options import NodeOptions, checked_options
 from zmqcluster.runtime.topologies import Topology
 from zmqcluster.stores.open_store import COPIES
+from zmqcluster.transport.addresses import is_loopback
+from zmqcluster.transport.security.cookie import CookieSource, find_keyring
 
 __all__ = ["client_options"]
 
@@ -32,7 +35,7 @@ def client_options(given: NodeOptions) -> tuple[NodeOptions, float]:
     found, program = complete(given)
     name = found.pop("name", None)
     topologies = checked_options(name or "client", found).get("topologies") or [Local()]
-    host = _own_host(topologies) if name is None else _bracketed(NodeName.parse(name).host)
+    host = _own_host(topologies, found.get("cookie")) if name is None else _bracketed(NodeName.parse(name).host)
     options: NodeOptions = {"services": SERVICES, **found, "topologies": topologies, "hidden": False}
     options["name"] = unique_name("client", host)
     if not all(isinstance(each, Local) for each in topologies):  # a node that restarts does not find its clients
@@ -42,8 +45,18 @@ def client_options(given: NodeOptions) -> tuple[NodeOptions, float]:
     return options, program.shutdown_s
 
 
-def _own_host(topologies: Sequence[Topology]) -> str:
+def _own_host(topologies: Sequence[Topology], cookie: CookieSource | None) -> str:
     """Return the address from which this host reaches the nodes that these topologies find."""
+    address = _resolved_host(topologies)
+    multicast = next((each for each in topologies if isinstance(each, Multicast)), None)
+    # Multicast searches the interface of this address. Without a cookie it must stay on this host.
+    if multicast is not None and is_loopback(address.strip("[]")) and find_keyring(cookie) is not None:
+        return multicast.default_address() or address
+    return address
+
+
+def _resolved_host(topologies: Sequence[Topology]) -> str:
+    """Return the address that leads to the listed nodes, or else that of the host's name, which may be loopback."""
     if listed := [name for each in topologies if isinstance(each, Static) for name in each.names]:
         addresses = [own_address(name.host) for name in listed]
         return next((each for each in addresses if not each.startswith("127.")), addresses[0])
