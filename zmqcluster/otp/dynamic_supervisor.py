@@ -41,6 +41,7 @@ from zmqcluster.otp.supervision.start_child import NotStarted, Started, start_ch
 from zmqcluster.otp.supervision.start_requests import StartChildren, StartingChild, StartRequest, StartResult
 from zmqcluster.otp.supervision.stop_child import STEP_CHILDREN_MAX, stop_child, stop_children
 from zmqcluster.protocol import restart_policy
+from zmqcluster.protocol.restart_policy import GAVE_UP
 from zmqcluster.runtime.fairness import let_others_run
 from zmqcluster.runtime.process import TimerFired, now_s, trap_exits
 
@@ -299,7 +300,7 @@ class DynamicSupervisor(SystemServer):
     ) -> Stop | None:
         if not self._intensity.add_restart(reason):
             report_error("shutdown", ChildEntry(spec), None, "reached_max_restart_intensity")
-            return Stop(Shutdown("reached_max_restart_intensity"))
+            return Stop(GAVE_UP)
         if self._backoff is None:
             self._start_again(spec, previous_pid, None)
         else:

@@ -50,7 +50,7 @@ from zmqcluster.otp.supervision.child_table import (
 from zmqcluster.otp.supervision.restart_intensity import RestartIntensity
 from zmqcluster.otp.supervision.start_child import NotStarted, Started, is_stop_request, start_child
 from zmqcluster.otp.supervision.stop_child import stop_child
-from zmqcluster.protocol.restart_policy import IGNORED
+from zmqcluster.protocol.restart_policy import GAVE_UP, IGNORED
 from zmqcluster.runtime.fairness import end_long_turn
 from zmqcluster.runtime.process import TimerFired, now_s, trap_exits
 
@@ -263,7 +263,7 @@ class Supervisor(SystemServer):
         if not self._intensity.add_restart(reason):
             report_error("shutdown", entry, None, "reached_max_restart_intensity")
             await self._stop_children()
-            return Stop(Shutdown("reached_max_restart_intensity"))
+            return Stop(GAVE_UP)
         await self._stop_group(entry)
         if self._backoff is None:
             await self._start_group(entry)

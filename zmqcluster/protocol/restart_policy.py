@@ -14,9 +14,11 @@ pauses grow after ``max_restarts`` of them.
 
 from __future__ import annotations
 
-from zmqcluster.exits import is_expected
+from zmqcluster.exits import Shutdown, is_expected
 
-__all__ = ["IGNORED", "PERMANENT", "RESTARTS", "TEMPORARY", "TRANSIENT", "pause_ms", "restarts", "with_restart"]
+__all__ = ["GAVE_UP", "IGNORED", "PERMANENT", "RESTARTS", "TEMPORARY", "TRANSIENT", "pause_ms", "restarts", "with_restart"]
+
+GAVE_UP = Shutdown("reached_max_restart_intensity")  # the exit reason of a supervisor after too many restarts
 
 PERMANENT = "permanent"
 TRANSIENT = "transient"

@@ -29,6 +29,7 @@ from zmqcluster.exits import Normal, Shutdown, is_expected
 from zmqcluster.ids import Pid
 from zmqcluster.native.plain_function import qualified_name
 from zmqcluster.node_local import NodeKey
+from zmqcluster.protocol.restart_policy import GAVE_UP
 from zmqcluster.runtime.forked_child import end_child_of_loop
 from zmqcluster.runtime.lifecycle.phase import Phase, phase_of, set_phase
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, drain
@@ -55,6 +56,7 @@ Main = Callable[..., Any]  # an async function, or a Supervisor or Application c
 IGNORED_CLOSE = "coroutine ignored GeneratorExit"  # Python's text for a function that catches everything and continues
 FIRST: NodeKey[Pid] = NodeKey("runtime.first")
 ENDED: NodeKey[asyncio.Future[Any]] = NodeKey("runtime.ended")  # the result of the first process
+RETURNED: NodeKey[Any] = NodeKey("runtime.returned")  # what ``main`` has returned after an exit signal
 FAILURE: NodeKey[str] = NodeKey("runtime.failure")  # the text of the error of ``fail_program``
 ON_OWN_END: NodeKey[Callable[[], None]] = NodeKey("runtime.own_end")  # called if it ends without SIGTERM or SIGINT
 LAST: NodeKey[list[Pid]] = NodeKey("runtime.last")  # the processes of ``end_last``
@@ -141,7 +143,9 @@ async def _run_main(
             ended.set_exception(error)
     else:
         end_child_of_loop(None)
-        if not ended.done():
+        if is_exiting():  # it has caught its cancellation, so the exit reason decides
+            current_scheduler().node_local[RETURNED] = result
+        elif not ended.done():
             ended.set_result(result)
     if time is not None and not is_exiting():
         await drain(current_scheduler(), time)  # its exit stops the servers that it has started
@@ -166,13 +170,13 @@ async def run_tree(supervisor: Any, arguments: tuple[Any, ...], on_start: Callab
 
 
 async def _watch(first: Pid, ended: asyncio.Future[Any]) -> None:
-    """Settle ``ended`` if an exit signal ends the first process."""
+    """Settle ``ended`` if an exit signal ends the first process. A linked supervisor that gives up is a failure."""
     ref = monitor(first)
     down: Down = await receive(MessageAbout(Down, (ref,)))
     if ended.done():
         return
-    if is_expected(down.reason):
-        ended.set_result(None)
+    if is_expected(down.reason) and down.reason != GAVE_UP:
+        ended.set_result(current_scheduler().node_local.get(RETURNED))
     else:
         ended.set_exception(ProgramExited("main", down.reason))
 

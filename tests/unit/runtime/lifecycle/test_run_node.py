@@ -7,6 +7,7 @@ import gc
 import os
 import re
 import signal
+from contextlib import suppress
 from inspect import signature
 
 import pytest
@@ -147,3 +148,66 @@ def test_node_that_nobody_stops_then_it_ends_with_its_loop() -> None:
 
     for _ in range(2):  # the name is free again
         assert asyncio.run(main()) == "ends@127.0.0.1"
+
+
+class Fragile(zc.GenServer):
+    def init(self) -> None:
+        zc.send(zc.self(), "crash")
+
+    def handle_info(self, message: object) -> None:
+        raise ValueError(message)
+
+
+async def supervise() -> None:
+    await zc.Supervisor.start_link([Fragile])
+    await zc.forever()
+
+
+async def supervise_dynamically() -> None:
+    supervisor = await zc.DynamicSupervisor.start_link()
+    await supervisor.start_child(Fragile)
+    await zc.forever()
+
+
+async def supervise_in_a_linked_process() -> None:
+    zc.spawn_link(supervise)
+    await zc.forever()
+
+
+async def supervise_until_cancelled() -> None:
+    with suppress(asyncio.CancelledError):
+        await supervise()
+
+
+async def supervise_beside_tasks() -> None:
+    async with asyncio.TaskGroup() as group:
+        group.create_task(asyncio.Event().wait())
+        await supervise()
+
+
+@pytest.mark.parametrize(
+    "main",
+    [
+        supervise,
+        supervise_dynamically,
+        supervise_in_a_linked_process,
+        supervise_until_cancelled,
+        supervise_beside_tasks,
+    ],
+)
+def test_program_fails_when_its_supervisor_gives_up(main) -> None:
+    with pytest.raises(zc.ProgramExited, match="reached_max_restart_intensity"):
+        run(main)
+
+
+def test_main_that_catches_a_graceful_stop_keeps_its_result() -> None:
+    async def stop() -> None:
+        zc.exit(zc.Shutdown("enough"))
+
+    async def main() -> str:
+        zc.spawn_link(stop)
+        with suppress(asyncio.CancelledError):
+            await zc.forever()
+        return "stopped"
+
+    assert run(main) == "stopped"
