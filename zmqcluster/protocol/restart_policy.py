@@ -16,7 +16,17 @@ from __future__ import annotations
 
 from zmqcluster.exits import Shutdown, is_expected
 
-__all__ = ["GAVE_UP", "IGNORED", "PERMANENT", "RESTARTS", "TEMPORARY", "TRANSIENT", "pause_ms", "restarts", "with_restart"]
+__all__ = [
+    "GAVE_UP",
+    "IGNORED",
+    "PERMANENT",
+    "RESTARTS",
+    "TEMPORARY",
+    "TRANSIENT",
+    "pause_ms",
+    "restarts",
+    "with_restart",
+]
 
 GAVE_UP = Shutdown("reached_max_restart_intensity")  # the exit reason of a supervisor after too many restarts
 
