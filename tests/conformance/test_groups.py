@@ -467,7 +467,7 @@ def test_broadcast_then_each_member_gets_it_in_order_with_one_message_per_node(t
     trio.run_ms(PUSH_MS)
     assert all(inbox == [*range(20)] for messages in inboxes.values() for inbox in messages)
     assert twice == [number for number in range(20) for _ in range(2)]
-    assert sent == [20, 20]
+    assert sent == [21, 21]  # the first broadcast in a scope also names it
 
 
 def test_broadcasts_and_direct_messages_arrive_in_the_order_of_sending(

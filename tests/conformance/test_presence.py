@@ -215,7 +215,8 @@ def test_broadcast_then_one_message_per_node_in_order(trio: Simulation) -> None:
             chat.broadcast("t", number)
 
     trio.run_on("a", publish)
-    assert [link.sent_count - count for link, count in zip(links, before, strict=True) if link] == [50, 50]
+    sent = [link.sent_count - count for link, count in zip(links, before, strict=True) if link]
+    assert sent == [51, 51]  # the first broadcast in a scope also names it
     trio.run_ms(PUSH_MS)
     assert inboxes == [[*range(50)]] * 6
 

@@ -19,7 +19,7 @@ from tests.support.memory_cluster import A, B, MemoryCluster, as_process
 from tests.support.scheduler_network import Recorder
 from zmqcluster.cluster.replica import PeerMessage
 from zmqcluster.core import current_scheduler, decode, encode
-from zmqcluster.runtime.broadcasts.delivery import Fanout
+from zmqcluster.runtime.broadcasts.source import Fanout
 from zmqcluster.runtime.remote.service import node_pid
 
 __all__ = ["broadcasts", "patterns", "stop_nodes"]
@@ -206,7 +206,7 @@ def _scope(choices: Choices) -> str:
 def _send(nodes: Nodes, head: bytes, payload: bytes = b"") -> None:
     connection = nodes.b.scheduler.connection_to(A)
     assert connection is not None
-    connection.send_broadcast(head, payload)
+    connection.send_broadcast(head + payload)
 
 
 def _send_broadcast(nodes: Nodes, choices: Choices) -> None:

@@ -20,7 +20,7 @@ from tests.support import sessions
 from zmqcluster.core import encode
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.protocol.session.handshake import Goodbye, GoodbyeAck, Ready, Refused
-from zmqcluster.runtime.broadcasts.notices import Dropped, Listening, Total
+from zmqcluster.runtime.broadcasts.protocol.notices import Dropped, Listening, Total
 from zmqcluster.transport.security.auth_token import TOKEN_USER, make_token
 from zmqcluster.transport.security.datagram_crypto import DatagramCrypto
 from zmqcluster.transport.security.key_derivation import derive_key

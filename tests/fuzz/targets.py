@@ -26,7 +26,7 @@ from tests.fuzz.broadcast_targets import broadcasts, patterns
 from tests.reference import decoder as reference
 from tests.support import sessions
 from tests.support.scheduler_network import SchedulerNetwork
-from zmqcluster.core import BroadcastSource, Receivers, Routes, decode, encode
+from zmqcluster.core import BroadcastSource, Receivers, Route, Routes, decode, encode
 from zmqcluster.errors import DatagramRefused, DecodeError
 from zmqcluster.transport.security.auth_token import TokenVerifier
 from zmqcluster.transport.security.datagram_crypto import DatagramCrypto
@@ -150,7 +150,10 @@ def data_frame(content: bytes) -> None:
 class EveryKey(Routes):
     """Routes in which each key has receivers, so that the core decodes the message of a broadcast."""
 
-    def find(self, key: Any) -> tuple[Receivers, ...]:
+    def add_route(self, key: Any) -> Route:
+        return Route(key)
+
+    def find_receivers(self, key: Any) -> tuple[Receivers, ...]:
         return (Receivers("fuzz", [], True, None),)
 
 
@@ -163,7 +166,7 @@ class SilentSource(BroadcastSource):
     def _ignore(self, *_: Any) -> None:
         """Do nothing."""
 
-    on_notice = on_heard = on_undecodable = _ignore
+    on_notice = on_heard = on_undecodable = on_undecodable_head = _ignore
 
 
 async def _listen() -> Any:

@@ -1,11 +1,13 @@
 """Campaign of broadcasts: publishers and subscribers on all nodes, under blocked loops, slow links, cuts and kills.
 
-Each node has a subscriber of two topics and a member of a group, and publishes numbered messages from a process, a
-handler and a plain task. The checks read what each subscriber has got, in the order of its mailbox:
+Each node publishes numbered messages from its first instant: from a process, a handler and a plain task. It has one
+lasting subscription, and two that keep changing their topic. A broadcast is *owed* to each subscription that exists at
+the time, with the exceptions in ``is_owed``. The checks read what each has got, in the order of its mailbox:
 
     order      the numbers of one publisher increase
-    gaps       between two numbers that do not follow each other, and after the last one if more were sent, is a Lagged
+    gaps       a Lagged stands between two numbers that do not follow each other, and for all that is owed and missing
     counts     the counts of Lagged are at most what was lost; while no session has ended, they are exactly that
+    start      before the first fault there is no Lagged, except for a full link
     liveness   after the faults, all subscribers get all new messages
 
     python -m tests.simulation.broadcast_faults SEED          one seed, with its trace
@@ -17,10 +19,12 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import random
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from math import inf
 from typing import Any
 
 import pytest
@@ -28,14 +32,17 @@ import pytest
 import zmqcluster as zc
 from tests.simulation.campaigns import run_command
 from tests.support.slow_links import SlowLinks
+from zmqcluster.cluster.replica_keys import GROUPS
 from zmqcluster.runtime.broadcasts import link
-from zmqcluster.runtime.broadcasts.inbound import RETURN_S
+from zmqcluster.runtime.broadcasts.protocol.ledger import RETURN_S, STARTING_S
+from zmqcluster.runtime.lifecycle.phase import phase_of
 from zmqcluster.testing import Simulation
 
 __all__ = ["run_seed", "run_seeds"]
 
 NODES, CLIENT = ("a", "b", "c"), "web"
-TOPICS = ("prices", "news")
+TOPICS = ("prices.gold", "prices.oil", "news")
+PATTERN = "prices.*"
 GROUP = "screens"
 FAULTS_COUNT = 4
 LATENCIES_MS = ((0.2, 2.0), (40.0, 60.0))
@@ -50,11 +57,18 @@ Stream = tuple[str, str]  # a publisher, and its topic or group
 
 @dataclass
 class Subscriber:
-    """What one process has got: (stream, number) or Lagged, each with its time."""
+    """One subscription, and what it has got: (stream, number) or Lagged, each with its time."""
 
     name: str
     node: zc.Node
+    topic: str
+    pid: zc.Pid
+    has_ended: bool = False
     got: list[tuple[float, Any]] = field(default_factory=list)
+    owed: dict[Stream, list[int]] = field(default_factory=lambda: defaultdict(list))
+
+    def matches(self, topic: str) -> bool:
+        return topic == self.topic or (self.topic == PATTERN and topic.startswith("prices."))
 
 
 class Relay(zc.GenServer):
@@ -71,41 +85,76 @@ class Campaign:
         self.sent: dict[Stream, list[float]] = defaultdict(list)  # the time of each number
         self.origins: dict[Stream, zc.Node] = {}
         self.subscribers: list[Subscriber] = []
-        self.is_publishing = False
+        self.started_s: dict[zc.Node, float] = {}
+        self.met_s: dict[tuple[zc.Node, str, int], float] = {}  # when a node first met an incarnation of a peer
+        self.is_publishing = True
+        self.is_changing = True
         self.has_lost_session = False
 
     # --- the program of each node
 
     async def program(self) -> None:
+        self.started_s[zc.node()] = self.cluster.loop.time()
+        zc.node().watch(partial(self.on_node_event, zc.node()))
         await zc.Supervisor.start_link([bus, groups])
         name = f"{zc.node().name.partition('@')[0]}{zc.node().incarnation}"
-        zc.spawn(self.subscribe, Subscriber(name, zc.node()))
+        zc.spawn(self.subscribe, f"{name}.lasting", None)
+        zc.spawn(self.change_subscriptions, f"{name}.changing")
+        zc.spawn(self.change_subscriptions, f"{name}.changing")
         relay = await Relay.start_link()
         zc.spawn(self.publish, f"{name}.process", None)
         zc.spawn(self.publish, f"{name}.handler", relay)
         task = asyncio.create_task(self.publish(f"{name}.task", None), context=contextvars.copy_context())
-        zc.monitor_nodes()
         try:
-            while True:
-                self.has_lost_session |= isinstance(await zc.receive(), zc.NodeDown)
+            await zc.forever()
         finally:
             task.cancel()
 
-    async def subscribe(self, subscriber: Subscriber) -> None:
+    def on_node_event(self, node: zc.Node, event: Any) -> None:
+        if isinstance(event, zc.NodeDown):
+            self.has_lost_session = True
+        elif connection := node.scheduler.connection_to(event.node):
+            self.met_s.setdefault((node, event.node, connection.incarnation), self.cluster.loop.time())
+
+    async def change_subscriptions(self, name: str) -> None:
+        while self.is_changing and phase_of(zc.node().scheduler) != "stopping":
+            zc.monitor(zc.spawn(self.subscribe, name, self.chance.choice((0.01, 1, 4, 15))))
+            await zc.receive(zc.Down)
+            await asyncio.sleep(self.chance.choice((0, 0.5, 3, 6)))
+
+    async def subscribe(self, name: str, duration_s: float | None) -> None:
+        topic = self.chance.choice((*TOPICS, PATTERN, GROUP, GROUP))
+        arguments = {"pattern": topic} if topic == PATTERN else {"topic": topic}
+        if topic == GROUP:
+            groups.join(GROUP)
+        elif self.chance.random() < 0.5:
+            bus.subscribe(**arguments)
+        else:
+            with suppress(zc.ServerExited):  # the node stops
+                async with bus.listen(**arguments) as messages:
+                    await self.read(Subscriber(name, zc.node(), topic, messages.pid), messages.__anext__, duration_s)
+            return
+        await self.read(Subscriber(name, zc.node(), topic, zc.self()), zc.receive, duration_s)
+
+    async def read(self, subscriber: Subscriber, receive: Any, duration_s: float | None) -> None:
         self.subscribers.append(subscriber)
-        for topic in TOPICS:
-            bus.subscribe(topic)
-        groups.join(GROUP)
-        while True:
-            message = await zc.receive()
-            subscriber.got.append((self.cluster.loop.time(), message if type(message) is zc.Lagged else message[:2]))
+        while not subscriber.has_ended:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(duration_s):
+                    while True:
+                        message = await receive()
+                        message = message[1] if subscriber.topic == PATTERN else message
+                        item = message if type(message) is zc.Lagged else message[:2]
+                        subscriber.got.append((self.cluster.loop.time(), item))
+            subscriber.has_ended = self.is_changing
+            duration_s = None
 
     async def publish(self, publisher: str, relay: Any) -> None:
         while True:
-            await asyncio.sleep(self.chance.uniform(0.05, 0.5))
             if self.is_publishing:
                 burst = partial(self.publish_burst, publisher)
                 await relay.relay.within(None)(burst) if relay else burst()
+            await asyncio.sleep(self.chance.uniform(0.05, 0.5))
 
     def publish_burst(self, publisher: str) -> None:
         for _ in range(self.chance.choice((1, 1, 3, 12))):
@@ -116,8 +165,17 @@ class Campaign:
                 (groups if topic == GROUP else bus).broadcast(topic, (stream, len(self.sent[stream]), padding))
             except zc.LinkBusy:
                 return  # nobody has got it, so the next one takes its number
+            for subscriber in self.subscribers:
+                if subscriber.matches(topic) and not subscriber.has_ended and not self.is_joining(subscriber):
+                    subscriber.owed[stream].append(len(self.sent[stream]))
             self.sent[stream].append(self.cluster.loop.time())
             self.origins[stream] = zc.node()
+
+    def is_joining(self, subscriber: Subscriber) -> bool:
+        """Whether a member has joined its group, and the news is still on its way to the running node."""
+        if subscriber.topic != GROUP or subscriber.pid in groups.get_members(GROUP):
+            return False
+        return zc.node().scheduler.node_local[GROUPS[groups.scope]].has_copy_of(subscriber.pid.node)
 
     # --- faults
 
@@ -127,17 +185,17 @@ class Campaign:
             cluster.start(name, self.program)
         cluster.weather(latency_ms=self.chance.choice(LATENCIES_MS))
         cluster.run_ms(2_000)
-        self.is_publishing = True
-        cluster.run_ms(1_000)
+        self.check_start()
         faults = [self.block, self.slow_down]
         if self.chance.random() < 0.7:
             faults += [self.cut, self.cut, self.reset, self.kill, self.kill_while_cut_off, self.restart]
+            faults += [self.restart_in_long_cut]
         for _ in range(FAULTS_COUNT):
             self.chance.choice(faults)(self.chance.choice(cluster.names))
             cluster.run_ms(self.chance.choice((0, 200, 2_000)))
         self.links.bytes_per_s.clear()
         cluster.run_ms(2_000)
-        self.is_publishing = False
+        self.is_publishing = self.is_changing = False
         cluster.eventually(self.is_drained, 120_000, step_ms=500)  # frames in flight keep the pace of their slow link
         self.is_publishing = True
         healthy_s = cluster.loop.time()
@@ -183,54 +241,84 @@ class Campaign:
         self.kill(name)
         self.cluster.heal()
 
+    def restart_in_long_cut(self, name: str) -> None:
+        self.cluster.cut([name], [each for each in self.cluster.names if each != name])
+        for _ in range(2):
+            self.chance.choice((self.kill, self.restart))(self.chance.choice((name, *self.cluster.names)))
+            self.cluster.run_ms(self.chance.choice((2_000, 11_000)))
+        self.cluster.heal()
+
     def restart(self, name: str) -> None:
         self.cluster.stop(name)
         self.cluster.restart(name)
 
     # --- checks
 
+    def check_start(self) -> None:
+        if link.GAP_KEYS_MAX == 1:
+            return  # a full link then reports no count
+        for subscriber in self.subscribers:
+            unknown_gaps = [item for _, item in subscriber.got if type(item) is zc.Lagged and item.count == 0]
+            assert not unknown_gaps, f"false alarm: {subscriber.name} got {unknown_gaps[0]} in a healthy start"
+
+    def is_owed(self, subscriber: Subscriber, stream: Stream, number: int) -> bool:
+        """Whether the manual promises a broadcast, or its Lagged, to a subscription that existed at the time."""
+        node, origin = subscriber.node, self.origins[stream]
+        met_s = self.met_s.get((node, origin.name, origin.incarnation), inf)
+        if node is origin or self.sent[stream][number] > met_s + 1:
+            return True
+        if met_s == inf:
+            witnesses = [each for each, *peer in self.met_s if peer == [origin.name, origin.incarnation]]
+            was_starting = self.sent[stream][-1] < self.started_s[node] + STARTING_S
+            return any(map(self.is_running, witnesses)) and not was_starting
+        return self.started_s[node] <= self.started_s[origin] or met_s >= self.started_s[node] + STARTING_S
+
     def check(self, subscriber: Subscriber, healthy_s: float) -> None:
-        is_alive = self.is_running(subscriber.node)
+        name = f"{subscriber.name} of {subscriber.topic}"
+        owed = {
+            stream: [number for number in numbers if self.is_owed(subscriber, stream, number)]
+            for stream, numbers in subscriber.owed.items()
+        }
         last: dict[Stream, int] = {}
-        unexplained: set[Stream] = set()  # no Lagged has come since their last message
-        lagged_s: dict[str, float] = {}
-        reported: Counter[str] = Counter()
-        received: Counter[str] = Counter()
+        unexplained: set[Stream] = set(self.sent)  # no Lagged has come since their last message
+        lagged_s = -inf
         for time_s, item in subscriber.got:
             if isinstance(item, zc.Lagged):
-                unexplained -= {stream for stream in unexplained if stream[1] == item.topic}
-                lagged_s[item.topic] = time_s
-                reported[item.topic] += item.count
+                unexplained.clear()
+                lagged_s = time_s
                 continue
             stream, number = item
-            before = last.get(stream, number - 1)
-            assert number > before, f"out of order: {subscriber.name} got {number} of {stream} after {before}"
-            if number > before + 1:
-                assert stream not in unexplained, f"silent gap: {subscriber.name} lacks {before + 1} of {stream}"
-                is_told_in_time = lagged_s[stream[1]] >= self.sent[stream][number - 1]
-                assert is_told_in_time, f"silent gap: {subscriber.name} lost {number - 1} of {stream} after its Lagged"
+            assert subscriber.matches(stream[1]), f"wrong topic: {name} got {stream}"
+            before = last.get(stream, min([number, *owed.get(stream, ())[:1]]) - 1)
+            assert number > before, f"out of order: {name} got {number} of {stream} after {before}"
+            missing = range(before + 1, number)
+            if subscriber.topic == GROUP:
+                missing = [each for each in missing if each in subscriber.owed[stream]]
+            if missing:
+                assert stream not in unexplained, f"silent gap: {name} lacks {missing[0]} of {stream}"
+                is_told_in_time = lagged_s >= self.sent[stream][missing[-1]]
+                assert is_told_in_time, f"silent gap: {name} lost {missing[-1]} of {stream} after its Lagged"
             last[stream] = number
             unexplained.add(stream)
-            received[stream[1]] += 1
-        if is_alive:
-            self.check_ends(subscriber, last, unexplained, healthy_s)
-            self.check_counts(subscriber, received, reported)
+        if subscriber.has_ended or not self.is_running(subscriber.node):
+            return
+        for stream, numbers in owed.items():
+            if numbers and last.get(stream, -1) < numbers[-1]:
+                sent_s = self.sent[stream][numbers[-1]]
+                assert sent_s < healthy_s, f"no recovery: {name} lacks the last of {stream}"
+                assert stream not in unexplained and lagged_s >= sent_s, f"silent gap: {name} lacks the end of {stream}"
+        self.check_counts(subscriber)
 
-    def check_ends(
-        self, subscriber: Subscriber, last: dict[Stream, int], unexplained: set[Stream], healthy_s: float
-    ) -> None:
-        for stream, times in self.sent.items():
-            if not times or last.get(stream) == len(times) - 1:
-                continue
-            assert times[-1] < healthy_s, f"no recovery: {subscriber.name} lacks the last of {stream}"
-            assert stream not in unexplained, f"silent gap: {subscriber.name} lacks the end of {stream}"
-
-    def check_counts(self, subscriber: Subscriber, received: Counter[str], reported: Counter[str]) -> None:
-        for topic in (*TOPICS, GROUP):
-            lost = sum(len(times) for stream, times in self.sent.items() if stream[1] == topic) - received[topic]
-            is_exact = not self.has_lost_session and link.GAP_KEYS_MAX > 1
-            is_right = reported[topic] == lost if is_exact else reported[topic] <= lost
-            assert is_right, f"wrong count: {subscriber.name} lost {lost} of {topic}, and was told of {reported[topic]}"
+    def check_counts(self, subscriber: Subscriber) -> None:
+        counts = [item.count for _, item in subscriber.got if type(item) is zc.Lagged]
+        received = {item for _, item in subscriber.got if type(item) is not zc.Lagged}
+        sent_count = sum(len(times) for stream, times in self.sent.items() if subscriber.matches(stream[1]))
+        owed = {(stream, number) for stream, numbers in subscriber.owed.items() for number in numbers}
+        is_exact = not self.has_lost_session and 0 not in counts
+        lost_min = len(owed - received) if is_exact else 0
+        lost_max = sent_count - len(received)
+        problem = f"wrong count: {subscriber.name} lost {lost_min} to {lost_max}, and was told of {sum(counts)}"
+        assert lost_min <= sum(counts) <= lost_max, problem
 
     def is_running(self, node: zc.Node) -> bool:
         return any(self.cluster.node(name) is node for name in self.cluster.running)

@@ -8,10 +8,11 @@ import pytest
 
 from tests.simulation.broadcast_faults import run_seed, run_seeds
 from tests.simulation.campaigns import every
-from zmqcluster.runtime.broadcasts.inbound import Inbound
+from zmqcluster.cluster.groups.routes import GroupRoutes
 from zmqcluster.runtime.broadcasts.link import Link
-from zmqcluster.runtime.broadcasts.notices import Dropped
-from zmqcluster.runtime.broadcasts.outbound import Outbound
+from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import FirstBroadcasts
+from zmqcluster.runtime.broadcasts.protocol.ledger import Ledger
+from zmqcluster.runtime.broadcasts.protocol.notices import Dropped
 
 SEEDS_PER_BUG = 60  # at most
 SEEDS_STEP = 7  # a run moves hundreds of megabytes, so CI takes every seventh seed
@@ -60,15 +61,24 @@ def gap_never_ends(patch):
 
 
 def reconnect_is_not_reported(patch):
-    patch.setattr(Inbound, "_report_unknown_gap", lambda *_: None)
+    on_total = Ledger.on_total
+    patch.setattr(Ledger, "on_total", lambda *arguments: on_total(*arguments)[:0])
 
 
 def restart_is_taken_for_a_first_connection(patch):
-    patch.setattr(Inbound, "_end_doubt", lambda *_: None)
+    patch.setattr("zmqcluster.runtime.broadcasts.protocol.ledger._reports", lambda *_: [])
+
+
+def first_broadcasts_are_not_sent(patch):
+    patch.setattr(FirstBroadcasts, "meant_for", lambda *_: [])
+
+
+def first_broadcasts_are_only_reported(patch):
+    patch.setattr(FirstBroadcasts, "keep", lambda first, broadcast: first.give_up(broadcast.scope))
 
 
 def group_forgets_a_node_that_returns(patch):
-    patch.setattr(Outbound, "late_nodes", lambda _: {})
+    patch.setattr(GroupRoutes, "_has_unknown_members", lambda *_: False)
 
 
 @pytest.mark.parametrize(
@@ -80,6 +90,8 @@ def group_forgets_a_node_that_returns(patch):
         (gap_never_ends, "no recovery"),
         (reconnect_is_not_reported, "silent gap"),
         (restart_is_taken_for_a_first_connection, "silent gap"),
+        (first_broadcasts_are_not_sent, "silent gap"),
+        (first_broadcasts_are_only_reported, "false alarm"),
         (group_forgets_a_node_that_returns, "silent gap.*screens"),
     ],
 )

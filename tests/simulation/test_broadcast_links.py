@@ -3,83 +3,23 @@
 from __future__ import annotations
 
 import asyncio
-from collections import defaultdict
-from itertools import count, pairwise
 
 import pytest
 
 import zmqcluster as zc
+from tests.support.broadcast_world import BURST, PADDING, Bus, bus, groups, start_with
 from tests.support.slow_links import SlowLinks
-from zmqcluster.runtime import node as node_module
-from zmqcluster.runtime.broadcasts import inbound, link
-from zmqcluster.runtime.broadcasts.outbound import OUTBOUND
+from zmqcluster.runtime.broadcasts import link
+from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
+from zmqcluster.runtime.broadcasts.protocol.ledger import RETURN_S
 from zmqcluster.runtime.node_identity import capabilities_of
 from zmqcluster.testing import Simulation
-
-PADDING = b"x" * 100_000
-BURST = 800  # more than twice what a queue holds
-
-bus, groups = zc.PubSub("bus"), zc.Groups("groups")
-
-
-class Bus:
-    """Nodes a, b, c and the client web. ``got`` has the numbers and the Lagged of the subscriber on each."""
-
-    def __init__(self, cluster, links):
-        self.cluster, self.links = cluster, links
-        self.got = defaultdict(list)
-        self.times_s = defaultdict(list)
-        self.numbers = count()
-
-    def start(self, *names, subscribers=""):
-        for name in names:
-            self.cluster.start(name, self.program)
-        self.cluster.run_ms(3_000)
-        for name in subscribers:
-            self.subscribe(name)
-
-    async def program(self):
-        await zc.Supervisor.start_link([bus, groups])
-        await zc.forever()
-
-    def subscribe(self, name, topic="t", label=None):
-        async def subscriber():
-            groups.join(topic) if topic.startswith("group") else bus.subscribe(topic)
-            while True:
-                message = await zc.receive()
-                self.got[label or name].append(message[0] if type(message) is tuple else message)
-                self.times_s[label or name].append(self.cluster.loop.time())
-
-        self.cluster.spawn(name, subscriber)
-        self.cluster.run_ms(500)
-
-    def publish(self, name="a", topic="t", padding=b""):
-        scope = groups if topic.startswith("group") else bus
-        self.cluster.at(name, lambda: scope.broadcast(topic, (next(self.numbers), padding)))
-
-    async def burst(self, topic="t", size=BURST, pause_s=0):
-        for number in range(size):
-            bus.broadcast(topic, (number, PADDING))
-            await asyncio.sleep(pause_s)
-
-    def longest_wait_s(self, name):
-        return max(later - earlier for earlier, later in pairwise(self.times_s[name]))
-
-    def lagged(self, name):
-        return [each for each in self.got[name] if type(each) is zc.Lagged]
 
 
 @pytest.fixture
 def world(monkeypatch):
     with Simulation(1, ["a", "b", "c"], clients=["web"], timing=zc.Timing.lan()) as cluster:
         yield Bus(cluster, SlowLinks(monkeypatch))
-
-
-def start_with(world, name, monkeypatch, change):
-    """Start a node with other capabilities."""
-    with monkeypatch.context() as patch:
-        patch.setattr(node_module, "capabilities_of", lambda **options: change(capabilities_of(**options)))
-        world.start(name)
 
 
 # --- back pressure
@@ -315,7 +255,7 @@ def test_publisher_that_is_killed_and_never_returns_is_reported(world):
     world.publish()
     world.cluster.run_ms(100)
     world.cluster.crash("a")
-    world.cluster.run_ms(inbound.RETURN_S * 1000 + 100)
+    world.cluster.run_ms(RETURN_S * 1000 + 100)
     assert world.got["b"] == [0, zc.Lagged("pubsub", "bus", "t", 0)]
 
 
@@ -397,7 +337,7 @@ def test_each_kind_of_loss_reaches_a_pattern_as_a_pair(world):
 def test_broadcast_that_cannot_be_decoded_is_a_gap(world):
     world.start("a", "b", subscribers="b")
     connection = world.cluster.node("a").scheduler.connection_to(world.cluster.full_name("b"))
-    world.cluster.at("a", lambda: connection.send_broadcast(zc.encode(("zmqcluster.pubsub:bus", "t", None)), b"\xc1"))
+    world.cluster.at("a", lambda: connection.send_broadcast(zc.encode(("zmqcluster.pubsub:bus", "t", None)) + b"\xc1"))
     world.cluster.run_ms(100)
     assert world.got["b"] == [zc.Lagged("pubsub", "bus", "t", 1)]
 
@@ -441,11 +381,11 @@ def script(world, work):
         work()
         await zc.forever()
 
-    outbound = world.cluster.start("web", main).scheduler.node_local[OUTBOUND]
+    stopping = world.cluster.start("web", main).scheduler.node_local[BROADCAST_DRIVER].stopping
     world.cluster.run_ms(10)
     world.cluster.stop("web")
     world.cluster.run_ms(1_000)
-    return [name.partition("@")[0] for name in outbound.unreached]
+    return [name.partition("@")[0] for name in stopping.unreached]
 
 
 @pytest.mark.parametrize("topic", ["t", "group"])
@@ -519,13 +459,13 @@ def test_client_tells_a_younger_node_that_has_long_been_cut_off_from_it(world):
 
 def test_client_that_outlives_all_nodes_is_not_told_of_one_that_crashed_before(world):
     world.start("a", "b", "web")
-    outbound = world.cluster.node("web").scheduler.node_local[OUTBOUND]
+    stopping = world.cluster.node("web").scheduler.node_local[BROADCAST_DRIVER].stopping
     world.cluster.crash("b")
     world.cluster.run_ms(5_000)
     world.publish("web")
     world.cluster.stop("a")
     world.cluster.stop("web")
-    assert outbound.unreached == []
+    assert stopping.unreached == []
 
 
 def test_node_that_stops_during_a_cut_warns_of_its_broadcasts(world, caplog):
@@ -541,21 +481,11 @@ def test_script_that_broadcasts_late_is_told_of_a_node_that_it_never_reached(wor
     world.start("a", "b")
     world.cluster.cut(["web"], ["b"])
     world.start("web")
-    outbound = world.cluster.node("web").scheduler.node_local[OUTBOUND]
+    stopping = world.cluster.node("web").scheduler.node_local[BROADCAST_DRIVER].stopping
     world.cluster.run_ms(15_000)
     world.publish("web")
     world.cluster.stop("web")
-    assert outbound.unreached == [world.cluster.full_name("b")]
-
-
-def test_node_that_ends_before_its_first_connection_warns_of_its_broadcasts(world, caplog):
-    world.start("b")
-    world.cluster.weather(latency_ms=(100, 120))
-    world.cluster.start("a", world.program)
-    world.cluster.run_ms(10)
-    world.publish()
-    world.cluster.stop("a")
-    assert f"its broadcasts may not have reached {world.cluster.full_name('b')}" in caplog.text
+    assert stopping.unreached == [world.cluster.full_name("b")]
 
 
 def test_script_without_a_broadcast_is_told_nothing(world):
@@ -567,5 +497,5 @@ def test_script_without_a_broadcast_is_told_nothing(world):
 @pytest.mark.parametrize("padding", [PADDING, 3 * PADDING], ids=["short", "in parts"])
 def test_node_that_gets_only_the_start_of_a_large_early_burst_is_told(world, padding):
     world.start("a", "b", "c", subscribers="b")
-    assert script(world, lambda: [bus.broadcast("t", (number, padding)) for number in range(20)]) == []
+    assert script(world, lambda: [bus.broadcast("t", (number, padding)) for number in range(60)]) == []
     assert 0 in world.got["b"] and type(world.got["b"][-1]) is zc.Lagged

@@ -12,7 +12,7 @@ import pytest
 
 import zmqcluster as zc
 from zmqcluster.core import encode
-from zmqcluster.program.client import _catch_up
+from zmqcluster.program.client import meet_peers
 from zmqcluster.protocol.replication.digest_schedule import DigestSchedule
 from zmqcluster.protocol.session.session_events import ConnectRequested
 from zmqcluster.runtime.connections.relay import outbox
@@ -223,7 +223,7 @@ def test_a_script_that_broadcasts_and_exits_reaches_other_clients(seed: int) -> 
     async def script() -> None:
         await zc.Supervisor.start_link([chat])
         await wait_until(lambda: bool(zc.node().nodes_without_clients()), 1)
-        await _catch_up(zc.node(), chat.child_spec().name)
+        await meet_peers(zc.node())
         chat.broadcast("news", "hello")
 
     with Web(seed) as web:

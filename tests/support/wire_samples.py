@@ -393,7 +393,7 @@ def _timeout_and_error_copy(envelope_log: EnvelopeLog) -> None:
 def _broadcast(envelope_log: EnvelopeLog) -> None:
     connection = envelope_log.network["a"].connection_to("b")
     head = core.encode(("zmqcluster.pubsub:events", "prices", None))
-    envelope_log.record("BROADCAST", lambda: connection.send_broadcast(head, core.encode("hello")))
+    envelope_log.record("BROADCAST", lambda: connection.send_broadcast(head + core.encode("hello")))
 
 
 if __name__ == "__main__":

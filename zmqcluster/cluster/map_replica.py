@@ -12,6 +12,7 @@ writing processes while one of those, or this replica, is behind.
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
@@ -19,6 +20,7 @@ from zmqcluster.cluster.paused_writers import PAUSE_S_MAX, PausedWriters
 from zmqcluster.cluster.replica import Replica, core_before, running_replica
 from zmqcluster.cluster.replica_readers import ReplicaReaders
 from zmqcluster.core import Down, LocalMessage, at_end, current_scheduler, message
+from zmqcluster.errors import ClusterError
 from zmqcluster.exits import is_expected
 from zmqcluster.ids import Pid
 from zmqcluster.node_log import RateLimit
@@ -29,6 +31,8 @@ from zmqcluster.protocol.replication.reader_window import SLOW_BYTES
 from zmqcluster.protocol.replication.replicated_map import ReplicatedMap
 from zmqcluster.protocol.replication.replication_messages import MarkReached, StreamDelta, StreamFetch, StreamSnapshot
 from zmqcluster.protocol.replication.undecoded_entries import EntryUndecoded
+from zmqcluster.runtime.barrier import CATCH_UPS
+from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.process import monitor, send, trap_exits
 from zmqcluster.shown_text import printable
 
@@ -86,8 +90,24 @@ class MapReplica(Replica):
         self._readers = ReplicaReaders(name.partition(":")[2], super()._send_now)
         self._writers = PausedWriters(current_scheduler(), name.partition(":")[2])
         self.run_core(name, core)
+        self._caught_up: set[str] = set()  # the peers for which ``_catch_up_with`` has ended in this session
+        self._scheduler.node_local.setdefault(CATCH_UPS, {})[name] = self._catch_up_with
         self.on_written()
         return core
+
+    async def _catch_up_with(self, peer: str) -> None:
+        """Wait, outside of this server, until it and the replica of ``peer`` have each other's entries."""
+        if peer in self._caught_up:
+            return
+        with suppress(ClusterError):  # the peer has no such replica, or is gone
+            for _ in ("a greeting", "the answer to it"):
+                await self._scheduler.call(self._me, (), None, "$get_statistics")
+                await self._scheduler.call((self._name, peer), (), None, "$get_statistics")
+            await wait_until(lambda: self._map.has_merged(peer) or peer not in self._node.nodes(), None)
+            self._caught_up.add(peer)
+
+    def on_core_removed(self) -> None:
+        self._scheduler.node_local[CATCH_UPS].pop(self._name, None)
 
     def perform(self, effects: list[Effect]) -> None:
         super().perform(effects)
@@ -127,6 +147,7 @@ class MapReplica(Replica):
     def on_session_ended(self, peer: str) -> None:
         self._review_readers()  # counts the time that writers have waited for it
         self._readers.remove(peer, self.now_ms())
+        self._caught_up.discard(peer)
         self._review_readers()
 
     def pause_writer(self) -> None:

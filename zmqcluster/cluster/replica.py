@@ -270,10 +270,15 @@ class Replica(CoreDriver, SystemServer):
         node_local = scheduler.node_local
         if running_replica(scheduler, self._name) is None and node_local.get(self._key) is self._core:
             node_local[ABANDONED[self._name]] = node_local.pop(self._key)
+            self.on_core_removed()
 
     def remove_core(self) -> None:
         """Remove the core from ``node_local``, because this replica stops permanently."""
         current_scheduler().node_local.pop(self._key, None)
+        self.on_core_removed()
+
+    def on_core_removed(self) -> None:
+        """Called when the scope no longer runs on this node: the replica has stopped, or has no successor."""
 
     def _disconnect(self, peer: str) -> None:
         self._node.disconnect(peer)

@@ -14,7 +14,7 @@ from zmqcluster.commands.command import print_remark
 from zmqcluster.errors import ClusterError
 from zmqcluster.monitoring import inspect
 from zmqcluster.monitoring.hidden_node import connect_to
-from zmqcluster.protocol.session.handshake import BROADCASTS, NodeDescription
+from zmqcluster.protocol.session.handshake import NodeDescription
 from zmqcluster.runtime.current_node import node
 
 __all__ = ["TappedNodes"]
@@ -81,10 +81,7 @@ class TappedNodes:
             return
         self._peers[name] = set()
         await self._ask_for_peers(name)  # it answers after it has read the request for its broadcasts
-        if BROADCASTS in session.capabilities:
-            print_remark(f"zmqcluster: showing the broadcasts of {name} from now on")
-        else:
-            print_remark(f"zmqcluster: {name} runs release 0.3, so its broadcasts are not shown")
+        print_remark(f"zmqcluster: showing the broadcasts of {name} from now on")
         self._mark_tried(name)
         while True:
             await asyncio.sleep(max(POLL_S, len(self._peers) / POLLS_PER_S_MAX))

@@ -105,6 +105,7 @@ class Discovery(ABC):
         self._find_problem: str | None = NO_ANSWER  # None: the last ``find`` has answered
         self._warnings = RateLimit()
         self._connecting: dict[str, asyncio.Task[None]] = {}
+        self._untried: set[str] = set()  # the nodes of the first answer, until an attempt to connect has ended
         self._poller: asyncio.Task[None] | None = None
         self._unwatch: Callable[[], None] | None = None
 
@@ -130,6 +131,11 @@ class Discovery(ABC):
     def has_searched(self) -> bool:
         """Whether the first ``find`` has ended."""
         return self._find_problem != NO_ANSWER
+
+    @property
+    def is_joining(self) -> bool:
+        """Whether the first attempt to connect to a node of the first answer has yet to end."""
+        return not self._untried.isdisjoint(self._connecting)
 
     # --- to be written by subclasses
 
@@ -212,6 +218,7 @@ class Discovery(ABC):
 
     async def _poll(self) -> None:
         await self._find()
+        self._untried = set(self._known)
         if self._find_problem is None and (nobody := self.nobody()):
             log.info("%s: %s", self._node.name, nobody)
         while True:
@@ -279,7 +286,9 @@ class Discovery(ABC):
         loop, timing = asyncio.get_running_loop(), self._node.timing
         began_s, wait_s = loop.time(), timing.retry_ms / 1000
         while (address := self._known.get(node)) and self._is_missing(address):
-            if await self._try_connect(address):
+            is_connected = await self._try_connect(address)
+            self._untried.discard(node)
+            if is_connected:
                 fields = {"node": self._node.name, "peer": node, "topology": self.label}
                 telemetry.emit("zmqcluster.discovery.connected", **fields, duration_s=loop.time() - began_s)
                 return

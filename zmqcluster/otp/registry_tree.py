@@ -17,7 +17,7 @@ from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.protocol.replication.keys import decode_key
 from zmqcluster.runtime.process import trap_exits
 
-__all__ = ["RegistryTree"]
+__all__ = ["Partition", "RegistryTree"]
 
 
 class Partition(SystemServer):
@@ -52,11 +52,13 @@ class RegistryTree(Supervisor):
     async def init(self, settings: RegistrySettings) -> Stop | None:  # type: ignore[override]
         self._name = settings.name
         current_scheduler().node_local[TABLES[settings.name]] = RegistryTable(settings)
-        partitions = [
+        return await super().init(self.partition_specs(settings), strategy="one_for_all")
+
+    def partition_specs(self, settings: RegistrySettings) -> list[ChildSpec]:
+        return [
             ChildSpec(f"partition {position}", Partition, (settings.name, position, settings.partitions))
             for position in range(settings.partitions)
         ]
-        return await super().init(partitions, strategy="one_for_all")
 
     async def terminate(self, reason: Any) -> None:
         await super().terminate(reason)

@@ -12,21 +12,21 @@ from __future__ import annotations
 import asyncio
 import traceback
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from typing import TYPE_CHECKING, Any, Self, TypeAlias, TypeGuard, Unpack
 
 from zmqcluster.cluster.groups.handle import Groups
 from zmqcluster.cluster.groups.presence import Presence
 from zmqcluster.cluster.pubsub.handle import PubSub
 from zmqcluster.cluster.registry.handle import ClusterRegistry
-from zmqcluster.cluster.strong_registry.handle import StrongRegistry
-from zmqcluster.errors import ClusterError, ConfigError, NoConnectionError, UsageError
+from zmqcluster.errors import ConfigError, NoConnectionError, UsageError
 from zmqcluster.lazy_imports import uses_durable
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.program.background import Background
 from zmqcluster.program.client_options import client_options
 from zmqcluster.program.run import running_node
-from zmqcluster.runtime.broadcasts.outbound import OUTBOUND
+from zmqcluster.runtime.barrier import catch_up
+from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.current_test import CurrentTest
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.node import Node
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from zmqcluster.durable.limits.limit import Limit
     from zmqcluster.durable.workers.api import Workers
 
-__all__ = ["Client", "client"]
+__all__ = ["Client", "client", "meet_peers"]
 
 Part: TypeAlias = "Workers[Any] | Limit | PubSub | Presence | Groups | ClusterRegistry | StrongRegistry"
 Application = Callable[[Any, Any, Any], Awaitable[None]]  # of ASGI
@@ -157,13 +157,11 @@ class Client(Background):
         specs = [part.client_spec() if _is_durable(part) else part.child_spec() for part in self._parts]
         self._unreached = []
         async with running_node(node, Supervisor, (specs,), shutdown_s):
-            outbound = node.scheduler.node_local[OUTBOUND]
+            stopping = node.scheduler.node_local[BROADCAST_DRIVER].stopping
             await wait_until(lambda: bool(node.nodes_without_clients()), JOIN_S_MAX)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(JOIN_S_MAX):
-                    await asyncio.gather(*(_catch_up(node, each.name) for each in specs if isinstance(each.name, str)))
+            await meet_peers(node)
             yield node
-        self._unreached = outbound.unreached
+        self._unreached = stopping.unreached
 
 
 def _is_part(part: object) -> bool:
@@ -192,19 +190,10 @@ def _is_workers(part: object) -> TypeGuard[Workers[Any]]:
     return isinstance(part, Workers)
 
 
-async def _catch_up(node: Node, replica: str) -> None:
-    """Wait for the names and subscriptions of the peers, or the first broadcast of a script would reach nobody."""
-    await _round_trips(node, replica)  # a node names its peers before it answers
-    if node.links:
-        await wait_until(node.links.is_meshed, JOIN_S_MAX / 2)
-    for _ in range(2):  # a greeting, and the answer to it
-        await _round_trips(node, replica)
-
-
-async def _round_trips(node: Node, replica: str) -> None:
-    for peer in [*node.nodes(), node.name]:
-        with suppress(ClusterError):  # it has no such replica
-            await node.scheduler.call((replica, peer), (), JOIN_S_MAX, "$get_statistics")
+async def meet_peers(node: Node) -> None:
+    """Wait for the other nodes that the first peers name, and for their names and members."""
+    await wait_until(node.scheduler.node_local[BROADCAST_DRIVER].stopping.is_meshed, JOIN_S_MAX / 2)
+    await catch_up(node.scheduler, node.nodes(), node.timing.catch_up_ms / 1000)
 
 
 def client(*parts: Part, shutdown_s: float | None = None, **node: Unpack[NodeOptions]) -> Client:

@@ -140,6 +140,11 @@ class Timing:
         return cls.of(1_000, beats_lost=8, delay_ms=2_000)
 
     @property
+    def catch_up_ms(self) -> int:
+        """A node that joins waits this long for the groups and names of a peer, which takes two round trips."""
+        return 4 * self.round_trip_ms
+
+    @property
     def dial_ms(self) -> int:
         """A tcp connection that is not established within this time is dialled again.
 

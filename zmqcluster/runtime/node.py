@@ -18,6 +18,7 @@ import sys
 from collections import Counter
 from collections.abc import AsyncGenerator, Callable
 from functools import partial
+from math import inf
 from pathlib import Path
 from random import Random, SystemRandom
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, Unpack, get_args
@@ -39,6 +40,7 @@ from zmqcluster.protocol.session.handshake import (
     terms,
 )
 from zmqcluster.protocol.timing import Timing
+from zmqcluster.runtime.barrier import catch_up
 from zmqcluster.runtime.connections.gossip_channel import GossipChannel
 from zmqcluster.runtime.connections.node_monitors import NodeMonitors
 from zmqcluster.runtime.connections.node_subscriptions import NodeEvent, NodeSelection, NodeSubscriptions
@@ -301,7 +303,7 @@ class Node:
             counters=self.counters,
             subscriptions=self._subscriptions,
             monitors=self._monitors,
-            is_searching=self._is_searching,
+            is_searching=self._has_untried_nodes,
         )
         try:
             await network.open(self.name, self._describe)
@@ -499,6 +501,8 @@ class Node:
     async def joined(self, min_nodes: int, timeout_s: float) -> None:
         """Wait until at least ``min_nodes`` other nodes are connected. Clients do not count.
 
+        The groups, presences and registries that run here then know the entries of those nodes, unless one is blocked.
+
         Raises:
             TimeoutError: fewer are connected after ``timeout_s``; the message says how many. A node without a name
                 raises this at once, because no other node can join it.
@@ -519,7 +523,7 @@ class Node:
         unwatch = self.watch(count_nodes)
         count_nodes()
         try:
-            async with asyncio.timeout(timeout_s):
+            async with asyncio.timeout(timeout_s) as timeout:
                 await enough.wait()
         except TimeoutError:
             reasons = "".join(f"; {reason}" for reason in self.reasons_to_be_alone())
@@ -527,6 +531,9 @@ class Node:
             raise TimeoutError(text) from None
         finally:
             unwatch()
+        deadline_s = timeout.when()
+        left_s = inf if deadline_s is None else deadline_s - self.scheduler.loop.time()
+        await catch_up(self.scheduler, self.nodes(), min(left_s, self.timing.catch_up_ms / 1000))
 
     def reasons_to_be_alone(self) -> list[str]:
         """Return why nodes are missing, as text: which could not be reached, and which topologies found nobody."""
@@ -544,6 +551,9 @@ class Node:
     def _may_find_nodes(self) -> bool:
         """Whether a topology has not answered yet, or expects a node that is not connected."""
         return self._is_searching() or bool(self.unreached_nodes())
+
+    def _has_untried_nodes(self) -> bool:
+        return any(getattr(each, "is_joining", False) for each in self.topologies) or self._is_searching()
 
     def _is_searching(self) -> bool:
         return not all(getattr(each, "has_searched", True) for each in self.topologies)

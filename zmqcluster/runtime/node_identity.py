@@ -9,7 +9,7 @@ from random import SystemRandom
 from secrets import token_hex
 
 from zmqcluster.ids import NodeName
-from zmqcluster.protocol.session.handshake import CLIENT, DIALS, HIDDEN, MESH, REQUIRED, WATCH
+from zmqcluster.protocol.session.handshake import CLIENT, DIALS, GREETS, HIDDEN, MESH, REQUIRED, WATCH
 
 __all__ = [
     "INCARNATION_RANDOM_BITS",
@@ -18,6 +18,7 @@ __all__ = [
     "is_client_name",
     "new_incarnation",
     "of_client",
+    "start_time_s",
     "unique_name",
 ]
 
@@ -40,11 +41,16 @@ def new_incarnation() -> int:
     return time.time_ns() // 1_000_000 << INCARNATION_RANDOM_BITS | SystemRandom().getrandbits(INCARNATION_RANDOM_BITS)
 
 
+def start_time_s(incarnation: int) -> float:
+    """Return when a node has started, by the wall clock of its host, unless its program has chosen the incarnation."""
+    return (incarnation >> INCARNATION_RANDOM_BITS) / 1000
+
+
 def capabilities_of(*, hidden: bool, connect_all: bool) -> tuple[str, ...]:
     """Return the capabilities of a node with these options, without those of its store."""
     if hidden:
-        return (HIDDEN, *REQUIRED)
-    return (MESH, *REQUIRED, WATCH) if connect_all else REQUIRED
+        return (HIDDEN, *REQUIRED, GREETS)
+    return (MESH, *REQUIRED, WATCH, GREETS) if connect_all else (*REQUIRED, GREETS)
 
 
 def of_client(capabilities: tuple[str, ...]) -> tuple[str, ...]:

@@ -22,9 +22,10 @@ from functools import partial
 from zmqcluster.cluster.groups.protocol.memberships import Memberships
 from zmqcluster.core import Call, current_scheduler, work_at
 from zmqcluster.core import self as current_pid
-from zmqcluster.errors import ClusterError, NoConnectionError, NoProcessError, NotInProcess
+from zmqcluster.errors import ClusterError, NotInProcess
 from zmqcluster.ids import Pid
 from zmqcluster.protocol.replication.keys import Key
+from zmqcluster.runtime.barrier import Barrier
 from zmqcluster.runtime.fairness import wait_until
 
 __all__ = ["MemberDrain", "reply_after_calls"]
@@ -55,7 +56,7 @@ class MemberDrain:
     """The drain of one scope.
 
     Args:
-        announce: marks this node as stopping, and returns its call to each peer that can pick.
+        announce: marks this node as stopping, and returns its call to each peer.
     """
 
     def __init__(self, scope: str, core: Memberships, announce: Callable[[], dict[str, Call]]) -> None:
@@ -108,30 +109,14 @@ class MemberDrain:
     async def _picked_groups(self, limit_s: float) -> set[Key]:
         """Announce the stop, and return the groups that anyone picks from, once the peers have confirmed it."""
         picker = self._core.picker
-        replies = [asyncio.create_task(self._picked_by(peer, call, limit_s)) for peer, call in self._announce().items()]
-        if replies:
-            await asyncio.wait(replies, timeout=FIRST_PICK_S)
-        groups = set(picker.groups)
-        for reply in replies:
-            if reply.done() or picker.is_used:
-                groups.update(await reply)
-            else:
-                reply.cancel()
-        return groups
-
-    async def _picked_by(self, peer: str, call: Call, limit_s: float) -> list[Key]:
-        """Return the groups that ``peer`` picks from, once its calls to their members have arrived."""
-        try:
-            async with asyncio.timeout(min(limit_s, PATIENCE_S)):
-                picked: list[Key] = await call
-                return picked
-        except (NoProcessError, NoConnectionError):  # it has no such scope, or is gone
-            return []
-        except (TimeoutError, ClusterError):
-            if self._core.picker.is_used:
-                text = "groups %r: %s has not confirmed that this node stops; its calls may fail"
-                log.warning(text, self._scope, peer)
-            return []
+        with Barrier(self._announce()) as barrier:
+            await barrier.wait(min(limit_s, FIRST_PICK_S))
+            if picker.is_used and barrier.missing:
+                await barrier.wait(max(0.0, min(limit_s, PATIENCE_S) - FIRST_PICK_S))
+                for peer in sorted(barrier.missing):
+                    text = "groups %r: %s has not confirmed that this node stops; its calls may fail"
+                    log.warning(text, self._scope, peer)
+        return set(picker.groups).union(*barrier.answers.values())
 
     async def _finish(self, pid: Pid, limit_s: float) -> Pid | None:
         """Wait until a member has handled the messages that it has now; return it if it is late."""

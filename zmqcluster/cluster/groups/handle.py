@@ -27,6 +27,7 @@ from zmqcluster.cluster.groups.drain import MemberDrain, reply_after_calls
 from zmqcluster.cluster.groups.protocol.group_monitors import Joined, Left
 from zmqcluster.cluster.groups.protocol.memberships import Memberships
 from zmqcluster.cluster.groups.protocol.picker import DEFAULT_PROFILE, NodeProfile
+from zmqcluster.cluster.groups.routes import GroupRoutes
 from zmqcluster.cluster.map_replica import MapReplica, pause_writer
 from zmqcluster.cluster.replica import PeerMessage, notify_replica, replica_core, replica_name, running_replica
 from zmqcluster.cluster.replica_keys import GROUPS
@@ -34,14 +35,11 @@ from zmqcluster.core import Call, NoReply, current_scheduler, get_node_local
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, NoMember
 from zmqcluster.ids import Pid, Ref
-from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.server.start import start_server
 from zmqcluster.protocol.effects import Effect, Emit, ReplicaJoined
-from zmqcluster.protocol.replication.keys import Key, decode_key, encode_key
-from zmqcluster.protocol.session.handshake import PICK
-from zmqcluster.runtime.broadcasts.delivery import Route, ScopeRoutes, Subscribers
-from zmqcluster.runtime.broadcasts.outbound import OUTBOUND, on_subscribed
+from zmqcluster.protocol.replication.keys import encode_key
+from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.phase import phase_of
 from zmqcluster.runtime.lifecycle.shutdown import DRAINS
@@ -64,8 +62,9 @@ class GroupsServer(MapReplica):
 
     def init(self, name: str, labels: tuple[str, ...] = ()) -> None:
         scheduler = current_scheduler()
-        scheduler.routes[name] = GroupRoutes(scheduler, name)
         self._memberships = self.run_map(name, Memberships(current_pid(), digest_ms=node().timing.digest_ms))
+        self._routes = GroupRoutes(scheduler, name, self._memberships, node().timing)
+        scheduler.routes[name] = self._routes
         picker = self._memberships.picker  # after a crash, that of the replica before
         is_stopping = phase_of(scheduler) == "stopping"
         is_picking = picker.profile_of(scheduler.node).is_picking
@@ -86,6 +85,14 @@ class GroupsServer(MapReplica):
         super().remove_core()
         del self._scheduler.node_local[DRAINS][self._name]
 
+    def on_core_removed(self) -> None:
+        super().on_core_removed()
+        self._scheduler.routes.pop(self._name, None)
+
+    def on_session_ended(self, peer: str) -> None:
+        super().on_session_ended(peer)
+        self._routes.clear_cache()  # the peer may be back already, with other members
+
     def on_event(self, event: Any) -> None:
         if isinstance(event, Joined | Left):
             deliver_event(cast(Memberships, self._map), self._name.partition(":")[2], event)
@@ -93,7 +100,7 @@ class GroupsServer(MapReplica):
         super().on_event(event)
         if isinstance(event, ReplicaJoined):
             peer, profile = event.replica.node, self._memberships.picker.profile_of(self._me.node)
-            if profile != DEFAULT_PROFILE and self._can_pick(peer):
+            if profile != DEFAULT_PROFILE:
                 self._send_now(peer, profile)
 
     def on_selected(self, near: str | None) -> None:
@@ -102,7 +109,7 @@ class GroupsServer(MapReplica):
         if not picker.profile_of(me).is_picking:
             profile = replace(picker.profile_of(me), is_picking=True)
             picker.set_profile(me, profile)
-            for peer in filter(self._can_pick, self._node.nodes()):
+            for peer in self._node.nodes():
                 self._send_now(peer, profile)
         if near is not None and near not in self._missing_labels and not picker.labels_named(me, near):
             self._missing_labels.add(near)
@@ -110,51 +117,19 @@ class GroupsServer(MapReplica):
             log.warning(text, near, self._name.partition(":")[2], near)
 
     def _announce_stop(self) -> dict[str, Call]:
-        """Mark this node as stopping, here and by a call to each peer that can pick; return these calls."""
+        """Mark this node as stopping, here and by a call to each peer; return these calls."""
         picker, me = self._memberships.picker, self._me.node
         profile = replace(picker.profile_of(me), is_stopping=True)
         picker.set_profile(me, profile)
         request = PeerMessage(me, profile)
-        peers = filter(self._can_pick, self._node.nodes())
+        peers = self._node.nodes()
         return {peer: self._scheduler.call_internal((self._name, peer), request, None, None) for peer in peers}
-
-    def _can_pick(self, peer: str) -> bool:
-        terms = self._node.terms(peer)
-        return terms is not None and PICK in terms.capabilities
 
 
 def deliver_event(core: Memberships, scope: str, event: Joined | Left) -> None:
     """Send ``event`` to the process of its monitor, unless that monitor has ended."""
     if (pid := core.monitors.owner_of(event.ref)) is not None:
         publish_locally(current_scheduler(), (pid,), event, ("group_monitor", scope, event.ref))
-
-
-class GroupRoutes(ScopeRoutes):
-    """Finds the members on this node in the view of the replica. There are none while that does not run."""
-
-    def find(self, key: Key) -> Route:
-        core = self._memberships()
-        members = None if core is None else core.view.get(key, {}).get(core.me.node)
-        if members is None:
-            return ()
-        return (Subscribers(("groups", self.scope.partition(":")[2], decode_key(key)), members.listed()),)
-
-    def all_subscribers(self) -> list[Subscribers]:
-        core = self._memberships()
-        return [] if core is None else [subscribers for group in core.view for subscribers in self.find(group)]
-
-    def _memberships(self) -> Memberships | None:
-        return current_scheduler().node_local.get(cast("NodeKey[Memberships]", self.scope))
-
-
-def nodes_with_unknown_members(core: Memberships) -> list[str]:
-    """Return the nodes that may have members which ``core`` does not know yet, although they joined long before."""
-    outbound = current_scheduler().node_local.get(OUTBOUND)
-    if outbound is None or not (late := outbound.late_nodes()):
-        return []
-    is_merging = bool(core.backlog)  # a large snapshot enters the view in steps
-    unknown = [peer for peer in late if is_merging or not core.has_copy_of(peer)]
-    return [peer for peer in unknown if late[peer] or peer in core.readers()]
 
 
 class Groups:
@@ -204,7 +179,9 @@ class Groups:
         _check_hashable(group)
         alive = [pid for pid in own if is_alive(pid)]
         self._written(core, core.join(group, alive))
-        on_subscribed()
+        driver = get_node_local(BROADCAST_DRIVER)
+        if driver is not None:
+            driver.on_joined(self._name)
 
     def leave(self, group: Any, pids: Pids | None = None) -> bool:
         """Undo one ``join`` of each of these processes; return whether any of them was a member.
@@ -278,10 +255,7 @@ class Groups:
         core, name = self._core(), group if type(group) is str else encode_key(group)
         nodes = core.view.get(name, {})
         count = sum([members.total for members in nodes.values()])
-        others = [node for node in nodes if node != core.me.node]
-        if unknown := nodes_with_unknown_members(core):
-            others += [node for node in unknown if node not in nodes]
-        current_scheduler().routes[self._name].broadcast(name, message, None, others)
+        current_scheduler().routes[self._name].broadcast(name, message)
         return count
 
     def local_broadcast(self, group: Any, message: Any) -> int:

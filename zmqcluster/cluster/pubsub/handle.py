@@ -24,17 +24,19 @@ from functools import lru_cache, partial
 from typing import Any
 
 from zmqcluster.cluster.pubsub.listener import Listener
-from zmqcluster.cluster.pubsub.protocol.patterns import check_pattern
-from zmqcluster.cluster.pubsub.topics import Topics, check_topic, pattern_key
+from zmqcluster.cluster.pubsub.server import PubSubTree
+from zmqcluster.cluster.pubsub.subscription import Subscription, check_topic
+from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.cluster.replica import replica_name
 from zmqcluster.core import current_scheduler
 from zmqcluster.core import self as current_pid
-from zmqcluster.errors import ConfigError, NotInProcess, UsageError
+from zmqcluster.errors import NotInProcess, UsageError
 from zmqcluster.ids import NodeName, Pid
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.registry import Registry
-from zmqcluster.otp.registry_table import TABLES
-from zmqcluster.runtime.broadcasts.outbound import OUTBOUND, on_subscribed
+from zmqcluster.otp.registry_table import TABLES, RegistrySettings
+from zmqcluster.otp.server.start import start_server
+from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER, on_subscribed
 from zmqcluster.runtime.current_node import node as current_node
 from zmqcluster.runtime.overload import report_overload
 
@@ -61,12 +63,15 @@ class PubSub:
         self.scope = scope
 
     def child_spec(self) -> ChildSpec:
-        return self._subscribers.child_spec()
+        return ChildSpec(self._name, PubSubTree, self._arguments(), name=self._name)
 
     async def start_link(self) -> PubSub:
         """Start the subscriptions without a supervisor, linked to the running process. Raises AlreadyStarted."""
-        await self._subscribers.start_link()
+        await start_server(PubSubTree, self._arguments(), {}, name=self._name, link=True)
         return self
+
+    def _arguments(self) -> tuple[Any, ...]:
+        return (RegistrySettings(self._name, "duplicate", 1, "process", (), {}),)
 
     # --- subscriptions
 
@@ -80,7 +85,7 @@ class PubSub:
             ConfigError: the pattern is malformed.
         """
         try:
-            self._subscribe(_key_of(topic, pattern))
+            self._subscribe(Subscription.checked(topic, pattern))
         except NotInProcess as error:
             error.add_note("In a plain asyncio task write `async with pubsub.listen(topic) as messages:`")
             raise
@@ -99,36 +104,35 @@ class PubSub:
         Raises:
             ConfigError: the pattern is malformed, or ``backlog_max`` is not a positive int.
         """
-        key = _key_of(topic, pattern)
-        if backlog_max is not None and (type(backlog_max) is not int or not 1 <= backlog_max < 2**32):
-            raise ConfigError(f"backlog_max is a number of messages, at least 1, not {backlog_max!r}")
-        return Listener(pattern or topic or "", partial(self._subscribe, key, backlog_max))
+        subscription = Subscription.checked(topic, pattern, backlog_max)
+        return Listener(subscription.topic, partial(self._subscribe, subscription))
 
     def unsubscribe(self, topic: str | None = None, *, pattern: str | None = None) -> None:
         """Remove all subscriptions of the running process to ``topic``, or to exactly ``pattern``; it may have none."""
-        self._subscribers.unregister(topic if pattern is None else _key_of(topic, pattern))
+        self._topics()
+        if pattern is not None or isinstance(topic, str):
+            self._subscribers.unregister(Subscription.checked(topic, pattern).key)
 
     def subscribers(self, topic: str) -> list[Pid]:
         """Return the subscribers of ``topic`` on this node, also those by a pattern, once per subscription."""
-        route = self._topics().find(topic) if isinstance(topic, str) else ()
-        return [pid for subscribers in route for pid in subscribers.pids]
+        if not isinstance(topic, str):
+            return []
+        return [pid for subscribers in self._topics().receivers_of(topic) for pid in subscribers.pids]
 
-    def _subscribe(self, key: object, backlog_max: int | None = None) -> None:
-        self._topics()  # they must see each subscription
-        self._subscribers.register(key, backlog_max)
+    def _subscribe(self, subscription: Subscription) -> None:
+        self._topics().warn_of_mistake(subscription)
+        self._subscribers.register(subscription.key, subscription)
         on_subscribed()
 
     def _topics(self) -> Topics:
-        """Return the routes of this node, which are made at the first use of each table. Raises UsageError."""
+        """Return the routes of this node. Raises UsageError."""
         scheduler = current_scheduler()
         table = scheduler.node_local.get(TABLES[self._name])
         if table is None or table.single is None:
             remedy = "pass it to zc.client" if current_node().is_client() else "list it in the children of a supervisor"
             raise UsageError(f"{self!r} does not run on {scheduler.node}: {remedy}")
-        topics: Topics | None = scheduler.routes.get(self._name)
-        if topics is not None and topics.table is table.single:
-            return topics
-        return Topics(scheduler, self._name, table.single)
+        topics: Topics = scheduler.routes[self._name]
+        return topics
 
     # --- broadcasts
 
@@ -161,10 +165,11 @@ class PubSub:
             ConfigError: ``node`` is not a node name.
         """
         scheduler = current_scheduler()
+        driver = scheduler.node_local.get(BROADCAST_DRIVER)
         if NodeName.parse(node) == scheduler.node:
             self.local_broadcast(topic, message)
-        elif (outbound := scheduler.node_local.get(OUTBOUND)) is not None:
-            outbound.publish_to(str(node), self._name, check_topic(topic), message)
+        elif driver is not None:
+            driver.publish_to(str(node), self._name, check_topic(topic), message)
         else:
             report_overload(scheduler, "node_unreachable", node)
 
@@ -176,12 +181,3 @@ class PubSub:
 
     def __repr__(self) -> str:
         return f"PubSub({self.scope!r})"
-
-
-def _key_of(topic: str | None, pattern: str | None) -> object:
-    """Return the key of a subscription in the registry. Raises ConfigError."""
-    if pattern is None:
-        return check_topic(topic)
-    if topic is not None:
-        raise ConfigError(f"a subscription has a topic or a pattern, not both: {topic!r} and {pattern!r}")
-    return pattern_key(check_pattern(pattern))

@@ -33,7 +33,7 @@ cdef Py_ssize_t write_broadcast(PeerConnection connection, const char* content, 
     cdef Py_ssize_t mark = connection.begin_envelope(BROADCAST, None)
     cdef char* at
     try:
-        at = reserve(&connection.out, content_bytes + MARK_BYTES)
+        at = reserve(&connection.out, content_bytes)
     except BaseException:
         connection.discard_envelope(mark)
         raise
@@ -42,20 +42,17 @@ cdef Py_ssize_t write_broadcast(PeerConnection connection, const char* content, 
     return mark
 
 
-cdef bint send_broadcast(PeerConnection connection, const char* content, size_t content_bytes) except -1:
-    """Send the head and payload of a broadcast of the running code. Return whether it has to wait in a queue."""
-    cdef uint64_t sender = running_id()
+cdef bint send_broadcast(PeerConnection connection, uint64_t sender, const char* content,
+                         size_t content_bytes) except -1:
+    """Send the head and payload of a broadcast. Return whether it has to wait in a queue."""
     cdef Py_ssize_t mark
     if connection.status != UP:
         return False
     mark = write_broadcast(connection, content, content_bytes)
-    mark_if_of_worker(&connection.out, connection.out.used - content_bytes)
     if not must_queue(connection, sender, mark):
         connection.end_envelope_of(sender, mark, None)
         return False
     queue_broadcast(connection, sender, mark)
-    if connection.paces_publishers and may_pause(None) and is_publisher_ahead(connection, sender, BUSY_BYTES):
-        pause_publisher(connection, running)
     return True
 
 
@@ -65,7 +62,10 @@ cdef int send_broadcast_notice(PeerConnection connection, bytes head, uint64_t s
     if connection.status != UP:
         return 0
     mark = write_broadcast(connection, head, len(head))
-    return connection.end_envelope_of(sender, mark, None)
+    connection.end_envelope_of(sender, mark, None)
+    if sender == NO_SENDER:             # as for internal traffic: no later broadcast in a queue passes it
+        connection.internal_end_count = last_shared_frame(connection)
+    return 0
 
 
 cdef inline bint must_queue(PeerConnection connection, uint64_t sender, Py_ssize_t mark) except -1:
@@ -154,6 +154,12 @@ cdef bint is_publisher_ahead(PeerConnection connection, uint64_t sender, uint64_
     """Whether too many of its broadcasts wait. If those of many publishers do, each may have only one."""
     cdef uint64_t own_bytes = broadcast_bytes_of(connection, sender)
     return own_bytes > limit_bytes or (own_bytes > 0 and connection.broadcast_bytes > BUSY_SENDERS_MAX * limit_bytes)
+
+
+cdef int pause_if_ahead(PeerConnection connection, uint64_t sender) except -1:
+    if connection.paces_publishers and may_pause(None) and is_publisher_ahead(connection, sender, BUSY_BYTES):
+        pause_publisher(connection, running)
+    return 0
 
 
 cdef int pause_publisher(PeerConnection connection, Process process) except -1:

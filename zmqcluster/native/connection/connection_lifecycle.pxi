@@ -10,7 +10,7 @@ cdef PeerConnection open_connection(Scheduler scheduler, str node):
         raise InternalError(f"there is a connection to {node} already")
     connection.scheduler = scheduler
     connection.node = node
-    connection.pending_envelopes = []
+    connection.pending_envelopes = collections.deque()
     connection.shared_frames = collections.deque()
     connection.encoded_bytes_max = ENCODED_BYTES_MAX
     connection.ready_queues = collections.deque()
@@ -29,11 +29,17 @@ cdef PeerConnection open_connection(Scheduler scheduler, str node):
     return connection
 
 
+cdef int add_pending(PeerConnection connection, object dest, uint64_t sender, object envelope) except -1:
+    """Let an envelope wait for the session. It keeps its place among the first broadcasts of the node."""
+    cdef Publisher publisher = connection.scheduler.publisher
+    cdef uint64_t kept_count = 0 if publisher is None else publisher.kept_count
+    connection.pending_envelopes.append((kept_count, incarnation_of(dest), sender, envelope))
+    return 0
+
+
 cdef int connection_up(Scheduler scheduler, PeerConnection connection, FrameSender frame_sender, uint64_t epoch,
-                       bytes source, uint64_t incarnation) except -1:
-    """The session is established: send what waited for it, except to processes of another incarnation."""
-    cdef char* at
-    cdef Py_ssize_t mark
+                       bytes source, uint64_t incarnation, object on_opening) except -1:
+    """The session is established: call ``on_opening``, and send what has waited."""
     if connection.status != PENDING:
         raise InternalError(f"{connection!r} cannot come up")
     if epoch in scheduler.connections_by_epoch:
@@ -45,9 +51,25 @@ cdef int connection_up(Scheduler scheduler, PeerConnection connection, FrameSend
     connection.incarnation = incarnation
     connection.shared_bytes = connection.queued_bytes = connection.deferred_bytes = 0
     scheduler.connections_by_epoch[epoch] = connection
-    pending_envelopes, connection.pending_envelopes = connection.pending_envelopes, []
-    for wanted_incarnation, sender, envelope in pending_envelopes:
-        if wanted_incarnation and wanted_incarnation != incarnation:
+    if on_opening is not None:
+        connection.blocked = 1          # no frame is sent before the caller has set the session up
+        try:
+            on_opening()
+        finally:
+            connection.blocked = 0
+    send_pending(connection, <uint64_t>-1)
+    encode_deferred(connection)
+    fail_other_incarnations(scheduler, connection)
+    connection.mark_dirty()
+
+
+cdef int send_pending(PeerConnection connection, uint64_t kept_number) except -1:
+    """Send what was written before a kept broadcast, except to processes of another incarnation."""
+    cdef char* at
+    cdef Py_ssize_t mark
+    while connection.pending_envelopes and connection.pending_envelopes[0][0] < kept_number:
+        _, wanted_incarnation, sender, envelope = connection.pending_envelopes.popleft()
+        if wanted_incarnation and wanted_incarnation != connection.incarnation:
             continue
         if type(envelope) is DeferredEnvelope:
             connection.sent_count += 1
@@ -66,9 +88,7 @@ cdef int connection_up(Scheduler scheduler, PeerConnection connection, FrameSend
             move_to_sender_queue(connection, sender, mark)
         elif connection.out.used >= FRAME_BYTES_FLUSH:
             finish_frame(connection)
-    encode_deferred(connection)
-    fail_other_incarnations(scheduler, connection)
-    connection.mark_dirty()
+    return 0
 
 
 cdef int fail_other_incarnations(Scheduler scheduler, PeerConnection connection) except -1:
@@ -114,7 +134,7 @@ cdef int connection_down(Scheduler scheduler, PeerConnection connection, object 
     notify_of_loss(connection, "it went down before the reply" if reason is None else str(reason))
     report_pending(connection)
     connection.shared_frames.clear()
-    connection.pending_envelopes = []
+    connection.pending_envelopes.clear()
     connection.sender_queues = None
     connection.ready_queues.clear()
     connection.deferred_queues.clear()
@@ -133,7 +153,7 @@ cdef int connection_down(Scheduler scheduler, PeerConnection connection, object 
 cdef int report_pending(PeerConnection connection) except -1:
     """Report the messages and casts that waited for a session that never came up. Calls fail with an error."""
     cdef Py_ssize_t count = 0
-    for _, _, envelope in connection.pending_envelopes:
+    for _, _, _, envelope in connection.pending_envelopes:
         head = (<DeferredEnvelope>envelope).head if type(envelope) is DeferredEnvelope else envelope
         if head[4] & 31 in (SEND, CAST, CAST_METHOD):
             count += 1

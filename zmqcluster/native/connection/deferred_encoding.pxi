@@ -40,7 +40,7 @@ cdef int defer_envelope(PeerConnection connection, uint64_t sender, Py_ssize_t m
         call.deferred = deferred
         deferred.timeout_ms = timeout_to_send(call)
     if connection.status == PENDING:
-        connection.pending_envelopes.append((incarnation_of(dest), sender, deferred))
+        add_pending(connection, dest, sender, deferred)
         connection.deferred_bytes += deferred.size_bytes
         return 0
     connection.sent_count += 1

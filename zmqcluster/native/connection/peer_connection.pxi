@@ -76,7 +76,7 @@ cdef class PeerConnection:
     cdef bytes source                       # the identity of the peer's connection to our ROUTER socket
     cdef FrameSender frame_sender
     cdef Buffer out                         # the frame that is being written
-    cdef list pending_envelopes             # while pending: (incarnation of the destination or 0, sender, envelope)
+    cdef object pending_envelopes           # a deque, while pending: see add_pending
     cdef object shared_frames               # a deque of finished frames that are not sent yet
     cdef uint64_t shared_bytes              # in shared_frames, and in short pending envelopes
     cdef uint64_t shared_count              # frames that were sent from shared_frames or from ``out``
@@ -249,7 +249,7 @@ cdef class PeerConnection:
             raise FrameTooLarge(length, MESSAGE_BYTES_MAX)
         store32(self.out.bytes + mark, <uint32_t>length)
         if self.status == PENDING:
-            self.pending_envelopes.append((incarnation_of(dest), sender, self.out.bytes[mark:mark + 4 + length]))
+            add_pending(self, dest, sender, self.out.bytes[mark:mark + 4 + length])
             if length > LONG_ENVELOPE_BYTES:
                 self.queued_bytes += length + 4
             else:
@@ -499,10 +499,13 @@ cdef class PeerConnection:
         call_when_sent(self, senders, callback)
 
     # --- broadcasts, see broadcast_queues.pxi
-    def send_broadcast(self, bytes head not None, bytes payload not None):
-        """Send a broadcast of the running code that is encoded already. Return whether it has to wait in a queue."""
-        cdef bytes content = head + payload
-        return send_broadcast(self, content, len(content))
+    def send_broadcast(self, bytes content not None, uint64_t sender=0):
+        """Send a head and a payload that are encoded already. Nobody is paused for it."""
+        send_broadcast(self, sender, content, len(content))
+
+    def send_pending(self, uint64_t kept_number):
+        """In ``on_opening``: send the envelopes that were written before the kept broadcast with this number."""
+        send_pending(self, kept_number)
 
     def send_broadcast_notice(self, bytes head not None, sender=None):
         """Send a head alone, in order with the envelopes of ``sender``, if one is given."""

@@ -1,17 +1,48 @@
 # The routes of broadcasts: who gets those of a topic or group.
 #
-#    scheduler.routes[scope] ── Routes ── key ──> route: (Receivers, Receivers, ...)      one for the key itself,
-#                                                                                         and one for each pattern
+#    scheduler.routes[scope] ── Routes ── key ──> Route ─┬─ receivers   on this node: of the key, and of each pattern
+#                                                        └─ links       to the other nodes that get it
 #
-# The subclasses of ``Routes`` in cluster/ know who receives what. The core asks them once for each key, if they
-# cache the answer, so the cost of a message does not depend on the number of subscriptions that it does not match.
+# The subclasses of ``Routes`` know who receives what: see runtime/broadcasts/routes.py. The core asks them only for the
+# parts of a route that are stale, so the cost of a message does not depend on the subscriptions that it does not match.
+
+from libc.math cimport INFINITY
+
+cdef enum:
+    STALE_LINKS = -1
+
+
+@cython.final
+cdef class Route:
+    """Who gets the broadcasts to one key."""
+    cdef readonly object key
+    cdef tuple receivers                # None while they are stale
+    cdef readonly tuple links
+    cdef int64_t links_version          # they are stale unless this is the ``links_version`` of the Publisher
+    cdef bint must_encode               # a message that cannot be encoded is an error of its publisher
+    cdef readonly double published_s    # when this node last broadcast to the key
+
+    def __init__(self, key):
+        self.key = key
+        self.links = ()
+        self.links_version = STALE_LINKS
+        self.published_s = -INFINITY
+
+    def set_links(self, tuple links not None, *, bint must_encode, int64_t version=STALE_LINKS):
+        self.links = links
+        self.must_encode = must_encode
+        self.links_version = version
+
+    def invalidate(self):
+        self.receivers = None
+        self.links_version = STALE_LINKS
 
 
 cdef class Routes:
-    """Broadcasts in one scope, from this node and to it. A subclass defines ``find(key)``, which returns the route.
+    """Broadcasts in one scope. A subclass defines ``add_route``, ``find_receivers`` and ``find_links``.
 
     Attributes:
-        cache: the routes that ``find`` need not be asked for, by keys that are exactly ``str``.
+        cache: the routes, by keys that are exactly ``str`` or ``bytes``.
         decoder: decodes the messages from other nodes in place of ``decode``, if it is not None.
     """
     cdef Scheduler scheduler
@@ -24,24 +55,46 @@ cdef class Routes:
         self.scope = scope
         self.cache = {}
 
-    def broadcast(self, key, message, skipped=None, nodes=None):
-        """Send to the receivers of ``key`` except ``skipped``: here, and on ``nodes``, by default on all nodes.
+    def broadcast(self, key, message, skipped=None):
+        """Send to the receivers of ``key`` on all nodes, except ``skipped``.
 
         Raises:
-            EncodeError, FrameTooLarge, LinkBusy: nobody gets it. After ``LinkBusy`` for a node of 0.3, all others do.
+            EncodeError, FrameTooLarge, LinkBusy: nobody gets it.
         """
-        cdef tuple route = route_of(self, key)
+        cdef Route route = route_of(self, key)
+        cdef tuple receivers = receivers_of(self, route)
         cdef Publisher publisher = self.scheduler.publisher
-        busy = None if publisher is None else publish(publisher, self.scope, key, message, skipped, nodes, len(route))
-        deliver_local(self.scheduler, route, key, message, skipped)
-        if busy is not None:
-            raise busy
+        if publisher is not None:
+            if route.links_version != publisher.links_version:
+                self.find_links(route)
+            publish(publisher, self.scope, route, message, skipped, len(receivers) > 0)
+        deliver_local(self.scheduler, receivers, route.key, message, skipped)
 
     def deliver(self, key, message, skipped=None):
         """Send to the receivers of ``key`` on this node, except ``skipped``."""
-        deliver_local(self.scheduler, route_of(self, key), key, message, skipped)
+        cdef Route route = route_of(self, key)
+        deliver_local(self.scheduler, receivers_of(self, route), route.key, message, skipped)
+
+    def deliver_remote(self, key, message, skipped):
+        """``deliver`` for a broadcast of another node that was decoded as part of a message."""
+        cdef bytes payload = encode(message)
+        cdef const char* at = payload
+        deliver_decoded(self, self.receivers_of(key), key, message, skipped, b"", at, at + len(payload))
+
+    def receivers_of(self, key):
+        return receivers_of(self, route_of(self, key))
 
 
-cdef inline tuple route_of(Routes routes, object key):
-    route = routes.cache.get(key) if type(key) is str else None
-    return <tuple?>routes.find(key) if route is None else <tuple?>route
+cdef inline Route route_of(Routes routes, object key):
+    route = None
+    if type(key) is str or type(key) is bytes:
+        route = routes.cache.get(key)
+    if route is None:
+        route = routes.add_route(key)
+    return <Route?>route
+
+
+cdef inline tuple receivers_of(Routes routes, Route route):
+    if route.receivers is None:
+        route.receivers = routes.find_receivers(route.key)
+    return route.receivers

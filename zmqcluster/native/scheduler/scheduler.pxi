@@ -408,9 +408,9 @@ cdef class Scheduler(FrameReceiver):
         return open_connection(self, str(node))
 
     def connection_up(self, PeerConnection connection not None, FrameSender frame_sender not None, uint64_t epoch,
-                      bytes source not None, uint64_t incarnation):
-        """The session is established: send what waited for it."""
-        connection_up(self, connection, frame_sender, epoch, source, incarnation)
+                      bytes source not None, uint64_t incarnation, on_opening=None):
+        """The session is established: send what ``on_opening`` writes, and what has waited."""
+        connection_up(self, connection, frame_sender, epoch, source, incarnation, on_opening)
 
     def connection_down(self, PeerConnection connection not None, reason=None):
         """The session has ended: its links, monitors and calls get NoConnection."""

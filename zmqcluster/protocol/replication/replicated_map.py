@@ -179,6 +179,10 @@ class ReplicatedMap:
         copy = self._copies.get(peer)
         return copy is not None and copy.sequence >= 0
 
+    def has_merged(self, peer: str) -> bool:
+        """Whether lookups find the entries of that snapshot. A large one is merged in steps."""
+        return self.has_copy_of(peer) and not self.backlog
+
     def catch_up(self, peer: str, now_ms: int) -> list[Effect]:
         """Fetch the changes of ``peer`` that are missing here, without waiting for its digest."""
         return self._fetch(peer, self._copies[peer], now_ms) if self.has_copy_of(peer) else []

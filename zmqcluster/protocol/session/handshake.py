@@ -65,8 +65,7 @@ MESH = "mesh"  # sends and reads NEIGHBOURS
 COPIES = "copies"  # has ``store="copies"``: holds replicas of saved states, and reads the messages ``copies.*``
 WITH_COPIES = (COPIES, "views", "spread")  # always announced together: nodes of OLDEST_RELEASE look for each
 WATCH = "watch"  # reads WATCH and expects few digests in a large cluster: see failure_detector/watch_list.py
-BROADCASTS = "broadcasts"  # reads the envelope BROADCAST, and so can be told of lost ones: see runtime/broadcasts/
-PICK = "pick"  # reads the message ``groups.profile``: see cluster/groups/protocol/picker.py
+GREETS = "greets"  # reads all notices about broadcasts: see runtime/broadcasts/protocol/notices.py
 CLIENT = "client"  # runs no workers and no cluster supervisor, see program/client.py. Its peers need not have it
 DIALS = "dials"  # may be unreachable, and dials the nodes that a RELAY frame names: see runtime/connections/relay/
 DUPLEX = "duplex"  # only in the HELLO of such a peer, over tcp

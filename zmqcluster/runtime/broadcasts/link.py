@@ -8,14 +8,15 @@ Invariant: ``totals`` counts each broadcast that was meant for this incarnation 
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import Counter
 from math import inf
 
 from zmqcluster.constants import BUFFER_BYTES_MAX, MESSAGE_BYTES_MAX
 from zmqcluster.core import BroadcastLink, PeerConnection, encode
 from zmqcluster.protocol.replication.keys import Key
-from zmqcluster.protocol.session.handshake import BROADCASTS, CLIENT, HIDDEN, NodeDescription
-from zmqcluster.runtime.broadcasts.notices import Dropped, Listening, Total
+from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import KeptBroadcast
+from zmqcluster.runtime.broadcasts.protocol.ledger import Account
+from zmqcluster.runtime.broadcasts.protocol.notices import Dropped, Notice
 from zmqcluster.runtime.broadcasts.protocol.pacing import Sample
 
 __all__ = ["Link"]
@@ -30,25 +31,23 @@ Gap = Counter[tuple[str, Key | None]]  # by scope and key, the number of dropped
 
 
 class Link(BroadcastLink):
-    """The broadcasts to one node. After its session it remains as the record of what that node has missed."""
+    """The broadcasts to one node, in the session that began at ``up_s``."""
 
-    def __init__(self, peer: NodeDescription, connection: PeerConnection) -> None:
+    def __init__(self, account: Account, connection: PeerConnection, up_s: float, *, is_client: bool) -> None:
         self.node = connection.node
+        self.account = account
         self.connection = connection
-        self.is_hidden = HIDDEN in peer.capabilities
-        self.is_client = CLIENT in peer.capabilities
-        self.reads_notices = BROADCASTS in peer.capabilities
-        self.has_asked = False  # it is hidden, and wants the broadcasts
-        self.heard_s = -inf  # when it last said that a broadcast had a receiver there. A node of 0.3 never does
+        self.up_s = up_s
+        self.is_hidden = account.peer.is_hidden
+        self.is_client = is_client
         self.safe_bytes = min(PUBLISHER_BYTES_MAX, EXCUSED_BYTES_MAX, PACING_BYTES_MAX)
-        self.totals = defaultdict(int)
+        self.totals = account.sent
         self.gaps: dict[int | None, Gap] = {}
-        self.down_number = 0  # how many broadcasts this node had made when the session ended
-        self.was_unconfirmed = False  # at that time
+        self._heard_s = -inf
 
-    @property
-    def gets_broadcasts(self) -> bool:
-        return self.has_asked or not self.is_hidden
+    def on_listening(self, now_s: float) -> None:
+        """The node has said that a broadcast had a receiver there."""
+        self._heard_s = now_s
 
     @property
     def can_pace(self) -> bool:
@@ -61,7 +60,7 @@ class Link(BroadcastLink):
 
     def is_receiver(self, recent_s: float) -> bool:
         """Return whether broadcasts have had a receiver on the node since ``recent_s``, and it counts for the pace."""
-        return self.heard_s >= recent_s and self.can_pace
+        return self._heard_s >= recent_s and self.can_pace
 
     def sample(self, recent_s: float) -> Sample:
         """Return the state for a review."""
@@ -93,7 +92,7 @@ class Link(BroadcastLink):
         limit_bytes = PACING_BYTES_MAX if self.connection.paces_publishers else EXCUSED_BYTES_MAX
         return self.connection.broadcast_memory_bytes > limit_bytes
 
-    def drops(self, publisher: int, scope: str, key: Key) -> bool:
+    def drops(self, publisher: int, scope: str, key: Key | None) -> bool:
         """Return whether the next broadcast of ``publisher`` is dropped. If so, count it."""
         self.close_gaps()
         gap = self.gaps.get(publisher, self.gaps.get(ALL_PUBLISHERS))
@@ -109,6 +108,12 @@ class Link(BroadcastLink):
             self.notify(Dropped(scope, counted_key, 1), publisher)
         return True
 
+    def drop_unencodable(self, publisher: int, scope: str, key: Key | None) -> None:
+        """Report a broadcast that cannot be encoded. These notices have the bounds of the broadcasts themselves."""
+        self.totals[scope] += 1
+        if not self.drops(publisher, scope, key):
+            self.connection.send_broadcast(encode(Dropped(scope, key, 1)), publisher)
+
     def close_gaps(self, *, at_once: bool = False) -> None:
         """Report the gaps before which all was sent. That puts each report at its place, and frees the whole queue."""
         for publisher in list(self.gaps):
@@ -123,19 +128,27 @@ class Link(BroadcastLink):
             return self.connection.broadcast_bytes
         return self.connection.broadcast_bytes_of(publisher)
 
-    def send_totals(self, uptime_ms: int) -> None:
-        for scope, count in self.totals.items():
-            self.notify(Total(scope, count, uptime_ms))
-            self.last_count = self.connection.sent_count
-
-    def repeat_gap_after_queues(self) -> None:
-        """The totals pass the long broadcasts that waited for the session, so report the gap after those too."""
-        for publisher in self.connection.queued_senders():
-            for scope in self.totals:
-                self.notify(Dropped(scope, None, 0), publisher)
+    def send_kept(self, kept: KeptBroadcast, uptime_ms: int) -> None:
+        """Send one of the node's first broadcasts, after the direct messages that were sent before it."""
+        self.totals[kept.scope] += 1
+        self.connection.send_pending(kept.number)
+        self.connection.send_broadcast(self._condition(uptime_ms) + kept.content, kept.sender)
         self.last_count = self.connection.sent_count
 
-    def notify(self, notice: Dropped | Listening | Total, publisher: int | None = None) -> None:
-        """Send a notice, after the broadcasts of ``publisher``, if the node reads notices."""
-        if self.reads_notices:
-            self.connection.send_broadcast_notice(encode(notice), publisher)
+    def end_kept(self, scope: str, uptime_ms: int) -> None:
+        """Report a gap after the kept broadcasts of each publisher."""
+        content = self._condition(uptime_ms) + encode(Dropped(scope, None, 1))
+        for publisher in [ALL_PUBLISHERS, *self.connection.queued_senders()]:
+            self.totals[scope] += 1
+            self.connection.send_broadcast_notice(content, publisher)
+        self.last_count = self.connection.sent_count
+
+    def _condition(self, uptime_ms: int) -> bytes:
+        """Return the prefix of an envelope that the node discards unless it has run for ``uptime_ms``."""
+        if self.account.peer.greets:
+            return encode(uptime_ms)
+        return b""
+
+    def notify(self, notice: Notice, publisher: int | None = None) -> None:
+        """Send a notice after the waiting broadcasts of ``publisher``. Without one, no later broadcast passes it."""
+        self.connection.send_broadcast_notice(encode(notice), publisher)

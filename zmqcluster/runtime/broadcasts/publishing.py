@@ -1,7 +1,7 @@
 """Publishing to other nodes: back pressure, and the cases that the core leaves to Python. See broadcast_links.pxi.
 
     a broadcast ──> a Link for each node that gets it ──> sent, queued, or dropped and counted: see link.py
-         └────────> the number of the latest broadcast in its scope, for the nodes that are not connected now
+         └────────> the ledger, for the nodes that are not connected now
 
 A process is paused while too many of its broadcasts wait for a node that paces: see protocol/pacing.py. Code that
 escapes the pause gets ``LinkBusy`` at the bound, if no receiver keeps up. Otherwise the broadcast is dropped for the
@@ -12,20 +12,17 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable, Sequence
-from typing import Any
+from collections.abc import Sequence
 
 from zmqcluster.constants import BUSY_BYTES
-from zmqcluster.core import Publisher, Scheduler, running_sender
+from zmqcluster.core import Publisher, Route, Scheduler, running_sender
 from zmqcluster.errors import LinkBusy
-from zmqcluster.ids import Pid
 from zmqcluster.node_log import RateLimit, log_fields
-from zmqcluster.runtime.broadcasts.delivery import Fanout
-from zmqcluster.runtime.broadcasts.joining import Joining
 from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import KeptBroadcast
+from zmqcluster.runtime.broadcasts.protocol.ledger import Ledger
 from zmqcluster.runtime.broadcasts.protocol.pacing import REVIEW_MS, Pacing
 from zmqcluster.runtime.overload import report_overload
-from zmqcluster.runtime.remote.service import node_pid
 
 __all__ = ["RECENT_S", "Publishing"]
 
@@ -35,46 +32,66 @@ RECENT_S = 60.0  # a node is a receiver if a broadcast had a subscriber there wi
 
 
 class Publishing(Publisher):
-    """Sends the broadcasts of a node over ``links``, those of the sessions that are up. A client has a ``joining``."""
+    """Sends the broadcasts of a node over ``links``, those of the sessions that are up."""
 
-    def __init__(self, scheduler: Scheduler, joining: Joining | None) -> None:
+    def __init__(self, scheduler: Scheduler) -> None:
         super().__init__(scheduler)
-        self.is_joining = joining is not None
+        self.ledger = Ledger(scheduler.node, self.now_s())
+        self.latest_s = self.ledger.latest_s
+        self.unkept_scopes = self.ledger.first.incomplete_scopes
         self.links: dict[str, Link] = {}
         self.pacing = Pacing()
         self._scheduler = scheduler
-        self._joining = joining
-        self._hidden_audience: tuple[Link, ...] = ()
+        self._unkept_errors: dict[str, str] = {}  # by scope, why a first broadcast could not be encoded
         self._review_timer: asyncio.TimerHandle | None = None
         self._reviewed_s = 0.0
         self._warnings = RateLimit()
 
-    def update_audience(self) -> None:
-        """Call this when ``links`` has changed, or a hidden node has asked for the broadcasts."""
-        links = [link for _, link in sorted(self.links.items()) if link.gets_broadcasts]
-        self.audience = tuple(sorted(links, key=lambda link: link.reads_notices))  # old nodes may raise EncodeError
-        self._hidden_audience = tuple(link for link in links if link.is_hidden)
+    def add_link(self, link: Link) -> None:
+        self.links[link.node] = link
+        link.connection.pace_publishers(link.can_pace and self.pacing.paces(link.node))
+        if not link.is_hidden:
+            self.has_published_alone = False
+            self._warn_of_unkept()
+        self.on_links_changed()
+
+    def remove_link(self, node: str) -> Link:
+        link = self.links.pop(node)
+        self.on_links_changed()
+        return link
+
+    def on_links_changed(self) -> None:
+        """Have each route find its links again."""
+        self.links_version += 1
+        self.has_visible_peer = any(not link.is_hidden for link in self.links.values())
+
+    # --- first broadcasts
+
+    def stop_keeping(self) -> None:
+        self.unkept_scopes = None
+        self.ledger.first.close()
+
+    def _warn_of_unkept(self) -> None:
+        for scope, problem in self._unkept_errors.items():
+            text = "%s: other nodes cannot get its first broadcasts in %r: %s"
+            log.warning(text, self._scheduler.node, scope.partition(":")[2], problem)
+        self._unkept_errors.clear()
 
     # --- called by the core
 
-    def links_to(self, nodes: Iterable[str]) -> tuple[Link, ...]:
-        """Return the links for a group. The members on a hidden node are in no other node's view, so it gets all."""
-        links = [link for node in nodes if (link := self.links.get(node)) is not None and not link.is_hidden]
-        return (*links, *self._hidden_audience)
+    def keep(self, scope: str, content: bytes, only_to: str | None) -> None:
+        self.kept_count += 1
+        kept = KeptBroadcast(self.kept_count, self.published_s, running_sender(), scope, content, only_to)
+        self.ledger.first.keep(kept)
 
-    def send_to_awaited_nodes(self, scope: str, key: Any, message: Any, skipped: Pid | None) -> None:
-        """Queue a broadcast of a client for the nodes that it is still connecting to."""
-        assert self._joining is not None
-        self._joining.send(Fanout((scope, key), message, skipped))
-        self.is_joining = not self._joining.is_over()
-
-    def send_to_old_node(self, link: Link, scope: str, key: Any, message: Any, skipped: Pid | None) -> LinkBusy | None:
-        """A node of 0.3 cannot be told of a loss, so it has the back pressure of direct messages."""
-        try:
-            self._scheduler.deliver(node_pid(link.node), Fanout((scope, key), message, skipped))
-        except LinkBusy as busy:
-            return busy
-        return None
+    def on_unencodable(self, scope: str, route: Route, error: Exception) -> None:
+        """A broadcast cannot be encoded, and need not be: it is delivered on this node, and is a gap elsewhere."""
+        if self.ledger.first.is_complete(scope):
+            self.ledger.first.give_up(scope)
+            self._unkept_errors[scope] = str(error)
+        for link in route.links:
+            link.drop_unencodable(running_sender(), scope, route.key)
+            self.review_if_behind(link)
 
     def full_links(self, links: Sequence[Link], is_heard_here: bool) -> list[Link]:
         """Return those of ``links`` that may drop the next broadcast. Raises LinkBusy if it is refused instead."""
@@ -96,6 +113,10 @@ class Publishing(Publisher):
             raise LinkBusy(busy.node, f"{busy.connection.broadcast_bytes} bytes of broadcasts wait")
 
     # --- back pressure
+
+    def review_if_behind(self, link: Link) -> None:
+        if link.is_behind and not self.is_reviewing:
+            self.review_soon()
 
     def review_soon(self) -> None:
         """Begin to review the pace of the links, because broadcasts wait."""

@@ -29,8 +29,7 @@ from zmqcluster.protocol.failure_detector.probes import Probe
 from zmqcluster.protocol.node_events import NodeDown, NodeType, NodeUp
 from zmqcluster.protocol.session.handshake import HIDDEN, WATCH, Neighbour, NodeDescription
 from zmqcluster.protocol.timing import Timing
-from zmqcluster.runtime.broadcasts.inbound import Inbound
-from zmqcluster.runtime.broadcasts.outbound import OUTBOUND, Outbound
+from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER, BroadcastDriver
 from zmqcluster.runtime.connections.detector_driver import DetectorDriver
 from zmqcluster.runtime.connections.gossip_channel import GossipChannel, paces_digests
 from zmqcluster.runtime.connections.gossip_reader import GossipReader
@@ -60,14 +59,13 @@ class Network:
         run_dirs: where nodes of this host have their sockets; None if the transport has no sockets.
         counters: the node's counters, for refused and malformed input.
         subscriptions, monitors: receive NodeUp and NodeDown.
-        is_searching: returns whether a topology has yet to give its first answer.
+        is_searching: returns whether a topology has yet to give its first answer, or to try the nodes in it.
     """
 
     connections: PeerConnections
     detector: DetectorDriver
     gossip: GossipChannel
-    _outbound: Outbound
-    _inbound: Inbound
+    _broadcasts: BroadcastDriver
 
     def __init__(
         self,
@@ -149,10 +147,9 @@ class Network:
             detector=self.detector,
             counters=self._counters,
         )
-        self._outbound = Outbound(self._scheduler, self.connections, self._timing, self._is_searching)
-        self._inbound = Inbound(self._scheduler, self._outbound)
-        self._scheduler.node_local[OUTBOUND] = self._outbound
-        self._scheduler.publisher = self._outbound.publishing
+        self._broadcasts = BroadcastDriver(self._scheduler, self.connections, self._timing, self._has_untried_nodes)
+        self._scheduler.node_local[BROADCAST_DRIVER] = self._broadcasts
+        self._scheduler.publisher = self._broadcasts.publishing
         if self.connections.relay.tunnels:
             self.gossip.publishers.append(self.connections.relay.tunnels.publish)
         self._is_open = True
@@ -164,13 +161,16 @@ class Network:
     async def close(self) -> None:
         """End all sessions gracefully, and close the transport. Idempotent, also after an ``open`` that failed."""
         if self._is_open:
-            await self._outbound.leave()
+            await self._broadcasts.leave()
         if self._ticker:
             self._ticker.cancel()
         if self._watchdog:
             self._watchdog.stop()
             self._watchdog = None
         await self._transport.close()
+
+    def _has_untried_nodes(self) -> bool:
+        return self._is_searching() or bool(self._waiting_neighbours)
 
     def _start_ticks(self) -> None:
         each: list[Callable[[], object]] = [self._transport.turned, self._scheduler.acknowledge]
@@ -209,11 +209,12 @@ class Network:
 
     # --- callbacks of the sessions
 
+    def on_opening(self, peer: str, node: NodeDescription) -> None:
+        self._broadcasts.on_opening(peer, node)
+
     def on_up(self, peer: str, node: NodeDescription) -> None:
         self.gossip.on_up(peer, node, is_duplex=self.connections.is_duplex(peer))
         self.detector.on_up(peer, node, self.connections.now_ms())
-        self._inbound.on_up(peer, node.incarnation)
-        self._outbound.on_up(peer, node)
         is_hidden = HIDDEN in node.capabilities
         if is_hidden:
             self.hidden.add(peer)
@@ -223,8 +224,7 @@ class Network:
 
     def on_down(self, peer: str, reason: str) -> None:
         self.gossip.on_down(peer)
-        self._outbound.on_down(peer, reason)
-        self._inbound.on_down(peer, reason)
+        self._broadcasts.on_down(peer, reason)
         self.detector.on_down(peer, reason, self.connections.now_ms())
         node_type: NodeType = "hidden" if peer in self.hidden else "visible"
         self.hidden.discard(peer)

@@ -71,6 +71,9 @@ PROBLEMS = {
 class SessionObserver(Protocol):
     """The callbacks of the sessions."""
 
+    def on_opening(self, peer: str, node: NodeDescription) -> None:
+        """A session begins. What is written now precedes the messages that have waited for it."""
+
     def on_up(self, peer: str, node: NodeDescription) -> None:
         """A session began."""
 
@@ -293,7 +296,10 @@ class SessionDriver:
             up = replace(up, node=replace(up.node, endpoints=handshake.local_endpoints(up.node.endpoints), gossip=()))
         if peer.connection is None:
             peer.connection = self._scheduler.open_connection(peer.name)
-        self._scheduler.connection_up(peer.connection, peer.dial.frame_sender, up.epoch, up.source, up.node.incarnation)
+        on_opening = partial(self._observer.on_opening, peer.name, up.node)
+        self._scheduler.connection_up(
+            peer.connection, peer.dial.frame_sender, up.epoch, up.source, up.node.incarnation, on_opening
+        )
         self.up[peer.name] = up.node
         self.all_down.clear()
         self.forget_problem(peer.name)

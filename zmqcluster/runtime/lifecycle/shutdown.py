@@ -24,7 +24,7 @@ from zmqcluster.exits import Kill, Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
 from zmqcluster.node_log import log_fields
-from zmqcluster.runtime.broadcasts.outbound import OUTBOUND
+from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.introspection import is_idle_pool_thread
 from zmqcluster.runtime.lifecycle.phase import phase_of, set_phase
 from zmqcluster.runtime.process import is_duration
@@ -167,12 +167,12 @@ async def end_processes(scheduler: Scheduler, time: ShutdownTime) -> None:
 
 
 async def send_broadcasts(scheduler: Scheduler, time: ShutdownTime) -> None:
-    """Wait while broadcasts wait for nodes that make progress, or that a client is still connecting to."""
-    outbound = scheduler.node_local.get(OUTBOUND)
-    if outbound is not None:
+    """Wait while broadcasts wait for nodes that make progress, or that this node is still connecting to."""
+    driver = scheduler.node_local.get(BROADCAST_DRIVER)
+    if driver is not None:
         await time.wait_until(
-            lambda: not outbound.unsent_nodes(),
-            lambda: [f"the broadcasts to {node}" for node in outbound.unsent_nodes()],
+            lambda: not driver.stopping.unsent_nodes(),
+            lambda: [f"the broadcasts to {node}" for node in driver.stopping.unsent_nodes()],
             BROADCASTS_S_MAX if time.was_told else time.limit_s,
         )
 

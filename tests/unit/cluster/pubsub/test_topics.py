@@ -7,8 +7,8 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.running import arriving
-from zmqcluster.cluster.groups import topics
 from zmqcluster.otp.registry_table import TABLES
+from zmqcluster.runtime.broadcasts import routes
 
 events = zc.PubSub("events")
 NAME = "zmqcluster.pubsub:events"
@@ -84,7 +84,7 @@ async def test_subscriptions_end_with_their_pubsub_also_for_a_process_that_survi
 
 
 async def test_cache_is_bounded(tree, node, monkeypatch):
-    monkeypatch.setattr(topics, "CACHED_ROUTES_MAX", 10)
+    monkeypatch.setattr(routes, "CACHED_ROUTES_MAX", 10)
     events.subscribe(pattern="order.*")
     names = [f"order.{number}" for number in (*range(35), "long" * 100)]
     for name in names:
@@ -132,7 +132,7 @@ async def test_full_mailbox_still_takes_the_loss_of_a_pattern(tree):
     zc.spawn(subscriber, bound=1, policy="drop_new")
     await asyncio.sleep(0.1)
     events.broadcast("t.a", 1)
-    [subscribers] = zc.node().scheduler.routes[NAME].find("t.a")
+    [subscribers] = zc.node().scheduler.routes[NAME].receivers_of("t.a")
     subscribers.report_gap(7)
     await asyncio.sleep(1)
     assert got == [("t.*", zc.Lagged("pubsub", "events", "t.*", 7))]
@@ -223,3 +223,53 @@ async def test_killed_pubsub_takes_broadcasts_in_its_restart_and_subscriptions_a
     await asyncio.sleep(0.1)
     events.broadcast("a.b", 2)
     assert await arriving() == [("a.b", 1), ("a.b", 2)]
+
+
+async def test_topic_of_numpy_is_matched_by_its_text(tree):
+    gold = pytest.importorskip("numpy").str_("gold")
+    events.subscribe("gold")
+    events.subscribe(gold)
+    events.broadcast(gold, 1)
+    events.broadcast("gold", 2)
+    events.unsubscribe(gold)
+    events.broadcast(gold, 3)
+    assert await arriving() == [1, 1, 2, 2]
+
+
+@pytest.mark.parametrize(("subscribed", "published"), [(Topic.EUR, "ticks.eur"), ("ticks.eur", Topic.EUR)])
+async def test_near_miss_of_an_enum_warns_once(tree, caplog, subscribed, published):
+    events.broadcast(published, 0)
+    events.subscribe(subscribed)
+    events.broadcast(published, 1)
+    events.broadcast(published, 2)
+    assert await arriving() == []
+    assert caplog.text.count("the member of an enum is a topic of its own") == 1
+
+
+@pytest.mark.parametrize(
+    ("arguments", "warnings_count"),
+    [
+        *(({"topic": topic}, 1) for topic in ("room.*", "room.>", "", "room/+/light")),
+        ({"pattern": "room/#"}, 1),
+        ({"pattern": "room.*"}, 0),
+        ({"topic": "#general.c++"}, 0),
+    ],
+)
+async def test_wildcard_that_is_taken_literally_warns_once(tree, caplog, arguments, warnings_count):
+    events.subscribe(**arguments)
+    async with events.listen(**arguments):
+        assert caplog.text.count("is taken literally") == warnings_count
+
+
+async def test_new_pattern_leaves_the_routes_of_other_topics_cached(tree, node):
+    topics = node.scheduler.routes[NAME]
+    for number in range(1_000):
+        events.broadcast(f"user.{number}.inbox", None)
+    asked = []
+    find_receivers = topics.find_receivers
+    topics.find_receivers = lambda topic: asked.append(topic) or find_receivers(topic)
+    events.subscribe(pattern="user.7.>")
+    for number in range(1_000):
+        events.broadcast(f"user.{number}.inbox", number)
+    assert asked == ["user.7.inbox"]
+    assert await arriving() == [("user.7.inbox", 7)]

@@ -6,13 +6,15 @@ import pytest
 
 from tests.support.running import arriving, run
 from zmqcluster.core import current_scheduler
-from zmqcluster.runtime.broadcasts.delivery import Fanout, ScopeRoutes, Subscribers
+from zmqcluster.runtime.broadcasts.routes import ScopeRoutes
+from zmqcluster.runtime.broadcasts.source import Fanout
 from zmqcluster.runtime.process import forever, self, spawn
+from zmqcluster.runtime.subscribers import Subscribers
 
 
 def routes_to(*pids) -> ScopeRoutes:
     routes = ScopeRoutes(current_scheduler(), "zmqcluster.groups:s")
-    routes.cache["g"] = (Subscribers(("groups", "s", "g"), list(pids)),)
+    routes.find_receivers = lambda _: (Subscribers(("groups", "s", "g"), list(pids)),)
     return routes
 
 

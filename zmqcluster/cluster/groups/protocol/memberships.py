@@ -13,6 +13,7 @@ Source: OTP pg. There a restarted scope process has lost the members of its node
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from operator import itemgetter
 from typing import Any, cast
 
@@ -57,6 +58,11 @@ class Memberships(ReplicatedMap):
         self.monitors = GroupMonitors()
         self.picker = Picker(me)
         self._time = 0  # of the last write
+        self._on_group_changed: Callable[[Key], None] | None = None
+
+    def watch_groups(self, on_changed: Callable[[Key], None]) -> None:
+        """Call ``on_changed`` with each group whose members change. It replaces an earlier callback."""
+        self._on_group_changed = on_changed
 
     def parse(self, key: Key) -> tuple[Any, int]:
         try:
@@ -220,6 +226,8 @@ class Memberships(ReplicatedMap):
             del nodes[pid.node]
         if not nodes:
             del self.view[name]
+        if self._on_group_changed is not None:
+            self._on_group_changed(name)
         if name in self.picker.groups:
             self.picker.on_group_changed(name, is_empty=not nodes)
         return difference

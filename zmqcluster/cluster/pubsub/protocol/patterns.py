@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 
 from zmqcluster.errors import ConfigError
 
-__all__ = ["PatternIndex", "check_pattern"]
+__all__ = ["ONE", "REST", "PatternIndex", "check_pattern"]
 
 ONE = "*"
 REST = ">"

@@ -1,0 +1,228 @@
+"""Driver of the ledger: it passes on the events of sessions and the notices of peers, and performs the effects.
+
+    a session begins or ends ──┐              ┌──> notices and kept broadcasts, to a Link
+    a notice arrives ──────────┼──> Ledger ───┤
+    a deadline passes ─────────┘              └──> Lagged, to the subscribers of this node
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable
+from math import ceil, inf
+from typing import Any
+
+from zmqcluster.core import Route, Scheduler, current_scheduler
+from zmqcluster.errors import DecodeError
+from zmqcluster.node_local import NodeKey
+from zmqcluster.node_log import RateLimit, log_fields
+from zmqcluster.protocol.session import nodedown_reasons
+from zmqcluster.protocol.session.handshake import CLIENT, GREETS, HIDDEN, MESH, NodeDescription
+from zmqcluster.protocol.timing import Timing
+from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.protocol.ledger import STARTING_S, Effect, EndOfKept, Peer, Report, SendKept, Tell
+from zmqcluster.runtime.broadcasts.protocol.notices import Departed, Dropped, Greeting, Listening, Total
+from zmqcluster.runtime.broadcasts.publishing import Publishing
+from zmqcluster.runtime.broadcasts.source import Source
+from zmqcluster.runtime.broadcasts.stopping import Stopping
+from zmqcluster.runtime.connections.peer_connections import PeerConnections
+from zmqcluster.runtime.node_identity import start_time_s
+from zmqcluster.runtime.overload import report_overload
+
+__all__ = ["BROADCAST_DRIVER", "BroadcastDriver", "on_subscribed"]
+
+log = logging.getLogger("zmqcluster.node")
+
+BROADCAST_DRIVER: NodeKey[BroadcastDriver] = NodeKey("runtime.broadcasts")  # on a node with a name
+
+
+class BroadcastDriver:
+    """The broadcasts between one node and its peers. For ``is_searching`` see ``Stopping``."""
+
+    def __init__(
+        self, scheduler: Scheduler, connections: PeerConnections, timing: Timing, is_searching: Callable[[], bool]
+    ) -> None:
+        self.publishing = Publishing(scheduler)
+        self.stopping = Stopping(self.publishing, connections, is_searching)
+        self.now_s = self.publishing.now_s
+        self._scheduler = scheduler
+        self._connections = connections
+        self._timing = timing
+        self._ledger = self.publishing.ledger
+        self._links = self.publishing.links
+        self._wants_broadcasts = False  # this node is hidden, and has a subscriber
+        self._warnings = RateLimit()
+        self._deadline_timer: asyncio.TimerHandle | None = None
+        self._keep_first_broadcasts(ceil(max(STARTING_S, timing.setup_ms / 1000)))
+
+    def _uptime_s(self) -> float:
+        return self.now_s() - self._ledger.started_s
+
+    def _keep_first_broadcasts(self, seconds: int) -> None:
+        """Count the seconds one by one: while a program blocks the loop, as to load a model, it meets no peer."""
+        if seconds > 0:
+            self._keeping_timer = self._scheduler.loop.call_later(1, self._keep_first_broadcasts, seconds - 1)
+        else:
+            self.publishing.stop_keeping()
+
+    async def leave(self) -> None:
+        """End all sessions gracefully."""
+        self._keeping_timer.cancel()
+        await self.stopping.leave()
+        self.publishing.stop_keeping()
+        if self._deadline_timer is not None:
+            self._deadline_timer.cancel()
+
+    # --- requests of this node
+
+    def use_scope(self, scope: str) -> None:
+        """Call this before the first broadcast in a scope."""
+        self._perform(self._ledger.on_scope_used(scope))
+
+    def publish_to(self, node: str, scope: str, key: str, message: Any) -> None:
+        """Send a broadcast to the receivers on one other node. If that is not connected, it is kept or reported."""
+        self.use_scope(scope)
+        route = Route(key)
+        link = self._links.get(node)
+        if link is not None:
+            route.set_links((link,), must_encode=True)
+        self.publishing.publish_to(node, scope, route, message)
+        if link is None:
+            self._ledger.on_missed(node, scope, self.now_s())
+            if not self._ledger.first.is_complete(scope) or node not in self._connections.awaited_nodes():
+                report_overload(self._scheduler, "node_unreachable", node)
+
+    def on_joined(self, scope: str) -> None:
+        """A process has joined a group. A peer that is cut off already does not learn of that."""
+        self._ledger.on_widened(scope, self.now_s() + self._timing.unreachable_ms / 1000)
+        self.ask_for_broadcasts()
+
+    def ask_for_broadcasts(self) -> None:
+        """A hidden node gets broadcasts only if it asks for them; any other gets them anyway."""
+        if not self._wants_broadcasts and HIDDEN in self._connections.own.capabilities:
+            self._wants_broadcasts = True
+            for link in list(self._links.values()):
+                link.notify(Listening())
+
+    # --- sessions
+
+    def on_opening(self, node: str, description: NodeDescription) -> None:
+        """Begin a session, before any message that has waited for it is sent."""
+        own = self._connections.own
+        capabilities = description.capabilities
+        peer = Peer(
+            node,
+            description.incarnation,
+            greets=GREETS in capabilities and GREETS in own.capabilities,
+            is_meshed=MESH in capabilities and MESH in own.capabilities,
+            is_hidden=HIDDEN in capabilities,
+        )
+        started_s = self._ledger.started_s + start_time_s(description.incarnation) - start_time_s(own.incarnation)
+        effects = self._ledger.on_up(peer, started_s, self.now_s())
+        connection = self._scheduler.connection_to(node)
+        assert connection is not None
+        link = Link(self._ledger.up[node], connection, self.now_s(), is_client=CLIENT in capabilities)
+        connection.broadcast_source = Source(link, self._on_notice, self._uptime_s)
+        self.publishing.add_link(link)
+        self.stopping.on_up(node)
+        self._perform(effects)
+        self.publishing.review_if_behind(link)
+        if self._wants_broadcasts:
+            link.notify(Listening())
+
+    def on_down(self, node: str, reason: str) -> None:
+        link = self.publishing.remove_link(node)
+        link.connection.broadcast_source = None
+        self.stopping.on_down(link, reason)
+        if reason == nodedown_reasons.LEFT:
+            self._perform(self._ledger.on_goodbye(node, self.now_s()))
+        else:
+            self._ledger.on_lost(node, self.now_s())
+            self._set_timer()
+
+    def _set_timer(self) -> None:
+        if self._deadline_timer is not None:
+            self._deadline_timer.cancel()
+        deadline_s = self._ledger.deadline_s()
+        if deadline_s < inf:
+            delay_s = deadline_s - self.now_s()
+            self._deadline_timer = self._scheduler.loop.call_later(delay_s, self._on_deadline, deadline_s)
+
+    def _on_deadline(self, deadline_s: float) -> None:
+        self._perform(self._ledger.on_tick(max(deadline_s, self.now_s())))  # a timer may fire a little early
+        self._set_timer()
+
+    # --- notices
+
+    def _on_notice(self, link: Link, notice: Any, was_running: bool) -> None:
+        """Handle a BROADCAST envelope that has a notice in place of a broadcast."""
+        node = link.node
+        now_s = self.now_s()
+        match notice:
+            case Listening():
+                self._on_listening(link)
+            case Dropped(str(), str() | bytes() | None, int(count)) if count >= 0:
+                self._perform(self._ledger.on_dropped(node, notice, was_running=was_running))
+            case Total(str(), int(), int()):
+                self._perform(self._ledger.on_total(node, notice, now_s))
+            case Greeting(int(uptime_ms)) if _are_durations(uptime_ms):
+                self._perform(self._ledger.on_greeting(node, notice, now_s))
+            case Departed(str(), int(), tuple(scopes), int(started_ms), int(ended_ms), bool()) if (
+                _are_texts(scopes) and _are_durations(started_ms, ended_ms)
+            ):
+                self._perform(self._ledger.on_departed(notice, now_s))
+            case _:
+                self._scheduler.hooks.on_undecodable(node, DecodeError(0, "the head of a broadcast is malformed"))
+
+    def _on_listening(self, link: Link) -> None:
+        """The node has a receiver. If it is hidden, it gets broadcasts from now on."""
+        link.on_listening(self.now_s())
+        if not link.account.gets_broadcasts:
+            self._ledger.on_listening(link.node)
+            self.publishing.on_links_changed()
+
+    # --- effects
+
+    def _perform(self, effects: Iterable[Effect]) -> None:
+        for effect in effects:
+            if isinstance(effect, Report):
+                self._scheduler.context.copy().run(self._report, effect)  # a session may begin outside of it
+                continue
+            link = self._links.get(effect.node)
+            if link is None:  # an earlier effect has found the connection broken
+                continue
+            match effect:
+                case SendKept(_, broadcast, uptime_ms):
+                    link.send_kept(broadcast, uptime_ms)
+                case EndOfKept(_, scope, uptime_ms):
+                    link.end_kept(scope, uptime_ms)
+                case Tell(_, notice):
+                    link.notify(notice)
+
+    def _report(self, report: Report) -> None:
+        routes = self._scheduler.routes.get(report.scope)
+        if routes is None or self._scheduler.has_left:
+            return
+        has_receivers = routes.report_gap(report.key, report.lost_count)
+        if has_receivers and self._warnings.allows((report.publisher, report.scope), int(self.now_s() * 1000)):
+            name = self._scheduler.node
+            scope = report.scope.partition(":")[2]
+            fields = log_fields("broadcasts.missed", node=name, peer=report.publisher, scope=scope, cause=report.cause)
+            text = "%s may have missed broadcasts of %s in %r: %s"
+            log.warning(text, name, report.publisher, scope, report.cause, extra=fields)
+
+
+def _are_texts(values: Iterable[object]) -> bool:
+    return all(type(each) is str for each in values)
+
+
+def _are_durations(*values_ms: int) -> bool:
+    return all(0 <= each < 2**53 for each in values_ms)
+
+
+def on_subscribed() -> None:
+    """Call this when a process has subscribed to a topic."""
+    driver = current_scheduler().node_local.get(BROADCAST_DRIVER)
+    if driver is not None:
+        driver.ask_for_broadcasts()

@@ -1,0 +1,65 @@
+"""The first broadcasts of a node, which it keeps for the peers that it has yet to meet.
+
+A program usually broadcasts before its first connection is up. So that it need not wait, a starting node keeps each
+broadcast as it was encoded, and sends it at the start of each first session.
+
+Invariant: what is kept of a scope has no gap. Once a broadcast cannot be kept, its scope is *incomplete*, and no later
+broadcast of that scope is kept.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import NamedTuple
+
+__all__ = ["FirstBroadcasts", "KeptBroadcast"]
+
+SCOPE_BYTES_MAX = 4 * 1024 * 1024
+BYTES_MAX = 2 * SCOPE_BYTES_MAX  # of all scopes, so that a flood in one leaves room for the others
+ENTRY_BYTES = 200  # the memory of a kept broadcast, without its content
+
+
+class KeptBroadcast(NamedTuple):
+    number: int  # gives its place among the direct messages that wait for a session
+    time_s: float
+    sender: int
+    scope: str
+    content: bytes
+    only_to: str | None  # the node of a direct broadcast
+
+
+class FirstBroadcasts:
+    """The kept broadcasts of one node, from its start until ``close``."""
+
+    def __init__(self) -> None:
+        self.is_open = True
+        self.incomplete_scopes: set[str] = set()
+        self._kept: list[KeptBroadcast] = []
+        self._bytes_by_scope: Counter[str] = Counter()
+        self._size_bytes = 0
+
+    def keep(self, broadcast: KeptBroadcast) -> None:
+        """Keep a broadcast of a scope that is complete, if there is room."""
+        size_bytes = ENTRY_BYTES + len(broadcast.content)
+        scope_bytes = self._bytes_by_scope[broadcast.scope] + size_bytes
+        if scope_bytes > SCOPE_BYTES_MAX or self._size_bytes + size_bytes > BYTES_MAX:
+            self.give_up(broadcast.scope)
+            return
+        self._kept.append(broadcast)
+        self._bytes_by_scope[broadcast.scope] = scope_bytes
+        self._size_bytes += size_bytes
+
+    def give_up(self, scope: str) -> None:
+        """A broadcast in ``scope`` cannot be kept."""
+        self.incomplete_scopes.add(scope)
+
+    def is_complete(self, scope: str) -> bool:
+        """Return whether all broadcasts that this node has made in ``scope`` are kept."""
+        return self.is_open and scope not in self.incomplete_scopes
+
+    def meant_for(self, node: str) -> list[KeptBroadcast]:
+        return [each for each in self._kept if each.only_to in (None, node)]
+
+    def close(self) -> None:
+        self.is_open = False
+        self._kept.clear()

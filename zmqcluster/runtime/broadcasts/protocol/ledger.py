@@ -1,0 +1,401 @@
+"""The ledger of losses: it decides who has missed broadcasts while two nodes had no session.
+
+Both ends count the broadcasts of each scope, across sessions, in an *account* for each incarnation of a peer. A
+publisher has *departed* once it can no longer say what a node has missed. The nodes that knew it then say so instead.
+
+    event                               as a publisher, this node                  as a receiver, this node
+    a scope is first used               names it to all peers, with a Total
+    a first session begins              sends its first broadcasts, and tells of
+                                        those that it could not keep
+    a lost session is resumed           sends its totals, and tells of the
+                                        broadcasts that it has made meanwhile
+    Total arrives                                                                  reports a gap if its count differs
+    Dropped arrives                                                                reports that gap
+    a session is lost                                                              doubts the scopes of the peer
+    the peer stays away, or restarts                                               reports them; the peer has departed
+    the peer says goodbye                                                          has it all; the peer has departed
+    Greeting arrives                                                               tells of the departures meanwhile
+    Departed arrives                                                               if it is news, reports a gap
+
+A node that meets its peers within ``STARTING_S`` of its start has a *healthy start*. It reports nothing of the earlier
+broadcasts of a publisher that is older than itself.
+
+Nodes have no common clock. A publisher therefore says for how long a receiver must have run to be concerned, and the
+receiver compares that with its own uptime.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable
+from dataclasses import dataclass, field, replace
+from math import inf
+from typing import Any, NamedTuple
+
+from zmqcluster.protocol.replication.keys import Key
+from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import FirstBroadcasts, KeptBroadcast
+from zmqcluster.runtime.broadcasts.protocol.notices import FIRST_USE, Departed, Dropped, Greeting, Notice, Total
+
+__all__ = ["RETURN_S", "STARTING_S", "Account", "Effect", "EndOfKept", "Ledger", "Peer", "Report", "SendKept", "Tell"]
+
+STARTING_S = 10.0
+RETURN_S = 10.0  # for a lost node to return and say what was missed. After that, anything may have been
+UNNOTICED_S_MAX = 60.0  # a session may have carried nothing for this long before it was found to be lost
+LOST_NODES_MAX = 1_000  # the oldest is forgotten. If it returns, its counts differ, so it reports a gap
+DEPARTURES_MAX = 1_000
+TOLD_PEERS_MAX = 3  # each node tells so many of a departure, and they pass it on if it is news
+
+NOT_CONNECTED = "the two nodes were not connected"
+DROPPED = "this node read them too slowly, or they could not be kept or encoded for it"
+
+
+class Peer(NamedTuple):
+    """One incarnation of another node."""
+
+    node: str
+    incarnation: int
+    greets: bool = True  # it reads all notices, and compares its uptime with that of a kept broadcast
+    is_meshed: bool = True  # both nodes connect to all others, so they should have the same peers
+    is_hidden: bool = False
+
+
+# --- effects
+
+
+class Tell(NamedTuple):
+    node: str
+    notice: Notice
+
+
+class SendKept(NamedTuple):
+    """Send a kept broadcast, for a node that has run for ``uptime_ms``."""
+
+    node: str
+    broadcast: KeptBroadcast
+    uptime_ms: int
+
+
+class EndOfKept(NamedTuple):
+    """Tell such a node of a gap, after the kept broadcasts of ``scope``."""
+
+    node: str
+    scope: str
+    uptime_ms: int
+
+
+class Report(NamedTuple):
+    """Send ``Lagged`` to the receivers of ``key`` on this node; to all in the scope if that is None."""
+
+    publisher: str
+    scope: str
+    key: Key | None = None
+    lost_count: int = 0
+    cause: str = NOT_CONNECTED
+
+
+Effect = Tell | SendKept | EndOfKept | Report
+
+
+# --- records
+
+
+@dataclass(slots=True)
+class Account:
+    """What this node and one peer have sent each other. The core counts each broadcast in ``sent`` or ``received``."""
+
+    peer: Peer
+    started_s: float  # of the peer, by this node's clock; an estimate until it has greeted
+    sent: dict[str, int] = field(default_factory=lambda: defaultdict(int))  # by scope, with the dropped ones
+    received: dict[str, int] = field(default_factory=lambda: defaultdict(int))  # has each scope that it has named
+    lost_s: float = -inf  # when the last session was lost
+    doubted_scopes: set[str] = field(default_factory=set)  # from that loss until their Total
+    doubt_ends_s: float = inf
+    widened_scopes: set[str] = field(default_factory=set)  # this node wanted more of them, unheard
+    foreign_gaps: set[str] = field(default_factory=set)  # the scopes of departures that it will not be told of
+    is_listening: bool = False  # it is hidden, and has asked for the broadcasts
+
+    @property
+    def gets_broadcasts(self) -> bool:
+        return self.is_listening or not self.peer.is_hidden
+
+
+@dataclass(frozen=True, slots=True)
+class Departure:
+    """A publisher that has departed. Subscribers of this node know of all that they have missed until ``noted_s``."""
+
+    node: str
+    incarnation: int
+    scopes: tuple[str, ...]
+    started_s: float
+    ended_s: float
+    noted_s: float
+    is_final: bool
+
+    def notice(self, now_s: float) -> Departed:
+        started_ago_ms = _ms(now_s - self.started_s)
+        ended_ago_ms = _ms(now_s - self.ended_s)
+        return Departed(self.node, self.incarnation, self.scopes, started_ago_ms, ended_ago_ms, self.is_final)
+
+
+def uptime_to_report_s(publisher_uptime_s: float, missed_ago_s: float) -> float:
+    """Return for how long a node must have run, to report a broadcast of a publisher that it had not met."""
+    return max(missed_ago_s, min(publisher_uptime_s, STARTING_S))
+
+
+class Ledger:
+    """The accounts of the node ``name``.
+
+    Attributes:
+        latest_s: by scope in which this node publishes, the time of its latest broadcast. The core sets it.
+        up: the accounts of the peers that have a session.
+    """
+
+    def __init__(self, name: str, now_s: float) -> None:
+        self.started_s = now_s
+        self.first = FirstBroadcasts()
+        self.latest_s: dict[str, float] = {}
+        self.up: dict[str, Account] = {}
+        self._name = name
+        self._lost: dict[str, Account] = {}  # after a session that ended without a goodbye, the oldest first
+        self._missed_s: dict[str, dict[str, float]] = {}  # by absent node and scope, its latest direct broadcast
+        self._widened_s: dict[str, float] = {}  # see ``on_widened``
+        self._departures: dict[tuple[str, int], Departure] = {}  # by node and incarnation, the oldest first
+
+    # --- this node as a publisher
+
+    def on_scope_used(self, scope: str) -> list[Effect]:
+        """Name a scope before its first broadcast, so that the peers know what they may miss."""
+        if scope in self.latest_s:
+            return []
+        self.latest_s[scope] = -inf
+        return [Tell(node, Total(scope, account.sent[scope], FIRST_USE)) for node, account in self.up.items()]
+
+    def on_missed(self, node: str, scope: str, now_s: float) -> None:
+        """``node`` is not connected, and misses a direct broadcast."""
+        self._missed_s.setdefault(node, {})[scope] = now_s
+        _forget_oldest(self._missed_s, LOST_NODES_MAX)
+
+    def absent_receivers(self) -> list[str]:
+        """Return the nodes that have missed a direct broadcast, and have not connected since."""
+        return list(self._missed_s)
+
+    def on_listening(self, node: str) -> None:
+        self.up[node].is_listening = True
+
+    def _greet(self, account: Account, now_s: float) -> list[Effect]:
+        """Return all that begins a session."""
+        node = account.peer.node
+        missed_s = dict(self.latest_s)
+        for scope, time_s in self._missed_s.pop(node, {}).items():
+            missed_s[scope] = max(time_s, missed_s.get(scope, -inf))
+        effects: list[Effect] = []
+        if account.peer.greets:
+            effects.append(Tell(node, Greeting(_ms(now_s - self.started_s))))
+        if not account.gets_broadcasts:
+            return effects + [self._total(account, scope) for scope in missed_s]
+        if account.lost_s == -inf:
+            return effects + self._begin_first_session(account, missed_s, now_s)
+        for scope in sorted({*missed_s, *account.sent, *account.foreign_gaps}):
+            has_gap = scope in account.foreign_gaps or missed_s.get(scope, -inf) >= account.lost_s
+            effects.append(self._total(account, scope, has_gap=has_gap))
+        account.foreign_gaps.clear()
+        return effects
+
+    def _begin_first_session(self, account: Account, missed_s: dict[str, float], now_s: float) -> list[Effect]:
+        node = account.peer.node
+        uptime_s = now_s - self.started_s
+        gaps_s = {  # by scope that has a gap, the uptime from which the peer reports it
+            scope: uptime_to_report_s(uptime_s, now_s - time_s)
+            for scope, time_s in missed_s.items()
+            if time_s > -inf and not self.first.is_complete(scope)
+        }
+        sends: list[SendKept] = []
+        withheld_s: dict[str, float] = {}
+        for kept in self.first.meant_for(node):
+            # A node that will not report the gap gets nothing from before it.
+            needed_s = max(now_s - kept.time_s, gaps_s.get(kept.scope, 0.0))
+            if account.peer.greets or now_s - account.started_s >= needed_s:
+                sends.append(SendKept(node, kept, _ms(needed_s)))
+            else:  # if the estimate of its start is wrong, the peer reports this
+                withheld_s[kept.scope] = uptime_to_report_s(uptime_s, needed_s)
+        sent_scopes = {each.broadcast.scope for each in sends}
+        totals: list[Effect] = []
+        ends: list[Effect] = []
+        for scope in missed_s:
+            gap_s = gaps_s.get(scope, withheld_s.get(scope))
+            if scope in gaps_s and scope in sent_scopes:
+                totals.append(self._total(account, scope))
+                ends.append(EndOfKept(node, scope, _ms(gaps_s[scope])))
+            else:
+                totals.append(self._total(account, scope, has_gap=gap_s is not None, uptime_s=gap_s or 0.0))
+        return [*totals, *sends, *ends]
+
+    def _total(self, account: Account, scope: str, *, has_gap: bool = False, uptime_s: float = 0.0) -> Effect:
+        """A gap of unknown length counts as one broadcast. So it is also reported if this notice is lost."""
+        if has_gap:
+            account.sent[scope] += 1
+        return Tell(account.peer.node, Total(scope, account.sent[scope], _ms(uptime_s)))
+
+    # --- sessions
+
+    def on_up(self, peer: Peer, started_s: float, now_s: float) -> list[Effect]:
+        """Begin a session. ``started_s`` is an estimate of the peer's start."""
+        effects: list[Effect] = []
+        account = self._lost.pop(peer.node, None)
+        if account is not None and account.peer.incarnation != peer.incarnation:
+            # Even if the doubt has been reported: the node may have broadcast since, until it ended.
+            effects += _reports(peer.node, account.received)
+            effects += self._depart(account, now_s, now_s, is_final=True)
+            account = None
+        if account is None:
+            account = Account(peer, min(started_s, now_s))
+        else:
+            account.widened_scopes |= {scope for scope, known_s in self._widened_s.items() if known_s >= account.lost_s}
+        self.up[peer.node] = account
+        self._departures.pop((peer.node, peer.incarnation), None)
+        return effects + self._greet(account, now_s)
+
+    def on_goodbye(self, node: str, now_s: float) -> list[Effect]:
+        account = self.up.pop(node)
+        for lost in self._lost.values():
+            hears_of_departure = lost.peer.greets and lost.peer.is_meshed and account.peer.is_meshed
+            if not hears_of_departure:
+                lost.foreign_gaps.update(account.received)
+        return _reports(node, account.doubted_scopes) + self._depart(account, now_s, now_s, is_final=True)
+
+    def on_lost(self, node: str, now_s: float) -> None:
+        account = self.up.pop(node)
+        if not account.gets_broadcasts and not account.received:
+            return  # a command
+        if account.received and not account.doubted_scopes:
+            account.doubt_ends_s = now_s + RETURN_S
+        account.doubted_scopes = set(account.received)
+        account.lost_s = now_s
+        self._lost[node] = account
+        _forget_oldest(self._lost, LOST_NODES_MAX)
+
+    def deadline_s(self) -> float:
+        return min((account.doubt_ends_s for account in self._accounts()), default=inf)
+
+    def on_tick(self, now_s: float) -> list[Effect]:
+        """Report a gap in each scope of which a peer has not said in time whether anything was missed."""
+        effects: list[Effect] = []
+        for account in self._accounts():
+            if account.doubt_ends_s > now_s:
+                continue
+            effects += _reports(account.peer.node, account.doubted_scopes)
+            account.doubted_scopes = set()
+            account.doubt_ends_s = inf
+            if account.peer.node in self._lost:
+                effects += self._depart(account, account.lost_s, now_s, is_final=False)
+        return effects
+
+    def _accounts(self) -> list[Account]:
+        return [*self.up.values(), *self._lost.values()]
+
+    # --- this node as a receiver
+
+    def on_widened(self, scope: str, known_s: float) -> None:
+        """This node wants more of a scope. A publisher that is lost before ``known_s`` may not have counted that."""
+        self._widened_s[scope] = known_s
+
+    def on_total(self, node: str, total: Total, now_s: float) -> list[Effect]:
+        account = self.up[node]
+        scope = total.scope
+        has_missed = account.received[scope] != total.count
+        may_be_uncounted = scope in account.widened_scopes
+        was_running = _ms(now_s - self.started_s) >= total.uptime_ms
+        account.received[scope] = total.count
+        account.doubted_scopes.discard(scope)
+        account.widened_scopes.discard(scope)
+        if was_running and (has_missed or may_be_uncounted):
+            return [Report(node, scope)]
+        return []
+
+    def on_dropped(self, node: str, dropped: Dropped, *, was_running: bool) -> list[Effect]:
+        self.up[node].received[dropped.scope] += dropped.count
+        if not was_running:
+            return []
+        return [Report(node, dropped.scope, dropped.key, dropped.count, DROPPED)]
+
+    # --- departures
+
+    def on_greeting(self, node: str, greeting: Greeting, now_s: float) -> list[Effect]:
+        """Tell a peer of the publishers that have departed while it was running, and not connected to this node."""
+        account = self.up[node]
+        account.started_s = now_s - greeting.uptime_ms / 1000
+        if not account.peer.is_meshed:
+            return []
+        return [
+            Tell(node, each.notice(now_s))
+            for each in self._departures.values()
+            if each.ended_s >= account.started_s and each.noted_s >= account.lost_s - UNNOTICED_S_MAX
+        ]
+
+    def on_departed(self, notice: Departed, now_s: float) -> list[Effect]:
+        ended_s = now_s - notice.ended_ago_ms / 1000
+        started_s = now_s - notice.started_ago_ms / 1000
+        account = self.up.get(notice.node) or self._lost.get(notice.node)
+        if account is not None and account.peer.incarnation != notice.incarnation:
+            account = None
+        if notice.node == self._name or self._is_known(notice, ended_s):
+            return []
+        if account is not None and (notice.node in self.up or account.doubted_scopes):
+            self._leave_to_account(account, notice.scopes)
+            return []
+        effects: list[Effect] = []
+        if account is not None or now_s - self.started_s >= uptime_to_report_s(now_s - started_s, now_s - ended_s):
+            effects += _reports(notice.node, notice.scopes)
+        news = Departure(notice.node, notice.incarnation, notice.scopes, started_s, ended_s, now_s, notice.is_final)
+        return effects + self._spread(news)
+
+    def _is_known(self, notice: Departed, ended_s: float) -> bool:
+        known = self._departures.get((notice.node, notice.incarnation))
+        if known is None or not set(notice.scopes).issubset(known.scopes):
+            return False
+        return known.is_final or known.noted_s >= ended_s
+
+    def _leave_to_account(self, account: Account, scopes: Iterable[str]) -> None:
+        """This node will judge that publisher by itself, but the name of a scope may have been lost on its way."""
+        for scope in scopes:
+            account.received.setdefault(scope, 0)
+            if account.doubted_scopes:
+                account.doubted_scopes.add(scope)
+
+    def _depart(self, account: Account, ended_s: float, now_s: float, *, is_final: bool) -> list[Effect]:
+        peer = account.peer
+        if not account.received or not peer.is_meshed:
+            return []
+        scopes = tuple(account.received)
+        return self._spread(Departure(peer.node, peer.incarnation, scopes, account.started_s, ended_s, now_s, is_final))
+
+    def _spread(self, departure: Departure) -> list[Effect]:
+        """Remember a departure for the absent nodes, and tell the next peers in the order of their names."""
+        now_s = departure.noted_s
+        key = (departure.node, departure.incarnation)
+        known = self._departures.pop(key, None)
+        if known is not None:
+            scopes = tuple(sorted({*known.scopes, *departure.scopes}))
+            departure = replace(departure, scopes=scopes, is_final=known.is_final or departure.is_final)
+        self._departures[key] = departure
+        if len(self._departures) > DEPARTURES_MAX:
+            oldest = self._departures.pop(next(iter(self._departures)))
+            for lost in self._lost.values():
+                if lost.lost_s <= oldest.noted_s:
+                    lost.foreign_gaps.update(oldest.scopes)
+        peers = [node for node, account in self.up.items() if account.peer.greets and account.peer.is_meshed]
+        peers.sort(key=lambda node: (node < self._name, node))
+        return [Tell(node, departure.notice(now_s)) for node in peers[:TOLD_PEERS_MAX]]
+
+
+def _reports(publisher: str, scopes: Iterable[str]) -> list[Effect]:
+    return [Report(publisher, scope) for scope in sorted(scopes)]
+
+
+def _forget_oldest(records: dict[str, Any], count_max: int) -> None:
+    if len(records) > count_max:
+        del records[next(iter(records))]
+
+
+def _ms(seconds: float) -> int:
+    return int(seconds * 1000)

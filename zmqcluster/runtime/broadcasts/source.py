@@ -1,0 +1,68 @@
+"""The receiving side of one session: the cases that the core leaves to Python. See broadcast_links.pxi."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from math import ceil, inf
+from typing import Any
+
+from zmqcluster.core import BroadcastSource, current_scheduler, encode, message
+from zmqcluster.ids import Pid
+from zmqcluster.protocol.replication.keys import Key
+from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.protocol.notices import Greeting, Listening
+from zmqcluster.runtime.broadcasts.publishing import RECENT_S
+from zmqcluster.runtime.remote.service import NodeMessage
+
+__all__ = ["Fanout", "Source"]
+
+LISTENING_S = RECENT_S / 6  # between two notices that broadcasts have a receiver here
+
+
+class Source(BroadcastSource):
+    """One session, as a source of broadcasts. The core calls its methods."""
+
+    def __init__(self, link: Link, on_notice: Callable[[Link, Any, bool], None], uptime_s: Callable[[], float]) -> None:
+        self.totals = link.account.received
+        self.next_listening_s = -inf
+        self._on_notice = on_notice
+        self._uptime_s = uptime_s
+        self._link = link
+
+    def on_notice(self, notice: Any, was_running: bool) -> None:
+        if type(notice) is Greeting:
+            self.uptime_ms = ceil(self._uptime_s() * 1000)
+        self._on_notice(self._link, notice, was_running)
+
+    def on_heard(self, now_s: float) -> None:
+        """A broadcast has a receiver on this node, and the publisher has not been told of one for a while."""
+        self.next_listening_s = now_s + LISTENING_S
+        self._link.notify(Listening())
+
+    def on_undecodable(self, scope: str, key: Key, error: Exception) -> None:
+        scheduler = current_scheduler()
+        scheduler.hooks.on_undecodable(self._link.node, error)
+        scheduler.routes[scope].report_gap(key, 1)
+
+    def on_undecodable_head(self, beginning: bytes) -> None:
+        """The topic is a member of an enum that this node lacks. A pattern may have matched it."""
+        for scope, routes in list(current_scheduler().routes.items()):
+            if encode(scope) in beginning:
+                routes.report_unknown_key()
+
+
+@message(tag="fanout")
+@dataclass(frozen=True, slots=True)
+class Fanout(NodeMessage):
+    """A broadcast of a client of 0.4 that is still connecting. ``key`` is the name of a scope and a key in it."""
+
+    key: tuple[str, Any]
+    message: Any
+    skipped: Pid | None = None
+
+    def on_arrival(self) -> None:
+        scope, key = self.key
+        routes = current_scheduler().routes.get(scope)
+        if routes is not None:
+            routes.deliver_remote(key, self.message, self.skipped)

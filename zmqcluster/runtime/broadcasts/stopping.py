@@ -1,0 +1,151 @@
+"""The broadcasts of a node that stops: which nodes it waits for, and which it may not have reached.
+
+A script may end before its first connection is up. If it has broadcast, it waits while it is *joining*: until its
+topologies have answered, its peers have named the other nodes, and no first attempt to connect is under way. So a node
+that is down does not prolong this.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from math import inf
+from typing import NamedTuple
+
+from zmqcluster.node_log import log_fields
+from zmqcluster.protocol.session import nodedown_reasons
+from zmqcluster.protocol.session.handshake import CLIENT
+from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.protocol.ledger import LOST_NODES_MAX
+from zmqcluster.runtime.broadcasts.publishing import Publishing
+from zmqcluster.runtime.connections.peer_connections import PeerConnections
+
+__all__ = ["Stopping"]
+
+log = logging.getLogger("zmqcluster.node")
+
+ANY_NODE = "any node"  # in place of names that are not known
+
+
+class LostLink(NamedTuple):
+    """A session that has ended without a goodbye of the peer."""
+
+    lost_s: float
+    is_client: bool
+    was_unconfirmed: bool
+
+
+class Stopping:
+    """The graceful shutdown of one node.
+
+    Args:
+        is_searching: returns whether the node has yet to try nodes that a topology or a peer names.
+    Attributes:
+        unreached: after ``leave``, the nodes that may have missed a broadcast, and were not told by this node.
+    """
+
+    def __init__(self, publishing: Publishing, connections: PeerConnections, is_searching: Callable[[], bool]) -> None:
+        self.unreached: list[str] = []
+        self._publishing = publishing
+        self._links = publishing.links
+        self._ledger = publishing.ledger
+        self._connections = connections
+        self._is_searching = is_searching
+        self._is_client = CLIENT in connections.own.capabilities
+        self._lost: dict[str, LostLink] = {}  # the oldest first
+        self._last_running: list[str] = []  # as far as a client knew when it last lost a peer
+
+    def on_up(self, node: str) -> None:
+        self._lost.pop(node, None)
+
+    def on_down(self, link: Link, reason: str) -> None:
+        if link.is_hidden:
+            return
+        self._last_running = [link.node, *self._connections.relay.named_nodes()]
+        if reason == nodedown_reasons.LEFT:
+            return
+        self._lost[link.node] = LostLink(self._publishing.now_s(), link.is_client, link.is_unconfirmed)
+        if len(self._lost) > LOST_NODES_MAX:
+            del self._lost[next(iter(self._lost))]
+
+    # --- waiting
+
+    def unsent_nodes(self) -> list[str]:
+        """Return the nodes to wait for: broadcasts wait for them, and they make progress or are being connected."""
+        behind = [link.node for link in self._links.values() if link.is_behind and not link.is_hidden]
+        progressing = [node for node in behind if not self._publishing.pacing.is_stalled(node)]
+        return [*progressing, *self._nodes_to_join()]
+
+    def is_meshed(self) -> bool:
+        """Return whether all peers have named the other nodes, and a client has tried each of those."""
+        return all(map(_has_named_its_peers, self._links.values())) and self._connections.is_meshed()
+
+    def _nodes_to_join(self) -> list[str]:
+        if not self._ledger.latest_s:
+            return []
+        awaited = self._connections.awaited_nodes()
+        if not self._ledger.first.is_open:
+            return [node for node in awaited if node in self._connections.relay.named_nodes()]
+        if awaited:
+            return awaited
+        if self._is_searching() or not all(map(_has_named_its_peers, self._links.values())):
+            return ["the other nodes"]
+        return []
+
+    # --- leaving
+
+    async def leave(self) -> None:
+        """End all sessions gracefully. Set ``unreached`` and log it, if nodes may have missed broadcasts."""
+        if self._connections.is_leaving:
+            await self._connections.leave()
+            return
+        self._publishing.stop_reviews()
+        for link in list(self._links.values()):
+            link.close_gaps(at_once=True)  # the goodbye must not pass the report
+        out_of_reach = self._out_of_reach_of_client() if self._is_client else self._out_of_reach_of_node()
+        unanswered = await self._connections.leave()
+        unconfirmed = [node for node in unanswered if node in self._lost and self._lost[node].was_unconfirmed]
+        self.unreached = sorted({*out_of_reach, *unconfirmed})
+        if self.unreached:
+            name = self._connections.own.name
+            fields = log_fields("broadcasts.unsent", node=name, peers=self.unreached)
+            text = "%s has stopped, and its broadcasts may not have reached %s"
+            log.warning(text, name, ", ".join(self.unreached), extra=fields)
+
+    def _out_of_reach_of_node(self) -> list[str]:
+        """No peer tells a node which others are running. A client that is lost seldom returns."""
+        lost_nodes = [node for node in self._lost_receivers() if not self._lost[node].is_client]
+        if not self._ledger.latest_s or not self._ledger.first.is_open:
+            return lost_nodes
+        sought = self._connections.awaited_nodes()
+        if self._publishing.has_published_alone and not sought:
+            sought = [ANY_NODE] if self._is_searching() else list(self._connections.problems)
+        return [*lost_nodes, *sought]
+
+    def _out_of_reach_of_client(self) -> list[str]:
+        connections = self._connections
+        owed = [*self._lost_receivers(), *self._ledger.absent_receivers()]
+        if self._publishing.has_published_alone:
+            return [*owed, *connections.awaited_nodes(), *connections.problems] or [ANY_NODE]
+        running = connections.relay.named_nodes() if self._publishing.has_visible_peer else self._last_running
+        absent = [node for node in running if node not in self._links]
+        if self._latest_s() > -inf:
+            owed += [node for node in absent if not connections.has_had_session(node)]
+        return [node for node in absent if node in owed]
+
+    def _lost_receivers(self) -> list[str]:
+        """Return the lost nodes that may have missed a broadcast."""
+        addressed = set(self._ledger.absent_receivers())
+        return [
+            node
+            for node, lost in self._lost.items()
+            if lost.was_unconfirmed or lost.lost_s <= self._latest_s() or node in addressed
+        ]
+
+    def _latest_s(self) -> float:
+        return max(self._ledger.latest_s.values(), default=-inf)
+
+
+def _has_named_its_peers(link: Link) -> bool:
+    """Return whether the node has listed its peers. Any data from it proves that."""
+    return link.is_hidden or link.connection.received_bytes > 0 or link.connection.acked_bytes > 0
