@@ -110,7 +110,7 @@ def unknown_tag(tag: str) -> str:
 
 
 def check_field_class(cls: type[Any]) -> None:
-    """Raise EncodeError within ``without_newer_types``, if only the fields of messages declare ``cls``."""
+    """Raise EncodeError within ``without_field_classes``, if only the fields of messages declare ``cls``."""
     if refuses_field_classes():
         with _lock:
             if not _of_servers.reaches(cls):

@@ -6,6 +6,7 @@
 - An attribute that may be left out is encoded without buffers, so that a program does not begin to save its caches.
 - The arguments of a step are encoded without both, so that a job finds the same fingerprints after an upgrade or a
   rollback.
+- The arguments of a call with ``once`` are hashed without field classes, for the same reason.
 """
 
 from __future__ import annotations
@@ -16,7 +17,14 @@ from typing import TypeVar, TypeVarTuple
 
 from zmqcluster.errors import EncodeError
 
-__all__ = ["IS_BUFFER", "check_newer_type", "refuses_field_classes", "without_buffers", "without_newer_types"]
+__all__ = [
+    "IS_BUFFER",
+    "check_newer_type",
+    "refuses_field_classes",
+    "without_buffers",
+    "without_field_classes",
+    "without_newer_types",
+]
 
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
@@ -44,16 +52,21 @@ def without_buffers(function: Callable[[*Arguments], T], *arguments: *Arguments)
 
 def without_newer_types(function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
     """As ``without_buffers``, and the encoder refuses field classes too."""
+    return without_field_classes(lambda: without_buffers(function, *arguments))
+
+
+def without_field_classes(function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+    """Call ``function``. Until it returns, the encoder raises EncodeError for a field class in this thread."""
     before = _mode.refuses_field_classes
     _mode.refuses_field_classes = True
     try:
-        return without_buffers(function, *arguments)
+        return function(*arguments)
     finally:
         _mode.refuses_field_classes = before
 
 
 def refuses_field_classes() -> bool:
-    """Whether this thread is within ``without_newer_types``."""
+    """Whether this thread is within ``without_field_classes``."""
     return _mode.refuses_field_classes
 
 

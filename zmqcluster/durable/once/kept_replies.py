@@ -23,6 +23,7 @@ from zlib import crc32
 from zmqcluster.core import copy_value, encode, hash64
 from zmqcluster.durable.state.state_format import REPLIES
 from zmqcluster.errors import EncodeError
+from zmqcluster.native.newer_types import without_field_classes
 
 __all__ = [
     "ANY_METHOD",
@@ -66,7 +67,7 @@ def hash_of_method(name: str) -> int:
 
 def hash_of_arguments(arguments: tuple[Any, ...], keywords: dict[str, Any]) -> int:
     try:
-        return crc32(encode((arguments, sorted(keywords.items()))))
+        return crc32(without_field_classes(encode, (arguments, sorted(keywords.items()))))
     except EncodeError:
         return 0
 
