@@ -24,6 +24,8 @@ async def announce(message):
 WAYS = {
     "handler": lambda message: bus.broadcast("page", message),
     "from": lambda message: bus.broadcast_from("page", message),
+    "timer": lambda message: asyncio.get_running_loop().call_later(0.01, bus.broadcast, "page", message),
+    "create_task": lambda message: asyncio.create_task(announce(message)),
     "plain": lambda message: zc.after_commit(bus.broadcast, "page", message),
     "async": lambda message: zc.after_commit(announce, message),
     "group": lambda message: zc.after_commit(groups.broadcast, "page", message),
@@ -56,6 +58,11 @@ class Page(zc.GenServer, durable="worker broadcasts.pages"):
             await asyncio.gather(announce(message))
         else:
             WAYS[way](message)
+
+    @zc.call
+    def append_plainly(self, way: str) -> None:
+        self.lines.append("line")
+        WAYS[way]({"lines": self.lines})
 
     @zc.job
     async def publish(self) -> None:
@@ -128,6 +135,32 @@ def test_the_order_outlasts_a_restart_and_includes_the_exit(way):
         assert ["down" if isinstance(each, zc.Down) else each[0] for each in received] == [1, "down", 2]
 
 
+class SleepyPage(Page, durable="worker broadcasts.sleepy pages"):
+    sleep_after_s = 0.1
+
+    @zc.call
+    def own_pid(self) -> zc.Pid:
+        return zc.self()
+
+
+@pytest.mark.parametrize("way", ["handler", "plain"])
+def test_the_order_outlasts_sleep(way):
+    pages = zc.Workers(SleepyPage)
+    with started() as cluster:
+        cluster.spawn("a", zc.Supervisor, [pages])
+        cluster.run_ms(5_000)
+        received = subscribe(cluster, "b")
+        before = cluster.run_on("a", lambda: pages["home"].own_pid())
+        cluster.block("b")
+        cluster.run_on("a", lambda: pages["home"].edit(way, 5 * LONG))
+        cluster.run_ms(600)
+        cluster.run_on("a", lambda: pages["home"].edit(way, 1))
+        assert cluster.run_on("a", lambda: pages["home"].own_pid()) != before
+        cluster.resume("b")
+        cluster.run_ms(2_000)
+        assert [number for number, _ in received] == [1, 2]
+
+
 @pytest.mark.parametrize("way", ["plain", "send"])
 def test_the_callbacks_of_one_commit_may_exceed_the_bound_of_one_process(way):
     with started() as cluster:
@@ -148,6 +181,43 @@ def test_a_subscriber_changes_a_workers_message_for_nobody_else(way):
             assert message == {"lines": ["line"]}
             message["lines"].clear()
         assert cluster.run_on("a", page.read) == ["line"]
+
+
+@pytest.mark.parametrize("way", ["timer", "create_task"])
+def test_what_a_plain_handler_starts_broadcasts_copies(way):
+    with started(1) as cluster:
+        received = subscribe(cluster, "a")
+        page = start_page(cluster)
+        cluster.run_on("a", lambda: page.append_plainly(way))
+        cluster.run_ms(100)
+        received[0]["lines"].clear()
+        assert cluster.run_on("a", page.read) == ["line"]
+
+
+class Ticker(zc.GenServer, durable="worker broadcasts.tickers"):
+    lines: list[str] = []
+
+    @zc.call
+    def read(self) -> list[str]:
+        return self.lines
+
+    def init(self) -> None:
+        WAYS["create_task"](self.lines)
+
+
+class AsyncTicker(Ticker, durable="worker broadcasts.async tickers"):
+    async def init(self) -> None:
+        super().init()
+
+
+@pytest.mark.parametrize("cls", [Ticker, AsyncTicker])
+def test_a_task_of_init_broadcasts_copies(cls):
+    with started(1) as cluster:
+        received = subscribe(cluster, "a")
+        ticker = cluster.run_on("a", lambda: cls.start(name="home"))
+        cluster.run_ms(100)
+        received[0].append("changed")
+        assert cluster.run_on("a", ticker.read) == []
 
 
 def test_after_commit_broadcasts_the_state_of_its_own_handler():

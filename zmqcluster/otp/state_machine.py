@@ -201,7 +201,9 @@ class StateMachine(GenServer):
     async def handle_info(self, message: Any) -> Stop | None:
         if self._durable is not None and isinstance(message, Alarm):
             self._durable.postpone_alarm(self, message)
-        return await self.__enqueue(message if isinstance(message, TimeoutFired) else Received(message))
+        if isinstance(message, TimeoutFired):
+            return await self.__enqueue(message)
+        return await self.__enqueue(self.__postponed.receive(message))
 
     async def __enqueue(self, event: Event | TimeoutFired) -> Stop | None:
         """Add the event and handle the queue."""
@@ -287,6 +289,8 @@ class StateMachine(GenServer):
             self.__send_answers(result.actions)
         if _postpones(result):
             self.__postponed.add(event)
+        else:
+            self.__postponed.forget(event)
         previous = self._state
         if isinstance(result, Next):
             self._state = self.__state_of(result)

@@ -36,7 +36,7 @@ from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.stuck_subscribers import SubscriberBacklog, beyond_spared, is_far_costlier
 
-__all__ = ["Kind", "Lagged", "Pattern", "Subscribers", "Subscription", "gaps_of", "publish_locally"]
+__all__ = ["Kind", "Lagged", "Pattern", "Subscribers", "Subscription", "gap_notice", "gaps_of", "publish_locally"]
 
 NODE_PERCENT = 65  # the rest is reserved for messages that must not be lost
 CROWD_PERCENT = 80  # thousands of stuck subscribers reach it with less than READING_BYTES_MAX each
@@ -106,7 +106,7 @@ class Subscribers(Receivers):
     def report_gap(self, count: int) -> None:
         """Tell them of ``count`` broadcasts that never reached this node. For one that lags, these add to its gap."""
         scheduler = current_scheduler()
-        notice = _notice(self.subscription, count)
+        notice = gap_notice(self.subscription, count)
         for pid in self.pids:
             if self.admit(scheduler, pid, None, count):
                 scheduler.deliver_unpaused(pid, notice)
@@ -115,10 +115,10 @@ class Subscribers(Receivers):
     def add_loss(subscription: Subscription, earlier: Notice | None) -> Notice:
         """Return the notice of one more lost message than ``earlier`` has, for the policy ``drop_old``."""
         if earlier is None:
-            return _notice(subscription, 1)
+            return gap_notice(subscription, 1)
         if isinstance(earlier, tuple):
             earlier = earlier[1]
-        return _notice(subscription, earlier.count + 1)
+        return gap_notice(subscription, earlier.count + 1)
 
 
 def publish_locally(scheduler: Scheduler, pids: Iterable[Pid], message: Any, subscription: Subscription) -> None:
@@ -133,7 +133,7 @@ def gaps_of(scheduler: Scheduler) -> Gaps:
     return scheduler.node_local.get(GAPS) or Gaps(scheduler)
 
 
-def _notice(subscription: Subscription, count: int) -> Notice:
+def gap_notice(subscription: Subscription, count: int) -> Notice:
     """Return the message for a gap. The subscriber of a pattern gets only pairs, so this is one too."""
     kind, scope, topic = subscription
     if type(topic) is Pattern:
@@ -242,7 +242,7 @@ class Gaps:
         if self._scheduler.mailbox_length(pid) > self._gaps[pid].resume_length or self._is_full(pid, True, times=2):
             return False
         for subscription, count in self._gaps.pop(pid).counts.items():
-            self._scheduler.deliver_unpaused(_alias_of(subscription) or pid, _notice(subscription, count))
+            self._scheduler.deliver_unpaused(_alias_of(subscription) or pid, gap_notice(subscription, count))
         return True
 
     def _keep_looking(self) -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import tracemalloc
 import weakref
 
 import numpy
@@ -9,7 +10,8 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.running import arriving, run
-from zmqcluster.core import put_first
+from zmqcluster.core import put_first, send_as_worker
+from zmqcluster.otp.state_machine import Keep, Next, Postpone, Told
 
 bus, crowd = zc.PubSub("bus"), zc.Groups("crowd")
 online = zc.Presence("online", pubsub=bus)
@@ -254,3 +256,109 @@ def test_rows_of_a_table_that_the_program_keeps_fill_no_mailbox():
         assert len(await arriving()) == 1_000
 
     run_subscriber(subscriber)
+
+
+def test_rows_of_several_tables_fill_no_mailbox():
+    async def subscriber():
+        bus.subscribe("t")
+        tables = [numpy.zeros((20_000, 1_000), "uint8") for _ in range(3)]
+        for number in range(1_000):
+            bus.broadcast("t", tables[number % 3][number])
+        assert len(await arriving()) == 1_000
+
+    run_subscriber(subscriber)
+
+
+@pytest.mark.parametrize("is_one_message", [False, True])
+def test_many_crops_of_each_picture_hold_bounded_memory(is_one_message):
+    async def subscriber():
+        bus.subscribe("t")
+        pictures = weakref.WeakValueDictionary()
+        for number in range(200):
+            picture = pictures[number] = numpy.zeros(200_000, "uint8")
+            crops = [picture[start : start + 10] for start in range(20)]
+            for message in [crops] if is_one_message else crops:
+                bus.broadcast("t", message)
+        assert len(pictures) * 200_000 <= BUDGET_BYTES
+
+    run_subscriber(subscriber)
+
+
+def test_copies_for_stuck_listeners_take_no_memory():
+    async def publisher():
+        for _ in range(300):
+            zc.spawn(stuck_listener, "t")
+        await asyncio.sleep(0.1)
+        send_as_worker(("cameras", "door"))
+        tracemalloc.start()
+        try:
+            for _ in range(100):
+                bus.broadcast("t", numpy.zeros(200_000, "uint8"))
+            assert tracemalloc.get_traced_memory()[1] <= BUDGET_BYTES
+        finally:
+            tracemalloc.stop()
+
+    run_subscriber(publisher)
+
+
+@pytest.mark.parametrize("extra", [None, len], ids=["encodable", "local"])
+def test_each_kind_of_reader_gets_a_copy_of_the_value_at_the_broadcast(extra):
+    got = []
+
+    class Reader(zc.GenServer):
+        def init(self):
+            bus.subscribe("t")
+
+        def handle_info(self, message):
+            got.append(message)
+
+    async def publisher():
+        await Reader.start_link()
+        bus.subscribe("t")
+        bus.subscribe(pattern="*")
+        send_as_worker(("cameras", "door"))
+        async with bus.listen("t") as listener:
+            sent = [extra]
+            bus.broadcast("t", sent)
+            sent.clear()
+            got.append(await anext(listener))
+        got.append((await zc.receive(lambda each: each == ("t", [extra])))[1])
+        got.append(await zc.receive(list))
+        await asyncio.sleep(0.1)
+
+    run_subscriber(publisher)
+    assert got == [[extra]] * 4
+    assert len(set(map(id, got))) == 4
+
+
+@pytest.mark.parametrize("pattern", [None, "*"])
+def test_a_state_machine_is_told_of_the_broadcasts_that_it_could_not_postpone(pattern):
+    got = []
+
+    class Gate(zc.StateMachine):
+        def initial(self):
+            bus.subscribe(None if pattern else "t", pattern=pattern)
+            return Next("closed")
+
+        def handle_event(self, event, state):
+            if isinstance(event, Told):
+                return Next(event.request)
+            if state != "open":
+                return Keep(Postpone())
+            got.append(event.message[1] if pattern else event.message)
+            return Keep()
+
+    async def publisher():
+        gate = await Gate.start_link()
+        for number in range(100):
+            bus.broadcast("t", (pattern or "t", number, bytes(100_000)))
+            if number > 80:
+                zc.send(gate.pid, "direct")
+                zc.cast(gate, number)
+            await asyncio.sleep(0.01)
+        zc.cast(gate, "open")
+        await asyncio.sleep(0.1)
+
+    run_subscriber(publisher)
+    assert count_accounted(got, pattern or "t") == 100
+    assert sum(isinstance(each, zc.Lagged) for each in got) == 1

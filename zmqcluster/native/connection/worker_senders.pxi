@@ -27,6 +27,58 @@ cdef object context_for_worker(object context):
     return marked
 
 
+cdef extern from *:
+    """
+    #define zc_current_context() (PyThreadState_Get()->context)
+    """
+    PyObject* zc_current_context() noexcept
+
+
+@cython.final
+cdef class WorkerContext:
+    """The context of the plain handlers of workers. It is reused, because setting a variable is slow."""
+    cdef object outer                   # a copy of the context that it was made from
+    cdef object unchanged               # shows whether a handler has set a variable
+    cdef object context
+
+
+cdef WorkerContext enter_worker_context(Scheduler scheduler):
+    """Enter a marked copy of the current context, which the tasks that a handler starts inherit."""
+    cdef WorkerContext worker = scheduler.worker_context
+    cdef PyObject* current = zc_current_context()
+    scheduler.worker_context = None     # a nested turn needs another one
+    if (worker is None or current == NULL or not zc_are_contexts_equal(current, <PyObject*>worker.outer)
+            or not zc_are_contexts_equal(<PyObject*>worker.context, <PyObject*>worker.unchanged)):
+        worker = WorkerContext.__new__(WorkerContext)
+        worker.outer = PyContext_CopyCurrent()
+        worker.unchanged = context_for_worker(worker.outer)
+        worker.context = PyContext_Copy(worker.unchanged)
+    PyContext_Enter(worker.context)
+    return worker
+
+
+cdef inline int exit_worker_context(Scheduler scheduler, WorkerContext worker) except -1:
+    PyContext_Exit(worker.context)
+    scheduler.worker_context = worker
+    return 0
+
+
+cpdef object run_init(object server, tuple arguments, dict keywords):
+    """Call ``init`` of the running server. If that has a context of its own, ``new_server`` has marked it."""
+    assert running is not None
+    cdef Scheduler scheduler = running.scheduler
+    cdef WorkerContext entered = None
+    if is_durable(running) and not running.behaviour.isolated:
+        entered = enter_worker_context(scheduler)
+    try:
+        if keywords is None:
+            return server.init(*arguments)
+        return server.init(*arguments, **keywords)
+    finally:
+        if entered is not None:
+            exit_worker_context(scheduler, entered)
+
+
 cdef inline bint is_worker_running() except -1:
     """Whether the running code is a handler, a job or a commit callback of a durable server, or a task of these."""
     if running is not None and running.id != 0:

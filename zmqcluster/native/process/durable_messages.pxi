@@ -46,6 +46,8 @@ cdef object copy_request(str method, object request):
 
 cdef object copy_for_durable(object message):
     cdef Cast cast
+    if type(message) is PendingCopy:
+        return message
     if type(message) is not Cast:
         return copy_value(message)
     cast = message

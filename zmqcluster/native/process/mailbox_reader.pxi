@@ -37,13 +37,13 @@ cdef class MailboxReader:
         if not process.mailbox.used or not self.reads_left or clock_ns(process.scheduler) > self.yield_at_ns:
             return default
         self.reads_left -= 1
-        return steal(ring_pop(&process.mailbox))
+        return as_taken(steal(ring_pop(&process.mailbox)))
 
     def take_all(self):
         """Remove and return all messages."""
         cdef list messages = []
         while self.process is not None and self.process.mailbox.used:
-            messages.append(steal(ring_pop(&self.process.mailbox)))
+            messages.append(as_taken(steal(ring_pop(&self.process.mailbox))))
         return messages
 
     def renew(self):

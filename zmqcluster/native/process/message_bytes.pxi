@@ -36,7 +36,6 @@ cdef enum:
     OBJECTS_READ_MAX = 256          # of one message
     DEPTH_READ_MAX = 8
     SHARES_MAX = 1 << 28            # an object with more references is immortal
-    VIEWS_MAX = 8                   # see view_bytes
     ARRAY_BYTES = 48                # what the allocator adds to the items and the shape of an array
     MEMORYVIEW_BYTES = 168          # its shape, and its managed buffer
     SENDER_REFERENCES = 4           # that variables and arguments may hold while a message is sent
@@ -49,6 +48,7 @@ cdef dict NDARRAY = {}              # the class and its descriptors, once the pr
 
 cdef struct Estimate:
     Py_ssize_t passing_references   # not counted, because they will be gone soon; or AS_COPY, AS_OWNED
+    int64_t owner_bytes_max         # see view_bytes
     int objects_left
     int depth
 
@@ -63,8 +63,9 @@ def message_bytes(message):
     return estimate_bytes(<PyObject*>message, AS_COPY)
 
 
-cdef int64_t estimate_bytes(PyObject* message, Py_ssize_t passing_references) noexcept:
-    cdef Estimate estimate = Estimate(passing_references=passing_references, objects_left=OBJECTS_READ_MAX, depth=0)
+cdef int64_t estimate_bytes(PyObject* message, Py_ssize_t passing_references, int64_t owner_bytes_max=0) noexcept:
+    cdef Estimate estimate = Estimate(passing_references=passing_references, owner_bytes_max=owner_bytes_max,
+                                      objects_left=OBJECTS_READ_MAX, depth=0)
     if type(<object>message) is Call:               # its caller refers to it, too
         return SLOT_BYTES + zc_basic_bytes(<object>message) + <int64_t>(
             share_of(<PyObject*>(<Call>message).request, &estimate)
@@ -233,14 +234,13 @@ cdef int read_references(PyObject* value, void* result) noexcept:
 cdef double view_bytes(double shown_bytes, object owner, Py_ssize_t references, Estimate* estimate) noexcept:
     """A view keeps all memory of its owner alive, as a crop does with its picture.
 
-    An owner with many references is rather a table that the program keeps anyway, and sends row by row.
+    An owner with other references may be a table that the program keeps anyway, and sends row by row. All its views
+    together are therefore charged at most ``owner_bytes_max`` for it.
     """
-    cdef Py_ssize_t references_max = 1
-    if estimate.passing_references >= 0:
-        references_max = VIEWS_MAX
-    if references > references_max:
-        return shown_bytes
-    return max(shown_bytes, share_among(<PyObject*>owner, references, estimate))
+    cdef double owner_bytes = share_among(<PyObject*>owner, 1, estimate)
+    if references > 1:
+        owner_bytes = min(owner_bytes, <double>estimate.owner_bytes_max) / (references - 1)   # one is the sender's
+    return max(shown_bytes, owner_bytes)
 
 
 cdef double referents_bytes(object value, Estimate* estimate) noexcept:

@@ -71,6 +71,20 @@ cdef object origin_at(Process process, uint32_t position):
     return origins.by_slot[ring_slot(&process.mailbox, position)]
 
 
+def keep_origins():
+    """Record the origin of each further message of the running server, for ``taken_origin``."""
+    if running is not None and running.behaviour is not None:
+        running.ensure_extras()
+        running.flags |= NEEDS_ORIGINS
+
+
+def taken_origin():
+    """The origin of the message that the running server is handling."""
+    if running is None or not running.flags & NEEDS_ORIGINS:
+        return None
+    return running.extras.taken_origin
+
+
 cdef dict save_origins(Process process):
     """Call this before a mailbox is rebuilt, and ``restore_origins`` with the result afterwards."""
     cdef uint32_t position

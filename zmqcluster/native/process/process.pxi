@@ -27,6 +27,7 @@ cdef enum ProcessFlag:              # see server_flags.pxi
     LEASED = 256                    # it has asked for a strong name: see lease_guard.pxi
     DEPARTING = 512                 # extras.before_message is called before it takes a message: see draining.pxi
     HAS_WORKLOAD = 4096             # calls have to wait for it: see node_load.pxi
+    NEEDS_ORIGINS = 8192            # it may drop a message that it has taken: see origins.pxi
 
 cdef enum MailboxRule:              # with one of them a message does not take the fast path into the mailbox
     HAS_BOUND = 1                   # extras.bound
@@ -91,6 +92,7 @@ cdef class ProcessExtras:
     cdef double hibernate_after_s   # of the server class
     cdef int cancelling
     cdef object cleanup_timer       # a TimerHandle of the loop
+    cdef object taken_origin        # of the message that is being handled, with NEEDS_ORIGINS
     cdef object server_context      # that of init; each async handler runs in a copy
     cdef object work_scope          # while a handler is called: see work_scope.pxi
 

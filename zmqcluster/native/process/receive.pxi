@@ -19,7 +19,16 @@ cdef inline PySendResult return_message(Process process, PyObject* message, PyOb
     """End the await with ``message``, an owned reference. A call fails if the process ends without replying."""
     if type(<object>message) is Call:
         add_open_call(process, <Call>message)
+    elif type(<object>message) is PendingCopy:
+        return return_copy(message, result)
     result[0] = message
+    return PYGEN_RETURN
+
+
+cdef PySendResult return_copy(PyObject* pending, PyObject** result) except PYGEN_ERROR:
+    message = as_taken(steal(pending))
+    Py_INCREF(message)
+    result[0] = <PyObject*>message
     return PYGEN_RETURN
 
 
@@ -90,20 +99,20 @@ cdef class SelectiveReceive:
             self.position = 0                   # dropping a message moved the others
         while self.position < ring.used:
             message = ring_at(ring, self.position)
-            if message != NULL and may_match(self.match, message):
+            if message != NULL and may_match(self.match, preview_of(message)):
                 if is_durable(self.process) and is_reserved(self.process, <object>message):
                     self.position += 1
                     continue
                 if self.match is None:
                     return ring_take(ring, self.position)
                 if type(self.match) is MessageAbout:    # runs no code of the program
-                    if is_about(<MessageAbout>self.match, <object>message):
+                    if is_about(<MessageAbout>self.match, <object>preview_of(message)):
                         return ring_take(ring, self.position)
                     self.position += 1
                     continue
                 head = ring.head
                 held = <object>message              # owned, because the predicate may remove it from the mailbox
-                found = matches(self.match, held)
+                found = matches(self.match, <object>preview_of(<PyObject*>held))
                 if ring.head != head or self.position >= ring.used or ring_at(ring, self.position) != message:
                     self.position = 0               # the predicate changed the mailbox: start again
                     continue

@@ -112,14 +112,19 @@ cdef inline int handle(Process process, object message) except -1:
         if message is NOTHING:                      # it was refused
             return 0
     if process.flags & OBSERVED:
+        message = as_taken(message)
         call_observer(process, "in", message, None)
-    if type(message) is Cast:
+    if behaviour.is_durable and not is_parent_exit(process, message):
+        message = as_taken(message)
+        result = invoke_as_worker(behaviour, process, enter_worker_context(process.scheduler), message)
+    elif type(message) is Cast:
         result = invoke_cast(behaviour, <PyObject*>process.server, <Cast>message)
     elif type(message) is Call:
         result = invoke_call(behaviour, process, <Call>message)
     elif is_parent_exit(process, message):
         return run_slow_path(process, behaviour.on_parent_exit(process.server, (<Exit>message).reason), message)
     else:
+        message = as_taken(message)
         result = invoke(<PyObject*>behaviour.handle_info, <PyObject*>process.server, <PyObject*>message, NULL)
     if result == NULL:
         return handle_no_result(process, message)
@@ -132,6 +137,18 @@ cdef inline int handle(Process process, object message) except -1:
             process.exiting or process.flags or process.behaviour.is_durable):
         return 0                                    # nobody asks for this result
     return handle_result(process, message, value)
+
+
+cdef PyObject* invoke_as_worker(Behaviour behaviour, Process process, WorkerContext entered, object message) noexcept:
+    cdef PyObject* result
+    if type(message) is Cast:
+        result = invoke_cast(behaviour, <PyObject*>process.server, <Cast>message)
+    elif type(message) is Call:
+        result = invoke_call(behaviour, process, <Call>message)
+    else:
+        result = invoke(<PyObject*>behaviour.handle_info, <PyObject*>process.server, <PyObject*>message, NULL)
+    exit_worker_context(process.scheduler, entered)
+    return result
 
 
 cdef int handle_no_result(Process process, object message) except -1:

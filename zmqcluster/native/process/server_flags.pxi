@@ -46,6 +46,8 @@ cdef PyObject* take_allowed(Process process) except? NULL:
         return NULL
     if process.flags & SUSPENDED:
         keep_calls(process)
+    if process.flags & NEEDS_ORIGINS:
+        process.extras.taken_origin = origin_at(process, <uint32_t>position)
     message = ring_take(&process.mailbox, <uint32_t>position)
     if process.flags & (HAS_TIMEOUT | AUTO_HIBERNATE):
         disarm(process)                             # has_message starts the timer again
@@ -53,7 +55,7 @@ cdef PyObject* take_allowed(Process process) except? NULL:
         if not is_system_message(process, <object>message):
             process.flags &= ~HAS_TIMEOUT
     if process.flags & TRACED:
-        taken = enter_trace(process, steal(message))
+        taken = enter_trace(process, as_taken(steal(message)))
         Py_INCREF(taken)
         return <PyObject*>taken
     return message

@@ -176,7 +176,8 @@ cdef inline int64_t charged_bytes(Process process, uint32_t position, Py_ssize_t
     cdef PyObject* message = ring_at(&process.mailbox, position)
     if message == NULL:
         return 0
-    return min(estimate_bytes(message, passing_references), huge_bytes(process.scheduler.backlogs))
+    cdef int64_t bytes_max = huge_bytes(process.scheduler.backlogs)
+    return min(estimate_bytes(message, passing_references, bytes_max), bytes_max)
 
 
 cdef inline int64_t huge_bytes(Backlogs backlogs) noexcept:

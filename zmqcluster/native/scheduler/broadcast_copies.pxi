@@ -6,6 +6,9 @@
 #    any other from another node                            one decoded object
 #    any other of this node                                 the publisher's object; with ``copy_messages``, one copy
 #
+# With many subscribers, each copy is made when its subscriber takes the message. Until then their mailboxes share one
+# PendingCopy, so a subscriber that is stuck or lags costs neither memory nor decoding.
+#
 # Between nodes, the head of a worker's broadcast has a length of 32 bits, where the encoder writes one of 8 bits. Nodes
 # of 0.4 read both, but no further field. A head above 255 bytes has that form anyway, which only costs copies.
 
@@ -17,8 +20,32 @@ cdef enum:
     EXTENSION_8 = 0xc7                  # tags of msgpack
     EXTENSION_32 = 0xc9
     MARK_BYTES = 3                      # by which the second form is longer
+    EAGER_COPIES_MAX = 2                # a PendingCopy holds the message twice
 
 cdef tuple ARRAY_TAGS = (b"numpy.ndarray", b"numpy.void", b"bytearray")     # one is in each encoded writable buffer
+
+
+@cython.final
+cdef class PendingCopy:
+    """Stands for a broadcast in mailboxes. Whatever takes a message from a mailbox calls ``as_taken``."""
+    cdef object preview                 # what a selective receive examines
+    cdef object make_copy
+    cdef bint has_pattern
+
+
+cdef inline object as_taken(object message):
+    if type(message) is not PendingCopy:
+        return message
+    cdef PendingCopy pending = <PendingCopy>message
+    if pending.has_pattern:
+        return (pending.preview[0], pending.make_copy())
+    return pending.make_copy()
+
+
+cdef inline PyObject* preview_of(PyObject* message) noexcept:
+    if type(<object>message) is PendingCopy:
+        return <PyObject*>(<PendingCopy>message).preview
+    return message
 
 
 cdef int mark_if_of_worker(Buffer* buffer, size_t head_offset) except -1:
@@ -72,6 +99,8 @@ cdef int deliver_copies(Scheduler scheduler, tuple route, object key, object fir
     """Deliver ``first`` to one receiver, and a result of ``make_copy()`` to each other one."""
     cdef Receivers receivers
     cdef bint is_first = True
+    if count_receivers(route, None) > EAGER_COPIES_MAX and not is_read_by_mailbox(first):
+        return deliver_pending(scheduler, route, key, first, make_copy, skipped)
     for receivers in route:
         for pid in receivers.pids:
             if skipped is not None and pid == skipped:
@@ -84,6 +113,24 @@ cdef int deliver_copies(Scheduler scheduler, tuple route, object key, object fir
     return 0
 
 
+cdef int deliver_pending(Scheduler scheduler, tuple route, object key, object preview, object make_copy,
+                         object skipped) except -1:
+    cdef Receivers receivers
+    cdef PendingCopy pending
+    for receivers in route:
+        pending = PendingCopy.__new__(PendingCopy)
+        pending.preview = (key, preview) if receivers.has_pattern else preview
+        pending.make_copy = make_copy
+        pending.has_pattern = receivers.has_pattern
+        deliver_to_receivers(scheduler, receivers, pending, skipped)
+    return 0
+
+
+cdef bint is_read_by_mailbox(object message) except -1:
+    """Whether the class of a message decides how it is queued or dispatched."""
+    return isinstance(without_topic(message), (Call, Cast, Down, Exit, LocalMessage, UndroppableMessage))
+
+
 cdef object copier_of(object message):
     """Return a function that makes a copy of a local message."""
     if isinstance(message, LocalMessage):
@@ -94,7 +141,7 @@ cdef object copier_of(object message):
             return partial(decode, encoded)
     except ClusterError:
         pass                            # within a node, a message need not be encodable
-    return partial(copy_data, message)
+    return partial(copy_data, copy_data(message))   # the worker may change its own before the last copy is made
 
 
 cdef inline bint is_immutable(object message) except -1:
@@ -118,5 +165,7 @@ cdef Py_ssize_t count_receivers(tuple route, object skipped) except -1:
     cdef Receivers receivers
     cdef Py_ssize_t count = 0
     for receivers in route:
-        count += len(receivers.pids) - receivers.pids.count(skipped)
+        count += len(receivers.pids)
+        if skipped is not None:
+            count -= receivers.pids.count(skipped)
     return count

@@ -58,7 +58,7 @@ cdef int deliver_to_receiver(Scheduler scheduler, Receivers receivers, Pid pid, 
     backlogs.until_broadcast_sample -= 1
     if found != NULL and ((<Process>found).mailbox_rules & (HAS_BOUND | HAS_ORIGINS)
                           or backlogs.until_broadcast_sample <= 0 or is_above(backlogs, EVICTABLE_PERCENT)
-                          or may_lag(scheduler, receivers, pid)):
+                          or (<Process>found).flags & NEEDS_ORIGINS or may_lag(scheduler, receivers, pid)):
         return deliver_within_bounds(scheduler, receivers, pid, message)
     return deliver_unpaused(scheduler, pid, message)
 
@@ -73,7 +73,7 @@ cdef int deliver_within_bounds(Scheduler scheduler, Receivers receivers, Pid pid
     cdef bint has_origins = process.mailbox_rules & HAS_ORIGINS and process.mailbox.used
     if drops_old:
         push_dropping_old(process, copy_for(process, message), receivers)
-    elif has_origins or is_above(scheduler.backlogs, EVICTABLE_PERCENT):
+    elif has_origins or process.flags & NEEDS_ORIGINS or is_above(scheduler.backlogs, EVICTABLE_PERCENT):
         push_with_origin(process, copy_for(process, message), receivers)
     else:
         push_with_origin(process, copy_for(process, message), None)

@@ -32,6 +32,7 @@ cdef class Scheduler(FrameReceiver):
     cdef public object owner            # the runtime's Node
     cdef readonly dict node_local       # storage per node for the layers above
     cdef readonly object context        # that of the node
+    cdef WorkerContext worker_context   # for the next plain handler of a durable server
     cdef object handler_context         # a copy of it for plain handlers, made for each turn: see run_queue.pxi
     cdef object turn_context            # the loop calls us in it: ``context``, or a copy, see allow_nested_loops
     cdef readonly bint virtual
@@ -548,7 +549,9 @@ cdef class Scheduler(FrameReceiver):
     def messages_at(self, Pid pid not None):
         """The messages in the mailbox of a live process of this node. They stay there."""
         cdef Process process = self.find_pid(pid) if self.is_local(pid) else None
-        return [] if process is None else ring_list(&process.mailbox)
+        if process is None:
+            return []
+        return [<object>preview_of(<PyObject*>message) for message in ring_list(&process.mailbox)]
 
     def coroutine_at(self, Pid pid not None):
         """The coroutine of a live process of this node: its function, or an unfinished async handler; or None."""

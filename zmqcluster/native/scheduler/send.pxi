@@ -186,7 +186,7 @@ cdef PeerConnection connection_for(Scheduler scheduler, object dest):
 
 cdef object copy_message(object message):
     """Return the message as another node would receive it. Raises the same errors as sending it there."""
-    if isinstance(without_topic(message), LocalMessage):
+    if type(message) is PendingCopy or isinstance(without_topic(message), LocalMessage):
         return message
     if type(message) is not Cast:
         return decode(encode(message))

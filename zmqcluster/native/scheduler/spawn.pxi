@@ -66,7 +66,9 @@ cdef Process new_server(Scheduler scheduler, Behaviour behaviour, object server)
         set_bound(process, behaviour.bound, behaviour.policy)
     if behaviour.is_durable:
         process.mailbox_rules |= TAKES_COPIES
-    if behaviour.isolated:
+    if behaviour.isolated and behaviour.is_durable:
+        process.context = context_for_worker(scheduler.context)
+    elif behaviour.isolated:
         process.context = PyContext_Copy(scheduler.context)
     start_in_own_scope(process)
     process.behaviour = behaviour
@@ -133,8 +135,7 @@ cdef tuple call_init(Process parent, Process process, Pid pid, object register, 
         if register is not None:
             result = holder_of_name(register, pid)
         if result is None and arguments is not None:
-            init = process.server.init
-            result = init(*arguments) if keywords is None else init(*arguments, **keywords)
+            result = run_init(process.server, arguments, keywords)
             if result is None and process.behaviour.is_durable:
                 process.server._saved.begin(process.server)
     except BaseException as raised:

@@ -32,6 +32,7 @@ from zmqcluster.core import (
     current_scheduler,
     hibernate_after,
     is_exiting,
+    run_init,
 )
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import (
@@ -150,7 +151,7 @@ class ServerStart:
             except BaseException as error:
                 self._end_without_state(error)
         try:
-            result = self.server.init(*self.arguments, **self.keywords)
+            result = run_init(self.server, tuple(self.arguments), dict(self.keywords))
         except BaseException as error:
             self._end_with_error(error)
         if result is None:
