@@ -153,9 +153,10 @@ def test_the_order_outlasts_sleep(way):
         before = cluster.run_on("a", lambda: pages["home"].own_pid())
         cluster.block("b")
         cluster.run_on("a", lambda: pages["home"].edit(way, 5 * LONG))
-        cluster.run_ms(600)
+        cluster.run_ms(6_000)  # idle workers are found by a periodic round
         cluster.run_on("a", lambda: pages["home"].edit(way, 1))
         assert cluster.run_on("a", lambda: pages["home"].own_pid()) != before
+        assert received == []
         cluster.resume("b")
         cluster.run_ms(2_000)
         assert [number for number, _ in received] == [1, 2]

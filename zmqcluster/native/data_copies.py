@@ -16,6 +16,7 @@ from typing import Any
 
 __all__ = ["copy_data"]
 
+TUPLE_DEPTH_MAX = 100  # of tuples directly within each other, which are copied by recursion. Deeper ones stay shared
 RECORD_ATTRIBUTES = ("__dataclass_fields__", "__pydantic_fields__", "__attrs_attrs__")
 
 
@@ -36,9 +37,11 @@ class DataCopier:
         self._copies: dict[int, Any] = {}  # by the id of the original
         self._originals: list[Any] = []  # kept, so that no id is used again
 
-    def copy(self, value: Any) -> Any:
+    def copy(self, value: Any, depth: int = 0) -> Any:
+        if depth > TUPLE_DEPTH_MAX:
+            return value
         if type(value) is tuple or (isinstance(value, tuple) and hasattr(value, "_make")):
-            return tuple.__new__(type(value), map(self.copy, value))
+            return tuple.__new__(type(value), [self.copy(part, depth + 1) for part in value])
         if not _is_data(value):
             return value
         if id(value) not in self._copies:

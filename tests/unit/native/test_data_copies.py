@@ -39,3 +39,12 @@ def test_a_value_may_contain_itself():
     copied = copy_data(original)
     assert copied is not original
     assert copied[0][0] is copied
+
+
+def test_a_long_chain_of_tuples_is_a_valid_message():
+    chain = ()
+    for number in range(3_000):
+        chain = ([number], chain)
+    copied = copy_data(chain)
+    assert copied[0] == chain[0]
+    assert copied[0] is not chain[0]
