@@ -71,6 +71,11 @@ def figures() -> dict[str, list[float]]:
             of("runtime.broadcasts.protocol.first_broadcasts.BYTES_MAX") / MIB,
         ],
         "lost nodes of which": [of("runtime.broadcasts.protocol.ledger.LOST_NODES_MAX")],
+        "topics and patterns that": [
+            of("runtime.broadcasts.protocol.own_interest.FILTERS_BYTES_MAX") / MIB,
+            of("runtime.broadcasts.protocol.own_interest.FILTER_BYTES"),
+            of("runtime.broadcasts.protocol.own_interest.FILTER_LENGTH_MAX"),
+        ],
         "ended publishers": [of("runtime.broadcasts.protocol.ledger.DEPARTURES_MAX")],
         "waiting for a lost node": [of("runtime.connections.peer_connections.WAITING_BYTES_MAX") / KIB],
         "gossip": [of("transport.zeromq.sockets.GOSSIP_FRAMES_MAX")],

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from zmqcluster import ConfigError
-from zmqcluster.cluster.pubsub.protocol.patterns import PatternIndex, check_pattern
+from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex, check_pattern
 
 topics = st.lists(st.sampled_from(["a", "b", "", "*", ">", "é"]), min_size=1, max_size=4).map(".".join)
 tokens = st.lists(st.sampled_from(["a", "b", "*", "é"]), max_size=3)

@@ -1,5 +1,6 @@
 """Campaign of broadcasts: publishers and subscribers on all nodes, under blocked loops, slow links, cuts and kills.
 
+Some nodes run a routed PubSub, the others a plain one.
 Each node publishes numbered messages from its first instant: from a process, a handler and a plain task. It has one
 lasting subscription, and two that keep changing their topic. A broadcast is *owed* to each subscription that exists at
 the time, with the exceptions in ``is_owed``. The checks read what each has got, in the order of its mailbox:
@@ -8,7 +9,8 @@ the time, with the exceptions in ``is_owed``. The checks read what each has got,
     gaps       a Lagged stands between two numbers that do not follow each other, and for all that is owed and missing
     counts     the counts of Lagged are at most what was lost; while no session has ended, they are exactly that
     start      before the first fault there is no Lagged, except for a full link
-    liveness   after the faults, all subscribers get all new messages
+    liveness   after the faults, all subscribers get all new messages: none stays deaf
+    traffic    in the end, a routed node gets only the topics that it subscribes to
 
     python -m tests.simulation.broadcast_faults SEED          one seed, with its trace
     python -m tests.simulation.broadcast_faults FIRST END     a range of seeds
@@ -63,6 +65,7 @@ class Subscriber:
     node: zc.Node
     topic: str
     pid: zc.Pid
+    may_be_skipped: bool = False  # it has not waited for the publishers
     has_ended: bool = False
     got: list[tuple[float, Any]] = field(default_factory=list)
     owed: dict[Stream, list[int]] = field(default_factory=lambda: defaultdict(list))
@@ -85,7 +88,9 @@ class Campaign:
         self.sent: dict[Stream, list[float]] = defaultdict(list)  # the time of each number
         self.origins: dict[Stream, zc.Node] = {}
         self.subscribers: list[Subscriber] = []
+        self.is_routed: dict[zc.Node, bool] = {}
         self.started_s: dict[zc.Node, float] = {}
+        self.sessions: list[tuple[zc.Node, Any, float]] = []
         self.met_s: dict[tuple[zc.Node, str, int], float] = {}  # when a node first met an incarnation of a peer
         self.is_publishing = True
         self.is_changing = True
@@ -96,7 +101,8 @@ class Campaign:
     async def program(self) -> None:
         self.started_s[zc.node()] = self.cluster.loop.time()
         zc.node().watch(partial(self.on_node_event, zc.node()))
-        await zc.Supervisor.start_link([bus, groups])
+        is_routed = self.is_routed[zc.node()] = self.chance.random() < 0.6
+        await zc.Supervisor.start_link([zc.PubSub(bus.scope, routed=is_routed), groups])
         name = f"{zc.node().name.partition('@')[0]}{zc.node().incarnation}"
         zc.spawn(self.subscribe, f"{name}.lasting", None)
         zc.spawn(self.change_subscriptions, f"{name}.changing")
@@ -114,7 +120,7 @@ class Campaign:
         if isinstance(event, zc.NodeDown):
             self.has_lost_session = True
         elif connection := node.scheduler.connection_to(event.node):
-            self.met_s.setdefault((node, event.node, connection.incarnation), self.cluster.loop.time())
+            self.sessions.append((node, connection, self.cluster.loop.time()))
 
     async def change_subscriptions(self, name: str) -> None:
         while self.is_changing and phase_of(zc.node().scheduler) != "stopping":
@@ -134,7 +140,8 @@ class Campaign:
                 async with bus.listen(**arguments) as messages:
                     await self.read(Subscriber(name, zc.node(), topic, messages.pid), messages.__anext__, duration_s)
             return
-        await self.read(Subscriber(name, zc.node(), topic, zc.self()), zc.receive, duration_s)
+        may_be_skipped = topic != GROUP and self.is_routed[zc.node()]
+        await self.read(Subscriber(name, zc.node(), topic, zc.self(), may_be_skipped), zc.receive, duration_s)
 
     async def read(self, subscriber: Subscriber, receive: Any, duration_s: float | None) -> None:
         self.subscribers.append(subscriber)
@@ -202,8 +209,12 @@ class Campaign:
         cluster.run_ms(1_500)
         self.is_publishing = False
         cluster.run_ms(RETURN_S * 1000)
+        for node, connection, up_s in self.sessions:
+            if connection.received_bytes:  # else it has come up on one side only
+                self.met_s.setdefault((node, connection.node, connection.incarnation), up_s)
         for subscriber in self.subscribers:
             self.check(subscriber, healthy_s)
+        self.check_traffic()
 
     def is_drained(self) -> bool:
         nodes = [self.cluster.node(name) for name in self.cluster.names]
@@ -254,12 +265,24 @@ class Campaign:
 
     # --- checks
 
+    def check_traffic(self) -> None:
+        cluster = self.cluster
+        for topic in TOPICS:
+            self.links.sent_bytes.clear()
+            for name in cluster.names:
+                cluster.at(name, partial(bus.broadcast, topic, (None, 0, LONG_PADDING)))
+            cluster.run_ms(500)
+            for name in cluster.names:
+                if self.is_routed[cluster.node(name)] and not cluster.at(name, partial(bus.subscribers, topic)):
+                    assert self.links.sent_bytes[name] < len(LONG_PADDING), f"unwanted traffic: {name} gets {topic}"
+
     def check_start(self) -> None:
         if link.GAP_KEYS_MAX == 1:
             return  # a full link then reports no count
         for subscriber in self.subscribers:
             unknown_gaps = [item for _, item in subscriber.got if type(item) is zc.Lagged and item.count == 0]
-            assert not unknown_gaps, f"false alarm: {subscriber.name} got {unknown_gaps[0]} in a healthy start"
+            is_right = not unknown_gaps or subscriber.may_be_skipped
+            assert is_right, f"false alarm: {subscriber.name} got {unknown_gaps[0]} in a healthy start"
 
     def is_owed(self, subscriber: Subscriber, stream: Stream, number: int) -> bool:
         """Whether the manual promises a broadcast, or its Lagged, to a subscription that existed at the time."""

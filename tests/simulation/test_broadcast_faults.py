@@ -9,10 +9,13 @@ import pytest
 from tests.simulation.broadcast_faults import run_seed, run_seeds
 from tests.simulation.campaigns import every
 from zmqcluster.cluster.groups.routes import GroupRoutes
+from zmqcluster.cluster.pubsub.topics import Topics
+from zmqcluster.otp.registry_table import PartitionTable
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import FirstBroadcasts
 from zmqcluster.runtime.broadcasts.protocol.ledger import Ledger
-from zmqcluster.runtime.broadcasts.protocol.notices import Dropped
+from zmqcluster.runtime.broadcasts.protocol.notices import LISTED, Dropped
+from zmqcluster.runtime.broadcasts.protocol.own_interest import OwnInterest, Told
 
 SEEDS_PER_BUG = 60  # at most
 SEEDS_STEP = 7  # a run moves hundreds of megabytes, so CI takes every seventh seed
@@ -74,11 +77,52 @@ def first_broadcasts_are_not_sent(patch):
 
 
 def first_broadcasts_are_only_reported(patch):
-    patch.setattr(FirstBroadcasts, "keep", lambda first, broadcast: first.give_up(broadcast.scope))
+    patch.setattr(FirstBroadcasts, "keep", lambda first, broadcast: first.incomplete_scopes.add(broadcast.scope))
 
 
 def group_forgets_a_node_that_returns(patch):
     patch.setattr(GroupRoutes, "_has_unknown_members", lambda *_: False)
+
+
+def unsubscribe_overtakes_a_subscribe(patch):
+    want = OwnInterest.want
+
+    def want_without_cancelling_the_withdrawal(interest, scope, wanted, now_s):
+        return wanted not in interest._scopes[scope].filters and want(interest, scope, wanted, now_s)
+
+    patch.setattr(OwnInterest, "want", want_without_cancelling_the_withdrawal)
+
+
+def restart_forgets_the_subscriptions(patch):
+    on_publishes, seen = OwnInterest.on_publishes, set()
+
+    def assume_that_it_has_them(interest, node, scope):
+        on_publishes(interest, node, scope)
+        if (interest, node, scope) in seen and scope in interest._scopes and interest._scopes[scope].is_routed:
+            interest._scopes[scope].told[node] = Told(LISTED, 0, {("any change", False): None})
+        seen.add((interest, node, scope))
+
+    patch.setattr(OwnInterest, "on_publishes", assume_that_it_has_them)
+
+
+def one_that_leaves_cuts_off_the_rest(patch):
+    remove = PartitionTable._remove_numbers
+
+    def release_at_once(table, key, numbers):
+        remove(table, key, numbers)
+        topics = table.on_change.__self__
+        if topics._is_routed and type(key) is str:
+            topics.driver.interest.release(topics.scope, (key, False))
+
+    patch.setattr(PartitionTable, "_remove_numbers", release_at_once)
+
+
+def filters_are_never_withdrawn(patch):
+    patch.setattr(OwnInterest, "release", lambda *_: None)
+
+
+def skipped_broadcasts_are_not_reported(patch):
+    patch.setattr(Topics, "report_skipped", lambda *_: None)
 
 
 @pytest.mark.parametrize(
@@ -87,11 +131,16 @@ def group_forgets_a_node_that_returns(patch):
         (drops_are_not_reported, "silent gap"),
         (drops_are_counted_twice, "wrong count"),
         (report_passes_the_queue, "silent gap"),
-        (gap_never_ends, "no recovery"),
+        (gap_never_ends, "no recovery|lacks the end"),
         (reconnect_is_not_reported, "silent gap"),
         (restart_is_taken_for_a_first_connection, "silent gap"),
         (first_broadcasts_are_not_sent, "silent gap"),
         (first_broadcasts_are_only_reported, "false alarm"),
+        (unsubscribe_overtakes_a_subscribe, "no recovery|silent gap"),
+        (restart_forgets_the_subscriptions, "no recovery|silent gap"),
+        (one_that_leaves_cuts_off_the_rest, "no recovery|silent gap"),
+        (filters_are_never_withdrawn, "unwanted traffic"),
+        (skipped_broadcasts_are_not_reported, "silent gap"),
         (group_forgets_a_node_that_returns, "silent gap.*screens"),
     ],
 )

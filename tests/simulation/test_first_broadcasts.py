@@ -7,7 +7,16 @@ import threading
 import pytest
 
 import zmqcluster as zc
-from tests.support.broadcast_world import PADDING, Bus, as_hidden, as_of_release_0_4, bus, groups, start_with
+from tests.support.broadcast_world import (
+    PADDING,
+    Bus,
+    as_hidden,
+    as_of_release_0_4,
+    bus,
+    groups,
+    list_only_nodes,
+    start_with,
+)
 from tests.support.slow_links import SlowLinks
 from zmqcluster.runtime.broadcasts.protocol import ledger
 from zmqcluster.testing import Simulation
@@ -120,8 +129,8 @@ def test_message_that_a_lone_node_cannot_encode_is_a_gap_for_its_first_peer(worl
     world.start("b", subscribers="b")
     start_feed(world, "a", "t", [(0,), threading.Lock(), (2,)])
     world.cluster.run_ms(1_000)
-    assert world.got["b"] == [0, zc.Lagged("pubsub", "bus", "t", 0)]
-    assert "cannot get its first broadcasts in 'bus'" in caplog.text
+    assert world.got["b"] == [0, zc.Lagged("pubsub", "bus", "t", 1), 2]
+    assert "cannot get one of its first broadcasts in 'bus'" in caplog.text
     with pytest.raises(zc.EncodeError):
         world.cluster.at("a", lambda: bus.broadcast("t", threading.Lock()))
 
@@ -139,11 +148,30 @@ def test_hidden_node_never_makes_a_broadcast_fail(world, topic, monkeypatch):
     assert [getattr(each, "count", "message") for each in world.got["c"]] == [1, "message"]
 
 
-def test_node_that_reaches_nobody_warns_at_its_stop(world, caplog):
+def test_hidden_node_that_was_listening_gets_the_first_broadcasts(world, monkeypatch):
+    start_with(world, "c", monkeypatch, as_hidden)
+    world.subscribe("c")
+    start_feed(world, "a", "t", [(0,), (1,)])
+    world.cluster.run_ms(3_000)
+    assert world.got["c"] == [0, 1]
+
+
+def test_script_waits_for_a_client_that_has_yet_to_dial_it(world, monkeypatch):
+    list_only_nodes(monkeypatch)
+    world.start("b", "web", subscribers=["web"])
+    world.cluster.weather(latency_ms=(20, 20))
+    start_feed(world, "a", "t", [(0,)])
+    world.cluster.run_ms(1)
+    world.cluster.stop("a")
+    assert world.got["web"] == [0]
+
+
+@pytest.mark.parametrize("running_ms", [10, 15_000])
+def test_node_that_reaches_nobody_warns_at_its_stop(world, caplog, running_ms):
     world.start("b")
     cut_off(world, "a")
     start_feed(world, "a", "t", [(0,)])
-    world.cluster.run_ms(10)
+    world.cluster.run_ms(running_ms)
     world.cluster.stop("a")
     assert f"its broadcasts may not have reached {world.cluster.full_name('b')}" in caplog.text
 

@@ -75,3 +75,11 @@ def as_of_release_0_4(capabilities):
 
 def as_hidden(_):
     return capabilities_of(hidden=True, connect_all=False)
+
+
+def list_only_nodes(monkeypatch):
+    """As between hosts, no topology names a client."""
+    def static(names):
+        return zc.Static([name for name in names if name[1] == "@"])
+
+    monkeypatch.setattr("zmqcluster.testing.simulation.Static", static)

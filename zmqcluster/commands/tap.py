@@ -22,7 +22,6 @@ from datetime import UTC, datetime
 from typing import Any
 
 from zmqcluster.cluster.pubsub.handle import KIND, PubSub
-from zmqcluster.cluster.pubsub.protocol.patterns import check_pattern
 from zmqcluster.commands.brief_arrays import with_brief_arrays
 from zmqcluster.commands.command import Command, Options, add_security, security_of, to_json, utf_8_text
 from zmqcluster.commands.tapped_nodes import TappedNodes
@@ -35,6 +34,7 @@ from zmqcluster.monitoring.hidden_node import full_name_of, run_hidden_node
 from zmqcluster.monitoring.masking import masked
 from zmqcluster.monitoring.readable_state import readable_value, shown
 from zmqcluster.monitoring.shown_values import sendable, written
+from zmqcluster.runtime.broadcasts.protocol.patterns import check_pattern
 from zmqcluster.runtime.subscribers import Lagged
 from zmqcluster.shown_text import printable
 from zmqcluster.transport.run_directory import RunDirectories
@@ -58,7 +58,7 @@ def _configure(options: argparse.ArgumentParser) -> None:
 
 
 def _perform(options: Options) -> None:
-    pubsub = PubSub(options.scope)
+    pubsub = PubSub(options.scope, routed=True)
     pattern = check_pattern(options.pattern)
     peer = None if options.node is None else full_name_of(options.node)
     seeds = _nodes_of_this_host if peer is None else lambda: [str(peer)]

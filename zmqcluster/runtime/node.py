@@ -533,7 +533,7 @@ class Node:
             unwatch()
         deadline_s = timeout.when()
         left_s = inf if deadline_s is None else deadline_s - self.scheduler.loop.time()
-        await catch_up(self.scheduler, self.nodes(), min(left_s, self.timing.catch_up_ms / 1000))
+        await catch_up(self.scheduler, self.nodes_without_clients(), min(left_s, self.timing.catch_up_ms / 1000))
 
     def reasons_to_be_alone(self) -> list[str]:
         """Return why nodes are missing, as text: which could not be reached, and which topologies found nobody."""

@@ -62,6 +62,9 @@ class GroupsServer(MapReplica):
 
     def init(self, name: str, labels: tuple[str, ...] = ()) -> None:
         scheduler = current_scheduler()
+        self._driver = scheduler.node_local.get(BROADCAST_DRIVER)
+        if self._driver is not None:
+            self._driver.interest.start(name)
         self._memberships = self.run_map(name, Memberships(current_pid(), digest_ms=node().timing.digest_ms))
         self._routes = GroupRoutes(scheduler, name, self._memberships, node().timing)
         scheduler.routes[name] = self._routes
@@ -88,6 +91,8 @@ class GroupsServer(MapReplica):
     def on_core_removed(self) -> None:
         super().on_core_removed()
         self._scheduler.routes.pop(self._name, None)
+        if self._driver is not None:
+            self._driver.interest.stop(self._name)
 
     def on_session_ended(self, peer: str) -> None:
         super().on_session_ended(peer)

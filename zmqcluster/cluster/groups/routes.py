@@ -42,6 +42,8 @@ class GroupRoutes(ScopeRoutes):
         now_s = publishing.now_s()
         with_members, hidden, unknown = [], [], []
         for link in publishing.links.values():
+            if not link.interest.may_run(self.scope) and link.node not in nodes:
+                continue
             if link.is_hidden:
                 if link.account.gets_broadcasts:
                     hidden.append(link)

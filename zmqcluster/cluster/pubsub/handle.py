@@ -7,10 +7,10 @@
 
     subscriptions  a Registry with duplicate keys on each node, not replicated; topics.py finds them for a topic
     broadcast ──> subscribers on this node
-          └─────> every connected node ──> its subscribers
+          └─────> each node that wants it ──> its subscribers
 
-A broadcast goes to all connected nodes, whether they have subscribers or not. A subscription therefore takes effect at
-once for broadcasts from any node, and costs the other nodes nothing.
+A node that runs the scope wants all of its broadcasts, so a subscription takes effect at once, and costs the other
+nodes nothing. With ``routed=True`` it wants only those that it subscribes to, and tells the publishers of each change.
 A process that subscribes twice gets everything twice; its subscriptions are removed when it exits.
 Order: each subscriber receives the messages of one sender in the order of sending, broadcasts and direct messages
 alike. Delivery is at most once, like every message. A subscriber gets ``Lagged`` in place of what it has missed,
@@ -30,7 +30,7 @@ from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.cluster.replica import replica_name
 from zmqcluster.core import current_scheduler
 from zmqcluster.core import self as current_pid
-from zmqcluster.errors import NotInProcess, UsageError
+from zmqcluster.errors import ConfigError, NotInProcess, UsageError
 from zmqcluster.ids import NodeName, Pid
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.registry import Registry
@@ -53,14 +53,21 @@ class PubSub:
     List it in the children of a supervisor to start it on this node. A topic is a string. A pattern has tokens
     between dots, where ``*`` stands for one token, and a final ``>`` for one or more: ``ticks.*.eur``, ``ticks.>``.
     Methods raise UsageError on a node where the scope does not run.
+
+    Args:
+        routed: this node gets only the topics and patterns that it subscribes to, instead of the whole scope.
+            ``listen`` then waits for the publishers, and ``subscribe`` gets ``Lagged`` for what they skip meanwhile.
     """
 
-    __slots__ = ("_name", "_subscribers", "scope")
+    __slots__ = ("_name", "_subscribers", "routed", "scope")
 
-    def __init__(self, scope: str) -> None:
+    def __init__(self, scope: str, *, routed: bool = False) -> None:
+        if type(routed) is not bool:
+            raise ConfigError(f"routed is True or False, not {routed!r}")
         self._name = replica_name(f"{KIND}:", scope, "a PubSub")
         self._subscribers = registry_of(self._name)
         self.scope = scope
+        self.routed = routed
 
     def child_spec(self) -> ChildSpec:
         return ChildSpec(self._name, PubSubTree, self._arguments(), name=self._name)
@@ -71,7 +78,7 @@ class PubSub:
         return self
 
     def _arguments(self) -> tuple[Any, ...]:
-        return (RegistrySettings(self._name, "duplicate", 1, "process", (), {}),)
+        return RegistrySettings(self._name, "duplicate", 1, "process", (), {}), self.routed
 
     # --- subscriptions
 
@@ -105,7 +112,7 @@ class PubSub:
             ConfigError: the pattern is malformed, or ``backlog_max`` is not a positive int.
         """
         subscription = Subscription.checked(topic, pattern, backlog_max)
-        return Listener(subscription.topic, partial(self._subscribe, subscription))
+        return Listener(subscription.topic, partial(self._subscribe_and_wait, subscription))
 
     def unsubscribe(self, topic: str | None = None, *, pattern: str | None = None) -> None:
         """Remove all subscriptions of the running process to ``topic``, or to exactly ``pattern``; it may have none."""
@@ -123,6 +130,10 @@ class PubSub:
         self._topics().warn_of_mistake(subscription)
         self._subscribers.register(subscription.key, subscription)
         on_subscribed()
+
+    async def _subscribe_and_wait(self, subscription: Subscription) -> None:
+        self._subscribe(subscription)
+        await self._topics().take_effect(subscription)
 
     def _topics(self) -> Topics:
         """Return the routes of this node. Raises UsageError."""

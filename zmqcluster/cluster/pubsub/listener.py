@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Self
 
 from zmqcluster.core import Arrival, MailboxReader, at_end, current_scheduler
@@ -28,7 +28,7 @@ NOTHING = object()
 class Listener(AsyncIterator[Any]):
     """The messages of a topic or pattern, from the start of ``async with`` until its end. ``listen`` returns it."""
 
-    def __init__(self, topic: str, subscribe: Callable[[], None]) -> None:
+    def __init__(self, topic: str, subscribe: Callable[[], Awaitable[None]]) -> None:
         self._topic = topic
         self._subscribe = subscribe
         self._pid: Pid | None = None
@@ -109,7 +109,7 @@ class Listener(AsyncIterator[Any]):
         """The function of the subscribed process."""
         set_label(f"listener to {self._topic!r}")
         try:
-            self._subscribe()
+            await self._subscribe()
             while True:
                 self._has_news.set()
                 await Arrival()

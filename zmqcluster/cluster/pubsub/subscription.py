@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Any
 
-from zmqcluster.cluster.pubsub.protocol.patterns import check_pattern
 from zmqcluster.errors import ConfigError
+from zmqcluster.runtime.broadcasts.protocol.patterns import check_pattern
 
 __all__ = ["Subscription", "check_topic", "text_of"]
 
@@ -53,6 +53,11 @@ class Subscription:
         if self.is_pattern:
             return "pattern", self.topic
         return self.topic
+
+    @property
+    def filter(self) -> tuple[str, bool]:
+        """What the publishers are asked for."""
+        return text_of(self.topic), self.is_pattern
 
     def likely_mistake(self) -> str | None:
         """Return advice, if this is written as for another message bus, and will probably never get a message."""

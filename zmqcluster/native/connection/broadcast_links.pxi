@@ -7,6 +7,7 @@
 
 cdef enum:
     OVERHEAD_BYTES = 64                 # an envelope is at most this much longer than its content
+    DISCARDED_BYTES_MAX = 64 * 1024     # between two calls of ``on_discarded``
     SPARE_BYTES_MAX = 1024 * 1024
     SCOPE_END_BYTES_MAX = 300           # the name of the scope ends within so many bytes of a head
 
@@ -56,6 +57,7 @@ cdef class BroadcastSource:
     cdef public object totals           # a defaultdict: by scope, the broadcasts that were received or reported as lost
     cdef public double next_listening_s  # from when on ``on_heard`` is called for a delivery
     cdef public int64_t uptime_ms       # of this node, when the session began
+    cdef uint64_t discarded_bytes
 
 
 # --- sending
@@ -87,7 +89,7 @@ cdef int send_on_route(Publisher publisher, str scope, Route route, object messa
             try:
                 encode_broadcast(&content, scope, route.key, message, skipped)
             except Exception as error:
-                publisher.on_unencodable(scope, route, error)
+                publisher.on_unencodable(scope, route, error, only_to)
                 return 0
         if route.links:
             send_to_links(publisher, route.links, scope, route.key, &content, is_heard_here)
@@ -154,7 +156,7 @@ cdef int receive_broadcast(Scheduler scheduler, PeerConnection connection, Curso
     cdef Routes routes
     cdef tuple receivers
     cdef bint was_running = True
-    if scheduler.closed or source is None:
+    if source is None:
         return 0
     cdef const char* head_at = cursor.at
     head = decode_head(source, cursor)
@@ -170,11 +172,11 @@ cdef int receive_broadcast(Scheduler scheduler, PeerConnection connection, Curso
     skipped = (<tuple>head)[2]
     source.totals[scope] += 1
     routes = scheduler.routes.get(scope)
-    if routes is None or not was_running:
+    if routes is None or not was_running or scheduler.closed:
         return 0
     receivers = receivers_of(routes, route_of(routes, key))
     if not receivers:
-        return 0
+        return count_discarded(scheduler, source, cursor.end - head_at)
     cdef double now_s = clock_s(scheduler)
     if now_s >= source.next_listening_s:
         source.on_heard(now_s)
@@ -185,6 +187,14 @@ cdef int receive_broadcast(Scheduler scheduler, PeerConnection connection, Curso
         source.on_undecodable(scope, key, error)
         return 0
     return deliver_decoded(routes, receivers, key, message, skipped, head_at, payload_at, cursor.end)
+
+
+cdef inline int count_discarded(Scheduler scheduler, BroadcastSource source, size_t size_bytes) except -1:
+    source.discarded_bytes += size_bytes
+    if source.discarded_bytes > DISCARDED_BYTES_MAX:
+        source.discarded_bytes = 0
+        source.on_discarded(clock_s(scheduler))
+    return 0
 
 
 cdef inline object decode_head(BroadcastSource source, Cursor* cursor):

@@ -1,13 +1,18 @@
-"""Broadcasts between nodes, for ``PubSub`` and ``Groups``: one message for each node, and a report of each loss.
+"""Broadcasts between nodes, for ``PubSub`` and ``Groups``: one message for each node that wants it.
 
     routes.py                     who gets the broadcasts to a topic or group, on this node and elsewhere
     publishing.py                 the links of a node, and back pressure on its publishers
     link.py                       the broadcasts that one session sends, and those that do not fit
     source.py                     the broadcasts that one session receives
     driver.py                     passes sessions and notices to the ledger, and performs its effects
+    interest.py                   tells the peers what this node wants, and follows what they want
     stopping.py                   what a graceful shutdown waits for, and what it warns of
     protocol/ledger.py            decides who has missed broadcasts
     protocol/first_broadcasts.py  what a starting node keeps for the peers that it has yet to meet
+    protocol/own_interest.py      the topics that this node wants, and who has confirmed them
+    protocol/peer_interest.py     the topics that one peer wants
+    protocol/patterns.py          finds the patterns that match a topic
+    protocol/topic_index.py       finds the topics that a pattern may match
     protocol/pacing.py            which nodes may slow the publishers down
     protocol/notices.py           what nodes tell each other about broadcasts
 

@@ -20,9 +20,20 @@ from zmqcluster.node_log import RateLimit, log_fields
 from zmqcluster.protocol.session import nodedown_reasons
 from zmqcluster.protocol.session.handshake import CLIENT, GREETS, HIDDEN, MESH, NodeDescription
 from zmqcluster.protocol.timing import Timing
+from zmqcluster.runtime.broadcasts.interest import InterestDriver
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.ledger import STARTING_S, Effect, EndOfKept, Peer, Report, SendKept, Tell
-from zmqcluster.runtime.broadcasts.protocol.notices import Departed, Dropped, Greeting, Listening, Total
+from zmqcluster.runtime.broadcasts.protocol.notices import (
+    Confirmed,
+    Departed,
+    Discarding,
+    Dropped,
+    Greeting,
+    Interest,
+    Listening,
+    Total,
+    is_well_formed,
+)
 from zmqcluster.runtime.broadcasts.publishing import Publishing
 from zmqcluster.runtime.broadcasts.source import Source
 from zmqcluster.runtime.broadcasts.stopping import Stopping
@@ -35,6 +46,7 @@ __all__ = ["BROADCAST_DRIVER", "BroadcastDriver", "on_subscribed"]
 log = logging.getLogger("zmqcluster.node")
 
 BROADCAST_DRIVER: NodeKey[BroadcastDriver] = NodeKey("runtime.broadcasts")  # on a node with a name
+GREETED_CLIENTS_MAX = 200  # a greeting must be short, or later envelopes would pass it
 
 
 class BroadcastDriver:
@@ -44,7 +56,8 @@ class BroadcastDriver:
         self, scheduler: Scheduler, connections: PeerConnections, timing: Timing, is_searching: Callable[[], bool]
     ) -> None:
         self.publishing = Publishing(scheduler)
-        self.stopping = Stopping(self.publishing, connections, is_searching)
+        self.stopping = Stopping(self.publishing, connections, scheduler.routes, is_searching)
+        self.interest = InterestDriver(scheduler, self.publishing)
         self.now_s = self.publishing.now_s
         self._scheduler = scheduler
         self._connections = connections
@@ -85,8 +98,11 @@ class BroadcastDriver:
         self.use_scope(scope)
         route = Route(key)
         link = self._links.get(node)
-        if link is not None:
+        if link is not None and link.interest.wants(scope, str.__str__(key)):
             route.set_links((link,), must_encode=True)
+        elif link is not None:
+            route.set_links((), must_encode=True)
+            link.on_skipped_directly(scope, self.now_s())
         self.publishing.publish_to(node, scope, route, message)
         if link is None:
             self._ledger.on_missed(node, scope, self.now_s())
@@ -126,10 +142,21 @@ class BroadcastDriver:
         connection.broadcast_source = Source(link, self._on_notice, self._uptime_s)
         self.publishing.add_link(link)
         self.stopping.on_up(node)
+        if peer.greets:
+            link.notify(self._greeting_for(peer))
+        self.interest.warn_if_unrouted(link)
         self._perform(effects)
         self.publishing.review_if_behind(link)
         if self._wants_broadcasts:
             link.notify(Listening())
+
+    def _greeting_for(self, peer: Peer) -> Greeting:
+        scopes = self.interest.on_up(peer.node, is_hidden=peer.is_hidden)
+        clients = [node for node, link in self._links.items() if link.is_client and link.account.peer.is_meshed]
+        if not peer.is_meshed or self._links[peer.node].is_client:  # the relay tells a client of the others
+            clients = []
+        uptime_ms = int(self._uptime_s() * 1000)
+        return Greeting(uptime_ms, scopes, tuple(clients[:GREETED_CLIENTS_MAX]), self._wants_broadcasts)
 
     def on_down(self, node: str, reason: str) -> None:
         link = self.publishing.remove_link(node)
@@ -140,6 +167,7 @@ class BroadcastDriver:
         else:
             self._ledger.on_lost(node, self.now_s())
             self._set_timer()
+        self.interest.on_down(link, has_left=reason == nodedown_reasons.LEFT)
 
     def _set_timer(self) -> None:
         if self._deadline_timer is not None:
@@ -159,21 +187,30 @@ class BroadcastDriver:
         """Handle a BROADCAST envelope that has a notice in place of a broadcast."""
         node = link.node
         now_s = self.now_s()
+        if not is_well_formed(notice, greets=link.account.peer.greets):
+            self._scheduler.hooks.on_undecodable(node, DecodeError(0, "the head of a broadcast is malformed"))
+            return
         match notice:
             case Listening():
                 self._on_listening(link)
-            case Dropped(str(), str() | bytes() | None, int(count)) if count >= 0:
+            case Discarding():
+                link.on_discarding(now_s)
+            case Interest():
+                self.interest.on_interest(link, notice)
+            case Confirmed():
+                self.interest.on_confirmed(link, notice)
+            case Dropped():
                 self._perform(self._ledger.on_dropped(node, notice, was_running=was_running))
-            case Total(str(), int(), int()):
+            case Total():
+                self.interest.on_publishes(link, notice.scope)
                 self._perform(self._ledger.on_total(node, notice, now_s))
-            case Greeting(int(uptime_ms)) if _are_durations(uptime_ms):
+            case Greeting():
                 self._perform(self._ledger.on_greeting(node, notice, now_s))
-            case Departed(str(), int(), tuple(scopes), int(started_ms), int(ended_ms), bool()) if (
-                _are_texts(scopes) and _are_durations(started_ms, ended_ms)
-            ):
+                self.publishing.review_if_behind(link)
+                self.interest.on_greeting(link, notice)
+                self.stopping.expect(notice.clients, now_s + 2 * self._timing.catch_up_ms / 1000)
+            case Departed():
                 self._perform(self._ledger.on_departed(notice, now_s))
-            case _:
-                self._scheduler.hooks.on_undecodable(node, DecodeError(0, "the head of a broadcast is malformed"))
 
     def _on_listening(self, link: Link) -> None:
         """The node has a receiver. If it is hidden, it gets broadcasts from now on."""
@@ -202,7 +239,7 @@ class BroadcastDriver:
 
     def _report(self, report: Report) -> None:
         routes = self._scheduler.routes.get(report.scope)
-        if routes is None or self._scheduler.has_left:
+        if routes is None or self._connections.is_leaving:
             return
         has_receivers = routes.report_gap(report.key, report.lost_count)
         if has_receivers and self._warnings.allows((report.publisher, report.scope), int(self.now_s() * 1000)):
@@ -211,14 +248,6 @@ class BroadcastDriver:
             fields = log_fields("broadcasts.missed", node=name, peer=report.publisher, scope=scope, cause=report.cause)
             text = "%s may have missed broadcasts of %s in %r: %s"
             log.warning(text, name, report.publisher, scope, report.cause, extra=fields)
-
-
-def _are_texts(values: Iterable[object]) -> bool:
-    return all(type(each) is str for each in values)
-
-
-def _are_durations(*values_ms: int) -> bool:
-    return all(0 <= each < 2**53 for each in values_ms)
 
 
 def on_subscribed() -> None:

@@ -18,6 +18,7 @@ from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import KeptBroadcas
 from zmqcluster.runtime.broadcasts.protocol.ledger import Account
 from zmqcluster.runtime.broadcasts.protocol.notices import Dropped, Notice
 from zmqcluster.runtime.broadcasts.protocol.pacing import Sample
+from zmqcluster.runtime.broadcasts.protocol.peer_interest import PeerInterest
 
 __all__ = ["Link"]
 
@@ -26,6 +27,7 @@ EXCUSED_BYTES_MAX = BUFFER_BYTES_MAX * 3 // 2  # of all publishers, for a node t
 PACING_BYTES_MAX = BUFFER_BYTES_MAX + MESSAGE_BYTES_MAX  # the same otherwise: many may be paused after a long message
 GAP_KEYS_MAX = 1_000  # topics or groups that one gap counts; the broadcasts to further ones are counted by scope
 ALL_PUBLISHERS = None
+BYSTANDER_S = 2.0  # after a node has said that it discards the broadcasts
 
 Gap = Counter[tuple[str, Key | None]]  # by scope and key, the number of dropped broadcasts that are not reported yet
 
@@ -43,11 +45,36 @@ class Link(BroadcastLink):
         self.safe_bytes = min(PUBLISHER_BYTES_MAX, EXCUSED_BYTES_MAX, PACING_BYTES_MAX)
         self.totals = account.sent
         self.gaps: dict[int | None, Gap] = {}
+        self.interest = PeerInterest()
+        self.skipped_directly_s: dict[str, float] = {}  # by scope, the latest direct broadcast that it did not want
         self._heard_s = -inf
+        self._discarded_s = -inf
+        self._narrowed_s = inf  # since when broadcasts may wait that the node no longer wants
 
     def on_listening(self, now_s: float) -> None:
         """The node has said that a broadcast had a receiver there."""
         self._heard_s = now_s
+        self._discarded_s = -inf
+
+    def on_discarding(self, now_s: float) -> None:
+        self._discarded_s = now_s
+
+    def is_bystander(self, now_s: float) -> bool:
+        """Return whether the node is behind with broadcasts that it only discards."""
+        return self.is_behind and now_s < self._discarded_s + BYSTANDER_S
+
+    def on_narrowed(self, now_s: float) -> None:
+        if self.is_behind:
+            self._narrowed_s = min(self._narrowed_s, now_s)
+
+    def on_skipped_directly(self, scope: str, now_s: float) -> None:
+        self.skipped_directly_s[scope] = now_s
+
+    def report_behind_unwanted(self, scope: str, topic: str | None, skipped_s: float) -> None:
+        """A topic is wanted again. If its older broadcasts may still wait, report the skipped ones after those."""
+        if skipped_s >= self._narrowed_s:
+            for publisher in self.connection.queued_senders():
+                self.notify(Dropped(scope, topic, 0), publisher)
 
     @property
     def can_pace(self) -> bool:
@@ -122,6 +149,8 @@ class Link(BroadcastLink):
                     if count > 0:
                         self.notify(Dropped(scope, key, count), publisher)
                 self.last_count = self.connection.sent_count
+        if not self.is_behind:
+            self._narrowed_s = inf
 
     def _waiting_bytes(self, publisher: int | None) -> int:
         if publisher is None:

@@ -15,12 +15,13 @@ import logging
 from collections.abc import Sequence
 
 from zmqcluster.constants import BUSY_BYTES
-from zmqcluster.core import Publisher, Route, Scheduler, running_sender
+from zmqcluster.core import Publisher, Route, Scheduler, encode, running_sender
 from zmqcluster.errors import LinkBusy
 from zmqcluster.node_log import RateLimit, log_fields
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import KeptBroadcast
 from zmqcluster.runtime.broadcasts.protocol.ledger import Ledger
+from zmqcluster.runtime.broadcasts.protocol.notices import Dropped
 from zmqcluster.runtime.broadcasts.protocol.pacing import REVIEW_MS, Pacing
 from zmqcluster.runtime.overload import report_overload
 
@@ -73,7 +74,7 @@ class Publishing(Publisher):
 
     def _warn_of_unkept(self) -> None:
         for scope, problem in self._unkept_errors.items():
-            text = "%s: other nodes cannot get its first broadcasts in %r: %s"
+            text = "%s: other nodes cannot get one of its first broadcasts in %r: %s"
             log.warning(text, self._scheduler.node, scope.partition(":")[2], problem)
         self._unkept_errors.clear()
 
@@ -84,11 +85,12 @@ class Publishing(Publisher):
         kept = KeptBroadcast(self.kept_count, self.published_s, running_sender(), scope, content, only_to)
         self.ledger.first.keep(kept)
 
-    def on_unencodable(self, scope: str, route: Route, error: Exception) -> None:
+    def on_unencodable(self, scope: str, route: Route, error: Exception, only_to: str | None) -> None:
         """A broadcast cannot be encoded, and need not be: it is delivered on this node, and is a gap elsewhere."""
         if self.ledger.first.is_complete(scope):
-            self.ledger.first.give_up(scope)
-            self._unkept_errors[scope] = str(error)
+            self.keep(scope, encode(Dropped(scope, route.key, 1)), only_to)
+            if only_to is not None or not self._scheduler.routes[scope].receivers_of(route.key):
+                self._unkept_errors[scope] = str(error)
         for link in route.links:
             link.drop_unencodable(running_sender(), scope, route.key)
             self.review_if_behind(link)
@@ -145,7 +147,7 @@ class Publishing(Publisher):
             if link.connection.paces_publishers and not paces and link.connection.broadcast_bytes > BUSY_BYTES:
                 self._warn_of_slow_node(link)
             link.close_gaps()
-            link.connection.pace_publishers(paces)
+            link.connection.pace_publishers(paces and not link.is_bystander(self.now_s()))
 
     def _warn_of_slow_node(self, link: Link) -> None:
         if self._warnings.allows(link.node, int(self.now_s() * 1000)):

@@ -13,6 +13,7 @@ from typing import Any
 
 from zmqcluster.core import Route, Routes, Scheduler
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
+from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.broadcasts.publishing import Publishing
 from zmqcluster.runtime.subscribers import Subscribers
 
@@ -42,6 +43,18 @@ class ScopeRoutes(Routes):
     def all_subscribers(self) -> Iterable[Subscribers]:
         """Return the receivers of each subscription on this node."""
         raise NotImplementedError
+
+    # --- for routing by interest, which a scope of groups does not need: it knows the nodes of its members
+
+    def on_peer_filter_changed(self, changed: Filter) -> None:
+        """A peer has added or removed a filter."""
+
+    def latest_broadcasts(self, wanted: Filter) -> dict[str | None, float]:
+        """Return when this node last broadcast to each topic of a filter. None stands for any of them."""
+        return {}
+
+    def report_skipped(self, wanted: Filter | None) -> None:
+        """Send ``Lagged`` to the subscribers of a filter, or to all: a publisher did not know of them in time."""
 
     # --- called by the core
 

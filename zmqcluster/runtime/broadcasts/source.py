@@ -11,7 +11,7 @@ from zmqcluster.core import BroadcastSource, current_scheduler, encode, message
 from zmqcluster.ids import Pid
 from zmqcluster.protocol.replication.keys import Key
 from zmqcluster.runtime.broadcasts.link import Link
-from zmqcluster.runtime.broadcasts.protocol.notices import Greeting, Listening
+from zmqcluster.runtime.broadcasts.protocol.notices import Discarding, Greeting, Listening
 from zmqcluster.runtime.broadcasts.publishing import RECENT_S
 from zmqcluster.runtime.remote.service import NodeMessage
 
@@ -39,6 +39,12 @@ class Source(BroadcastSource):
         """A broadcast has a receiver on this node, and the publisher has not been told of one for a while."""
         self.next_listening_s = now_s + LISTENING_S
         self._link.notify(Listening())
+
+    def on_discarded(self, now_s: float) -> None:
+        """Many bytes of broadcasts have had no receiver on this node."""
+        is_receiver = now_s < self.next_listening_s + RECENT_S
+        if not is_receiver and self._link.account.peer.greets:
+            self._link.notify(Discarding())
 
     def on_undecodable(self, scope: str, key: Key, error: Exception) -> None:
         scheduler = current_scheduler()

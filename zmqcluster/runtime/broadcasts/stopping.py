@@ -8,10 +8,12 @@ that is down does not prolong this.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from math import inf
 from typing import NamedTuple
 
+from zmqcluster.constants import DEFAULT_PORT
+from zmqcluster.ids import NodeName
 from zmqcluster.node_log import log_fields
 from zmqcluster.protocol.session import nodedown_reasons
 from zmqcluster.protocol.session.handshake import CLIENT
@@ -44,35 +46,55 @@ class Stopping:
         unreached: after ``leave``, the nodes that may have missed a broadcast, and were not told by this node.
     """
 
-    def __init__(self, publishing: Publishing, connections: PeerConnections, is_searching: Callable[[], bool]) -> None:
+    def __init__(
+        self,
+        publishing: Publishing,
+        connections: PeerConnections,
+        running_scopes: Iterable[str],
+        is_searching: Callable[[], bool],
+    ) -> None:
         self.unreached: list[str] = []
         self._publishing = publishing
         self._links = publishing.links
         self._ledger = publishing.ledger
         self._connections = connections
+        self._running_scopes = running_scopes
         self._is_searching = is_searching
         self._is_client = CLIENT in connections.own.capabilities
         self._lost: dict[str, LostLink] = {}  # the oldest first
+        self._expected: dict[str, float] = {}  # the clients that are about to dial this node, and until when
         self._last_running: list[str] = []  # as far as a client knew when it last lost a peer
 
     def on_up(self, node: str) -> None:
         self._lost.pop(node, None)
+        self._expected.pop(node, None)
+
+    def expect(self, clients: Iterable[str], until_s: float) -> None:
+        """A peer has named its clients. This node cannot dial them, but they dial it."""
+        for client in clients:
+            is_new = client not in self._links and not self._connections.has_had_session(client)
+            if is_new and self._ledger.first.is_open:
+                self._expected.setdefault(client, until_s)
 
     def on_down(self, link: Link, reason: str) -> None:
         if link.is_hidden:
             return
         self._last_running = [link.node, *self._connections.relay.named_nodes()]
-        if reason == nodedown_reasons.LEFT:
+        if reason == nodedown_reasons.LEFT or self._is_bystander(link):
             return
         self._lost[link.node] = LostLink(self._publishing.now_s(), link.is_client, link.is_unconfirmed)
         if len(self._lost) > LOST_NODES_MAX:
             del self._lost[next(iter(self._lost))]
 
+    def _is_bystander(self, link: Link) -> bool:
+        """Return whether a node is a tool, or runs none of the scopes in which this node may publish."""
+        return link.is_hidden or not any(map(link.interest.may_run, (*self._ledger.latest_s, *self._running_scopes)))
+
     # --- waiting
 
     def unsent_nodes(self) -> list[str]:
         """Return the nodes to wait for: broadcasts wait for them, and they make progress or are being connected."""
-        behind = [link.node for link in self._links.values() if link.is_behind and not link.is_hidden]
+        behind = [link.node for link in self._links.values() if link.is_behind and not self._is_bystander(link)]
         progressing = [node for node in behind if not self._publishing.pacing.is_stalled(node)]
         return [*progressing, *self._nodes_to_join()]
 
@@ -86,6 +108,7 @@ class Stopping:
         awaited = self._connections.awaited_nodes()
         if not self._ledger.first.is_open:
             return [node for node in awaited if node in self._connections.relay.named_nodes()]
+        awaited += [client for client, until_s in self._expected.items() if self._publishing.now_s() < until_s]
         if awaited:
             return awaited
         if self._is_searching() or not all(map(_has_named_its_peers, self._links.values())):
@@ -115,12 +138,21 @@ class Stopping:
     def _out_of_reach_of_node(self) -> list[str]:
         """No peer tells a node which others are running. A client that is lost seldom returns."""
         lost_nodes = [node for node in self._lost_receivers() if not self._lost[node].is_client]
-        if not self._ledger.latest_s or not self._ledger.first.is_open:
-            return lost_nodes
-        sought = self._connections.awaited_nodes()
-        if self._publishing.has_published_alone and not sought:
-            sought = [ANY_NODE] if self._is_searching() else list(self._connections.problems)
+        is_starting = self._ledger.first.is_open
+        sought = []
+        if is_starting and self._ledger.latest_s:
+            sought += self._connections.awaited_nodes()
+        if self._publishing.has_published_alone:
+            sought += [node for node in self._connections.problems if not self._connections.has_had_session(node)]
+            if not sought and (self._is_searching() or (is_starting and self._has_fixed_port())):
+                sought.append(ANY_NODE)
         return [*lost_nodes, *sought]
+
+    def _has_fixed_port(self) -> bool:
+        """Return whether others may know this node's address without its knowing them, as clients on other hosts do."""
+        own = self._connections.own
+        port = NodeName.parse(own.name).port or DEFAULT_PORT
+        return any(endpoint.endswith(f":{port}") for endpoint in own.endpoints)
 
     def _out_of_reach_of_client(self) -> list[str]:
         connections = self._connections
@@ -148,4 +180,6 @@ class Stopping:
 
 def _has_named_its_peers(link: Link) -> bool:
     """Return whether the node has listed its peers. Any data from it proves that."""
-    return link.is_hidden or link.connection.received_bytes > 0 or link.connection.acked_bytes > 0
+    if link.is_hidden or link.connection.received_bytes > 0:
+        return True
+    return not link.account.peer.greets and link.connection.acked_bytes > 0

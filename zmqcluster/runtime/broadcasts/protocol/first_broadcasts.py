@@ -43,15 +43,11 @@ class FirstBroadcasts:
         size_bytes = ENTRY_BYTES + len(broadcast.content)
         scope_bytes = self._bytes_by_scope[broadcast.scope] + size_bytes
         if scope_bytes > SCOPE_BYTES_MAX or self._size_bytes + size_bytes > BYTES_MAX:
-            self.give_up(broadcast.scope)
+            self.incomplete_scopes.add(broadcast.scope)
             return
         self._kept.append(broadcast)
         self._bytes_by_scope[broadcast.scope] = scope_bytes
         self._size_bytes += size_bytes
-
-    def give_up(self, scope: str) -> None:
-        """A broadcast in ``scope`` cannot be kept."""
-        self.incomplete_scopes.add(scope)
 
     def is_complete(self, scope: str) -> bool:
         """Return whether all broadcasts that this node has made in ``scope`` are kept."""

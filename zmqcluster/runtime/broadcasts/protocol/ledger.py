@@ -112,6 +112,7 @@ class Account:
     doubt_ends_s: float = inf
     widened_scopes: set[str] = field(default_factory=set)  # this node wanted more of them, unheard
     foreign_gaps: set[str] = field(default_factory=set)  # the scopes of departures that it will not be told of
+    has_greeted: bool = False
     is_listening: bool = False  # it is hidden, and has asked for the broadcasts
 
     @property
@@ -182,19 +183,17 @@ class Ledger:
     def on_listening(self, node: str) -> None:
         self.up[node].is_listening = True
 
-    def _greet(self, account: Account, now_s: float) -> list[Effect]:
-        """Return all that begins a session."""
+    def _account_for_absence(self, account: Account, now_s: float) -> list[Effect]:
+        """Return what this node says of its own broadcasts at the start of a session."""
         node = account.peer.node
         missed_s = dict(self.latest_s)
         for scope, time_s in self._missed_s.pop(node, {}).items():
             missed_s[scope] = max(time_s, missed_s.get(scope, -inf))
-        effects: list[Effect] = []
-        if account.peer.greets:
-            effects.append(Tell(node, Greeting(_ms(now_s - self.started_s))))
         if not account.gets_broadcasts:
-            return effects + [self._total(account, scope) for scope in missed_s]
+            return [self._total(account, scope) for scope in missed_s]
         if account.lost_s == -inf:
-            return effects + self._begin_first_session(account, missed_s, now_s)
+            return self._begin_first_session(account, missed_s, now_s)
+        effects = []
         for scope in sorted({*missed_s, *account.sent, *account.foreign_gaps}):
             has_gap = scope in account.foreign_gaps or missed_s.get(scope, -inf) >= account.lost_s
             effects.append(self._total(account, scope, has_gap=has_gap))
@@ -212,9 +211,13 @@ class Ledger:
         sends: list[SendKept] = []
         withheld_s: dict[str, float] = {}
         for kept in self.first.meant_for(node):
+            if account.peer.is_hidden and kept.only_to is not None:
+                continue  # it may have got that in this session already
             # A node that will not report the gap gets nothing from before it.
             needed_s = max(now_s - kept.time_s, gaps_s.get(kept.scope, 0.0))
-            if account.peer.greets or now_s - account.started_s >= needed_s:
+            # A flood is not sent in vain to a node that seems too young. If it is not, it reports the gap anyway.
+            is_left_to_peer = account.peer.greets and kept.scope not in gaps_s
+            if is_left_to_peer or now_s - account.started_s >= needed_s:
                 sends.append(SendKept(node, kept, _ms(needed_s)))
             else:  # if the estimate of its start is wrong, the peer reports this
                 withheld_s[kept.scope] = uptime_to_report_s(uptime_s, needed_s)
@@ -253,7 +256,7 @@ class Ledger:
             account.widened_scopes |= {scope for scope, known_s in self._widened_s.items() if known_s >= account.lost_s}
         self.up[peer.node] = account
         self._departures.pop((peer.node, peer.incarnation), None)
-        return effects + self._greet(account, now_s)
+        return effects + self._account_for_absence(account, now_s)
 
     def on_goodbye(self, node: str, now_s: float) -> list[Effect]:
         account = self.up.pop(node)
@@ -324,6 +327,10 @@ class Ledger:
         """Tell a peer of the publishers that have departed while it was running, and not connected to this node."""
         account = self.up[node]
         account.started_s = now_s - greeting.uptime_ms / 1000
+        account.has_greeted = True
+        if greeting.is_listening and not account.gets_broadcasts:
+            account.is_listening = True
+            return self._begin_first_session(account, self.latest_s, now_s)
         if not account.peer.is_meshed:
             return []
         return [
@@ -344,7 +351,8 @@ class Ledger:
             self._leave_to_account(account, notice.scopes)
             return []
         effects: list[Effect] = []
-        if account is not None or now_s - self.started_s >= uptime_to_report_s(now_s - started_s, now_s - ended_s):
+        has_met = account is not None and account.has_greeted  # a session may have come up on this side alone
+        if has_met or now_s - self.started_s >= uptime_to_report_s(now_s - started_s, now_s - ended_s):
             effects += _reports(notice.node, notice.scopes)
         news = Departure(notice.node, notice.incarnation, notice.scopes, started_s, ended_s, now_s, notice.is_final)
         return effects + self._spread(news)

@@ -11,7 +11,17 @@ from dataclasses import dataclass
 from zmqcluster.core import message
 from zmqcluster.protocol.replication.keys import Key
 
-__all__ = ["FIRST_USE", "Departed", "Dropped", "Greeting", "Listening", "Notice", "Total"]
+__all__ = [
+    "EVERYTHING", "FIRST_USE", "LISTED", "NOTHING", "Confirmed", "Departed", "Discarding", "Dropped", "Filter",
+    "Greeting", "Interest", "Listening", "Notice", "Total", "is_well_formed",
+]
+
+Filter = tuple[str, bool]  # a text, and whether it is a pattern instead of a topic
+
+# The extents of an interest: see own_interest.py.
+NOTHING = "nothing"
+LISTED = "listed"
+EVERYTHING = "everything"
 
 FIRST_USE = 2**62  # the ``uptime_ms`` of a Total that only names its scope: no node has run that long
 
@@ -49,9 +59,18 @@ class Total:
 @message(tag="broadcast.greeting")
 @dataclass(frozen=True, slots=True)
 class Greeting:
-    """The first envelope of a session. The sender has run for ``uptime_ms``."""
+    """The first envelope of a session. The sender has run for ``uptime_ms``.
+
+    Attributes:
+        scopes: it wants everything of these, and nothing else. None stands for all scopes.
+        clients: those that are connected to it. They are about to dial the receiver.
+        is_listening: it is hidden, and has subscribers already.
+    """
 
     uptime_ms: int
+    scopes: tuple[str, ...] | None
+    clients: tuple[str, ...]
+    is_listening: bool
 
 
 @message(tag="broadcast.departed")
@@ -67,4 +86,75 @@ class Departed:
     is_final: bool
 
 
-Notice = Listening | Dropped | Total | Greeting | Departed
+@message(tag="broadcast.interest")
+@dataclass(frozen=True, slots=True)
+class Interest:
+    """What the sender wants of ``scope`` from now on. The receiver answers with ``Confirmed``."""
+
+    scope: str
+    extent: str
+    added: tuple[Filter, ...]
+    removed: tuple[Filter, ...]
+
+
+@message(tag="broadcast.confirmed")
+@dataclass(frozen=True, slots=True)
+class Confirmed:
+    """An Interest is in effect.
+
+    ``skipped`` has the added filters for which a broadcast may not have been sent, each with how many milliseconds ago
+    the last one was. None stands for the whole scope.
+    """
+
+    scope: str
+    skipped: tuple[tuple[Filter | None, int], ...]
+
+
+@message(tag="broadcast.discarding")
+@dataclass(frozen=True, slots=True)
+class Discarding:
+    """Many broadcasts in a row have had no receiver on the sending node, so publishers need not wait for it."""
+
+
+Notice = Listening | Dropped | Total | Greeting | Departed | Interest | Confirmed | Discarding
+
+
+def is_well_formed(notice: object, *, greets: bool) -> bool:
+    """Return whether what a peer has sent is a notice that it may send, with fields of the right types."""
+    match notice:
+        case Listening() | Total(str(), int(), int()):
+            return True
+        case Dropped(str(), str() | bytes() | None, count):
+            return _is_count(count)
+        case _ if not greets:
+            return False
+        case Discarding():
+            return True
+        case Greeting(uptime_ms, tuple() | None as scopes, tuple(clients), bool()):
+            return _is_count(uptime_ms) and _are_texts(scopes or ()) and _are_texts(clients)
+        case Departed(str(), int(), tuple(scopes), started_ms, ended_ms, bool()):
+            return _are_texts(scopes) and _is_count(started_ms) and _is_count(ended_ms)
+        case Interest(str(), str(extent), tuple(added), tuple(removed)):
+            return extent in (NOTHING, LISTED, EVERYTHING) and all(map(_is_filter, added + removed))
+        case Confirmed(str(), tuple(skipped)):
+            return all(map(_is_skip, skipped))
+    return False
+
+
+def _is_count(value: object) -> bool:
+    return type(value) is int and 0 <= value < 2**53
+
+
+def _are_texts(values: tuple[object, ...]) -> bool:
+    return all(type(each) is str for each in values)
+
+
+def _is_filter(value: object) -> bool:
+    return type(value) is tuple and len(value) == 2 and type(value[0]) is str and type(value[1]) is bool
+
+
+def _is_skip(value: object) -> bool:
+    if type(value) is not tuple or len(value) != 2:
+        return False
+    wanted, ago_ms = value
+    return (wanted is None or _is_filter(wanted)) and _is_count(ago_ms)

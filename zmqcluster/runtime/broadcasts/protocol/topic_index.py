@@ -7,7 +7,7 @@ A topic is indexed at the first lookup after it was added, so a program whose pa
 
 from __future__ import annotations
 
-from zmqcluster.cluster.pubsub.protocol.patterns import ONE, REST
+from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST
 
 __all__ = ["TopicIndex"]
 

@@ -1,0 +1,329 @@
+"""Routing by interest: who is sent what, and what a subscription promises."""
+
+import asyncio
+import threading
+from collections import Counter
+from contextlib import AsyncExitStack
+from functools import partial
+
+import pytest
+
+import zmqcluster as zc
+from tests.support.broadcast_world import (
+    PADDING,
+    Bus,
+    as_hidden,
+    as_of_release_0_4,
+    bus,
+    groups,
+    list_only_nodes,
+    start_with,
+)
+from tests.support.slow_links import SlowLinks
+from zmqcluster.cluster.pubsub.topics import Topics
+from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.protocol import own_interest
+from zmqcluster.testing import Simulation
+
+routed = zc.PubSub("bus", routed=True)
+GAP = zc.Lagged("pubsub", "bus", "t", 0)
+
+
+class RoutedBus(Bus):
+    parts = (routed, groups)
+
+    async def program(self):
+        await zc.Supervisor.start_link(self.parts)
+        await zc.forever()
+
+    def start_publishing(self, name="a"):
+        """The first broadcast of a scope goes to all nodes that run it, because it asks them for their filters."""
+        self.cluster.at(name, lambda: bus.broadcast("hello", None))
+        self.cluster.run_ms(500)
+
+    def gets(self, name, topic="t", publisher="a"):
+        self.links.sent_bytes.clear()
+        self.publish(publisher, topic, PADDING)
+        self.cluster.run_ms(300)
+        return self.links.sent_bytes[name] > len(PADDING)
+
+    def listen(self, name, topic="t"):
+        """Return the seconds until the block was entered."""
+        entered_s = []
+
+        async def listener():
+            async with bus.listen(topic) as messages:
+                entered_s.append(self.cluster.loop.time())
+                async for message in messages:
+                    self.got[name].append(message[0] if type(message) is tuple else message)
+
+        began_s = self.cluster.loop.time()
+        self.listener = self.cluster.spawn(name, listener)
+        self.cluster.eventually(lambda: entered_s, 2_000, step_ms=1)
+        return entered_s[0] - began_s
+
+
+@pytest.fixture
+def world(monkeypatch):
+    with Simulation(1, ["a", "b", "c"], clients=["web", "ui"], timing=zc.Timing.lan()) as cluster:
+        yield RoutedBus(cluster, SlowLinks(monkeypatch))
+
+
+@pytest.fixture
+def notices(monkeypatch):
+    """Counts the notices, by their class and the short name of their receiver."""
+    counts, notify = Counter(), Link.notify
+
+    def count(link, notice, *rest):
+        counts[type(notice).__name__, link.node.partition("@")[0]] += 1
+        notify(link, notice, *rest)
+
+    monkeypatch.setattr(Link, "notify", count)
+    return counts
+
+
+# --- traffic
+
+
+@pytest.mark.parametrize("nodes_count", [8, 64])
+def test_bytes_for_one_subscriber_do_not_depend_on_the_bystanders(nodes_count, monkeypatch):
+    names = [f"n{number}" for number in range(nodes_count)]
+    with Simulation(1, names, timing=zc.Timing.lan()) as cluster:
+        world = RoutedBus(cluster, SlowLinks(monkeypatch))
+        world.parts = (routed,)
+        world.start(*names)
+        for name in names[1:]:
+            world.listen(name, "t" if name == "n1" else "other")
+        world.start_publishing("n0")
+        world.links.sent_bytes.clear()
+        for _ in range(1_000):
+            world.publish("n0", padding=bytes(10_000))
+        cluster.eventually(lambda: len(world.got["n1"]) == 1_000, 1_000)
+        assert world.links.sent_bytes.total() <= 1.1 * 1_000 * 10_000
+
+
+@pytest.mark.parametrize("topic", ["t", "group"])
+def test_node_without_the_scope_gets_nothing_even_if_it_blocks_before_the_first_broadcast(world, topic):
+    world.cluster.start("c")
+    world.parts = (bus, groups)
+    world.start("a", "b")
+    world.cluster.block("c")
+    assert not world.gets("c", topic)
+    assert world.gets("b", topic) == (topic == "t")
+
+
+def test_relay_carries_only_what_the_other_client_wants(world, monkeypatch):
+    list_only_nodes(monkeypatch)
+    world.start("a", "web", "ui", subscribers=["ui"])
+    world.start_publishing("web")
+    assert world.gets("a", "t", "web")
+    assert not world.gets("a", "other", "web") and not world.gets("ui", "other", "web")
+    assert world.got["ui"] == [0]
+
+
+def test_hidden_node_gets_only_its_topics(world, monkeypatch):
+    world.start("a")
+    world.start_publishing()
+    start_with(world, "c", monkeypatch, as_hidden)
+    world.listen("c")
+    assert world.gets("c") and not world.gets("c", "other")
+
+
+def test_topic_beside_a_flood_stays_fresh_behind_a_slow_link(world):
+    sent_s = []
+
+    async def robot():
+        for number in range(150):
+            bus.broadcast("video", bytes(640 * 480 * 3))
+            bus.broadcast("t", (number,))
+            sent_s.append(world.cluster.loop.time())
+            await asyncio.sleep(1 / 30)
+
+    world.start("a", "b", subscribers="b")
+    world.start_publishing()
+    world.links.bytes_per_s["b"] = 10e6 / 8
+    world.cluster.run_on("a", robot, 6_000)
+    assert max(got - sent for got, sent in zip(world.times_s["b"], sent_s, strict=True)) <= 0.1
+
+
+def test_traffic_ends_some_seconds_after_the_last_subscriber(world):
+    world.start("a", "b")
+    world.start_publishing()
+    listeners = [(world.listen("b"), world.listener)[1] for _ in range(2)]
+    for is_last, pid in enumerate(listeners):
+        world.cluster.at("b", lambda pid=pid: zc.exit(pid, zc.Shutdown()))
+        world.cluster.run_ms(4_000)
+        assert world.gets("b") != is_last
+
+
+def test_changes_of_other_topics_leave_a_route_cached_and_go_only_to_publishers(world, notices, monkeypatch):
+    async def churn():
+        for number in range(1_000):
+            bus.subscribe(f"user.{number}")
+            bus.subscribe(pattern=f"room.{number}.*")
+            await asyncio.sleep(0.001)
+
+    world.start("a", "b", "c", subscribers="b")
+    world.start_publishing()
+    world.publish()
+    monkeypatch.setattr(Topics, "choose_links", lambda *_: pytest.fail("the route was chosen again"))
+    notices.clear()
+    world.cluster.run_on("b", churn)
+    world.cluster.run_ms(4_000)
+    assert world.gets("b")
+    assert notices["Interest", "a"] > 0 and notices["Interest", "c"] == 0
+
+
+@pytest.mark.parametrize("excess", [["x" * 5_000], [f"user.{number}" for number in range(200)]], ids=["long", "many"])
+def test_filters_above_their_bound_ask_for_everything_until_they_end(world, excess, monkeypatch):
+    async def greedy():
+        for topic in excess:
+            bus.subscribe(topic)
+        await asyncio.sleep(1)
+
+    monkeypatch.setattr(own_interest, "FILTERS_BYTES_MAX", 10_000)
+    world.start("a", "b", subscribers="b")
+    world.start_publishing()
+    world.cluster.spawn("b", greedy)
+    world.publish(topic="other")
+    world.cluster.run_ms(100)
+    assert world.gets("b", "other")
+    world.cluster.run_ms(5_000)
+    assert world.gets("b") and not world.gets("b", "other")
+    assert world.lagged("b") == []
+
+
+def test_busy_node_that_only_discards_neither_slows_a_publisher_nor_fails_it(world):
+    world.parts = (bus,)
+    world.start("a", "b")
+    world.links.bytes_per_s["b"] = 1e6
+    world.cluster.run_on("a", lambda: world.burst(size=300, pause_s=0.005), 1_800)
+    for _ in range(500):
+        world.publish(padding=PADDING)
+        world.cluster.run_ms(5)
+
+
+def test_message_that_nobody_wants_must_still_be_encodable(world):
+    world.cluster.start("b")
+    world.start("a")
+    with pytest.raises(zc.EncodeError):
+        world.publish(padding=threading.Lock())
+
+
+# --- when a subscription takes effect
+
+
+@pytest.mark.parametrize("has_published", [False, True])
+def test_each_broadcast_after_the_entry_of_listen_arrives(world, has_published):
+    world.start("a", "b")
+    world.cluster.weather(latency_ms=(50, 50))
+    if has_published:
+        world.start_publishing()
+    assert world.listen("b") == pytest.approx(0.1 * has_published, abs=0.01)
+    world.publish()
+    world.cluster.run_ms(200)
+    assert world.got["b"] == [0]
+    assert world.listen("b") < 0.01
+
+
+def test_plain_pubsub_that_starts_late_subscribes_at_once(world):
+    async def late():
+        await bus.start_link()
+        bus.subscribe("t")
+        world.got["ready"].append(True)
+        world.got["b"].append((await zc.receive())[0])
+
+    world.cluster.start("b")
+    world.start("a")
+    world.cluster.weather(latency_ms=(50, 50))
+    world.cluster.spawn("b", late)
+    world.cluster.eventually(lambda: world.got["ready"], 200, step_ms=1)
+    world.publish()
+    world.cluster.run_ms(200)
+    assert world.got["b"] == [0]
+
+
+def test_ten_thousand_listeners_enter_within_a_few_round_trips(world):
+    async def enter_all():
+        async with AsyncExitStack() as stack:
+            began_s = world.cluster.loop.time()
+            await asyncio.gather(*(stack.enter_async_context(bus.listen(f"user.{each}")) for each in range(10_000)))
+            return world.cluster.loop.time() - began_s
+
+    world.start("a", "b")
+    world.start_publishing()
+    world.cluster.weather(latency_ms=(10, 10))
+    assert 0.02 <= world.cluster.run_on("b", enter_all) < 4 * 0.02
+
+
+@pytest.mark.parametrize(("published", "expected"), [("t", [GAP, 1]), ("other", [1])])
+def test_plain_subscribe_gets_lagged_only_for_its_own_topic(world, published, expected):
+    world.start("a", "b")
+    world.start_publishing()
+    world.cluster.weather(latency_ms=(400, 400))
+    world.cluster.spawn("a", publish_after, world, 0.1, published)
+    world.subscribe("b")
+    world.publish()
+    world.cluster.run_ms(1_000)
+    assert world.got["b"] == expected
+
+
+async def publish_after(world, delay_s, topic):
+    await asyncio.sleep(delay_s)
+    bus.broadcast(topic, (next(world.numbers),))
+
+
+def test_blocked_publisher_delays_one_entry_by_a_second_and_reports_what_it_skips(world):
+    world.start("a", "b")
+    world.start_publishing()
+    world.cluster.block("a")
+    assert world.listen("b", "other") == pytest.approx(1, abs=0.01)
+    assert world.listen("b") < 0.01
+    world.cluster.resume("a")
+    world.publish()
+    world.cluster.run_ms(100)
+    world.publish()
+    world.cluster.run_ms(100)
+    assert world.got["b"] == [GAP, 1]
+
+
+def test_subscription_in_a_cut_that_nobody_has_noticed_gets_lagged(world):
+    world.start("a", "b")
+    world.start_publishing()
+    world.cluster.cut("a", "b")
+    world.listen("b")
+    world.publish()
+    world.cluster.run_ms(4_000)
+    world.cluster.heal()
+    world.cluster.run_ms(15_000)
+    assert world.got["b"] == [GAP]
+
+
+def test_direct_broadcast_follows_the_filters(world):
+    world.start("a", "b", subscribers="b")
+    world.start_publishing()
+    world.links.sent_bytes.clear()
+    for topic in ("other", "t"):
+        world.cluster.at("a", partial(bus.direct_broadcast, world.cluster.full_name("b"), topic, (0, PADDING)))
+    world.cluster.run_ms(100)
+    assert world.got["b"] == [0] and world.links.sent_bytes["b"] < 2 * len(PADDING)
+
+
+def test_pubsub_that_is_killed_routes_again_after_its_restart(world):
+    world.start("a", "b")
+    world.subscribe("b", "other")
+    world.start_publishing()
+    world.cluster.at("b", lambda: zc.exit(zc.whereis("zmqcluster.pubsub:bus"), zc.Kill()))
+    world.cluster.run_ms(100)
+    world.listen("b")
+    assert world.gets("b") and not world.gets("b", "other")
+
+
+def test_node_of_0_4_sends_and_gets_everything_and_is_named_once(world, monkeypatch, caplog):
+    world.parts = (bus,)
+    start_with(world, "a", monkeypatch, as_of_release_0_4)
+    world.parts = (routed,)
+    world.start("b")
+    assert world.listen("b") < 0.01
+    assert world.gets("b") and world.gets("b", "other") and world.gets("a", "other", "b")
+    assert world.got["b"] == [0] and caplog.text.count("runs release 0.4") == 1

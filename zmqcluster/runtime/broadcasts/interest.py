@@ -1,0 +1,205 @@
+"""Routing by interest: tells the peers what this node wants, and follows what they want.
+
+    receiver                                       publisher
+    a scope starts, or a topic is wanted ──Interest──> the routes that it affects become stale
+    ``listen`` is entered <──────────────Confirmed─── says when it last skipped such a broadcast
+
+protocol/own_interest.py defines the terms.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Iterable
+from math import inf
+
+from zmqcluster.core import Scheduler
+from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.protocol.notices import EVERYTHING, NOTHING, Confirmed, Filter, Greeting, Interest
+from zmqcluster.runtime.broadcasts.protocol.own_interest import Missed, OwnInterest
+from zmqcluster.runtime.broadcasts.publishing import Publishing
+
+__all__ = ["InterestDriver"]
+
+log = logging.getLogger("zmqcluster.node")
+
+CONFIRMATION_S_MAX = 1.0
+TICK_S = 0.5  # while filters linger
+
+
+class InterestDriver:
+    """The interest of one node, and that of its peers."""
+
+    def __init__(self, scheduler: Scheduler, publishing: Publishing) -> None:
+        self._scheduler = scheduler
+        self._publishing = publishing
+        self._ledger = publishing.ledger
+        self._now_s = publishing.now_s
+        self._own = OwnInterest()
+        self._waiters: dict[str, dict[asyncio.Future[None], int]] = {}  # by scope, each with the number of its wish
+        self._is_flush_due = False
+        self._is_ticking = False
+        self._routed_scopes: set[str] = set()  # of which the log has not said that a node of 0.4 defeats them
+
+    # --- what this node wants
+
+    def start(self, scope: str, *, is_routed: bool = False) -> None:
+        self._own.start(scope, self._now_s(), is_routed=is_routed)
+        self._ledger.on_widened(scope, self._now_s())
+        self._flush()  # at once, so that it precedes what a replica sends
+        if is_routed:
+            self._routed_scopes.add(scope)
+            for link in self._publishing.links.values():
+                self.warn_if_unrouted(link)
+
+    def stop(self, scope: str) -> None:
+        self._own.stop(scope)
+        self._routed_scopes.discard(scope)
+        self._flush_soon()
+
+    def want(self, scope: str, wanted: Filter) -> None:
+        now_s = self._now_s()
+        if self._own.want(scope, wanted, now_s):
+            self._ledger.on_widened(scope, now_s)
+            self._flush_soon()
+
+    def release(self, scope: str, wanted: Filter) -> None:
+        self._own.release(scope, wanted, self._now_s())
+        if not self._is_ticking:
+            self._tick()
+
+    async def take_effect(self, scope: str, wanted: Filter | None = None) -> None:
+        """Wait until all peers send the broadcasts of a filter, or of the scope. One that is late causes ``Lagged``."""
+        number = self._own.number_of(scope, wanted)
+        if number <= self._own.number_in_effect(scope):
+            return
+        waiter = self._scheduler.loop.create_future()
+        waiters = self._waiters.setdefault(scope, {})
+        waiters[waiter] = number
+        timer = self._scheduler.loop.call_later(CONFIRMATION_S_MAX, self._give_up, scope, number, waiter)
+        try:
+            await waiter
+        finally:
+            timer.cancel()
+            del waiters[waiter]
+            if not waiters:
+                del self._waiters[scope]
+
+    def _give_up(self, scope: str, number: int, waiter: asyncio.Future[None]) -> None:
+        if not waiter.done():
+            waiter.set_result(None)
+            self._own.give_up(scope, number)
+            self._flush_soon()
+
+    def _tick(self) -> None:
+        self._own.on_tick(self._now_s())
+        self._flush_soon()
+        self._is_ticking = self._own.has_lingering
+        if self._is_ticking:
+            self._scheduler.loop.call_later(TICK_S, self._tick, context=self._scheduler.context.copy())
+
+    def _flush_soon(self) -> None:
+        """The changes of one iteration of the loop travel together."""
+        if not self._is_flush_due and not self._scheduler.loop.is_closed():
+            self._is_flush_due = True
+            self._scheduler.loop.call_soon(self._flush, context=self._scheduler.context.copy())
+
+    def _flush(self) -> None:
+        self._is_flush_due = False
+        for node, notice in self._own.flush(self._now_s()):
+            link = self._publishing.links.get(node)
+            if link is not None:  # an earlier notice may have found the connection broken
+                link.notify(notice)
+        for scope, waiters in self._waiters.items():
+            in_effect = self._own.number_in_effect(scope)
+            for waiter, number in waiters.items():
+                if number <= in_effect and not waiter.done():
+                    waiter.set_result(None)
+
+    # --- the answers of the peers
+
+    def on_up(self, node: str, *, is_hidden: bool) -> tuple[str, ...] | None:
+        """Begin a session with a node that greets. Return the scopes for the greeting of this one."""
+        return self._own.on_up(node, is_hidden=is_hidden)
+
+    def on_publishes(self, link: Link, scope: str) -> None:
+        if link.account.peer.greets:
+            self._own.on_publishes(link.node, scope)
+            self._flush_soon()
+
+    def on_confirmed(self, link: Link, confirmed: Confirmed) -> None:
+        self._report(self._own.on_confirmed(link.node, confirmed, self._now_s()))
+        self._flush_soon()
+
+    def on_down(self, link: Link, *, has_left: bool) -> None:
+        """The peer may have skipped what it has not confirmed. If it is lost, it may still do so."""
+        if not link.account.peer.greets:
+            return
+        unconfirmed = self._own.on_down(link.node)
+        if has_left:
+            self._report(each for each in unconfirmed if each.scope in link.account.received)
+        else:
+            for scope in {each.scope for each in unconfirmed}:
+                self._ledger.on_widened(scope, self._now_s())
+        self._flush_soon()
+
+    def _report(self, missed: Iterable[Missed]) -> None:
+        for scope, wanted in missed:
+            routes = self._scheduler.routes.get(scope)
+            if routes is not None:
+                self._scheduler.context.copy().run(routes.report_skipped, wanted)
+
+    def warn_if_unrouted(self, link: Link) -> None:
+        if link.account.peer.greets or link.is_hidden:
+            return
+        for scope in sorted(self._routed_scopes):
+            text = "%s: %s runs release 0.4, so it sends all of its broadcasts in %r, whether they are wanted or not"
+            log.warning(text, self._scheduler.node, link.node, scope.partition(":")[2])
+        self._routed_scopes.clear()
+
+    # --- what the peers want
+
+    def on_greeting(self, link: Link, greeting: Greeting) -> None:
+        link.interest.on_greeting(greeting.scopes)
+        link.on_narrowed(self._now_s())
+        self._publishing.on_links_changed()
+
+    def on_interest(self, link: Link, interest: Interest) -> None:
+        """Apply a change of a peer's interest, and confirm it before any broadcast that it asks for."""
+        scope = interest.scope
+        now_s = self._now_s()
+        before = link.interest.extent_of(scope)
+        link.interest.on_interest(interest, now_s)
+        widened: Iterable[Filter | None] = ()
+        if before != EVERYTHING:
+            widened = (None,) if interest.extent == EVERYTHING else interest.added
+        skipped = []
+        for wanted in widened:
+            skipped_s = self._skipped_s(link, scope, wanted)
+            if skipped_s > -inf:
+                skipped.append((wanted, int((now_s - skipped_s) * 1000)))
+        link.notify(Confirmed(scope, tuple(skipped)))
+        if interest.removed or before == EVERYTHING or interest.extent == NOTHING:
+            link.on_narrowed(now_s)
+        routes = self._scheduler.routes.get(scope)
+        if interest.extent != before:
+            self._publishing.on_links_changed()
+        elif routes is not None:
+            for changed in (*interest.added, *interest.removed):
+                routes.on_peer_filter_changed(changed)
+
+    def _skipped_s(self, link: Link, scope: str, wanted: Filter | None) -> float:
+        """Return when a broadcast that the peer now wants was last not sent to it. The result is never too early."""
+        routes = self._scheduler.routes.get(scope)
+        if routes is None or wanted is None:
+            published_s = {None: self._ledger.latest_s.get(scope, -inf)}
+        else:
+            published_s = routes.latest_broadcasts(wanted)
+        latest_s = link.skipped_directly_s.get(scope, -inf)
+        for topic, time_s in published_s.items():
+            skipped_s = time_s if topic is None else min(time_s, link.interest.wanted_since_s(scope, topic))
+            if wanted is not None:
+                link.report_behind_unwanted(scope, topic, skipped_s)
+            latest_s = max(latest_s, skipped_s)
+        return latest_s

@@ -1,0 +1,323 @@
+"""The interest of this node: which broadcasts it wants, and how much of that each peer has confirmed.
+
+A *filter* is a topic or a pattern. Of each scope, a peer is told one of three *extents*:
+
+    NOTHING      the scope does not run here
+    LISTED       the scope is routed, and the peer publishes in it: it gets the filters, and each change of them
+    EVERYTHING   in all other cases, and while the filters exceed their bound
+
+A node narrows its interest freely, and waits when it widens it. The start of a scope and each new filter is a *wish*,
+with a number. It is in effect once all peers have confirmed that number. A confirmation also says when the peer last
+skipped something that the wish asks for. If that was after the wish, its subscribers have missed a broadcast.
+
+Invariant: a peer has at most one unconfirmed update of a scope. Later changes are merged while they wait, so a blocked
+peer costs no more memory than the filters themselves.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from math import inf
+from typing import NamedTuple
+
+from zmqcluster.runtime.broadcasts.protocol.notices import EVERYTHING, LISTED, NOTHING, Confirmed, Filter, Interest
+
+__all__ = ["Missed", "OwnInterest"]
+
+LINGER_S = 3.0  # a filter is withdrawn this late, because its topic is often wanted again, as after a page's reload
+FILTERS_BYTES_MAX = 32 * 1024 * 1024  # of one scope
+FILTER_BYTES = 100  # the memory of a filter, without its text
+FILTER_LENGTH_MAX = 4_000  # a longer one exceeds the bound by itself
+NOTICE_BYTES_MAX = 24_000  # by the measure of ``filter_bytes``: in UTF-8 that is never sent in parts
+GREETED_SCOPES_MAX = 256  # with more, a greeting names none, so the peer sends the broadcasts of all scopes
+
+
+def filter_bytes(wanted: Filter) -> int:
+    text, _ = wanted
+    if len(text) > FILTER_LENGTH_MAX:
+        return FILTERS_BYTES_MAX + 1
+    return FILTER_BYTES + len(text)
+
+
+class Wish(NamedTuple):
+    number: int
+    time_s: float
+
+
+class Missed(NamedTuple):
+    """The subscribers of a filter may have missed a broadcast. None stands for all subscribers of the scope."""
+
+    scope: str
+    wanted: Filter | None
+
+
+class Unconfirmed(NamedTuple):
+    """A notice that is on its way."""
+
+    notice: Interest
+    extent_before: str
+    number: float  # the wishes up to this are in effect after it
+
+
+@dataclass(slots=True)
+class Told:
+    """What one peer has been told of one scope."""
+
+    extent: str
+    confirmed: float  # the number of the last wish that is in effect there; infinite while it sends everything
+    changed: dict[Filter, None] = field(default_factory=dict)  # since the last update, if the extent is LISTED
+    unconfirmed: deque[Unconfirmed] = field(default_factory=deque)
+    updated_s: float = inf
+    overlapped_s: float = inf  # when a narrowing was sent that was still unconfirmed at the wishes now on their way
+
+
+@dataclass(slots=True)
+class Scope:
+    start: Wish
+    is_routed: bool
+    told: dict[str, Told]  # by peer
+    is_running: bool = True
+    filters: dict[Filter, Wish] = field(default_factory=dict)
+    size_bytes: int = 0
+    is_overflowing: bool = False
+
+
+@dataclass(slots=True)
+class PeerRecord:
+    is_hidden: bool
+    default_extent: str  # of the scopes that it has not been told of
+    published_scopes: set[str] = field(default_factory=set)
+    is_overdue: bool = False  # it has not confirmed in time, and is not waited for until it does
+
+
+class OwnInterest:
+    """The interest of one node. After each input, the driver sends the notices of ``flush``."""
+
+    def __init__(self) -> None:
+        self._scopes: dict[str, Scope] = {}
+        self._peers: dict[str, PeerRecord] = {}
+        self._number = 0
+        self._lingering: dict[tuple[str, Filter], float] = {}  # until when, the earliest first
+        self._changed_scopes: dict[str, None] = {}
+
+    # --- scopes and filters
+
+    def start(self, name: str, now_s: float, *, is_routed: bool) -> None:
+        self.stop(name)
+        if name in self._scopes:  # its peers have yet to confirm a stop
+            told = self._scopes[name].told
+        else:
+            told = {node: _told(peer.default_extent) for node, peer in self._peers.items()}
+        self._scopes[name] = Scope(self._wish(now_s), is_routed, told)
+        self._changed_scopes[name] = None
+
+    def stop(self, name: str) -> None:
+        scope = self._scopes.get(name)
+        if scope is None:
+            return
+        for each in list(scope.filters):
+            self._withdraw(name, each)
+        scope.is_running = False
+        self._changed_scopes[name] = None
+
+    def want(self, name: str, wanted: Filter, now_s: float) -> bool:
+        """A filter of a routed scope has subscribers. Return whether that widens the interest."""
+        scope = self._scopes[name]
+        self._lingering.pop((name, wanted), None)
+        if wanted in scope.filters:
+            return False
+        scope.filters[wanted] = self._wish(now_s)
+        self._on_filter_changed(name, wanted, filter_bytes(wanted))
+        return True
+
+    def release(self, name: str, wanted: Filter, now_s: float) -> None:
+        """A filter has lost its last subscriber."""
+        if wanted in self._scopes[name].filters:
+            self._lingering.setdefault((name, wanted), now_s + LINGER_S)
+
+    @property
+    def has_lingering(self) -> bool:
+        return bool(self._lingering)
+
+    def on_tick(self, now_s: float) -> None:
+        for name, wanted in [each for each, until_s in self._lingering.items() if until_s <= now_s]:
+            self._withdraw(name, wanted)
+
+    def _wish(self, now_s: float) -> Wish:
+        self._number += 1
+        return Wish(self._number, now_s)
+
+    def _withdraw(self, name: str, wanted: Filter) -> None:
+        self._lingering.pop((name, wanted), None)
+        del self._scopes[name].filters[wanted]
+        self._on_filter_changed(name, wanted, -filter_bytes(wanted))
+
+    def _on_filter_changed(self, name: str, wanted: Filter, added_bytes: int) -> None:
+        scope = self._scopes[name]
+        scope.size_bytes += added_bytes
+        limit_bytes = FILTERS_BYTES_MAX // 2 if scope.is_overflowing else FILTERS_BYTES_MAX
+        scope.is_overflowing = scope.size_bytes > limit_bytes
+        for told in scope.told.values():
+            if wanted in told.changed:  # two changes cancel each other
+                del told.changed[wanted]
+            elif told.extent == LISTED:
+                told.changed[wanted] = None
+        self._changed_scopes[name] = None
+
+    # --- peers
+
+    def on_up(self, node: str, *, is_hidden: bool) -> tuple[str, ...] | None:
+        """Begin a session, and return the scopes that its greeting names."""
+        running = tuple(name for name, scope in self._scopes.items() if scope.is_running)
+        are_named = len(running) <= GREETED_SCOPES_MAX
+        peer = self._peers[node] = PeerRecord(is_hidden, NOTHING if are_named else EVERYTHING)
+        for scope in self._scopes.values():
+            scope.told[node] = _told(EVERYTHING if scope.is_running else peer.default_extent)
+        return running if are_named else None
+
+    def on_publishes(self, node: str, name: str) -> None:
+        self._peers[node].published_scopes.add(name)
+        if name in self._scopes:
+            self._changed_scopes[name] = None
+
+    def on_down(self, node: str) -> list[Missed]:
+        """End a session, and return the wishes that the peer has not confirmed."""
+        del self._peers[node]
+        missed = []
+        for name, scope in self._scopes.items():
+            missed += _wishes_between(name, scope, scope.told.pop(node).confirmed, inf)
+            self._changed_scopes[name] = None
+        return missed
+
+    # --- updates
+
+    def flush(self, now_s: float) -> list[tuple[str, Interest]]:
+        """Return the notices to send now, each with its peer."""
+        notices = []
+        for name in self._changed_scopes:
+            scope = self._scopes[name]
+            for node, told in scope.told.items():
+                if not told.unconfirmed:
+                    self._update(name, told, self._extent_for(name, self._peers[node]))
+                    told.updated_s = now_s
+                    notices += [(node, each.notice) for each in told.unconfirmed]
+            if not scope.is_running and not any(told.unconfirmed for told in scope.told.values()):
+                del self._scopes[name]
+        self._changed_scopes.clear()
+        return notices
+
+    def _extent_for(self, name: str, peer: PeerRecord) -> str:
+        scope = self._scopes[name]
+        if not scope.is_running:
+            return peer.default_extent
+        if scope.is_routed and not scope.is_overflowing and name in peer.published_scopes:
+            return LISTED
+        return EVERYTHING
+
+    def _update(self, name: str, told: Told, extent: str) -> None:
+        filters = self._scopes[name].filters
+        before = told.extent
+        changed: Iterable[Filter] = ()
+        if extent == LISTED:
+            changed = told.changed if before == LISTED else filters
+        number = inf if extent == EVERYTHING else self._number
+        told.extent = extent
+        told.changed = {}
+        if extent == before and not changed:
+            told.confirmed = number
+            return
+        told.confirmed = min(told.confirmed, number)
+        *earlier_parts, last_part = _parts(changed)
+        for part in earlier_parts:  # a peer that sends everything continues until it has all filters
+            notice = _notice(name, EVERYTHING if before == EVERYTHING else LISTED, part, filters)
+            told.unconfirmed.append(Unconfirmed(notice, before, told.confirmed))
+        told.unconfirmed.append(Unconfirmed(_notice(name, extent, last_part, filters), before, number))
+
+    def on_confirmed(self, node: str, confirmed: Confirmed, now_s: float) -> list[Missed]:
+        """Handle the answer to the oldest unconfirmed notice of a scope."""
+        name = confirmed.scope
+        scope = self._scopes.get(name)
+        if scope is None or not scope.told[node].unconfirmed:
+            return []
+        told = scope.told[node]
+        sent = told.unconfirmed.popleft()
+        missed = []
+        for wanted, ago_ms in confirmed.skipped:
+            skipped_s = now_s - ago_ms / 1000  # never too early, because the answer has taken some time
+            if skipped_s >= told.overlapped_s:
+                skipped_s = now_s  # a new subscriber may have got an older broadcast, which was still on its way
+            if wanted is None:
+                missed += _wishes_between(name, scope, told.confirmed, skipped_s)
+            elif wanted in scope.filters and scope.filters[wanted].time_s <= skipped_s:
+                missed.append(Missed(name, wanted))
+        told.confirmed = sent.number
+        if not told.unconfirmed:
+            has_narrowed = bool(sent.notice.removed) or sent.extent_before == EVERYTHING
+            told.overlapped_s = told.updated_s if has_narrowed and told.changed else inf
+        self._peers[node].is_overdue = False
+        self._changed_scopes[name] = None
+        return missed
+
+    # --- waiting
+
+    def number_of(self, name: str, wanted: Filter | None) -> int:
+        """Return the number of the wish for a filter, or else for the scope."""
+        scope = self._scopes.get(name)
+        if scope is None:
+            return 0
+        if wanted is None:
+            return scope.start.number
+        return scope.filters.get(wanted, scope.start).number
+
+    def number_in_effect(self, name: str) -> float:
+        """Return the number up to which nobody has to wait for the wishes of a scope."""
+        return min((told.confirmed for _, told in self._awaited(name)), default=inf)
+
+    def give_up(self, name: str, number: int) -> None:
+        """Stop waiting for the peers that have not confirmed a wish."""
+        for peer, told in self._awaited(name):
+            if told.confirmed < number:
+                peer.is_overdue = True
+
+    def _awaited(self, name: str) -> Iterator[tuple[PeerRecord, Told]]:
+        scope = self._scopes.get(name)
+        if scope is None:
+            return
+        for node, told in scope.told.items():
+            peer = self._peers[node]
+            is_tool = peer.is_hidden and name not in peer.published_scopes
+            if not peer.is_overdue and not is_tool:
+                yield peer, told
+
+
+def _told(extent: str) -> Told:
+    return Told(extent, inf if extent == EVERYTHING else 0)
+
+
+def _wishes_between(name: str, scope: Scope, after_number: float, until_s: float) -> list[Missed]:
+    if not scope.is_running or after_number == inf:
+        return []
+    wishes = scope.filters.items() if scope.is_routed else [(None, scope.start)]
+    return [Missed(name, wanted) for wanted, wish in wishes if wish.number > after_number and wish.time_s <= until_s]
+
+
+def _parts(filters: Iterable[Filter]) -> Iterator[list[Filter]]:
+    """Split ``filters`` into one or more parts that each fit into a notice."""
+    part: list[Filter] = []
+    size_bytes = 0
+    for each in filters:
+        if size_bytes > NOTICE_BYTES_MAX:
+            yield part
+            part = []
+            size_bytes = 0
+        part.append(each)
+        size_bytes += filter_bytes(each)
+    yield part
+
+
+def _notice(name: str, extent: str, changed: list[Filter], filters: dict[Filter, Wish]) -> Interest:
+    added = tuple(each for each in changed if each in filters)
+    removed = tuple(each for each in changed if each not in filters)
+    return Interest(name, extent, added, removed)

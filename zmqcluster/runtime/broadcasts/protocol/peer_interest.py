@@ -1,0 +1,91 @@
+"""The interest of one peer, as a publisher knows it. It ends with the session. See own_interest.py for the terms.
+
+A peer gets everything until it has said what it wants, so ignorance costs traffic, and never a message.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from math import inf
+
+from zmqcluster.runtime.broadcasts.protocol.notices import EVERYTHING, LISTED, NOTHING, Filter, Interest
+from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
+
+__all__ = ["PeerInterest"]
+
+
+@dataclass(slots=True)
+class Wanted:
+    """What the peer wants of one scope. Each time says since when nothing of that has been skipped."""
+
+    extent: str
+    everything_since_s: float = -inf
+    topics: dict[str, float] = field(default_factory=dict)
+    patterns: dict[str, float] = field(default_factory=dict)
+    index: PatternIndex = field(default_factory=PatternIndex)
+
+    def add(self, wanted: Filter, since_s: float) -> None:
+        text, is_pattern = wanted
+        if is_pattern:
+            self.patterns[text] = since_s
+            self.index.add(text)
+        else:
+            self.topics[text] = since_s
+
+    def remove(self, wanted: Filter) -> None:
+        text, is_pattern = wanted
+        if not is_pattern:
+            self.topics.pop(text, None)
+        elif self.patterns.pop(text, None) is not None:
+            self.index.remove(text)
+
+
+class PeerInterest:
+    def __init__(self) -> None:
+        self._default_extent = EVERYTHING
+        self._scopes: dict[str, Wanted] = {}
+
+    def on_greeting(self, scopes: Iterable[str] | None) -> None:
+        if scopes is not None:
+            self._default_extent = NOTHING
+            self._scopes = {scope: Wanted(EVERYTHING) for scope in scopes}
+
+    def on_interest(self, interest: Interest, now_s: float) -> None:
+        wanted = self._scopes.pop(interest.scope, None) or Wanted(self._default_extent)
+        if interest.extent == NOTHING:
+            return
+        if interest.extent == EVERYTHING and wanted.extent != EVERYTHING:
+            wanted = Wanted(EVERYTHING, everything_since_s=now_s)
+        since_s = wanted.everything_since_s if wanted.extent == EVERYTHING else now_s
+        for each in interest.removed:
+            wanted.remove(each)
+        for each in interest.added:
+            wanted.add(each, since_s)
+        wanted.extent = interest.extent
+        self._scopes[interest.scope] = wanted
+
+    def extent_of(self, scope: str) -> str:
+        wanted = self._scopes.get(scope)
+        if wanted is None:
+            return self._default_extent
+        return wanted.extent
+
+    def may_run(self, scope: str) -> bool:
+        return self.extent_of(scope) != NOTHING
+
+    def wants(self, scope: str, topic: str) -> bool:
+        return self.wanted_since_s(scope, topic) < inf
+
+    def wanted_since_s(self, scope: str, topic: str) -> float:
+        """Return since when the peer gets all broadcasts to ``topic``; infinite if it gets none."""
+        wanted = self._scopes.get(scope)
+        if wanted is None:
+            return -inf if self._default_extent == EVERYTHING else inf
+        if wanted.extent != LISTED:
+            return wanted.everything_since_s
+        since_s = wanted.topics.get(topic, inf)
+        if wanted.patterns:
+            for pattern in wanted.index.matching(topic):
+                since_s = min(since_s, wanted.patterns[pattern])
+        return since_s
