@@ -14,7 +14,17 @@ from zmqcluster.native.codec import split_parts
 from zmqcluster.native.declarations import find_by_tag
 from zmqcluster.native.shapes.library_shape import SECRET
 
-__all__ = ["CLASS", "KeyText", "has_member", "is_internal", "readable_state", "readable_value", "shown"]
+__all__ = [
+    "CLASS",
+    "HEADER_BYTES",
+    "KeyText",
+    "has_member",
+    "is_internal",
+    "open_extension",
+    "readable_state",
+    "readable_value",
+    "shown",
+]
 
 CLASS = "$class"
 HEADER_BYTES = {0xC7: 3, 0xC8: 4, 0xC9: 6}  # of extensions, with their type
@@ -56,7 +66,7 @@ def has_member(encoded: bytes) -> bool:
     """Whether a readable value is the member of an enum, or a tuple with one."""
     if encoded[0] not in HEADER_BYTES:
         return False
-    code, payload = _open(encoded)
+    code, payload = open_extension(encoded)
     if code == types.EXT_NOTED:
         return has_member(split_parts(b"\x93" + payload)[1])
     is_tuple = code in (types.EXT_TUPLE, types.EXT_MESSAGE)
@@ -80,7 +90,7 @@ def _parts(content: bytes, depth: int) -> list[Any]:
     return [_readable(part, depth + 1) for part in split_parts(content)]
 
 
-def _open(content: bytes) -> tuple[int, bytes]:
+def open_extension(content: bytes) -> tuple[int, bytes]:
     """Return type and payload of an extension."""
     if content[0] not in HEADER_BYTES:
         raise DecodeError(0, "not an extension")
@@ -88,7 +98,7 @@ def _open(content: bytes) -> tuple[int, bytes]:
 
 
 def _extension(content: bytes, depth: int) -> Any:
-    code, payload = _open(content)
+    code, payload = open_extension(content)
     if code == types.EXT_NOTED:
         _, inner, note = split_parts(b"\x93" + payload)
         return _noted(inner, _parts(note, depth), depth)
@@ -110,7 +120,7 @@ def _extension(content: bytes, depth: int) -> Any:
 
 
 def _noted(content: bytes, note: list[Any], depth: int) -> Any:
-    code, payload = _open(content)
+    code, payload = open_extension(content)
     if code != types.EXT_MESSAGE:
         return _readable(content, depth + 1) if not note else f"{decode(content)}[{note[0]}]"
     tag, *values = _parts(payload, depth)

@@ -7,7 +7,6 @@ type is not defined at run time may fit it, so it stays as it is, with a remark.
 
 from __future__ import annotations
 
-import dataclasses
 import json
 import sys
 from collections import Counter, abc, defaultdict
@@ -23,13 +22,24 @@ from zmqcluster.monitoring.hint import Hint, Undefined
 from zmqcluster.monitoring.masking import MASK
 from zmqcluster.monitoring.readable_state import CLASS
 from zmqcluster.monitoring.text_values import FORMS, from_repr, from_text
-from zmqcluster.native.annotations import annotations_of, scope_of
+from zmqcluster.native.annotations import Scope, annotations_of, scope_of
 from zmqcluster.native.declarations import find_by_tag
 from zmqcluster.native.message_types import MessageType
 from zmqcluster.native.shapes.library_shape import FACTORIES, library_shape
 from zmqcluster.native.shapes.model_shape import is_model
+from zmqcluster.native.shapes.record_fields import construct, has_fields, record_fields
 
-__all__ = ["Misfit", "Place", "converted", "field_hints", "first_that_fits", "parse_json"]
+__all__ = [
+    "Misfit",
+    "Number",
+    "Place",
+    "alias_of",
+    "converted",
+    "field_hints",
+    "first_that_fits",
+    "parse_json",
+    "required_keys",
+]
 
 # A text is tried as these after the other members of a union: "5" is how a Decimal is printed, and a date has no time.
 TRIED_LAST = (datetime, int, float, bool)
@@ -115,7 +125,7 @@ def _convert(value: Any, hint: Hint, place: Place) -> Any:
         return _instance(value, cls, "null", place)
     if hasattr(cls, "__required_keys__"):
         return _typed_dict(value, cls, arguments, place)
-    is_record = dataclasses.is_dataclass(cls) or is_model(cls) or (issubclass(cls, tuple) and hasattr(cls, "_fields"))
+    is_record = has_fields(cls) or is_model(cls) or (issubclass(cls, tuple) and hasattr(cls, "_fields"))
     is_library_class = library_shape(cls) is not None or cls.__module__.startswith("pydantic")
     if issubclass(cls, Enum) or is_record or is_library_class:
         is_real_for_complex = cls is complex and type(value) in (int, float, Number)
@@ -259,10 +269,15 @@ def _typed_dict(value: Any, cls: type[Any], arguments: list[Hint], place: Place)
     if not isinstance(value, dict):
         raise place.misfit("a JSON object", value)
     hints = field_hints(cls, arguments)
-    for name in sorted(cls.__required_keys__ - value.keys()):
-        if "NotRequired[" not in str(hints[name].annotation):  # Python overlooks it in an annotation that is text
-            raise Misfit(f"{place.path}.{name} is missing")
+    missing = required_keys(cls, hints) - value.keys()
+    if missing:
+        raise Misfit(f"{place.path}.{min(missing)} is missing")
     return {name: _convert(part, hints.get(name, Hint(Any)), place.at(f".{name}")) for name, part in value.items()}
+
+
+def required_keys(cls: type[Any], hints: dict[str, Hint]) -> set[str]:
+    """Return those of a TypedDict. Python overlooks ``NotRequired`` in an annotation that is text."""
+    return {name for name in cls.__required_keys__ if "NotRequired[" not in str(hints[name].annotation)}
 
 
 # --- classes
@@ -283,16 +298,11 @@ def _record(value: Any, cls: type[Any], arguments: list[Hint], place: Place) -> 
     given = {name: part for name, part in value.items() if name != CLASS}
     if is_model(cls):
         return _model(given, cls, place)
-    hints = field_hints(cls, arguments)
+    hints = {each.name: Hint(each.type or Any) for each in record_fields(cls)} | field_hints(cls, arguments)
     if unknown := given.keys() - hints.keys():
         raise Misfit(f"{place.path}: {cls.__name__} has no field {min(unknown)!r}")
     fields = {name: _convert(part, hints[name], place.at(f".{name}")) for name, part in given.items()}
-    derived = {each.name for each in dataclasses.fields(cls) if not each.init} if dataclasses.is_dataclass(cls) else ()
-    arguments_of_init = {name: part for name, part in fields.items() if name not in derived}
-    record = _made(lambda: cls(**arguments_of_init), place)
-    for name in fields.keys() & derived:
-        object.__setattr__(record, name, fields[name])
-    return record
+    return _made(partial(construct, cls, fields), place)
 
 
 def _named_class(value: dict[str, Any], base: type[Any]) -> type[Any] | None:
@@ -304,21 +314,21 @@ def _named_class(value: dict[str, Any], base: type[Any]) -> type[Any] | None:
     return found.cls if found is not None and base in found.cls.__mro__ else None
 
 
-def field_hints(cls: type[Any], arguments: list[Hint]) -> dict[str, Hint]:
+def field_hints(cls: type[Any], arguments: list[Hint], local: Scope | None = None) -> dict[str, Hint]:
     """Return the fields of a class and of its bases. ``arguments`` are the values of its type variables."""
-    scope = scope_of(cls, {cls.__name__: cls})
+    scope = scope_of(cls, {**(local or {}), cls.__name__: cls})
     variables = dict(zip(getattr(cls, "__parameters__", ()), arguments, strict=False))
     generic_bases = dict(Hint(each, scope, variables).split() for each in vars(cls).get("__orig_bases__", ()))
     hints: dict[str, Hint] = {}
     for base in reversed(cls.__bases__):
-        hints |= field_hints(base, generic_bases.get(base, []))
+        hints |= field_hints(base, generic_bases.get(base, []), local)
     annotations = dict.fromkeys(vars(cls).get("_fields", ()), Any) | annotations_of(cls)
     return hints | {name: Hint(annotation, scope, variables) for name, annotation in annotations.items()}
 
 
 def _model(given: dict[str, Any], cls: type[Any], place: Place) -> Any:
     """Fields are printed by their names in Python, and pydantic takes them by their aliases."""
-    aliases = {name: _alias_of(name, field, cls) for name, field in cls.model_fields.items()}
+    aliases = {name: alias_of(name, field, cls) for name, field in cls.model_fields.items()}
     names = {alias: name for name, alias in aliases.items()} | {name: name for name in aliases}
     takes_unknown = cls.model_config.get("extra") == "allow"
     fields = {}
@@ -336,7 +346,8 @@ def _model(given: dict[str, Any], cls: type[Any], place: Place) -> Any:
     return _made(partial(cls.model_validate, fields.get("root") if cls.__pydantic_root_model__ else fields), place)
 
 
-def _alias_of(name: str, field: Any, cls: type[Any]) -> str:
+def alias_of(name: str, field: Any, cls: type[Any]) -> str:
+    """Return the key under which a model takes a field."""
     choices = getattr(field.validation_alias, "choices", [field.validation_alias])
     takes_aliases = cls.model_config.get("validate_by_alias", True)
     return next((each for each in choices if takes_aliases and isinstance(each, str)), name)

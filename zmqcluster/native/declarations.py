@@ -7,21 +7,22 @@ class is ever built.
 A tag that no class has stands for the one declared class of the same name: that class has moved to another module.
 
 The fields of a class with ``@message`` declare classes too. These are kept apart and searched last, because what
-release 0.4.0 has saved depends on the others alone: which class has moved, and the fingerprints of steps.
+release 0.4.0 has saved depends on the others alone: which class has moved, and the fingerprints of steps. So are
+the classes that a Bus sends or expects.
 """
 
 from __future__ import annotations
 
 import sys
 import threading
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import suppress
 from datetime import date
-from typing import Any
+from typing import Any, TypeVar
 
 from zmqcluster.errors import EncodeError
 from zmqcluster.lazy_imports import import_all, import_common
-from zmqcluster.native.annotations import Scope
+from zmqcluster.native.annotations import Scope, local_names
 from zmqcluster.native.declared_classes import DeclaredClasses
 from zmqcluster.native.extension_types import TO_PAYLOAD
 from zmqcluster.native.message_types import (
@@ -37,11 +38,30 @@ from zmqcluster.native.shapes.library_shape import LibraryShape
 from zmqcluster.native.shapes.numpy_shapes import NUMPY_PREFIX
 from zmqcluster.native.wire_names import wire_name
 
-__all__ = ["check_field_class", "declare", "find_by_class", "find_by_name", "find_by_tag", "unknown_tag"]
+__all__ = [
+    "check_field_class",
+    "declare",
+    "declare_received",
+    "declaring_classes",
+    "find_by_class",
+    "find_by_name",
+    "find_by_tag",
+    "unknown_tag",
+]
+
+T = TypeVar("T")
 
 _lock = threading.RLock()
 _of_servers = DeclaredClasses(is_of_field=False)
 _of_messages = DeclaredClasses(is_of_field=True)
+_of_buses = DeclaredClasses(is_of_field=True)
+
+
+class _Mode(threading.local):
+    declares_classes = False
+
+
+_mode = _Mode()
 
 
 def declare(defined: Any, local: Scope | None = None, names: Container[str] | None = None) -> None:
@@ -55,6 +75,22 @@ def declare(defined: Any, local: Scope | None = None, names: Container[str] | No
         _of_servers.declare(defined, local or {}, names)
 
 
+def declare_received(cls: type[Any]) -> None:
+    """Declare a class that the type of a subscription names."""
+    with _lock:
+        _of_buses.declare_class(cls, local_names(cls))
+
+
+def declaring_classes(encode: Callable[[Any], T], value: object) -> T:
+    """Return ``encode(value)``, which declares each class that it meets."""
+    before = _mode.declares_classes
+    _mode.declares_classes = True
+    try:
+        return encode(value)
+    finally:
+        _mode.declares_classes = before
+
+
 def find_by_class(cls: type[Any]) -> MessageType | None:
     """Return the type of a class that the encoder has not met yet, if it is declared."""
     if cls.__module__ == "freezegun.api" and issubclass(cls, date):
@@ -66,6 +102,8 @@ def find_by_class(cls: type[Any]) -> MessageType | None:
         for classes in _in_order():
             if cls not in MESSAGE_TYPES:
                 classes.reaches(cls)
+        if _mode.declares_classes:
+            register_declared(cls, is_of_field=True)
     return MESSAGE_TYPES.get(cls)
 
 
@@ -123,6 +161,7 @@ def _in_order() -> Iterator[DeclaredClasses]:
     while UNREAD_MESSAGES:
         _of_messages.declare_fields(*UNREAD_MESSAGES.pop(0))
     yield _of_messages
+    yield _of_buses
 
 
 def _bytearray_parts(value: bytearray) -> Sequence[object]:

@@ -46,6 +46,11 @@ class DeclaredClasses:
         """Collect the annotations of a function or a class."""
         self._defined.append((defined, local, names))
 
+    def declare_class(self, cls: type[Any], local: Scope) -> None:
+        """Declare ``cls`` now, as if an annotation named it."""
+        self._add(cls, local)
+        self.read()
+
     def declare_fields(self, cls: type[Any], local: Scope) -> None:
         """Collect the annotations of the fields of ``cls``, also of the inherited ones."""
         for each in cls.__mro__:

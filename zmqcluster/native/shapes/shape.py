@@ -57,6 +57,7 @@ class Shape:
         names: of the fields that are sent by position.
     """
 
+    is_newer = False  # release 0.4.0 cannot encode this kind of class: see newer_types.py
     has_hooks = False  # whether the class has code that runs when a value is made
     derived_names: frozenset[str] = frozenset()  # attributes which that code may set
     # Not None: the codec reads and sets the fields itself, of a value whose __dict__ has this many entries (-1: none).

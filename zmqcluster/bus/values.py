@@ -1,0 +1,46 @@
+"""Values of a Bus: their payloads, and the decoder of a subscriber. All of it is thread-safe, and needs no node."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from zmqcluster.bus.converters import Mismatch, converter_for
+from zmqcluster.errors import DecodeError
+from zmqcluster.native.codec import decode, encode_noted
+from zmqcluster.native.declarations import declaring_classes
+from zmqcluster.native.notes import Undecoded
+
+__all__ = ["decoder_for", "encode_value"]
+
+
+def encode_value(value: object) -> bytes:
+    """Return the payload of a broadcast of ``value``, whose classes need no declaration. Raises EncodeError."""
+    return declaring_classes(encode_noted, value)[0]
+
+
+def decoder_for(kind: Any = None) -> Callable[[bytes], Any]:
+    """Declare the classes of the annotation ``kind``, and return a function that decodes a payload as such a value.
+
+    That function raises only DecodeError. Without ``kind``, a class that this program lacks has its plain form.
+
+    Raises:
+        ConfigError: ``kind`` is no type, or none that can be sent.
+    """
+    if kind is None:
+        kind = Any
+    convert = converter_for(kind).convert
+
+    def decode_payload(payload: bytes) -> Any:
+        try:
+            return convert(decode(payload))
+        except (DecodeError, Mismatch, RecursionError):
+            pass  # the codec chooses classes by their tags. The second attempt chooses them by the annotations
+        try:
+            return convert(Undecoded(bytes(payload)))
+        except Mismatch as mismatch:
+            raise DecodeError(0, f"value{mismatch}") from None
+        except RecursionError:
+            raise DecodeError(0, "it is nested too deeply") from None
+
+    return decode_payload
