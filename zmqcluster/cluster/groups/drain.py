@@ -8,6 +8,8 @@ Rules: members stay in their groups until they exit. Messages that arrive after 
 traffic does not prolong the stop. A group that nobody is known to pick from may have members that are busy for ever:
 of these only servers are waited for, and only for ``PATIENCE_S``. In a scope in which nobody has ever picked, no member
 is waited for, and the replies only for ``FIRST_PICK_S``.
+One member that stops while its node runs is drained likewise, but leaves its group first: a peer replies when it has
+seen that.
 Source: the drain of a subscription in NATS, which unsubscribes, waits for a round trip, and handles what is left.
 """
 
@@ -28,7 +30,7 @@ from zmqcluster.protocol.replication.keys import Key
 from zmqcluster.runtime.barrier import Barrier
 from zmqcluster.runtime.fairness import wait_until
 
-__all__ = ["MemberDrain", "reply_after_calls"]
+__all__ = ["MemberDrain", "reply_after_calls", "reply_after_leave"]
 
 log = logging.getLogger("zmqcluster.cluster")
 
@@ -50,6 +52,16 @@ async def reply_after_calls(caller: Call, peer: str, picked: list[Key]) -> None:
 
         await wait_until(are_sent, QUEUES_S_MAX)
     caller.reply(picked)
+
+
+async def reply_after_leave(caller: Call, core: Memberships, group: Key, member: Pid) -> None:
+    """Reply when this node no longer picks ``member``. The change may come by gossip, and so after the call."""
+
+    def has_left() -> bool:
+        return member not in core.view.get(group, {}).get(member.node, ())
+
+    await wait_until(has_left, PATIENCE_S)
+    await reply_after_calls(caller, member.node, [group])
 
 
 class MemberDrain:
@@ -78,6 +90,15 @@ class MemberDrain:
             else:
                 self._drained.set_result(None)
         return self._drained
+
+    async def finish_member(self, member: Pid, confirmations: dict[str, Call], limit_s: float) -> None:
+        """Wait until the peers have confirmed that ``member`` has left, and it has handled what they had sent."""
+        loop = self._scheduler.loop
+        deadline_s = loop.time() + limit_s
+        with Barrier(confirmations) as barrier:
+            await self._wait_for_peers(barrier, limit_s, str(member))
+        if await self._finish(member, deadline_s - loop.time()) is not None:
+            log.warning("groups %r: %s stops while it is still busy", self._scope, member)
 
     def _members(self, groups: set[Key] | None = None) -> dict[Pid, None]:
         """Return the members on this node of ``groups``, by default of all."""
@@ -108,15 +129,17 @@ class MemberDrain:
 
     async def _picked_groups(self, limit_s: float) -> set[Key]:
         """Announce the stop, and return the groups that anyone picks from, once the peers have confirmed it."""
-        picker = self._core.picker
         with Barrier(self._announce()) as barrier:
-            await barrier.wait(min(limit_s, FIRST_PICK_S))
-            if picker.is_used and barrier.missing:
-                await barrier.wait(max(0.0, min(limit_s, PATIENCE_S) - FIRST_PICK_S))
-                for peer in sorted(barrier.missing):
-                    text = "groups %r: %s has not confirmed that this node stops; its calls may fail"
-                    log.warning(text, self._scope, peer)
-        return set(picker.groups).union(*barrier.answers.values())
+            await self._wait_for_peers(barrier, limit_s, "this node")
+        return set(self._core.picker.groups).union(*barrier.answers.values())
+
+    async def _wait_for_peers(self, barrier: Barrier, limit_s: float, what_stops: str) -> None:
+        await barrier.wait(min(limit_s, FIRST_PICK_S))
+        if self._core.picker.is_used and barrier.missing:
+            await barrier.wait(max(0.0, min(limit_s, PATIENCE_S) - FIRST_PICK_S))
+            for peer in sorted(barrier.missing):
+                text = "groups %r: %s has not confirmed that %s stops; its calls may fail"
+                log.warning(text, self._scope, peer, what_stops)
 
     async def _finish(self, pid: Pid, limit_s: float) -> Pid | None:
         """Wait until a member has handled the messages that it has now; return it if it is late."""

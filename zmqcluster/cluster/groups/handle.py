@@ -23,22 +23,22 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any, cast
 
-from zmqcluster.cluster.groups.drain import MemberDrain, reply_after_calls
+from zmqcluster.cluster.groups.drain import MemberDrain, reply_after_calls, reply_after_leave
 from zmqcluster.cluster.groups.protocol.group_monitors import Joined, Left
 from zmqcluster.cluster.groups.protocol.memberships import Memberships
 from zmqcluster.cluster.groups.protocol.picker import DEFAULT_PROFILE, NodeProfile
 from zmqcluster.cluster.groups.routes import GroupRoutes
-from zmqcluster.cluster.map_replica import MapReplica, pause_writer
+from zmqcluster.cluster.map_replica import CatchUp, MapReplica, pause_writer
 from zmqcluster.cluster.replica import PeerMessage, notify_replica, replica_core, replica_name, running_replica
 from zmqcluster.cluster.replica_keys import GROUPS
 from zmqcluster.core import Call, NoReply, current_scheduler, get_node_local
 from zmqcluster.core import self as current_pid
-from zmqcluster.errors import ConfigError, NoMember
+from zmqcluster.errors import AlreadyStarted, ConfigError, NoMember
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.server.start import start_server
 from zmqcluster.protocol.effects import Effect, Emit, ReplicaJoined
-from zmqcluster.protocol.replication.keys import encode_key
+from zmqcluster.protocol.replication.keys import Key, encode_key
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.phase import phase_of
@@ -46,11 +46,12 @@ from zmqcluster.runtime.lifecycle.shutdown import DRAINS
 from zmqcluster.runtime.process import alias, is_alive, receive, unalias
 from zmqcluster.runtime.subscribers import Lagged, publish_locally
 
-__all__ = ["Groups", "GroupsServer"]
+__all__ = ["Groups", "GroupsServer", "drain_member", "pickable_members", "start_for_node"]
 
 log = logging.getLogger("zmqcluster.cluster")
 
 KIND = "zmqcluster.groups"  # before the colon in the local name of every replica
+LEAVING = "leaving"  # begins the call that announces the drain of one member
 
 Pids = Pid | Iterable[Pid]
 
@@ -73,11 +74,17 @@ class GroupsServer(MapReplica):
         is_picking = picker.profile_of(scheduler.node).is_picking
         picker.set_profile(scheduler.node, NodeProfile(labels, is_stopping, is_picking))
         self._missing_labels: set[str] = set()  # those that the log has named
-        drain = MemberDrain(name.partition(":")[2], self._memberships, self._announce_stop)
-        scheduler.node_local.setdefault(DRAINS, {})[name] = drain.begin
+        self._drain = MemberDrain(name.partition(":")[2], self._memberships, self._announce_stop)
+        scheduler.node_local.setdefault(DRAINS, {})[name] = self._drain.begin
 
     def handle_call(self, request: Any, caller: Call) -> Any:
-        """Take the profile of a peer that stops; see drain.py."""
+        """Take the profile of a peer that stops, or confirm that one member has left; see drain.py."""
+        match request:
+            case (str() as kind, str() | bytes() as group, Pid() as member) if kind == LEAVING:
+                if member in self._memberships.view.get(group, {}).get(member.node, ()):
+                    self.handle_info(CatchUp(member.node))
+                self._scheduler.spawn(reply_after_leave(caller, self._memberships, group, member))
+                return NoReply()
         if not isinstance(request, PeerMessage) or not isinstance(request.node, str):
             return super().handle_call(request, caller)
         self.handle_info(request)
@@ -121,12 +128,18 @@ class GroupsServer(MapReplica):
             text = "pick(near=%r) chooses among all members: this node did not start Groups(%r, labels=['%s=...'])"
             log.warning(text, near, self._name.partition(":")[2], near)
 
+    async def finish_member(self, group: Key, member: Pid, limit_s: float) -> None:
+        """Drain a member that has just left ``group``. It runs outside of this server."""
+        await self._drain.finish_member(member, self._call_peers((LEAVING, group, member)), limit_s)
+
     def _announce_stop(self) -> dict[str, Call]:
         """Mark this node as stopping, here and by a call to each peer; return these calls."""
         picker, me = self._memberships.picker, self._me.node
         profile = replace(picker.profile_of(me), is_stopping=True)
         picker.set_profile(me, profile)
-        request = PeerMessage(me, profile)
+        return self._call_peers(PeerMessage(me, profile))
+
+    def _call_peers(self, request: Any) -> dict[str, Call]:
         peers = self._node.nodes()
         return {peer: self._scheduler.call_internal((self._name, peer), request, None, None) for peer in peers}
 
@@ -329,6 +342,31 @@ class Groups:
         notify_replica(self._name)
         if core.has_slow_reader:
             pause_writer(self._name)
+
+
+async def start_for_node(groups: Groups) -> None:
+    """Start the replica unless it runs. It has no supervisor, and ends with the node."""
+    if get_node_local(groups._key) is None:
+        with suppress(AlreadyStarted):
+            await start_server(GroupsServer, groups._arguments, {}, name=groups._name)
+
+
+def pickable_members(groups: Groups, group: str) -> list[Pid]:
+    """Return the members among which ``pick`` chooses, for a caller that chooses itself. They are drained alike."""
+    candidates = groups._core().picker.candidates
+    if None not in candidates.get(group, ()):
+        try:
+            groups.pick(group)
+        except NoMember:
+            return []
+    return candidates[group][None].pids
+
+
+async def drain_member(groups: Groups, group: Any, member: Pid, limit_s: float) -> None:
+    """Let ``member`` leave ``group``, and wait until it has handled what was sent to it by those who had picked it."""
+    replica = running_replica(current_scheduler(), groups._name)
+    if isinstance(replica, GroupsServer) and groups.leave(group, member):
+        await replica.finish_member(encode_key(group), member, limit_s)
 
 
 def _check_hashable(group: Any) -> None:

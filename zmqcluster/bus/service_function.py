@@ -1,0 +1,145 @@
+"""The function of a service: decodes the arguments, runs it in a thread or on a loop, and encodes the result.
+
+Invariant: whatever one of these steps raises, also ``SystemExit`` or ``CancelledError``, becomes a ``RemoteError``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import inspect
+import logging
+from collections.abc import Awaitable, Callable
+from contextvars import Context, ContextVar, copy_context
+from functools import partial
+from types import SimpleNamespace
+from typing import Any, get_type_hints
+
+from zmqcluster.bus.values import decoder_for, encode_value
+from zmqcluster.core import THREAD_POOL, current_scheduler
+from zmqcluster.daemon_threads import DaemonThreads
+from zmqcluster.errors import DecodeError, RemoteError
+from zmqcluster.runtime.remote.remote_errors import remote_error
+
+__all__ = ["RUNNING_FUNCTION", "ServiceFunction"]
+
+log = logging.getLogger("zmqcluster.bus")
+
+QUICK_S = 0.25  # in virtual time, a thread that ends within this real time takes no time, so runs are repeatable
+STEP_S = 0.002  # after that, virtual time follows real time in these steps
+
+RUNNING_FUNCTION: ContextVar[ServiceFunction | None] = ContextVar("zmqcluster.service", default=None)
+
+Decoder = Callable[[bytes], Any]
+Outcome = bytes | RemoteError
+
+
+class ServiceFunction:
+    """``function`` as the service ``name``. If it is async it runs on ``loop``, by default on the node's."""
+
+    def __init__(
+        self, name: str, function: Callable[..., Any], concurrency: int, loop: asyncio.AbstractEventLoop | None
+    ) -> None:
+        self.name = name
+        self.concurrency = concurrency
+        self._function = function
+        self._is_async = inspect.iscoroutinefunction(function)
+        self._scheduler = current_scheduler()
+        self._loop = loop or self._scheduler.loop
+        self._threads = DaemonThreads(concurrency, "zmqcluster-service")
+        self._decoders: list[Decoder] = []
+        self._decode_further = decoder_for()
+        for parameter in _parameters_of(function):
+            if parameter.kind is parameter.VAR_POSITIONAL:
+                self._decode_further = self._decoder_of(parameter)
+            elif parameter.kind in (parameter.POSITIONAL_ONLY, parameter.POSITIONAL_OR_KEYWORD):
+                self._decoders.append(self._decoder_of(parameter))
+
+    async def run(self, arguments: tuple[bytes, ...]) -> Outcome:
+        """Return the encoded result, or the error for the caller. Each request needs a task of its own."""
+        RUNNING_FUNCTION.set(self)
+        if self._is_async:
+            result = self._call(arguments)
+        else:
+            result = await self._call_in_thread(arguments)
+        if isinstance(result, bytes | RemoteError):
+            return result
+        if self._loop is self._scheduler.loop:
+            return await self._finish(result)
+        future = Context().run(asyncio.run_coroutine_threadsafe, self._finish(result), self._loop)
+        return await asyncio.wrap_future(future)
+
+    def failure(self, error: BaseException) -> RemoteError:
+        """Return what the caller gets for ``error``."""
+        return remote_error(self._scheduler.node, self.name, error)
+
+    def close(self) -> None:
+        """Let the threads end after their work."""
+        self._threads.shutdown()
+
+    def _call(self, arguments: tuple[bytes, ...]) -> Outcome | Awaitable[Any]:
+        try:
+            values = [self._decode(position, argument) for position, argument in enumerate(arguments)]
+            result = self._function(*values)
+            if inspect.isawaitable(result):
+                return result
+            return encode_value(result)
+        except BaseException as error:
+            return self.failure(error)
+
+    async def _finish(self, result: Awaitable[Any]) -> Outcome:
+        RUNNING_FUNCTION.set(self)
+        try:
+            return encode_value(await result)
+        except BaseException as error:
+            return self.failure(error)
+
+    async def _call_in_thread(self, arguments: tuple[bytes, ...]) -> Outcome | Awaitable[Any]:
+        work = partial(copy_context().run, self._call, arguments)
+        pool = self._scheduler.node_local.get(THREAD_POOL)
+        if pool is not None:
+            work = partial(pool.call_through, work)  # manages Django's connections
+        future = self._threads.submit(work)
+        if not self._scheduler.virtual:
+            return await asyncio.wrap_future(future)
+        concurrent.futures.wait([future], QUICK_S)
+        while not future.done():
+            await asyncio.sleep(STEP_S)
+            concurrent.futures.wait([future], STEP_S)
+        return future.result()
+
+    def _decode(self, position: int, argument: bytes) -> Any:
+        decode = self._decode_further
+        if position < len(self._decoders):
+            decode = self._decoders[position]
+        try:
+            return decode(argument)
+        except DecodeError as error:
+            raise DecodeError(f"argument {position + 1}: {error}") from None
+
+    def _decoder_of(self, parameter: inspect.Parameter) -> Decoder:
+        if parameter.annotation is parameter.empty:
+            return decoder_for()
+        # One at a time: another annotation may name what is only imported for type checkers.
+        annotated = SimpleNamespace(__annotations__={"kind": parameter.annotation})
+        try:
+            return decoder_for(get_type_hints(annotated, _globals_of(self._function))["kind"])
+        except Exception as error:
+            text = "service %r: %r arrives unchecked, because its annotation cannot be used: %r"
+            log.warning(text, self.name, parameter.name, error)
+            return decoder_for()
+
+
+def _parameters_of(function: Callable[..., Any]) -> list[inspect.Parameter]:
+    try:
+        return list(inspect.signature(function).parameters.values())
+    except ValueError:  # some built-in functions have no signature
+        return []
+
+
+def _globals_of(function: Callable[..., Any]) -> dict[str, Any]:
+    while isinstance(function, partial):
+        function = function.func
+    function = inspect.unwrap(function)
+    of_module = getattr(inspect.getmodule(function), "__dict__", {})
+    return getattr(function, "__globals__", of_module)

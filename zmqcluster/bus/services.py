@@ -1,0 +1,180 @@
+"""``serve`` and ``request``: a service is a group, and each ``serve`` adds a member to it.
+
+    request ──> wait for a member ──> choose one ──> call it ──it surely did not run──> choose again
+
+Invariant: a request runs at most once. A member that stops gracefully answers each request that was sent to it.
+Rule: nothing is awaited between the last look at the group and the call, because the drain relies on that.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable
+from typing import Any
+
+from zmqcluster.bus.service_balancer import Balancer
+from zmqcluster.bus.service_function import RUNNING_FUNCTION, ServiceFunction
+from zmqcluster.bus.service_member import ServiceMember
+from zmqcluster.cluster.groups.handle import Groups, drain_member, pickable_members, start_for_node
+from zmqcluster.core import current_scheduler
+from zmqcluster.errors import (
+    CallTimeout,
+    LinkBusy,
+    NoMember,
+    NoProcessError,
+    Overloaded,
+    RemoteError,
+    UnsendableReply,
+    UsageError,
+)
+from zmqcluster.exits import Shutdown
+from zmqcluster.ids import Pid
+from zmqcluster.otp.server.start import start_server
+from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, SHUTDOWN_S
+from zmqcluster.runtime.remote.remote_errors import remote_error, restored
+
+__all__ = ["Server", "Services"]
+
+STOP_S_MAX = DRAIN_SHARE * SHUTDOWN_S  # as at the stop of a node
+DID_NOT_RUN = (NoProcessError, Overloaded, LinkBusy)
+RETRY_S_MIN = 0.001
+RETRY_S_MAX = 0.05
+CHOICE_S_MAX = 0.5  # while no member answers, new ones are noticed after this time
+
+
+class Server:
+    """The handle of one member of a service."""
+
+    def __init__(
+        self, groups: Groups, function: ServiceFunction, member: Pid, on_stopped: Callable[[Server], None]
+    ) -> None:
+        self._groups = groups
+        self._function = function
+        self._member = member
+        self._on_stopped = on_stopped
+        self._scheduler = current_scheduler()
+        self._stopping: asyncio.Task[None] | None = None
+
+    async def stop(self) -> None:
+        """Take no further requests, and answer those that were sent. A cancellation ends only the wait for that."""
+        if self._stopping is None:
+            self._stopping = asyncio.create_task(self._drain_and_exit(), context=self._scheduler.context.copy())
+        if RUNNING_FUNCTION.get() is not self._function:  # it would wait for itself
+            await asyncio.shield(self._stopping)
+
+    async def _drain_and_exit(self) -> None:
+        scheduler = self._scheduler
+        await drain_member(self._groups, self._function.name, self._member, STOP_S_MAX)
+        server = scheduler.server_of(self._member)
+        if server is not None:
+            server.refuse_waiting()
+            scheduler.exit(self._member, self._member, Shutdown("the service was stopped"))
+            await wait_until(lambda: scheduler.describe(self._member) is None, None)
+        self._on_stopped(self)
+
+
+class Services:
+    """The servers and requests of one open Bus. It is used only on the node's loop, in the node's context."""
+
+    def __init__(self, scope: str) -> None:
+        self._scope = scope
+        self._groups = Groups(f"$services:{scope}")
+        self._balancer = Balancer()
+        self._servers: list[Server] = []
+        self._is_closing = False
+        self._is_closed = False
+
+    async def serve(
+        self,
+        name: str,
+        function: Callable[..., Any],
+        *,
+        concurrency: int = 1,
+        loop: asyncio.AbstractEventLoop | None = None,
+    ) -> Server:
+        """Add a member to the service ``name``. An async function runs on ``loop``, by default on the node's."""
+        served = ServiceFunction(name, function, concurrency, loop)
+        await start_for_node(self._groups)
+        member = await start_server(ServiceMember, (served,), {})
+        server = Server(self._groups, served, member, self._servers.remove)
+        self._servers.append(server)
+        if self._is_closing:
+            await server.stop()
+            raise UsageError(f"the Bus {self._scope!r} is closed, so it cannot serve {name!r}")
+        self._groups.join(name, member)
+        return server
+
+    async def request(self, name: str, arguments: tuple[bytes, ...], timeout_s: float | None) -> bytes:
+        """Return the encoded result of one member of the service ``name``.
+
+        Raises:
+            RemoteError: the function has raised, or its arguments or its result do not fit.
+            NoMember, Overloaded, FrameTooLarge: the request did not run.
+            CallTimeout, NoConnectionError, ServerExited: it may have run.
+        """
+        deadline_s = math.inf
+        if timeout_s is not None:
+            deadline_s = asyncio.get_running_loop().time() + timeout_s
+        try:
+            return await self._request_until(name, arguments, deadline_s)
+        except Overloaded as error:
+            raise Overloaded(f"the service {name!r}", timeout_s, error.queue_length, error.cause) from None
+        except CallTimeout:
+            raise CallTimeout(f"the service {name!r}", timeout_s) from None
+
+    async def close(self) -> None:
+        """Drain and stop the servers, whose functions may still make requests meanwhile."""
+        self._is_closing = True
+        try:
+            await asyncio.gather(*(server.stop() for server in self._servers))
+        finally:
+            self._is_closed = True
+
+    async def _request_until(self, name: str, arguments: tuple[bytes, ...], deadline_s: float) -> bytes:
+        loop = asyncio.get_running_loop()
+        refusals: dict[Pid, Exception] = {}
+        pause_s = RETRY_S_MIN
+        while not self._is_closed:
+            await start_for_node(self._groups)
+            members = [member for member in self._members_in_turn(name) if member not in refusals]
+            member = await self._balancer.choose(members, min(CHOICE_S_MAX, deadline_s - loop.time()))
+            left_s = deadline_s - loop.time()
+            if left_s <= 0:
+                if members:
+                    raise CallTimeout(name, 0.0)
+                raise NoMember(f"nobody serves {name!r} on the Bus {self._scope!r}; the request did not run")
+            if member is None:
+                for refusal in refusals.values():
+                    if isinstance(refusal, Overloaded):
+                        raise refusal
+                refusals.clear()
+                await asyncio.sleep(min(pause_s, left_s))
+                pause_s = min(2 * pause_s, RETRY_S_MAX)
+            elif member in pickable_members(self._groups, name):
+                try:
+                    return await self._call(name, member, arguments, left_s)
+                except DID_NOT_RUN as refusal:
+                    refusals[member] = refusal
+        raise UsageError(f"the Bus {self._scope!r} is closed; the request to {name!r} did not run")
+
+    def _members_in_turn(self, name: str) -> list[Pid]:
+        members = pickable_members(self._groups, name)
+        if not members:
+            return []
+        first = members.index(self._groups.pick(name))
+        return members[first:] + members[:first]
+
+    async def _call(self, name: str, member: Pid, arguments: tuple[bytes, ...], left_s: float) -> bytes:
+        timeout_s = None
+        if math.isfinite(left_s):
+            timeout_s = left_s
+        try:
+            with self._balancer.counting(member):
+                reply = await current_scheduler().call(member, arguments, timeout_s)
+        except UnsendableReply as error:
+            raise restored(remote_error(member.node, name, error)) from None
+        if isinstance(reply, bytes):
+            return reply
+        raise restored(RemoteError(*reply))
