@@ -9,6 +9,8 @@ from contextlib import suppress
 import numpy
 
 import zmqcluster as zc
+from zmqcluster.bus.services import Services
+from zmqcluster.bus.values import encode_value
 
 PADDING = "x" * 60_000
 BATCH_COUNT = 25
@@ -196,6 +198,38 @@ class QueueGroup(Shared):
         await self.Member.start(self.see)
 
 
+class Service(Shared):
+    """One Bus sends each item to a service of each node. The neighbour also asks the bystander's for long replies."""
+
+    waits_for_neighbours = False
+
+    async def produce(self, number):
+        if number == 0:
+            self.services = Services("services")
+            self.names = [short(node) for node in zc.nodes()]
+        for name in self.names:
+            zc.spawn(self.ask, self.services, name, number)
+
+    async def ask(self, services, name, number):
+        try:
+            await services.request(name, (encode_value(number), encode_value(PADDING)), 5)
+        except zc.ClusterError:
+            if number is not None:
+                self.told.add(name)
+
+    async def work(self, number: int | None, padding: str) -> str:
+        if number is not None:
+            self.see(number)
+        return padding
+
+    async def observe(self):
+        services, name = Services("services"), short(zc.node().name)
+        await services.serve(name, self.work)
+        while name != "b":
+            zc.spawn(self.ask, services, "b", None)
+            await asyncio.sleep(0.2)
+
+
 class Replicated(Shared):
     """Entries come and go. A node that was behind must end up with those that are left."""
 
@@ -283,6 +317,7 @@ ROWS = [
     Pattern,
     Group,
     QueueGroup,
+    Service,
     Presence,
     Registry,
     StrongRegistry,

@@ -40,6 +40,11 @@ def figures() -> dict[str, list[float]]:
         ],
         "postponed events": [postponed, round(budget * postponed / 100)],
         "functions that run": [of("constants.REMOTE_CALLS_MAX"), budget],
+        "requests that wait for one server": [
+            of("bus.service_member.WAITING_MAX"),
+            of("bus.service_member.WAITING_BYTES_MAX") / MIB,
+        ],
+        "requests of a server of": [of("bus.services.STOP_S_MAX")],
         "unread items of a": [
             of("otp.streams.source.BUFFERED_ITEMS_MAX"),
             of("otp.streams.source.BUFFERED_BYTES_MAX") / KIB,

@@ -9,7 +9,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.services import started
 from zmqcluster.bus import services
-from zmqcluster.cluster.groups.drain import MemberDrain
+from zmqcluster.cluster.groups.handle import GroupsServer
 from zmqcluster.testing import Conditions
 
 SEEDS = range(6)
@@ -56,7 +56,7 @@ def run(seed, events):
         pool.cluster.eventually(lambda: len(pool.answers) > answered_count + 50, 30_000)
         assert max(pool.runs.values()) == 1, "a request ran twice"
         assert all(number == answer for number, answer in pool.answers.items())
-        if events == GRACEFUL:
+        if set(events) <= set(GRACEFUL):
             assert not pool.errors, "a request failed"
 
 
@@ -74,8 +74,7 @@ def test_it_finds_a_retry_after_a_lost_connection(monkeypatch):
 
 
 def test_it_finds_a_stop_that_does_not_wait_for_the_peers(monkeypatch):
-    finish = MemberDrain.finish_member
-    monkeypatch.setattr(MemberDrain, "finish_member", lambda self, pid, _, limit_s: finish(self, pid, {}, limit_s))
+    monkeypatch.setattr(GroupsServer, "_call_peers", lambda self, request: {})
     with pytest.raises(AssertionError, match="a request failed"):
         for seed in SEEDS:
-            run(seed, GRACEFUL)
+            run(seed, ["close"] * 3)

@@ -115,7 +115,7 @@ class ServiceFunction:
         try:
             return decode(argument)
         except DecodeError as error:
-            raise DecodeError(f"argument {position + 1}: {error}") from None
+            raise DecodeError(error.offset, f"argument {position + 1}: {error.problem}") from None
 
     def _decoder_of(self, parameter: inspect.Parameter) -> Decoder:
         if parameter.annotation is parameter.empty:

@@ -17,6 +17,7 @@ Source: OTP pg, also for ``scope``. Broadcast: Syn publish; one message per node
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
@@ -346,9 +347,13 @@ class Groups:
 
 async def start_for_node(groups: Groups) -> None:
     """Start the replica unless it runs. It has no supervisor, and ends with the node."""
-    if get_node_local(groups._key) is None:
+
+    async def start() -> None:
         with suppress(AlreadyStarted):
             await start_server(GroupsServer, groups._arguments, {}, name=groups._name)
+
+    if get_node_local(groups._key) is None:
+        await asyncio.shield(start())  # a cancellation would kill the replica, which others may use already
 
 
 def pickable_members(groups: Groups, group: str) -> list[Pid]:
