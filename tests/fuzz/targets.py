@@ -153,6 +153,9 @@ class EveryKey(Routes):
     def add_route(self, key: Any) -> Route:
         return Route(key)
 
+    def find_sinks(self, key: Any) -> tuple[()]:
+        return ()
+
     def find_receivers(self, key: Any) -> tuple[Receivers, ...]:
         return (Receivers("fuzz", [], True, None),)
 
@@ -166,7 +169,7 @@ class SilentSource(BroadcastSource):
     def _ignore(self, *_: Any) -> None:
         """Do nothing."""
 
-    on_notice = on_heard = on_undecodable = on_undecodable_head = _ignore
+    on_notice = on_addressed = on_heard = on_undecodable = on_undecodable_head = _ignore
 
 
 async def _listen() -> Any:

@@ -99,7 +99,7 @@ def restart_forgets_the_subscriptions(patch):
     def assume_that_it_has_them(interest, node, scope):
         on_publishes(interest, node, scope)
         if (interest, node, scope) in seen and scope in interest._scopes and interest._scopes[scope].is_routed:
-            interest._scopes[scope].told[node] = Told(LISTED, 0, {("any change", False): None})
+            interest._scopes[scope].told[node] = Told(LISTED, 0, {("any change", False, False): None})
         seen.add((interest, node, scope))
 
     patch.setattr(OwnInterest, "on_publishes", assume_that_it_has_them)
@@ -110,9 +110,9 @@ def one_that_leaves_cuts_off_the_rest(patch):
 
     def release_at_once(table, key, numbers):
         remove(table, key, numbers)
-        topics = table.on_change.__self__
-        if topics._is_routed and type(key) is str:
-            topics.driver.interest.release(topics.scope, (key, False))
+        topics = table.on_change.func.__self__
+        if topics.subscribers and topics.subscribers.is_routed and type(key) is str:
+            topics.driver.interest.release(topics.scope, (key, False, False))
 
     patch.setattr(PartitionTable, "_remove_numbers", release_at_once)
 

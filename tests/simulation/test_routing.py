@@ -314,7 +314,7 @@ def test_pubsub_that_is_killed_routes_again_after_its_restart(world):
     world.subscribe("b", "other")
     world.start_publishing()
     world.cluster.at("b", lambda: zc.exit(zc.whereis("zmqcluster.pubsub:bus"), zc.Kill()))
-    world.cluster.run_ms(100)
+    world.cluster.run_ms(4_000)
     world.listen("b")
     assert world.gets("b") and not world.gets("b", "other")
 
@@ -327,3 +327,36 @@ def test_node_of_0_4_sends_and_gets_everything_and_is_named_once(world, monkeypa
     assert world.listen("b") < 0.01
     assert world.gets("b") and world.gets("b", "other") and world.gets("a", "other", "b")
     assert world.got["b"] == [0] and caplog.text.count("runs release 0.4") == 1
+
+
+def test_plain_subscriber_of_a_later_burst_still_sets_the_pace(world):
+    async def publisher():
+        await world.burst("other", 300)
+        await world.burst()
+
+    world.parts = (bus,)
+    world.start("a", "b", subscribers="b")
+    world.links.bytes_per_s["b"] = 20e6
+    world.cluster.run_on("a", publisher, 20_000)
+    world.cluster.run_ms(2_000)
+    assert world.got["b"] == list(range(800))
+
+
+def test_topic_that_cannot_be_encoded_leaves_nobody_deaf(world):
+    world.start("a", "b")
+    world.start_publishing()
+    world.subscribe("b", "file.\udcff")
+    world.subscribe("b")
+    assert world.gets("b")
+
+
+def test_plain_subscribe_precedes_the_next_message_to_the_publisher(world, notices):
+    def subscribe():
+        notices.clear()
+        bus.subscribe("t")
+        bus.subscribe("u")
+        return notices["Interest", "a"]
+
+    world.start("a", "b")
+    world.start_publishing()
+    assert world.cluster.run_on("b", subscribe) == 2

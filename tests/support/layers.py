@@ -36,6 +36,7 @@ ROWS = [
     ["pydantic_ai"],
     ["monitoring", "testing", "web"],
     ["program"],
+    ["bus"],
     ["dashboard"],
     ["__init__"],
     ["demo", "lab", "chaos"],

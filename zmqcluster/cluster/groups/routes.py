@@ -34,6 +34,9 @@ class GroupRoutes(ScopeRoutes):
             return ()
         return (Subscribers(("groups", self.scope.partition(":")[2], decode_key(key)), members.listed()),)
 
+    def has_receivers(self) -> bool:
+        return self._core.has_own_entries
+
     def all_subscribers(self) -> list[Subscribers]:
         return [subscribers for group in self._core.view for subscribers in self.find_receivers(group)]
 

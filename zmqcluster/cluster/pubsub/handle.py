@@ -26,7 +26,7 @@ from typing import Any
 from zmqcluster.cluster.pubsub.listener import Listener
 from zmqcluster.cluster.pubsub.server import PubSubTree
 from zmqcluster.cluster.pubsub.subscription import Subscription, check_topic
-from zmqcluster.cluster.pubsub.topics import Topics
+from zmqcluster.cluster.pubsub.topics import Topics, topics_of
 from zmqcluster.cluster.replica import replica_name
 from zmqcluster.core import current_scheduler
 from zmqcluster.core import self as current_pid
@@ -40,7 +40,7 @@ from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER, on_subscribed
 from zmqcluster.runtime.current_node import node as current_node
 from zmqcluster.runtime.overload import report_overload
 
-__all__ = ["PubSub"]
+__all__ = ["KIND", "PubSub"]
 
 KIND = "zmqcluster.pubsub"  # before the colon in the names of the registries
 
@@ -127,13 +127,15 @@ class PubSub:
         return [pid for subscribers in self._topics().receivers_of(topic) for pid in subscribers.pids]
 
     def _subscribe(self, subscription: Subscription) -> None:
-        self._topics().warn_of_mistake(subscription)
+        subscribers = self._topics().subscribers
+        if subscribers is not None:  # else the PubSub is restarting, and its link ends the running process
+            subscribers.warn_of_mistake(subscription)
         self._subscribers.register(subscription.key, subscription)
         on_subscribed()
 
     async def _subscribe_and_wait(self, subscription: Subscription) -> None:
         self._subscribe(subscription)
-        await self._topics().take_effect(subscription)
+        await self._topics().take_effect(subscription.filter)
 
     def _topics(self) -> Topics:
         """Return the routes of this node. Raises UsageError."""
@@ -142,8 +144,7 @@ class PubSub:
         if table is None or table.single is None:
             remedy = "pass it to zc.client" if current_node().is_client() else "list it in the children of a supervisor"
             raise UsageError(f"{self!r} does not run on {scheduler.node}: {remedy}")
-        topics: Topics = scheduler.routes[self._name]
-        return topics
+        return topics_of(scheduler, self._name)
 
     # --- broadcasts
 

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
-from zmqcluster.cluster.pubsub.topics import Topics
+from zmqcluster.cluster.pubsub.subscriber_index import SubscriberIndex
+from zmqcluster.cluster.pubsub.topics import topics_of
 from zmqcluster.core import Stop, at_end, current_scheduler
+from zmqcluster.ids import Pid
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.registry_table import RegistrySettings
 from zmqcluster.otp.registry_tree import Partition, RegistryTree
@@ -18,10 +21,16 @@ class Subscriptions(Partition):
 
     async def init(self, name: str, is_routed: bool) -> None:  # type: ignore[override]
         super().init(name, 0, 1)
-        topics = Topics(current_scheduler(), name, self._table, is_routed=is_routed)
-        self._table.on_change = topics.on_change
-        at_end(self._table.pid, Topics, lambda _: topics.stop())
-        await topics.start()
+        self._topics = topics_of(current_scheduler(), name)
+        self._subscribers = SubscriberIndex(name.partition(":")[2], self._table, is_routed=is_routed)
+        self._table.on_change = partial(self._topics.on_change, self._subscribers)
+        at_end(self._table.pid, Subscriptions, self._on_own_end)
+        self._topics.set_subscribers(self._subscribers)
+        await self._topics.take_effect()
+
+    def _on_own_end(self, _: Pid) -> None:
+        if self._topics.subscribers is self._subscribers:  # else the PubSub has restarted already
+            self._topics.set_subscribers(None)
 
 
 class PubSubTree(RegistryTree):
@@ -34,4 +43,4 @@ class PubSubTree(RegistryTree):
 
     async def terminate(self, reason: Any) -> None:
         await super().terminate(reason)
-        current_scheduler().routes.pop(self._name, None)
+        topics_of(current_scheduler(), self._name).remove_if_unused()

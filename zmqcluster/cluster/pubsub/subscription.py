@@ -55,9 +55,9 @@ class Subscription:
         return self.topic
 
     @property
-    def filter(self) -> tuple[str, bool]:
+    def filter(self) -> tuple[str, bool, bool]:
         """What the publishers are asked for."""
-        return text_of(self.topic), self.is_pattern
+        return text_of(self.topic), self.is_pattern, False
 
     def likely_mistake(self) -> str | None:
         """Return advice, if this is written as for another message bus, and will probably never get a message."""

@@ -1,137 +1,126 @@
-"""The routes of one PubSub on one node: for each topic, its own subscribers and those of the patterns that match it.
+"""The routes of one scope of topics on one node, which its PubSub and its Buses share.
 
-The subscriptions are the entries of a Registry with duplicate keys, which removes those of a process that exits. All
-else here is derived from those entries. A change invalidates only the routes that it affects.
+    a topic ──> Route ─┬─ receivers      the subscribed processes of the PubSub: see subscriber_index.py
+                       ├─ sinks          the subscriptions of the Buses: see sinks.py
+                       ├─ links          the nodes that want all of its broadcasts
+                       └─ latest_links   those that want only the latest
+
+A change of a subscription, here or on a peer, invalidates only the routes that it affects.
 """
 
 from __future__ import annotations
 
-import logging
 from math import inf
 from typing import Any
 
-from zmqcluster.cluster.pubsub.subscription import Subscription, check_topic, text_of
-from zmqcluster.core import Route, Scheduler
-from zmqcluster.otp.registry_table import PartitionTable
-from zmqcluster.protocol.replication.keys import Key, decode_key, encode_key
+from zmqcluster.cluster.pubsub.sinks import Sink, Sinks
+from zmqcluster.cluster.pubsub.subscriber_index import SubscriberIndex
+from zmqcluster.cluster.pubsub.subscription import check_topic, text_of
+from zmqcluster.core import Encoded, Route, Scheduler, running_sender
+from zmqcluster.errors import DecodeError, EncodeError, FrameTooLarge
+from zmqcluster.ids import Pid
+from zmqcluster.protocol.replication.keys import Key
+from zmqcluster.runtime.broadcasts.addressing import GAP, addressing_of
+from zmqcluster.runtime.broadcasts.protocol.conflation import Held
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
-from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
+from zmqcluster.runtime.broadcasts.protocol.patterns import matches
 from zmqcluster.runtime.broadcasts.protocol.topic_index import TopicIndex
 from zmqcluster.runtime.broadcasts.publishing import Publishing
 from zmqcluster.runtime.broadcasts.routes import ScopeRoutes
-from zmqcluster.runtime.subscribers import Pattern, Subscribers
+from zmqcluster.runtime.subscribers import Subscribers
 
-__all__ = ["Topics"]
+__all__ = ["Topics", "topics_of"]
 
-log = logging.getLogger("zmqcluster.cluster")
+INVALIDATED_MAX = 256  # with more, all routes become stale, so that many changes of a broad pattern stay cheap
 
-INVALIDATED_MAX = 256  # with more, the cache is emptied, so that many changes of a broad pattern stay cheap
-WARNINGS_MAX = 100  # about different topics
+
+def topics_of(scheduler: Scheduler, name: str) -> Topics:
+    if name not in scheduler.routes:
+        scheduler.routes[name] = Topics(scheduler, name)
+    topics: Topics = scheduler.routes[name]
+    return topics
 
 
 class Topics(ScopeRoutes):
-    """The routes of the PubSub ``name``, whose subscriptions are in ``table``."""
+    """The routes of the scope ``name``. ``subscribers`` is None while its PubSub does not run."""
 
-    def __init__(self, scheduler: Scheduler, name: str, table: PartitionTable, *, is_routed: bool) -> None:
+    def __init__(self, scheduler: Scheduler, name: str) -> None:
         super().__init__(scheduler, name)
-        self.table = table
-        self._shown_scope = name.partition(":")[2]
-        self._patterns = PatternIndex()
-        self._pattern_keys: dict[str, Key] = {}  # by the text of each pattern in the index
-        self._enum_keys: dict[str, set[Key]] = {}  # by their text, the members of enums that have subscribers
-        self._subscribers: dict[Key, Subscribers] = {}  # by key in the registry; made when they are first needed
-        self._cached_topics = TopicIndex()
-        self._warnings: set[str] = set()
+        self.subscribers: SubscriberIndex | None = None
         self._scheduler = scheduler
-        self._is_routed = is_routed
-        self._uncached_s = self._latest_s()  # no broadcast whose route is not in the cache was later
+        self._addressing = addressing_of(scheduler)
+        self._sinks = Sinks()
+        self._has_bus = False
+        self._cached_topics = TopicIndex()
+        self._members_s: dict[str, float] = {}  # by the text of an enum's member, its latest broadcast
+        self._uncached_s = self._latest_s()  # no other broadcast whose route is not in the cache was later
 
-    # --- the interest of this node
+    # --- its users
 
-    async def start(self) -> None:
-        """Become the routes of the scope, and wait until the peers know that it runs here."""
-        self._scheduler.routes[self.scope] = self
+    def set_subscribers(self, subscribers: SubscriberIndex | None) -> None:
+        """The PubSub has started, or with None has ended."""
+        before = self.subscribers
+        self.subscribers = subscribers
+        self.clear_cache()
+        if before is not None and before.is_routed:
+            for wanted in before.filters():
+                self._update_interest(wanted)
+        self._update_extent()
+
+    def set_bus(self, *, is_open: bool) -> None:
+        self._has_bus = is_open
+        self._update_extent()
+
+    def remove_if_unused(self) -> None:
+        if self.subscribers is None and not self._has_bus:
+            self._scheduler.routes.pop(self.scope, None)
+
+    def _update_extent(self) -> None:
         if self.driver is None:
             return
-        if self._is_routed:
-            self.driver.ask_for_broadcasts()
-        self.driver.interest.start(self.scope, is_routed=self._is_routed)
-        await self.driver.interest.take_effect(self.scope)
-
-    def stop(self) -> None:
-        self._is_routed = False
-        if self.driver is not None and self._is_current():
+        if self.subscribers is None and not self._has_bus:
             self.driver.interest.stop(self.scope)
+            return
+        is_routed = self.subscribers is None or self.subscribers.is_routed
+        if is_routed or self._has_bus:
+            self.driver.ask_for_broadcasts()
+        self.driver.interest.start(self.scope, is_routed=is_routed)
 
-    async def take_effect(self, subscription: Subscription) -> None:
-        """Wait until the publishers know of a subscription."""
+    async def take_effect(self, wanted: Filter | None = None) -> None:
+        """Wait until the peers know of a subscription, or else that the scope runs here."""
         if self.driver is not None:
-            await self.driver.interest.take_effect(self.scope, subscription.filter)
+            await self.driver.interest.take_effect(self.scope, wanted)
 
-    def _is_current(self) -> bool:
-        """The table of a killed PubSub may outlive the restart."""
-        return self._scheduler.routes.get(self.scope) is self
+    # --- subscriptions
+
+    def on_change(self, subscribers: SubscriberIndex, key: Key) -> None:
+        """A subscription of a process has begun or ended."""
+        changed = subscribers.on_change(key)
+        if subscribers is self.subscribers:  # the table of a killed PubSub may outlive the restart
+            self._invalidate_matches(changed)
+            if subscribers.is_routed:
+                self._update_interest(changed)
+
+    def add_sink(self, sink: Sink) -> None:
+        self._sinks.add(sink)
+        self._invalidate_matches(sink.filter)
+        self._update_interest(sink.filter)
+
+    def remove_sink(self, sink: Sink) -> None:
+        self._sinks.remove(sink)
+        self._invalidate_matches(sink.filter)
+        self._update_interest(sink.filter)
 
     def _update_interest(self, wanted: Filter) -> None:
-        if not self._is_routed or self.driver is None or not self._is_current():
+        if self.driver is None:
             return
-        if self._keys_of(wanted):
+        has_process = self.subscribers is not None and self.subscribers.is_routed and self.subscribers.has(wanted)
+        if has_process or any(self._sinks.asking_for(wanted)):
             self.driver.interest.want(self.scope, wanted)
         else:
             self.driver.interest.release(self.scope, wanted)
 
-    def _keys_of(self, wanted: Filter) -> list[Key]:
-        """Return the keys in the registry of the subscriptions that a filter stands for."""
-        text, is_pattern = wanted
-        if not is_pattern:
-            return [key for key in (text, *self._enum_keys.get(text, ())) if key in self.table.bags]
-        if text in self._pattern_keys:
-            return [self._pattern_keys[text]]
-        return []
-
-    def report_skipped(self, wanted: Filter | None) -> None:
-        keys = list(self.table.bags) if wanted is None else self._keys_of(wanted)
-        for key in keys:
-            self._subscribers_of(key).report_gap(0)
-
-    # --- the interest of the peers
-
-    def on_peer_filter_changed(self, changed: Filter) -> None:
-        assert self.driver is not None
-        topics = self._cached_candidates(changed)
-        if len(topics) > INVALIDATED_MAX:
-            self.driver.publishing.on_links_changed()
-            return
-        for topic in topics:
-            self.invalidate(topic)
-
-    def latest_broadcasts(self, wanted: Filter) -> dict[str | None, float]:
-        text, is_pattern = wanted
-        topics = self._cached_candidates(wanted)
-        if len(topics) > INVALIDATED_MAX:
-            return {None: self._latest_s()}
-        if is_pattern:
-            pattern = PatternIndex()
-            pattern.add(text)
-            topics = [topic for topic in topics if pattern.matching(topic)]
-        latest_s: dict[str | None, float] = {topic: self.cache[topic].published_s for topic in topics}
-        latest_s[None] = self._uncached_s
-        return latest_s
-
-    def _cached_candidates(self, wanted: Filter) -> list[str]:
-        text, is_pattern = wanted
-        if is_pattern:
-            return self._cached_topics.candidates(text)
-        if text in self.cache:
-            return [text]
-        return []
-
-    def _latest_s(self) -> float:
-        if self.driver is None:
-            return -inf
-        return self.driver.publishing.latest_s.get(self.scope, -inf)
-
-    # --- routes
+    # --- the cache
 
     def add_route(self, key: Any) -> Route:
         """Raises ConfigError if ``key`` is not a string."""
@@ -148,100 +137,156 @@ class Topics(ScopeRoutes):
         self._uncached_s = self._latest_s()
         self._cached_topics = TopicIndex()
 
-    def find_receivers(self, key: Any) -> tuple[Subscribers, ...]:
-        keys = []
-        own_key = encode_key(key)
-        if own_key in self.table.bags:
-            keys.append(own_key)
-        if self._patterns:
-            keys += [self._pattern_keys[pattern] for pattern in self._patterns.matching(key)]
-        if self._enum_keys or type(key) is not str:
-            self._warn_of_near_miss(key, own_key)
-        return tuple(map(self._subscribers_of, keys))
-
-    def choose_links(self, route: Route, publishing: Publishing) -> None:
-        topic = text_of(route.key)
-        if self.cache.get(topic) is not route:
-            self._uncached_s = publishing.now_s()
-        listening = [link for link in publishing.links.values() if link.account.gets_broadcasts]
-        links = [link for link in listening if link.interest.wants(self.scope, topic)]
-        route.set_links(tuple(links), must_encode=publishing.has_visible_peer, version=publishing.links_version)
-
-    def all_subscribers(self) -> list[Subscribers]:
-        return [self._subscribers_of(key) for key in self.table.bags]
-
-    def _subscribers_of(self, key: Key) -> Subscribers:
-        subscribers = self._subscribers.get(key)
-        if subscribers is None:
-            entries = self.table.entries_of(key)
-            first: Subscription = entries[0].value
-            topic = Pattern(first.topic) if first.is_pattern else first.topic
-            subscribers = self._subscribers[key] = Subscribers(
-                ("pubsub", self._shown_scope, topic),
-                [pid for pid, _ in entries],
-                {pid: each.backlog_max for pid, each in entries if each.backlog_max is not None},
-            )
-        return subscribers
-
-    # --- subscriptions
-
-    def on_change(self, key: Key) -> None:
-        """A subscription with this key has begun or ended."""
-        self._subscribers.pop(key, None)
-        decoded = decode_key(key)
-        if type(decoded) is tuple:
-            self._on_pattern_change(decoded[1], key)
-            self._update_interest((decoded[1], True))
-            return
-        if type(decoded) is str:
-            self.invalidate(decoded)
-        else:
-            self._on_enum_change(text_of(decoded), key)
-        self._update_interest((text_of(decoded), False))
-
-    def _on_pattern_change(self, pattern: str, key: Key) -> None:
-        if key in self.table.bags:
-            self._patterns.add(pattern)
-            self._pattern_keys[pattern] = key
-        else:
-            self._patterns.remove(pattern)
-            del self._pattern_keys[pattern]
-        self._invalidate_matches(pattern)
-
-    def _invalidate_matches(self, pattern: str) -> None:
-        topics = self._cached_topics.candidates(pattern)
+    def _invalidate_matches(self, changed: Filter) -> None:
+        topics = self._cached_candidates(changed)
         if len(topics) > INVALIDATED_MAX:
             self.clear_cache()
             return
         for topic in topics:
             self.invalidate(topic)
 
-    def _on_enum_change(self, text: str, key: Key) -> None:
-        keys = self._enum_keys.setdefault(text, set())
-        if key in self.table.bags:
-            keys.add(key)
+    def on_peer_filter_changed(self, changed: Filter) -> None:
+        assert self.driver is not None
+        if len(self._cached_candidates(changed)) > INVALIDATED_MAX:
+            self.driver.publishing.on_links_changed()  # keeps the times of the latest broadcasts
         else:
-            keys.discard(key)
-        if not keys:
-            del self._enum_keys[text]
-        self.invalidate(text)  # for the warning: the route of a member is not cached
+            self._invalidate_matches(changed)
 
-    # --- warnings
+    def _cached_candidates(self, wanted: Filter) -> list[str]:
+        text, is_pattern, _ = wanted
+        if is_pattern:
+            return self._cached_topics.candidates(text)
+        if text in self.cache:
+            return [text]
+        return []
 
-    def warn_of_mistake(self, subscription: Subscription) -> None:
-        advice = subscription.likely_mistake()
-        if advice is not None:
-            self._warn_once(f"the subscription to {subscription.topic!r:.100} is taken literally: {advice}")
+    # --- called by the core
 
-    def _warn_of_near_miss(self, topic: str, own_key: Key) -> None:
-        for key in self._keys_of((text_of(topic), False)):
-            if key != own_key:
-                self._warn_once(
-                    f"a broadcast to {topic!r:.100} does not reach the subscribers of {decode_key(key)!r:.100}, "
-                    "because the member of an enum is a topic of its own. Use the member or its value on both sides"
-                )
+    def find_receivers(self, key: Any) -> tuple[Subscribers, ...]:
+        if self.subscribers is None:
+            return ()
+        return self.subscribers.matching(key)
 
-    def _warn_once(self, warning: str) -> None:
-        if warning not in self._warnings and len(self._warnings) < WARNINGS_MAX:
-            self._warnings.add(warning)
-            log.warning("PubSub(%r): %s", self._shown_scope, warning)
+    def find_sinks(self, key: Any) -> tuple[Sink, ...]:
+        return self._sinks.matching(text_of(key))
+
+    def choose_links(self, route: Route, publishing: Publishing) -> None:
+        topic = text_of(route.key)
+        if type(route.key) is not str:
+            self._members_s[topic] = publishing.now_s()
+        elif self.cache.get(topic) is not route:
+            self._uncached_s = publishing.now_s()
+        links = []
+        latest_links = []
+        for link in publishing.links.values():
+            if not link.account.gets_broadcasts:
+                continue
+            if link.interest.wants(self.scope, topic):
+                links.append(link)
+            elif link.interest.wants_latest(self.scope, topic):
+                latest_links.append(link)
+        route.set_links(
+            tuple(links),
+            must_encode=publishing.has_visible_peer,
+            version=publishing.links_version,
+            latest_links=tuple(latest_links),
+            has_queues=bool(self._addressing.table.queues_of(self.scope, topic)),
+        )
+
+    def broadcast_with_payload(self, route: Route, message: Any, skipped: Pid | None) -> None:
+        """Broadcast where the bytes are needed beyond the links: for sinks, queues, or ``latest_links``."""
+        topic = text_of(route.key)
+        queues = self._addressing.table.queues_of(self.scope, topic)
+        for members in queues.values():
+            self._addressing.check_room(members)
+        encoded = _encoded(message)
+        self.send(route, encoded or message, skipped)  # raises if it must be encoded, and cannot be
+        payload = GAP if encoded is None else encoded.payload
+        for link in route.latest_links:
+            assert self.driver is not None
+            link.send_latest(Held(self.scope, topic, payload, running_sender()))
+            self.driver.publishing.review_if_behind(link)
+        if queues:
+            self._addressing.assign_to_queues(self.scope, topic, payload)
+        self.deliver_with_payload(route, message, skipped, encoded)
+
+    def deliver_with_payload(self, route: Route, message: Any, skipped: Pid | None, encoded: Encoded | None) -> None:
+        """Deliver a broadcast of this node to its sinks and processes."""
+        encoded = encoded or _encoded(message)
+        if encoded is None:
+            self._report_to_sinks(route.sinks, 1)
+        else:
+            delivery = (text_of(route.key), encoded.payload, self._scheduler.node, False)
+            for sink in route.sinks:
+                sink.put(delivery)
+        try:
+            self.deliver_to_processes(route, message, skipped)
+        except DecodeError as error:  # a Bus has published what this program cannot build again
+            self._scheduler.hooks.on_undecodable(self._scheduler.node, error)
+            super().report_gap(route.key, 1)
+
+    # --- losses
+
+    def has_receivers(self) -> bool:
+        return not self._sinks.is_empty or (self.subscribers is not None and not self.subscribers.is_empty)
+
+    def all_subscribers(self) -> list[Subscribers]:
+        if self.subscribers is None:
+            return []
+        return self.subscribers.all()
+
+    def report_gap(self, key: Any, count: int) -> bool:
+        """The result leaves out the sinks, whose readers log their gaps themselves."""
+        if key is None:
+            for sink in self._sinks:
+                sink.report_gap(0)
+        else:
+            self._report_to_sinks(self.find_sinks(check_topic(key)), count)
+        return super().report_gap(key, count)
+
+    def report_unknown_key(self) -> None:
+        super().report_unknown_key()
+        self._report_to_sinks(tuple(self._sinks), 0)
+
+    def _report_to_sinks(self, sinks: tuple[Sink, ...], count: int) -> None:
+        for sink in sinks:
+            if not sink.is_member:
+                sink.report_gap(count)
+
+    def report_skipped(self, wanted: Filter | None) -> None:
+        if wanted is None:
+            super().report_gap(None, 0)
+            return
+        self._report_to_sinks(tuple(self._sinks.asking_for(wanted)), 0)
+        if self.subscribers is not None:
+            for subscribers in self.subscribers.asking_for(wanted):
+                subscribers.report_gap(0)
+
+    def latest_broadcasts(self, wanted: Filter) -> dict[str | None, float]:
+        text, is_pattern, _ = wanted
+        topics = self._cached_candidates(wanted)
+        if len(topics) > INVALIDATED_MAX:
+            return {None: self._latest_s()}
+        if is_pattern:
+            topics = [topic for topic in topics if matches(text, topic)]
+        latest_s: dict[str | None, float] = {topic: self.cache[topic].published_s for topic in topics}
+        for topic, time_s in self._members_s.items():
+            if topic == text or (is_pattern and matches(text, topic)):
+                latest_s[topic] = max(time_s, latest_s.get(topic, -inf))
+        latest_s[None] = self._uncached_s
+        return latest_s
+
+    def _latest_s(self) -> float:
+        if self.driver is None:
+            return -inf
+        return self.driver.publishing.latest_s.get(self.scope, -inf)
+
+
+def _encoded(message: Any) -> Encoded | None:
+    """Return None for a message that cannot be encoded, which a lone node may broadcast."""
+    if type(message) is Encoded:
+        return message
+    try:
+        return Encoded.of(message)
+    except (EncodeError, FrameTooLarge):
+        return None

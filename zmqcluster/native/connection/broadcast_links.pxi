@@ -80,33 +80,42 @@ cdef int send_on_route(Publisher publisher, str scope, Route route, object messa
     publisher.published_s = clock_s(publisher.scheduler)
     if not route.must_encode and not route.links and not is_kept:
         return 0
+    cdef Py_ssize_t head_bytes
     cdef Buffer content = publisher.spare
     publisher.spare = Buffer(bytes=NULL, used=0, room=0)    # encoding may run code of the program that broadcasts
     try:
         if route.must_encode:
-            encode_broadcast(&content, scope, route.key, message, skipped)
+            head_bytes = encode_broadcast(&content, scope, route.key, message, skipped)
         else:
             try:
-                encode_broadcast(&content, scope, route.key, message, skipped)
+                head_bytes = encode_broadcast(&content, scope, route.key, message, skipped)
             except Exception as error:
                 publisher.on_unencodable(scope, route, error, only_to)
                 return 0
         if route.links:
             send_to_links(publisher, route.links, scope, route.key, &content, is_heard_here)
         if is_kept:
-            publisher.keep(scope, content.bytes[:content.used], only_to)
+            publisher.keep(scope, route.key, content.bytes[:content.used], head_bytes, only_to)
         return 0
     finally:
         keep_spare(publisher, content)
 
 
-cdef int encode_broadcast(Buffer* content, str scope, object key, object message, object skipped) except -1:
+cdef Py_ssize_t encode_broadcast(Buffer* content, str scope, object key, object message, object skipped) except -1:
+    """Write the head and the payload, and return the length of the head."""
+    cdef bytes payload
     encode_value(content, (scope, key, skipped), 0)
     mark_if_of_worker(content, 0)
-    encode_value(content, message, 0)
+    cdef Py_ssize_t head_bytes = content.used
+    if type(message) is Encoded:
+        payload = (<Encoded>message).payload
+        memcpy(reserve(content, len(payload)), <const char*>payload, len(payload))
+        content.used += len(payload)
+    else:
+        encode_value(content, message, 0)
     if content.used + OVERHEAD_BYTES > MESSAGE_BYTES_MAX:
         raise FrameTooLarge(content.used + OVERHEAD_BYTES, MESSAGE_BYTES_MAX)
-    return 0
+    return head_bytes
 
 
 cdef int send_to_links(Publisher publisher, tuple links, str scope, object key, Buffer* content,
@@ -174,12 +183,21 @@ cdef int receive_broadcast(Scheduler scheduler, PeerConnection connection, Curso
     routes = scheduler.routes.get(scope)
     if routes is None or not was_running or scheduler.closed:
         return 0
-    receivers = receivers_of(routes, route_of(routes, key))
-    if not receivers:
-        return count_discarded(scheduler, source, cursor.end - head_at)
+    cdef Route route = route_of(routes, key)
+    receivers = receivers_of(routes, route)
+    cdef bint is_addressed = len(<tuple>head) > 3 and type((<tuple>head)[3]) is int
+    if not receivers and not route.sinks and not is_addressed:
+        return count_discarded(source, cursor.end - head_at)
     cdef double now_s = clock_s(scheduler)
     if now_s >= source.next_listening_s:
         source.on_heard(now_s)
+    if is_addressed:
+        source.on_addressed(scope, <str?>key, (<tuple>head)[3], cursor.at[:cursor.end - cursor.at])
+        return 0
+    if route.sinks:
+        deliver_to_sinks(route, cursor.at[:cursor.end - cursor.at], connection.node)
+        if not receivers:
+            return 0
     cdef const char* payload_at = cursor.at
     try:
         message = decode_message(routes, cursor)
@@ -189,11 +207,19 @@ cdef int receive_broadcast(Scheduler scheduler, PeerConnection connection, Curso
     return deliver_decoded(routes, receivers, key, message, skipped, head_at, payload_at, cursor.end)
 
 
-cdef inline int count_discarded(Scheduler scheduler, BroadcastSource source, size_t size_bytes) except -1:
+cdef int deliver_to_sinks(Route route, bytes payload, str publisher) except -1:
+    topic = route.key if type(route.key) is str else "".join((route.key, ""))     # the text of an enum's member
+    delivery = (topic, payload, publisher, False)
+    for sink in route.sinks:
+        sink.put(delivery)
+    return 0
+
+
+cdef inline int count_discarded(BroadcastSource source, size_t size_bytes) except -1:
     source.discarded_bytes += size_bytes
     if source.discarded_bytes > DISCARDED_BYTES_MAX:
         source.discarded_bytes = 0
-        source.on_discarded(clock_s(scheduler))
+        source.on_discarded()
     return 0
 
 

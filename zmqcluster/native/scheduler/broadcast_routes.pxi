@@ -1,6 +1,7 @@
 # The routes of broadcasts: who gets those of a topic or group.
 #
 #    scheduler.routes[scope] ── Routes ── key ──> Route ─┬─ receivers   on this node: of the key, and of each pattern
+#                                                        ├─ sinks       on this node, which take the bytes
 #                                                        └─ links       to the other nodes that get it
 #
 # The subclasses of ``Routes`` know who receives what: see runtime/broadcasts/routes.py. The core asks them only for the
@@ -13,10 +14,31 @@ cdef enum:
 
 
 @cython.final
+cdef class Encoded:
+    """In place of a message: its bytes."""
+    cdef readonly bytes payload
+
+    def __init__(self, bytes payload not None):
+        self.payload = payload
+
+    @staticmethod
+    def of(message):
+        cdef Buffer buffer = Buffer(bytes=NULL, used=0, room=0)
+        try:
+            encode_value(&buffer, message, 0)
+            return Encoded(buffer.bytes[:buffer.used])
+        finally:
+            free(buffer.bytes)
+
+
+@cython.final
 cdef class Route:
     """Who gets the broadcasts to one key."""
     cdef readonly object key
     cdef tuple receivers                # None while they are stale
+    cdef readonly tuple sinks           # stale with the receivers
+    cdef readonly tuple latest_links    # stale with the links
+    cdef bint has_queues
     cdef readonly tuple links
     cdef int64_t links_version          # they are stale unless this is the ``links_version`` of the Publisher
     cdef bint must_encode               # a message that cannot be encoded is an error of its publisher
@@ -24,11 +46,14 @@ cdef class Route:
 
     def __init__(self, key):
         self.key = key
-        self.links = ()
+        self.links = self.latest_links = self.sinks = ()
         self.links_version = STALE_LINKS
         self.published_s = -INFINITY
 
-    def set_links(self, tuple links not None, *, bint must_encode, int64_t version=STALE_LINKS):
+    def set_links(self, tuple links not None, *, bint must_encode, int64_t version=STALE_LINKS,
+                  tuple latest_links not None=(), bint has_queues=False):
+        self.latest_links = latest_links
+        self.has_queues = has_queues
         self.links = links
         self.must_encode = must_encode
         self.links_version = version
@@ -39,7 +64,7 @@ cdef class Route:
 
 
 cdef class Routes:
-    """Broadcasts in one scope. A subclass defines ``add_route``, ``find_receivers`` and ``find_links``.
+    """Broadcasts in one scope. A subclass finds the routes, and handles the cases that need a payload.
 
     Attributes:
         cache: the routes, by keys that are exactly ``str`` or ``bytes``.
@@ -64,22 +89,41 @@ cdef class Routes:
         cdef Route route = route_of(self, key)
         cdef tuple receivers = receivers_of(self, route)
         cdef Publisher publisher = self.scheduler.publisher
+        if publisher is not None and route.links_version != publisher.links_version:
+            self.find_links(route)
+        if route.sinks or route.latest_links or route.has_queues or (receivers and type(message) is Encoded):
+            self.broadcast_with_payload(route, message, skipped)
+            return
         if publisher is not None:
-            if route.links_version != publisher.links_version:
-                self.find_links(route)
             publish(publisher, self.scope, route, message, skipped, len(receivers) > 0)
         deliver_local(self.scheduler, receivers, route.key, message, skipped)
 
     def deliver(self, key, message, skipped=None):
         """Send to the receivers of ``key`` on this node, except ``skipped``."""
         cdef Route route = route_of(self, key)
-        deliver_local(self.scheduler, receivers_of(self, route), route.key, message, skipped)
+        receivers_of(self, route)
+        if route.sinks:
+            self.deliver_with_payload(route, message, skipped, None)
+        else:
+            self.deliver_to_processes(route, message, skipped)
 
-    def deliver_remote(self, key, message, skipped):
-        """``deliver`` for a broadcast of another node that was decoded as part of a message."""
-        cdef bytes payload = encode(message)
+    def send(self, Route route not None, message, skipped):
+        """The part of ``broadcast`` for the links."""
+        cdef bint is_heard_here = len(receivers_of(self, route)) > 0
+        if self.scheduler.publisher is not None:
+            publish(self.scheduler.publisher, self.scope, route, message, skipped, is_heard_here)
+
+    def deliver_to_processes(self, Route route not None, message, skipped):
+        """The part of ``broadcast`` for the receivers. Raises DecodeError."""
+        cdef tuple receivers = receivers_of(self, route)
+        if type(message) is not Encoded:
+            deliver_local(self.scheduler, receivers, route.key, message, skipped)
+            return
+        cdef bytes payload = (<Encoded>message).payload
         cdef const char* at = payload
-        deliver_decoded(self, self.receivers_of(key), key, message, skipped, b"", at, at + len(payload))
+        if receivers:
+            decoded = (self.decoder or decode)(payload)
+            deliver_decoded(self, receivers, route.key, decoded, skipped, b"", at, at + len(payload))
 
     def receivers_of(self, key):
         return receivers_of(self, route_of(self, key))
@@ -96,5 +140,6 @@ cdef inline Route route_of(Routes routes, object key):
 
 cdef inline tuple receivers_of(Routes routes, Route route):
     if route.receivers is None:
+        route.sinks = routes.find_sinks(route.key)
         route.receivers = routes.find_receivers(route.key)
     return route.receivers

@@ -166,6 +166,10 @@ class ReplicatedMap:
         return [Broadcast(delta) for delta in deltas]
 
     @property
+    def has_own_entries(self) -> bool:
+        return bool(self._held)
+
+    @property
     def has_unsent(self) -> bool:
         """Whether there are writes that were not published yet."""
         return self._own.unsent_count > 0

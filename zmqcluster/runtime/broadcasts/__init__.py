@@ -6,6 +6,7 @@
     source.py                     the broadcasts that one session receives
     driver.py                     passes sessions and notices to the ledger, and performs its effects
     interest.py                   tells the peers what this node wants, and follows what they want
+    addressing.py                 broadcasts for one subscription: those of a queue, and retained values
     stopping.py                   what a graceful shutdown waits for, and what it warns of
     protocol/ledger.py            decides who has missed broadcasts
     protocol/first_broadcasts.py  what a starting node keeps for the peers that it has yet to meet
@@ -13,6 +14,8 @@
     protocol/peer_interest.py     the topics that one peer wants
     protocol/patterns.py          finds the patterns that match a topic
     protocol/topic_index.py       finds the topics that a pattern may match
+    protocol/queue_table.py       the members of queues, and the choice among them
+    protocol/conflation.py        what is held back for a node that wants only the latest broadcast
     protocol/pacing.py            which nodes may slow the publishers down
     protocol/notices.py           what nodes tell each other about broadcasts
 

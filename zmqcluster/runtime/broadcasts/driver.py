@@ -20,6 +20,7 @@ from zmqcluster.node_log import RateLimit, log_fields
 from zmqcluster.protocol.session import nodedown_reasons
 from zmqcluster.protocol.session.handshake import CLIENT, GREETS, HIDDEN, MESH, NodeDescription
 from zmqcluster.protocol.timing import Timing
+from zmqcluster.runtime.broadcasts.addressing import ADDRESSING, Addressing
 from zmqcluster.runtime.broadcasts.interest import InterestDriver
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.ledger import STARTING_S, Effect, EndOfKept, Peer, Report, SendKept, Tell
@@ -31,6 +32,8 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
     Greeting,
     Interest,
     Listening,
+    Mark,
+    MarkReached,
     Total,
     is_well_formed,
 )
@@ -58,6 +61,8 @@ class BroadcastDriver:
         self.publishing = Publishing(scheduler)
         self.stopping = Stopping(self.publishing, connections, scheduler.routes, is_searching)
         self.interest = InterestDriver(scheduler, self.publishing)
+        self.addressing = Addressing(scheduler, self.publishing, self.stopping.is_joining)
+        scheduler.node_local[ADDRESSING] = self.addressing
         self.now_s = self.publishing.now_s
         self._scheduler = scheduler
         self._connections = connections
@@ -77,11 +82,13 @@ class BroadcastDriver:
         if seconds > 0:
             self._keeping_timer = self._scheduler.loop.call_later(1, self._keep_first_broadcasts, seconds - 1)
         else:
+            self.addressing.assign_first_broadcasts()
             self.publishing.stop_keeping()
 
     async def leave(self) -> None:
         """End all sessions gracefully."""
         self._keeping_timer.cancel()
+        self.addressing.assign_first_broadcasts()
         await self.stopping.leave()
         self.publishing.stop_keeping()
         if self._deadline_timer is not None:
@@ -89,16 +96,14 @@ class BroadcastDriver:
 
     # --- requests of this node
 
-    def use_scope(self, scope: str) -> None:
-        """Call this before the first broadcast in a scope."""
-        self._perform(self._ledger.on_scope_used(scope))
-
     def publish_to(self, node: str, scope: str, key: str, message: Any) -> None:
         """Send a broadcast to the receivers on one other node. If that is not connected, it is kept or reported."""
-        self.use_scope(scope)
+        self.publishing.use_scope(scope)
         route = Route(key)
         link = self._links.get(node)
-        if link is not None and link.interest.wants(scope, str.__str__(key)):
+        topic = str.__str__(key)
+        if link is not None and (link.interest.wants(scope, topic) or link.interest.wants_latest(scope, topic)):
+            link.send_held(lambda *held: held == (scope, topic))
             route.set_links((link,), must_encode=True)
         elif link is not None:
             route.set_links((), must_encode=True)
@@ -144,6 +149,7 @@ class BroadcastDriver:
         self.stopping.on_up(node)
         if peer.greets:
             link.notify(self._greeting_for(peer))
+            self.addressing.greet(link)
         self.interest.warn_if_unrouted(link)
         self._perform(effects)
         self.publishing.review_if_behind(link)
@@ -160,7 +166,8 @@ class BroadcastDriver:
 
     def on_down(self, node: str, reason: str) -> None:
         link = self.publishing.remove_link(node)
-        link.connection.broadcast_source = None
+        self.addressing.on_down(node)
+        link.on_down()
         self.stopping.on_down(link, reason)
         if reason == nodedown_reasons.LEFT:
             self._perform(self._ledger.on_goodbye(node, self.now_s()))
@@ -211,6 +218,13 @@ class BroadcastDriver:
                 self.stopping.expect(notice.clients, now_s + 2 * self._timing.catch_up_ms / 1000)
             case Departed():
                 self._perform(self._ledger.on_departed(notice, now_s))
+            case Mark():
+                link.on_mark(notice)
+            case MarkReached():
+                link.on_mark_reached(notice)
+                self.publishing.review_if_behind(link)
+            case _:
+                self.addressing.on_notice(link, notice)
 
     def _on_listening(self, link: Link) -> None:
         """The node has a receiver. If it is hidden, it gets broadcasts from now on."""

@@ -16,11 +16,20 @@ from math import inf
 
 from zmqcluster.core import Scheduler
 from zmqcluster.runtime.broadcasts.link import Link
-from zmqcluster.runtime.broadcasts.protocol.notices import EVERYTHING, NOTHING, Confirmed, Filter, Greeting, Interest
+from zmqcluster.runtime.broadcasts.protocol.notices import (
+    ALL_TOPICS,
+    EVERYTHING,
+    NOTHING,
+    Confirmed,
+    Filter,
+    Greeting,
+    Interest,
+)
 from zmqcluster.runtime.broadcasts.protocol.own_interest import Missed, OwnInterest
 from zmqcluster.runtime.broadcasts.publishing import Publishing
+from zmqcluster.shown_text import encodable
 
-__all__ = ["InterestDriver"]
+__all__ = ["CONFIRMATION_S_MAX", "InterestDriver"]
 
 log = logging.getLogger("zmqcluster.node")
 
@@ -60,9 +69,10 @@ class InterestDriver:
 
     def want(self, scope: str, wanted: Filter) -> None:
         now_s = self._now_s()
-        if self._own.want(scope, wanted, now_s):
+        can_be_published = encodable(wanted[0]) == wanted[0]
+        if can_be_published and self._own.want(scope, wanted, now_s):
             self._ledger.on_widened(scope, now_s)
-            self._flush_soon()
+            self._send_updates()  # at once, so that it precedes a message that asks a publisher to broadcast
 
     def release(self, scope: str, wanted: Filter) -> None:
         self._own.release(scope, wanted, self._now_s())
@@ -100,17 +110,19 @@ class InterestDriver:
             self._scheduler.loop.call_later(TICK_S, self._tick, context=self._scheduler.context.copy())
 
     def _flush_soon(self) -> None:
-        """The changes of one iteration of the loop travel together."""
         if not self._is_flush_due and not self._scheduler.loop.is_closed():
             self._is_flush_due = True
             self._scheduler.loop.call_soon(self._flush, context=self._scheduler.context.copy())
 
-    def _flush(self) -> None:
-        self._is_flush_due = False
+    def _send_updates(self) -> None:
         for node, notice in self._own.flush(self._now_s()):
             link = self._publishing.links.get(node)
             if link is not None:  # an earlier notice may have found the connection broken
                 link.notify(notice)
+
+    def _flush(self) -> None:
+        self._is_flush_due = False
+        self._send_updates()
         for scope, waiters in self._waiters.items():
             in_effect = self._own.number_in_effect(scope)
             for waiter, number in waiters.items():
@@ -162,7 +174,6 @@ class InterestDriver:
 
     def on_greeting(self, link: Link, greeting: Greeting) -> None:
         link.interest.on_greeting(greeting.scopes)
-        link.on_narrowed(self._now_s())
         self._publishing.on_links_changed()
 
     def on_interest(self, link: Link, interest: Interest) -> None:
@@ -171,6 +182,7 @@ class InterestDriver:
         now_s = self._now_s()
         before = link.interest.extent_of(scope)
         link.interest.on_interest(interest, now_s)
+        link.send_held(link.interest.wants)  # no newer broadcast may pass them
         widened: Iterable[Filter | None] = ()
         if before != EVERYTHING:
             widened = (None,) if interest.extent == EVERYTHING else interest.added
@@ -180,8 +192,8 @@ class InterestDriver:
             if skipped_s > -inf:
                 skipped.append((wanted, int((now_s - skipped_s) * 1000)))
         link.notify(Confirmed(scope, tuple(skipped)))
-        if interest.removed or before == EVERYTHING or interest.extent == NOTHING:
-            link.on_narrowed(now_s)
+        is_narrower = before == EVERYTHING or interest.extent == NOTHING
+        link.on_narrowed([ALL_TOPICS] if is_narrower else interest.removed, now_s)
         routes = self._scheduler.routes.get(scope)
         if interest.extent != before:
             self._publishing.on_links_changed()
@@ -199,7 +211,7 @@ class InterestDriver:
         latest_s = link.skipped_directly_s.get(scope, -inf)
         for topic, time_s in published_s.items():
             skipped_s = time_s if topic is None else min(time_s, link.interest.wanted_since_s(scope, topic))
-            if wanted is not None:
+            if topic is not None:
                 link.report_behind_unwanted(scope, topic, skipped_s)
             latest_s = max(latest_s, skipped_s)
         return latest_s

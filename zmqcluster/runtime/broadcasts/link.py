@@ -8,17 +8,20 @@ Invariant: ``totals`` counts each broadcast that was meant for this incarnation 
 
 from __future__ import annotations
 
+import itertools
 from collections import Counter
+from collections.abc import Callable, Iterable
 from math import inf
 
 from zmqcluster.constants import BUFFER_BYTES_MAX, MESSAGE_BYTES_MAX
 from zmqcluster.core import BroadcastLink, PeerConnection, encode
 from zmqcluster.protocol.replication.keys import Key
+from zmqcluster.runtime.broadcasts.protocol.conflation import Conflation, Held
 from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import KeptBroadcast
 from zmqcluster.runtime.broadcasts.protocol.ledger import Account
-from zmqcluster.runtime.broadcasts.protocol.notices import Dropped, Notice
+from zmqcluster.runtime.broadcasts.protocol.notices import ALL_TOPICS, Dropped, Filter, Mark, MarkReached, Notice
 from zmqcluster.runtime.broadcasts.protocol.pacing import Sample
-from zmqcluster.runtime.broadcasts.protocol.peer_interest import PeerInterest
+from zmqcluster.runtime.broadcasts.protocol.peer_interest import Filters, PeerInterest
 
 __all__ = ["Link"]
 
@@ -47,9 +50,15 @@ class Link(BroadcastLink):
         self.gaps: dict[int | None, Gap] = {}
         self.interest = PeerInterest()
         self.skipped_directly_s: dict[str, float] = {}  # by scope, the latest direct broadcast that it did not want
+        self.retaining_scopes: set[str] = set()  # in which the node has retained values
+        self.conflation = Conflation()
+        self.is_overdue = False  # it has not reached a mark in time, and is not waited for until it does
+        self._marks: dict[int, Callable[[], None]] = {}
+        self._reached_parts: Counter[int] = Counter()
+        self._mark_numbers = itertools.count(1)
         self._heard_s = -inf
         self._discarded_s = -inf
-        self._narrowed_s = inf  # since when broadcasts may wait that the node no longer wants
+        self._unwanted = Filters()  # withdrawn while the link was behind, so their broadcasts may still wait
 
     def on_listening(self, now_s: float) -> None:
         """The node has said that a broadcast had a receiver there."""
@@ -63,16 +72,18 @@ class Link(BroadcastLink):
         """Return whether the node is behind with broadcasts that it only discards."""
         return self.is_behind and now_s < self._discarded_s + BYSTANDER_S
 
-    def on_narrowed(self, now_s: float) -> None:
+    def on_narrowed(self, removed: Iterable[Filter], now_s: float) -> None:
         if self.is_behind:
-            self._narrowed_s = min(self._narrowed_s, now_s)
+            for each in removed:
+                is_full = len(self._unwanted.topics) + len(self._unwanted.patterns) >= GAP_KEYS_MAX
+                self._unwanted.add(ALL_TOPICS if is_full else each, now_s)
 
     def on_skipped_directly(self, scope: str, now_s: float) -> None:
         self.skipped_directly_s[scope] = now_s
 
-    def report_behind_unwanted(self, scope: str, topic: str | None, skipped_s: float) -> None:
+    def report_behind_unwanted(self, scope: str, topic: str, skipped_s: float) -> None:
         """A topic is wanted again. If its older broadcasts may still wait, report the skipped ones after those."""
-        if skipped_s >= self._narrowed_s:
+        if skipped_s >= self._unwanted.since_s(topic):
             for publisher in self.connection.queued_senders():
                 self.notify(Dropped(scope, topic, 0), publisher)
 
@@ -115,6 +126,9 @@ class Link(BroadcastLink):
     def is_full_for(self, publisher: int) -> bool:
         return self._is_full_for_all() or self.connection.broadcast_bytes_of(publisher) > PUBLISHER_BYTES_MAX
 
+    def has_room_for(self, publisher: int) -> bool:
+        return publisher not in self.gaps and ALL_PUBLISHERS not in self.gaps and not self.is_full_for(publisher)
+
     def _is_full_for_all(self) -> bool:
         limit_bytes = PACING_BYTES_MAX if self.connection.paces_publishers else EXCUSED_BYTES_MAX
         return self.connection.broadcast_memory_bytes > limit_bytes
@@ -138,8 +152,15 @@ class Link(BroadcastLink):
     def drop_unencodable(self, publisher: int, scope: str, key: Key | None) -> None:
         """Report a broadcast that cannot be encoded. These notices have the bounds of the broadcasts themselves."""
         self.totals[scope] += 1
-        if not self.drops(publisher, scope, key):
-            self.connection.send_broadcast(encode(Dropped(scope, key, 1)), publisher)
+        self._send_counted(encode(Dropped(scope, key, 1)), publisher, scope, key)
+
+    def _send_counted(self, content: bytes, publisher: int, scope: str, key: Key | None) -> bool:
+        """Send what is counted in ``totals``, and return True; or drop it, if the link is full."""
+        if self.may_drop() and self.drops(publisher, scope, key):
+            return False
+        self.connection.send_broadcast(content, publisher)
+        self.last_count = self.connection.sent_count
+        return True
 
     def close_gaps(self, *, at_once: bool = False) -> None:
         """Report the gaps before which all was sent. That puts each report at its place, and frees the whole queue."""
@@ -150,12 +171,86 @@ class Link(BroadcastLink):
                         self.notify(Dropped(scope, key, count), publisher)
                 self.last_count = self.connection.sent_count
         if not self.is_behind:
-            self._narrowed_s = inf
+            self._unwanted = Filters()
 
     def _waiting_bytes(self, publisher: int | None) -> int:
         if publisher is None:
             return self.connection.broadcast_bytes
         return self.connection.broadcast_bytes_of(publisher)
+
+    # --- for a Bus
+
+    def send_addressed(self, scope: str, address: int, topic: str, payload: bytes, publisher: int) -> bool:
+        """Send a broadcast to one subscription. Return False if it was dropped."""
+        self.totals[scope] += 1
+        return self._send_counted(encode((scope, topic, None, address)) + payload, publisher, scope, None)
+
+    def send_latest(self, broadcast: Held) -> None:
+        """Send a broadcast when the node is ready for it, unless a newer one of its topic comes first."""
+        if not self.conflation.holds(broadcast.scope, broadcast.topic):
+            self.totals[broadcast.scope] += 1  # now, so that it is reported if the session is lost
+        if not self.conflation.hold(broadcast):
+            self._send_one_held(broadcast)
+        self._send_due()
+
+    def send_held(self, is_due: Callable[[str, str], bool]) -> None:
+        """Send the held broadcasts of some scopes and topics now."""
+        for broadcast in self.conflation.take_matching(is_due):
+            self._send_one_held(broadcast)
+
+    def _send_due(self) -> None:
+        due = self.conflation.take_due()
+        for broadcast in due:
+            self._send_one_held(broadcast)
+        if due and self.conflation.is_window_full:
+            self.mark(self._on_window_read, after=due[-1].sender)
+
+    def _on_window_read(self) -> None:
+        self.conflation.on_mark_reached()
+        self._send_due()
+
+    def _send_one_held(self, broadcast: Held) -> None:
+        scope, topic, payload, publisher = broadcast
+        self._send_counted(encode((scope, topic, None)) + payload, publisher, scope, topic)
+
+    def mark(self, on_reached: Callable[[], None], *, after: int | None = None, behind_queues: bool = False) -> None:
+        """Call ``on_reached`` when the node has read the earlier notices, or the session has ended.
+
+        Args:
+            after: a publisher whose broadcasts it must have read too.
+            behind_queues: all that it has broadcast until then must have arrived here.
+        """
+        number = next(self._mark_numbers)
+        self._marks[number] = on_reached
+        self.notify(Mark(number, behind_queues), after)
+
+    def on_mark(self, mark: Mark) -> None:
+        publishers: list[int | None] = [None]
+        if mark.behind_queues:
+            publishers += self.connection.queued_senders()
+        for publisher in publishers:
+            self.notify(MarkReached(mark.number, len(publishers)), publisher)
+
+    def on_mark_reached(self, reached: MarkReached) -> None:
+        self.is_overdue = False
+        if reached.number not in self._marks:
+            return
+        self._reached_parts[reached.number] += 1
+        if self._reached_parts[reached.number] >= reached.parts_count:
+            del self._reached_parts[reached.number]
+            self._marks.pop(reached.number)()
+
+    def on_overdue(self) -> None:
+        self.is_overdue = True
+
+    def on_down(self) -> None:
+        self.connection.broadcast_source = None
+        self.conflation = Conflation()
+        while self._marks:
+            _, on_reached = self._marks.popitem()
+            on_reached()
+
+    # --- first broadcasts and notices
 
     def send_kept(self, kept: KeptBroadcast, uptime_ms: int) -> None:
         """Send one of the node's first broadcasts, after the direct messages that were sent before it."""

@@ -66,6 +66,12 @@ class Publishing(Publisher):
         self.links_version += 1
         self.has_visible_peer = any(not link.is_hidden for link in self.links.values())
 
+    def use_scope(self, scope: str) -> None:
+        """Call this before the first broadcast in a scope."""
+        for node, notice in self.ledger.on_scope_used(scope):
+            if node in self.links:  # an earlier notice may have found the connection broken
+                self.links[node].notify(notice)
+
     # --- first broadcasts
 
     def stop_keeping(self) -> None:
@@ -80,15 +86,17 @@ class Publishing(Publisher):
 
     # --- called by the core
 
-    def keep(self, scope: str, content: bytes, only_to: str | None) -> None:
+    def keep(self, scope: str, key: object, content: bytes, head_bytes: int, only_to: str | None) -> None:
         self.kept_count += 1
-        kept = KeptBroadcast(self.kept_count, self.published_s, running_sender(), scope, content, only_to)
+        sender = running_sender()
+        kept = KeptBroadcast(self.kept_count, self.published_s, sender, scope, key, content, head_bytes, only_to)
         self.ledger.first.keep(kept)
 
     def on_unencodable(self, scope: str, route: Route, error: Exception, only_to: str | None) -> None:
         """A broadcast cannot be encoded, and need not be: it is delivered on this node, and is a gap elsewhere."""
         if self.ledger.first.is_complete(scope):
-            self.keep(scope, encode(Dropped(scope, route.key, 1)), only_to)
+            notice = encode(Dropped(scope, route.key, 1))
+            self.keep(scope, route.key, notice, len(notice), only_to)
             if only_to is not None or not self._scheduler.routes[scope].receivers_of(route.key):
                 self._unkept_errors[scope] = str(error)
         for link in route.links:
@@ -144,7 +152,8 @@ class Publishing(Publisher):
             self.review_soon()
         for link in list(self.links.values()):
             paces = link.can_pace and self.pacing.paces(link.node)
-            if link.connection.paces_publishers and not paces and link.connection.broadcast_bytes > BUSY_BYTES:
+            waiting_bytes = link.connection.broadcast_bytes - link.conflation.unmarked_bytes
+            if link.connection.paces_publishers and not paces and waiting_bytes > BUSY_BYTES:
                 self._warn_of_slow_node(link)
             link.close_gaps()
             link.connection.pace_publishers(paces and not link.is_bystander(self.now_s()))

@@ -40,6 +40,10 @@ class ScopeRoutes(Routes):
         """Set the links of a route."""
         raise NotImplementedError
 
+    def has_receivers(self) -> bool:
+        """Return whether any key has a receiver on this node."""
+        raise NotImplementedError
+
     def all_subscribers(self) -> Iterable[Subscribers]:
         """Return the receivers of each subscription on this node."""
         raise NotImplementedError
@@ -67,9 +71,13 @@ class ScopeRoutes(Routes):
             self.cache[key] = route
         return route
 
+    def find_sinks(self, key: Any) -> tuple[Any, ...]:
+        """Return the subscriptions that take the bytes of a broadcast. Only topics have any."""
+        return ()
+
     def find_links(self, route: Route) -> None:
         assert self.driver is not None
-        self.driver.use_scope(self.scope)
+        self.driver.publishing.use_scope(self.scope)
         self.choose_links(route, self.driver.publishing)
 
     # --- changes and losses

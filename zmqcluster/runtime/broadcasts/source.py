@@ -7,9 +7,10 @@ from dataclasses import dataclass
 from math import ceil, inf
 from typing import Any
 
-from zmqcluster.core import BroadcastSource, current_scheduler, encode, message
+from zmqcluster.core import BroadcastSource, Encoded, current_scheduler, encode, message
 from zmqcluster.ids import Pid
 from zmqcluster.protocol.replication.keys import Key
+from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import Discarding, Greeting, Listening
 from zmqcluster.runtime.broadcasts.publishing import RECENT_S
@@ -40,16 +41,20 @@ class Source(BroadcastSource):
         self.next_listening_s = now_s + LISTENING_S
         self._link.notify(Listening())
 
-    def on_discarded(self, now_s: float) -> None:
-        """Many bytes of broadcasts have had no receiver on this node."""
-        is_receiver = now_s < self.next_listening_s + RECENT_S
+    def on_discarded(self) -> None:
+        """Many bytes of broadcasts have had no receiver here. If the node has any, the next ones may be for that."""
+        is_receiver = any(routes.has_receivers() for routes in current_scheduler().routes.values())
         if not is_receiver and self._link.account.peer.greets:
             self._link.notify(Discarding())
 
     def on_undecodable(self, scope: str, key: Key, error: Exception) -> None:
         scheduler = current_scheduler()
         scheduler.hooks.on_undecodable(self._link.node, error)
-        scheduler.routes[scope].report_gap(key, 1)
+        for subscribers in scheduler.routes[scope].receivers_of(key):
+            subscribers.report_gap(1)
+
+    def on_addressed(self, scope: str, topic: str, address: int, payload: bytes) -> None:
+        addressing_of(current_scheduler()).on_addressed(self._link.node, scope, address, topic, payload)
 
     def on_undecodable_head(self, beginning: bytes) -> None:
         """The topic is a member of an enum that this node lacks. A pattern may have matched it."""
@@ -71,4 +76,4 @@ class Fanout(NodeMessage):
         scope, key = self.key
         routes = current_scheduler().routes.get(scope)
         if routes is not None:
-            routes.deliver_remote(key, self.message, self.skipped)
+            routes.deliver(key, Encoded.of(self.message), self.skipped)

@@ -96,15 +96,25 @@ class Stopping:
         """Return the nodes to wait for: broadcasts wait for them, and they make progress or are being connected."""
         behind = [link.node for link in self._links.values() if link.is_behind and not self._is_bystander(link)]
         progressing = [node for node in behind if not self._publishing.pacing.is_stalled(node)]
+        if not self._ledger.latest_s:
+            return progressing
         return [*progressing, *self._nodes_to_join()]
+
+    def is_joining(self) -> bool:
+        """Return whether peers that were discovered or named have yet to answer."""
+        return bool(self._nodes_to_join())
+
+    def send_held(self) -> None:
+        """Send the last broadcast of each topic to the nodes that want only the latest."""
+        for link in list(self._links.values()):
+            link.send_held(lambda _scope, _topic: True)
+            self._publishing.review_if_behind(link)
 
     def is_meshed(self) -> bool:
         """Return whether all peers have named the other nodes, and a client has tried each of those."""
         return all(map(_has_named_its_peers, self._links.values())) and self._connections.is_meshed()
 
     def _nodes_to_join(self) -> list[str]:
-        if not self._ledger.latest_s:
-            return []
         awaited = self._connections.awaited_nodes()
         if not self._ledger.first.is_open:
             return [node for node in awaited if node in self._connections.relay.named_nodes()]
@@ -122,6 +132,7 @@ class Stopping:
         if self._connections.is_leaving:
             await self._connections.leave()
             return
+        self.send_held()
         self._publishing.stop_reviews()
         for link in list(self._links.values()):
             link.close_gaps(at_once=True)  # the goodbye must not pass the report

@@ -10,6 +10,7 @@ broadcast of that scope is kept.
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable
 from typing import NamedTuple
 
 __all__ = ["FirstBroadcasts", "KeptBroadcast"]
@@ -24,7 +25,9 @@ class KeptBroadcast(NamedTuple):
     time_s: float
     sender: int
     scope: str
-    content: bytes
+    key: object
+    content: bytes  # its head and its payload
+    head_bytes: int
     only_to: str | None  # the node of a direct broadcast
 
 
@@ -37,6 +40,7 @@ class FirstBroadcasts:
         self._kept: list[KeptBroadcast] = []
         self._bytes_by_scope: Counter[str] = Counter()
         self._size_bytes = 0
+        self._is_assigned: dict[tuple[int, str], bool] = {}  # by number, and by queue that was known at the time
 
     def keep(self, broadcast: KeptBroadcast) -> None:
         """Keep a broadcast of a scope that is complete, if there is room."""
@@ -56,6 +60,24 @@ class FirstBroadcasts:
     def meant_for(self, node: str) -> list[KeptBroadcast]:
         return [each for each in self._kept if each.only_to in (None, node)]
 
+    def has_any(self, scope: str) -> bool:
+        return self.is_open and scope in self._bytes_by_scope
+
+    def meant_for_all(self) -> list[KeptBroadcast]:
+        return [each for each in self._kept if each.only_to is None]
+
+    def note_queues(self, number: int, queues: Iterable[str], *, is_assigned: bool) -> None:
+        for queue in queues:
+            self._is_assigned[number, queue] = is_assigned
+
+    def claim(self, number: int, queue: str, *, had_member: bool) -> bool:
+        """Return whether a kept broadcast is due to a queue. That is true at most once."""
+        if self._is_assigned.get((number, queue), not had_member):
+            return False
+        self._is_assigned[number, queue] = True
+        return True
+
     def close(self) -> None:
         self.is_open = False
         self._kept.clear()
+        self._is_assigned.clear()

@@ -164,7 +164,7 @@ class Ledger:
 
     # --- this node as a publisher
 
-    def on_scope_used(self, scope: str) -> list[Effect]:
+    def on_scope_used(self, scope: str) -> list[Tell]:
         """Name a scope before its first broadcast, so that the peers know what they may miss."""
         if scope in self.latest_s:
             return []

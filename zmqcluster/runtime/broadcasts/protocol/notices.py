@@ -12,11 +12,18 @@ from zmqcluster.core import message
 from zmqcluster.protocol.replication.keys import Key
 
 __all__ = [
-    "EVERYTHING", "FIRST_USE", "LISTED", "NOTHING", "Confirmed", "Departed", "Discarding", "Dropped", "Filter",
-    "Greeting", "Interest", "Listening", "Notice", "Total", "is_well_formed",
+    "ALL_TOPICS", "EVERYTHING", "FIRST_USE", "JOINED", "LEAVING", "LEFT", "LISTED", "NOTHING", "Confirmed", "Departed",
+    "Discarding", "Dropped", "Filter", "Greeting", "Handled", "Interest", "Listening", "Mark", "MarkReached", "Notice",
+    "QueueMember", "RetainedWanted", "Retaining", "Total", "is_well_formed",
 ]
 
-Filter = tuple[str, bool]  # a text, and whether it is a pattern instead of a topic
+Filter = tuple[str, bool, bool]  # a text; whether it is a pattern; whether only the latest of each topic is wanted
+ALL_TOPICS: Filter = (">", True, False)
+
+# The states of the member of a queue.
+JOINED = "joined"
+LEAVING = "leaving"
+LEFT = "left"
 
 # The extents of an interest: see own_interest.py.
 NOTHING = "nothing"
@@ -113,10 +120,73 @@ class Confirmed:
 @message(tag="broadcast.discarding")
 @dataclass(frozen=True, slots=True)
 class Discarding:
-    """Many broadcasts in a row have had no receiver on the sending node, so publishers need not wait for it."""
+    """The sender has discarded many broadcasts, and has no subscriber at all, so publishers need not wait for it."""
 
 
-Notice = Listening | Dropped | Total | Greeting | Departed | Interest | Confirmed | Discarding
+@message(tag="broadcast.mark")
+@dataclass(frozen=True, slots=True)
+class Mark:
+    """Asks for ``MarkReached``. With ``behind_queues``, that follows all broadcasts that wait at the receiver."""
+
+    number: int
+    behind_queues: bool
+
+
+@message(tag="broadcast.mark_reached")
+@dataclass(frozen=True, slots=True)
+class MarkReached:
+    """One of the ``parts_count`` answers to a Mark: each queue of a publisher carries one."""
+
+    number: int
+    parts_count: int
+
+
+@message(tag="broadcast.member")
+@dataclass(frozen=True, slots=True)
+class QueueMember:
+    """A subscription of the sender is a member of ``queue``. ``age_ms`` is given if it is older than the session."""
+
+    scope: str
+    subscription: int
+    queue: str
+    topic: str
+    is_pattern: bool
+    state: str
+    age_ms: int | None
+
+
+@message(tag="broadcast.handled")
+@dataclass(frozen=True, slots=True)
+class Handled:
+    """A member of a queue has finished ``count`` more of the broadcasts that the receiver has assigned to it."""
+
+    subscription: int
+    count: int
+
+
+@message(tag="broadcast.retaining")
+@dataclass(frozen=True, slots=True)
+class Retaining:
+    """The sender has retained values in ``scope``."""
+
+    scope: str
+
+
+@message(tag="broadcast.retained_wanted")
+@dataclass(frozen=True, slots=True)
+class RetainedWanted:
+    """Asks for the retained values of a topic or pattern, addressed to one subscription."""
+
+    scope: str
+    subscription: int
+    topic: str
+    is_pattern: bool
+
+
+Notice = (
+    Listening | Dropped | Total | Greeting | Departed | Interest | Confirmed | Discarding
+    | Mark | MarkReached | QueueMember | Handled | Retaining | RetainedWanted
+)
 
 
 def is_well_formed(notice: object, *, greets: bool) -> bool:
@@ -128,8 +198,12 @@ def is_well_formed(notice: object, *, greets: bool) -> bool:
             return _is_count(count)
         case _ if not greets:
             return False
-        case Discarding():
+        case Discarding() | Mark(int(), bool()) | Retaining(str()) | RetainedWanted(str(), int(), str(), bool()):
             return True
+        case MarkReached(int(), count) | Handled(int(), count):
+            return _is_count(count)
+        case QueueMember(str(), int(), str(), str(), bool(), str(state), age_ms):
+            return state in (JOINED, LEAVING, LEFT) and (age_ms is None or _is_count(age_ms))
         case Greeting(uptime_ms, tuple() | None as scopes, tuple(clients), bool()):
             return _is_count(uptime_ms) and _are_texts(scopes or ()) and _are_texts(clients)
         case Departed(str(), int(), tuple(scopes), started_ms, ended_ms, bool()):
@@ -150,7 +224,7 @@ def _are_texts(values: tuple[object, ...]) -> bool:
 
 
 def _is_filter(value: object) -> bool:
-    return type(value) is tuple and len(value) == 2 and type(value[0]) is str and type(value[1]) is bool
+    return type(value) is tuple and tuple(map(type, value)) == (str, bool, bool)
 
 
 def _is_skip(value: object) -> bool:

@@ -10,7 +10,7 @@ A node narrows its interest freely, and waits when it widens it. The start of a 
 with a number. It is in effect once all peers have confirmed that number. A confirmation also says when the peer last
 skipped something that the wish asks for. If that was after the wish, its subscribers have missed a broadcast.
 
-Invariant: a peer has at most one unconfirmed update of a scope. Later changes are merged while they wait, so a blocked
+Invariant: a peer has only a few unconfirmed updates of a scope. Later changes are merged while they wait, so a blocked
 peer costs no more memory than the filters themselves.
 """
 
@@ -19,6 +19,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from itertools import islice
 from math import inf
 from typing import NamedTuple
 
@@ -31,11 +32,12 @@ FILTERS_BYTES_MAX = 32 * 1024 * 1024  # of one scope
 FILTER_BYTES = 100  # the memory of a filter, without its text
 FILTER_LENGTH_MAX = 4_000  # a longer one exceeds the bound by itself
 NOTICE_BYTES_MAX = 24_000  # by the measure of ``filter_bytes``: in UTF-8 that is never sent in parts
+UNCONFIRMED_MAX = 16
 GREETED_SCOPES_MAX = 256  # with more, a greeting names none, so the peer sends the broadcasts of all scopes
 
 
 def filter_bytes(wanted: Filter) -> int:
-    text, _ = wanted
+    text = wanted[0]
     if len(text) > FILTER_LENGTH_MAX:
         return FILTERS_BYTES_MAX + 1
     return FILTER_BYTES + len(text)
@@ -57,7 +59,7 @@ class Unconfirmed(NamedTuple):
     """A notice that is on its way."""
 
     notice: Interest
-    extent_before: str
+    narrowed_s: float  # when it was sent, if it withdraws anything; else infinite
     number: float  # the wishes up to this are in effect after it
 
 
@@ -69,8 +71,6 @@ class Told:
     confirmed: float  # the number of the last wish that is in effect there; infinite while it sends everything
     changed: dict[Filter, None] = field(default_factory=dict)  # since the last update, if the extent is LISTED
     unconfirmed: deque[Unconfirmed] = field(default_factory=deque)
-    updated_s: float = inf
-    overlapped_s: float = inf  # when a narrowing was sent that was still unconfirmed at the wishes now on their way
 
 
 @dataclass(slots=True)
@@ -105,12 +105,15 @@ class OwnInterest:
     # --- scopes and filters
 
     def start(self, name: str, now_s: float, *, is_routed: bool) -> None:
-        self.stop(name)
-        if name in self._scopes:  # its peers have yet to confirm a stop
-            told = self._scopes[name].told
-        else:
+        """A scope starts, or changes whether it is routed."""
+        scope = self._scopes.get(name)
+        if scope is None:
             told = {node: _told(peer.default_extent) for node, peer in self._peers.items()}
-        self._scopes[name] = Scope(self._wish(now_s), is_routed, told)
+            self._scopes[name] = Scope(self._wish(now_s), is_routed, told)
+        elif not scope.is_running or scope.is_routed != is_routed:
+            scope.start = self._wish(now_s)
+            scope.is_routed = is_routed
+            scope.is_running = True
         self._changed_scopes[name] = None
 
     def stop(self, name: str) -> None:
@@ -123,12 +126,14 @@ class OwnInterest:
         self._changed_scopes[name] = None
 
     def want(self, name: str, wanted: Filter, now_s: float) -> bool:
-        """A filter of a routed scope has subscribers. Return whether that widens the interest."""
+        """A filter has subscribers. Return whether that widens the interest."""
         scope = self._scopes[name]
         self._lingering.pop((name, wanted), None)
         if wanted in scope.filters:
             return False
-        scope.filters[wanted] = self._wish(now_s)
+        # Until a narrowing is confirmed, broadcasts from before it may arrive. What is skipped after those is a gap.
+        oldest = [each for told in scope.told.values() for each in islice(told.unconfirmed, UNCONFIRMED_MAX)]
+        scope.filters[wanted] = self._wish(min([now_s, *(each.narrowed_s for each in oldest)]))
         self._on_filter_changed(name, wanted, filter_bytes(wanted))
         return True
 
@@ -199,10 +204,11 @@ class OwnInterest:
         for name in self._changed_scopes:
             scope = self._scopes[name]
             for node, told in scope.told.items():
-                if not told.unconfirmed:
-                    self._update(name, told, self._extent_for(name, self._peers[node]))
-                    told.updated_s = now_s
-                    notices += [(node, each.notice) for each in told.unconfirmed]
+                extent = self._extent_for(name, self._peers[node])
+                if _may_update(told, extent):
+                    update = self._update(name, told, extent, now_s)
+                    told.unconfirmed += update
+                    notices += [(node, each.notice) for each in update]
             if not scope.is_running and not any(told.unconfirmed for told in scope.told.values()):
                 del self._scopes[name]
         self._changed_scopes.clear()
@@ -216,7 +222,7 @@ class OwnInterest:
             return LISTED
         return EVERYTHING
 
-    def _update(self, name: str, told: Told, extent: str) -> None:
+    def _update(self, name: str, told: Told, extent: str, now_s: float) -> list[Unconfirmed]:
         filters = self._scopes[name].filters
         before = told.extent
         changed: Iterable[Filter] = ()
@@ -227,13 +233,14 @@ class OwnInterest:
         told.changed = {}
         if extent == before and not changed:
             told.confirmed = number
-            return
+            return []
         told.confirmed = min(told.confirmed, number)
+        is_narrowing = before == EVERYTHING or any(each not in filters for each in changed)
+        narrowed_s = now_s if is_narrowing else inf
         *earlier_parts, last_part = _parts(changed)
-        for part in earlier_parts:  # a peer that sends everything continues until it has all filters
-            notice = _notice(name, EVERYTHING if before == EVERYTHING else LISTED, part, filters)
-            told.unconfirmed.append(Unconfirmed(notice, before, told.confirmed))
-        told.unconfirmed.append(Unconfirmed(_notice(name, extent, last_part, filters), before, number))
+        meanwhile = EVERYTHING if before == EVERYTHING else LISTED  # the peer continues until it has all filters
+        update = [Unconfirmed(_notice(name, meanwhile, part, filters), narrowed_s, 0) for part in earlier_parts]
+        return [*update, Unconfirmed(_notice(name, extent, last_part, filters), narrowed_s, number)]
 
     def on_confirmed(self, node: str, confirmed: Confirmed, now_s: float) -> list[Missed]:
         """Handle the answer to the oldest unconfirmed notice of a scope."""
@@ -246,16 +253,11 @@ class OwnInterest:
         missed = []
         for wanted, ago_ms in confirmed.skipped:
             skipped_s = now_s - ago_ms / 1000  # never too early, because the answer has taken some time
-            if skipped_s >= told.overlapped_s:
-                skipped_s = now_s  # a new subscriber may have got an older broadcast, which was still on its way
             if wanted is None:
                 missed += _wishes_between(name, scope, told.confirmed, skipped_s)
             elif wanted in scope.filters and scope.filters[wanted].time_s <= skipped_s:
                 missed.append(Missed(name, wanted))
-        told.confirmed = sent.number
-        if not told.unconfirmed:
-            has_narrowed = bool(sent.notice.removed) or sent.extent_before == EVERYTHING
-            told.overlapped_s = told.updated_s if has_narrowed and told.changed else inf
+        told.confirmed = max(told.confirmed, sent.number)
         self._peers[node].is_overdue = False
         self._changed_scopes[name] = None
         return missed
@@ -292,6 +294,13 @@ class OwnInterest:
                 yield peer, told
 
 
+def _may_update(told: Told, extent: str) -> bool:
+    """Only changes of filters may follow an update that is not confirmed yet."""
+    if not told.unconfirmed:
+        return True
+    return extent == told.extent and bool(told.changed) and len(told.unconfirmed) < UNCONFIRMED_MAX
+
+
 def _told(extent: str) -> Told:
     return Told(extent, inf if extent == EVERYTHING else 0)
 
@@ -299,7 +308,9 @@ def _told(extent: str) -> Told:
 def _wishes_between(name: str, scope: Scope, after_number: float, until_s: float) -> list[Missed]:
     if not scope.is_running or after_number == inf:
         return []
-    wishes = scope.filters.items() if scope.is_routed else [(None, scope.start)]
+    wishes: list[tuple[Filter | None, Wish]] = list(scope.filters.items())
+    if not scope.is_routed:
+        wishes.append((None, scope.start))
     return [Missed(name, wanted) for wanted, wish in wishes if wish.number > after_number and wish.time_s <= until_s]
 
 

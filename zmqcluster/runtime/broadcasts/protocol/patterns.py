@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 
 from zmqcluster.errors import ConfigError
 
-__all__ = ["ONE", "REST", "PatternIndex", "check_pattern"]
+__all__ = ["ONE", "REST", "PatternIndex", "check_pattern", "matches"]
 
 ONE = "*"
 REST = ">"
@@ -28,6 +28,15 @@ def check_pattern(pattern: object) -> str:
     if (problem := _problem_of(tokens)) is not None:
         raise ConfigError(f"the pattern {pattern!r:.100} {problem}: {SYNTAX}, as in 'ticks.*.eur' or 'ticks.>'")
     return ".".join(tokens)
+
+
+def matches(pattern: str, topic: str) -> bool:
+    wanted = pattern.split(".")
+    tokens = topic.split(".")
+    if wanted[-1] == REST:
+        wanted[-1] = ONE
+        del tokens[len(wanted) :]
+    return len(wanted) == len(tokens) and all(each in (ONE, token) for each, token in zip(wanted, tokens, strict=True))
 
 
 def _problem_of(tokens: list[str]) -> str | None:

@@ -12,33 +12,52 @@ from math import inf
 from zmqcluster.runtime.broadcasts.protocol.notices import EVERYTHING, LISTED, NOTHING, Filter, Interest
 from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
 
-__all__ = ["PeerInterest"]
+__all__ = ["Filters", "PeerInterest"]
 
 
 @dataclass(slots=True)
-class Wanted:
-    """What the peer wants of one scope. Each time says since when nothing of that has been skipped."""
+class Filters:
+    """Topics and patterns, each with the time since when nothing of it has been skipped."""
 
-    extent: str
-    everything_since_s: float = -inf
     topics: dict[str, float] = field(default_factory=dict)
     patterns: dict[str, float] = field(default_factory=dict)
     index: PatternIndex = field(default_factory=PatternIndex)
 
     def add(self, wanted: Filter, since_s: float) -> None:
-        text, is_pattern = wanted
+        text, is_pattern, _ = wanted
         if is_pattern:
-            self.patterns[text] = since_s
+            self.patterns.setdefault(text, since_s)
             self.index.add(text)
         else:
-            self.topics[text] = since_s
+            self.topics.setdefault(text, since_s)
 
     def remove(self, wanted: Filter) -> None:
-        text, is_pattern = wanted
+        text, is_pattern, _ = wanted
         if not is_pattern:
             self.topics.pop(text, None)
         elif self.patterns.pop(text, None) is not None:
             self.index.remove(text)
+
+    def since_s(self, topic: str) -> float:
+        since_s = self.topics.get(topic, inf)
+        if self.patterns:
+            for pattern in self.index.matching(topic):
+                since_s = min(since_s, self.patterns[pattern])
+        return since_s
+
+
+@dataclass(slots=True)
+class Wanted:
+    """What the peer wants of one scope."""
+
+    extent: str
+    everything_since_s: float = -inf
+    complete: Filters = field(default_factory=Filters)
+    latest: Filters = field(default_factory=Filters)
+
+    def filters_for(self, wanted: Filter) -> Filters:
+        _, _, is_latest = wanted
+        return self.latest if is_latest else self.complete
 
 
 class PeerInterest:
@@ -59,9 +78,9 @@ class PeerInterest:
             wanted = Wanted(EVERYTHING, everything_since_s=now_s)
         since_s = wanted.everything_since_s if wanted.extent == EVERYTHING else now_s
         for each in interest.removed:
-            wanted.remove(each)
+            wanted.filters_for(each).remove(each)
         for each in interest.added:
-            wanted.add(each, since_s)
+            wanted.filters_for(each).add(each, since_s)
         wanted.extent = interest.extent
         self._scopes[interest.scope] = wanted
 
@@ -84,8 +103,7 @@ class PeerInterest:
             return -inf if self._default_extent == EVERYTHING else inf
         if wanted.extent != LISTED:
             return wanted.everything_since_s
-        since_s = wanted.topics.get(topic, inf)
-        if wanted.patterns:
-            for pattern in wanted.index.matching(topic):
-                since_s = min(since_s, wanted.patterns[pattern])
-        return since_s
+        return wanted.complete.since_s(topic)
+
+    def wants_latest(self, scope: str, topic: str) -> bool:
+        return scope in self._scopes and self._scopes[scope].latest.since_s(topic) < inf

@@ -1,0 +1,191 @@
+"""``Backlog``: the messages that wait for the reader of one subscription. It is safe in any thread.
+
+    the node's loop ──put──> m4 m5 Lagged m9 m10 ──take──> a reader, which decodes the bytes
+                             └─ when it is full, the oldest are dropped, and one Lagged counts them
+
+Invariant: the messages and the counts of ``Lagged`` add up to what was put, unless it keeps only the latest.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from collections.abc import Callable
+from typing import Protocol
+
+from zmqcluster.cluster.pubsub.sinks import Delivery
+from zmqcluster.runtime.subscribers import Lagged
+
+__all__ = ["BACKLOG_MAX", "ENTRY_BYTES", "Backlog", "BacklogObserver", "Delivery"]
+
+BACKLOG_MAX = 250_000  # messages, by default
+BACKLOG_BYTES_MAX = 64 * 1024 * 1024
+ENTRY_BYTES = 120  # the memory of a message, without its payload
+
+
+class BacklogObserver(Protocol):
+    """Called in the reader's thread, while the backlog is locked."""
+
+    def on_reader_ready(self) -> None:
+        """A reader asks for a message, so it has handled the last one. Only for a queue."""
+
+    def on_taken(self, delivery: Delivery) -> None: ...
+
+    def on_gap_read(self) -> None: ...
+
+
+class Backlog:
+    """The backlog of a subscription to ``topic``.
+
+    Attributes:
+        error: why it was closed, unless that was the end of the subscription.
+        lock: hold it to combine several calls.
+    """
+
+    def __init__(
+        self,
+        scope: str,
+        topic: str,
+        *,
+        is_pattern: bool,
+        latest: bool = False,
+        queue: str | None = None,
+        backlog_max: int = BACKLOG_MAX,
+    ) -> None:
+        self.scope = scope
+        self.topic = topic
+        self.is_pattern = is_pattern
+        self.latest = latest
+        self.queue = queue
+        self.is_closed = False
+        self.error: Exception | None = None
+        self.size_bytes = 0
+        self.lock = threading.RLock()
+        self._backlog_max = backlog_max
+        self._items: deque[Delivery | int] = deque()  # a number is a gap of that many messages
+        self._newest: dict[str, Delivery] = {}  # with ``latest``: what stands for the item of each topic
+        self._live_count = 0  # retained values do not count, or one subscription could never get them all
+        self._wakes: list[Callable[[], None]] = []
+        self._observer: BacklogObserver | None = None
+
+    def __len__(self) -> int:
+        return len(self._items)
+
+    def __bool__(self) -> bool:
+        return True
+
+    # --- for readers
+
+    def take(self, wake: Callable[[], None] | None = None) -> Delivery | Lagged | None:
+        """Return the oldest item. Without one, any thread calls ``wake`` at the next arrival, or at the end."""
+        with self.lock:
+            observer = self._observer
+            if self.queue is not None and observer is not None:
+                observer.on_reader_ready()
+            if not self._items:
+                if wake is not None and not self.is_closed:
+                    self._wakes.append(wake)
+                return None
+            item = self._pop()
+            if isinstance(item, int):
+                if observer is not None:
+                    observer.on_gap_read()
+                return Lagged("pubsub", self.scope, self.topic, item)
+            if observer is not None:
+                observer.on_taken(item)
+            return item
+
+    def forget(self, wake: Callable[[], None]) -> None:
+        with self.lock:
+            if wake in self._wakes:
+                self._wakes.remove(wake)
+
+    def close(self, error: Exception | None = None) -> None:
+        """End all waits. What is queued can still be taken."""
+        with self.lock:
+            if not self.is_closed:
+                self.error = error
+                self.is_closed = True
+            self._wake_readers()
+
+    # --- for the node
+
+    def observe(self, observer: BacklogObserver | None) -> None:
+        self._observer = observer
+
+    def put(self, delivery: Delivery) -> list[Delivery]:
+        """Add a message, and return those that were dropped to make room."""
+        topic, payload, _, is_retained = delivery
+        with self.lock:
+            if self.latest and topic in self._newest:
+                self._subtract(self._newest[topic])
+                self._newest[topic] = delivery
+            elif self.latest:
+                self._newest[topic] = delivery
+                self._items.append((topic, b"", "", False))
+            else:
+                self._items.append(delivery)
+            self.size_bytes += ENTRY_BYTES + len(payload)
+            self._live_count += not is_retained
+            if self._wakes:
+                self._wake_readers()
+            if self._live_count > self._backlog_max or self.size_bytes > BACKLOG_BYTES_MAX:
+                return self.shrink(BACKLOG_BYTES_MAX, kept_count=1)
+            return []
+
+    def put_gap(self, count: int) -> None:
+        with self.lock:
+            last = self._items[-1] if self._items else None
+            if isinstance(last, int):
+                self._items[-1] = last + count
+            else:
+                self._items.append(count)
+            self._wake_readers()
+
+    def shrink(self, bytes_max: int, *, kept_count: int = 0) -> list[Delivery]:
+        """Replace the oldest messages by a gap until it is within its bounds, and return them."""
+        dropped = []
+        gaps = []
+        with self.lock:
+            while len(self._items) > kept_count and self._exceeds(bytes_max):
+                item = self._pop()
+                if isinstance(item, int):
+                    gaps.append(item)
+                else:
+                    dropped.append(item)
+            if dropped or gaps:
+                self._items.appendleft(len(dropped) + sum(gaps))
+        return dropped
+
+    def deliveries(self) -> list[Delivery]:
+        """Return the messages that wait."""
+        with self.lock:
+            if self.latest:
+                return list(self._newest.values())
+            return [item for item in self._items if not isinstance(item, int)]
+
+    def take_all(self) -> list[Delivery | int]:
+        with self.lock:
+            return [self._pop() for _ in range(len(self._items))]
+
+    def _exceeds(self, bytes_max: int) -> bool:
+        return self._live_count > self._backlog_max or self.size_bytes > bytes_max
+
+    def _pop(self) -> Delivery | int:
+        item = self._items.popleft()
+        if isinstance(item, int):
+            return item
+        if self.latest:
+            item = self._newest.pop(item[0])
+        self._subtract(item)
+        return item
+
+    def _subtract(self, delivery: Delivery) -> None:
+        self.size_bytes -= ENTRY_BYTES + len(delivery[1])
+        self._live_count -= not delivery[3]
+
+    def _wake_readers(self) -> None:
+        wakes = self._wakes
+        self._wakes = []
+        for wake in wakes:
+            wake()

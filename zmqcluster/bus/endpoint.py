@@ -1,0 +1,186 @@
+"""``Endpoint``: one open Bus, as its node sees it. All of this runs on the node's loop.
+
+The Buses of one scope on a node share a ``BusScope``, and with the PubSub of that scope they share its routes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from math import inf
+from typing import Any, Self, cast
+
+from zmqcluster.bus.backlog import Backlog
+from zmqcluster.bus.queue_member import QueueReceiver
+from zmqcluster.bus.retained import Retained, RetainedValues, TopicReceiver
+from zmqcluster.cluster.pubsub.handle import KIND
+from zmqcluster.cluster.pubsub.topics import topics_of
+from zmqcluster.cluster.replica import replica_name
+from zmqcluster.core import Encoded, Scheduler, current_scheduler, running_sender
+from zmqcluster.runtime.broadcasts.addressing import addressing_of
+from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.protocol.notices import RetainedWanted, Retaining
+from zmqcluster.runtime.lifecycle.shutdown import DRAINS
+
+__all__ = ["Endpoint"]
+
+
+class BusScope:
+    """The subscriptions and retained values of one scope on one node. It is the ``Addressee`` of that scope."""
+
+    def __init__(self, scheduler: Scheduler, name: str) -> None:
+        self.topics = topics_of(scheduler, name)
+        self.retained = RetainedValues()
+        self.receivers: dict[int, TopicReceiver | QueueReceiver] = {}
+        self._name = name
+        self._scheduler = scheduler
+        self._addressing = addressing_of(scheduler)
+        self._endpoints: list[Endpoint] = []
+
+    def add(self, endpoint: Endpoint) -> None:
+        if not self._endpoints:
+            self._addressing.addressees[self._name] = self
+            self._scheduler.node_local.setdefault(DRAINS, {})[self._name] = self._drain
+            self.topics.set_bus(is_open=True)
+        self._endpoints.append(endpoint)
+
+    def remove(self, endpoint: Endpoint) -> None:
+        if endpoint not in self._endpoints:
+            return
+        self._endpoints.remove(endpoint)
+        self.retained.remove_those_of(endpoint)
+        if not self._endpoints:
+            del self._addressing.addressees[self._name]
+            del self._scheduler.node_local[DRAINS][self._name]
+            self.topics.set_bus(is_open=False)
+            self.topics.remove_if_unused()
+
+    def _drain(self, limit_s: float) -> asyncio.Future[Any]:
+        drains = [drain for each in self._endpoints for drain in each.leave_queues(limit_s)]
+        if drains:
+            return asyncio.gather(*drains)
+        drained = self._scheduler.loop.create_future()
+        drained.set_result(None)
+        return drained
+
+    def publish_retained(self, topic: str, payload: bytes, owner: Endpoint) -> None:
+        self.retained.check_room(topic, payload)
+        if not self.retained.is_used:
+            self._addressing.tell_all(Retaining(self._name))
+        self.topics.broadcast(topic, Encoded(payload))
+        self.retained.put(topic, Retained(payload, running_sender(), owner))
+
+    # --- as an Addressee
+
+    @property
+    def is_retaining(self) -> bool:
+        return self.retained.is_used
+
+    def on_addressed(self, publisher: str, address: int, topic: str, payload: bytes) -> None:
+        receiver = self.receivers.get(address)
+        if isinstance(receiver, QueueReceiver):
+            receiver.put_assigned((topic, payload, publisher, False))
+        elif receiver is not None:
+            receiver.put((topic, payload, publisher, True))
+
+    def on_retaining(self, link: Link) -> None:
+        for receiver in self.receivers.values():
+            if isinstance(receiver, TopicReceiver):
+                receiver.ask(link)
+
+    def on_retained_wanted(self, link: Link, wanted: RetainedWanted) -> None:
+        values = self.retained.matching(wanted.topic, is_pattern=wanted.is_pattern)
+        link.send_held(lambda scope, topic: scope == self._name and topic in values)  # they are not newer
+        for topic, value in values.items():
+            self._addressing.send(link, self._name, wanted.subscription, topic, value.payload, value.sender)
+
+    def on_member_lost(self, queue: str) -> None:
+        for receiver in self.receivers.values():
+            if isinstance(receiver, QueueReceiver) and receiver.queue == queue:
+                receiver.report_gap(0)
+
+
+class Endpoint:
+    """What one Bus has on its node."""
+
+    def __init__(self, scope: BusScope) -> None:
+        self._scope = scope
+        self._receivers: dict[Backlog, TopicReceiver | QueueReceiver] = {}
+        self._drains: dict[Backlog, asyncio.Task[None]] = {}
+
+    @classmethod
+    async def open(cls, scope: str) -> Self:
+        """Open a Bus on the current node. Nothing is awaited: each subscription waits for the peers by itself."""
+        scheduler = current_scheduler()
+        name = replica_name(f"{KIND}:", scope, "a Bus")
+        shared = cast(BusScope | None, addressing_of(scheduler).addressees.get(name)) or BusScope(scheduler, name)
+        endpoint = cls(shared)
+        shared.add(endpoint)
+        return endpoint
+
+    def publish(self, topic: str, payload: bytes, *, retain: bool = False) -> None:
+        """Publish an encoded value.
+
+        Raises:
+            LinkBusy, FrameTooLarge: nobody has got it.
+            UsageError: too much is retained; nobody has got it.
+        """
+        if retain:
+            self._scope.publish_retained(topic, payload, self)
+        else:
+            self._scope.topics.broadcast(topic, Encoded(payload))
+
+    def unretain(self, topic: str) -> None:
+        self._scope.retained.remove(topic)
+
+    async def subscribe(self, backlog: Backlog) -> None:
+        """Return when every later broadcast of a connected node reaches ``backlog``, or its queue."""
+        receiver: TopicReceiver | QueueReceiver
+        if backlog.queue is None:
+            receiver = TopicReceiver(self._scope.topics, backlog, self._scope.retained)
+        else:
+            receiver = QueueReceiver(self._scope.topics, backlog, backlog.queue)
+        self._receivers[backlog] = receiver
+        self._scope.receivers[receiver.number] = receiver
+        receiver.attach()
+        try:
+            await receiver.begin()
+        except BaseException:
+            self._end(backlog)
+            raise
+
+    async def unsubscribe(self, backlog: Backlog) -> None:
+        """End a subscription. The member of a queue hands over what is unread, even if this is cancelled."""
+        self._end(backlog)
+        if backlog in self._drains:
+            await asyncio.wait([self._drains[backlog]])
+
+    def leave_queues(self, limit_s: float) -> list[asyncio.Task[None]]:
+        for backlog in [each for each in self._receivers if each.queue is not None]:
+            self._end(backlog, limit_s)
+        return list(self._drains.values())
+
+    async def close(self) -> None:
+        for backlog in list(self._receivers):
+            self._end(backlog)
+        if self._drains:
+            drained = asyncio.gather(*self._drains.values(), return_exceptions=True)
+            drained.add_done_callback(lambda _: self._scope.remove(self))
+            await asyncio.shield(drained)
+        self._scope.remove(self)
+
+    def _end(self, backlog: Backlog, limit_s: float = inf) -> None:
+        receiver = self._receivers.pop(backlog, None)
+        if isinstance(receiver, QueueReceiver):
+            receiver.stop_reading()
+            scheduler = current_scheduler()
+            drain = scheduler.loop.create_task(receiver.drain(limit_s), context=scheduler.context.copy())
+            drain.add_done_callback(lambda _: self._remove(backlog, receiver), context=scheduler.context.copy())
+            self._drains[backlog] = drain
+        elif receiver is not None:
+            backlog.close()
+            self._remove(backlog, receiver)
+
+    def _remove(self, backlog: Backlog, receiver: TopicReceiver | QueueReceiver) -> None:
+        self._drains.pop(backlog, None)
+        del self._scope.receivers[receiver.number]
+        receiver.detach()

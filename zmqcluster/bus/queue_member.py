@@ -1,0 +1,188 @@
+"""``QueueReceiver``: one member of a queue. The publishers choose one: see runtime/broadcasts/addressing.py.
+
+    joins ──> all peers know it ──> reads ──> leaving ──> what was on its way has arrived ──> left
+                                                 └──────── hands over what is unread ─────────┘
+
+Invariant: a message is read by one member, or a member gets ``Lagged``, or the log says that no member was left.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter, deque
+from dataclasses import replace
+from functools import partial
+
+from zmqcluster.bus.backlog import Backlog, Delivery
+from zmqcluster.bus.receiver import Receiver
+from zmqcluster.cluster.pubsub.topics import Topics
+from zmqcluster.errors import LinkBusy
+from zmqcluster.runtime.barrier import Barrier
+from zmqcluster.runtime.broadcasts.addressing import GAP
+from zmqcluster.runtime.broadcasts.interest import CONFIRMATION_S_MAX
+from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.protocol.notices import JOINED, LEAVING, LEFT, QueueMember
+from zmqcluster.runtime.fairness import wait_until
+
+__all__ = ["QueueReceiver"]
+
+log = logging.getLogger("zmqcluster.bus")
+
+DRAIN_S_MAX = 5.0  # for a blocked publisher, and again for a full link to the other members
+
+
+class QueueReceiver(Receiver):
+    is_member = True
+
+    def __init__(self, topics: Topics, backlog: Backlog, queue: str) -> None:
+        super().__init__(topics, backlog)
+        self.queue = queue
+        self._notice = QueueMember(topics.scope, self.number, queue, backlog.topic, backlog.is_pattern, JOINED, None)
+        self._unread: deque[Delivery | int] = deque()  # once it is leaving; a number is a gap
+        self._lost_count = 0
+        self._has_warned = False
+        # These are guarded by the lock of the backlog.
+        self._in_hand: deque[str] = deque()  # the publishers of the messages that readers are handling
+        self._dropped: Counter[str] = Counter()  # by publisher, since the last gap that was read
+        self._handled: Counter[str] = Counter()  # by publisher, those of which it has not been told
+
+    async def begin(self) -> None:
+        self._addressing.announce(self._notice)
+        if self._topics.driver is not None:
+            self._topics.driver.on_joined(self._topics.scope)
+        marks = {link: self._mark(link, behind_queues=False) for link in self._possible_publishers()}
+        awaited = {link.node: asyncio.shield(mark) for link, mark in marks.items() if not link.is_overdue}
+        with Barrier(awaited) as barrier:
+            await barrier.wait(CONFIRMATION_S_MAX)
+        for link, mark in marks.items():
+            if not mark.done():
+                link.on_overdue()
+                mark.add_done_callback(partial(self._on_late_answer, link))
+
+    def _on_late_answer(self, link: Link, _: object) -> None:
+        """A blocked publisher may have known no member, and skipped the queue."""
+        if self._topics.scope in link.account.received:
+            self.report_gap(0)
+
+    def _possible_publishers(self) -> list[Link]:
+        scope = self._topics.scope
+        links = [link for link in self._addressing.links.values() if link.account.peer.greets]
+        return [each for each in links if scope in each.account.received or _runs_visibly(each, scope)]
+
+    def _mark(self, link: Link, *, behind_queues: bool) -> asyncio.Future[None]:
+        reached = self._scheduler.loop.create_future()
+        link.mark(partial(reached.set_result, None), behind_queues=behind_queues)
+        return reached
+
+    # --- messages
+
+    def put(self, delivery: Delivery) -> None:
+        """A broadcast that is not assigned to this member has arrived for other subscribers, or from a node of 0.4."""
+        link = self._addressing.links.get(delivery[2])
+        if link is None or link.account.peer.greets:
+            return
+        self.report_gap(1)
+        if not self._has_warned:
+            self._has_warned = True
+            log.warning("the queue %r gets no messages of %s, which runs release 0.4", self.queue, link.node)
+
+    def put_assigned(self, delivery: Delivery) -> None:
+        if delivery[1] == GAP:
+            self.report_gap(0)
+        else:
+            super().put(delivery)
+
+    # --- outstanding work
+
+    def on_taken(self, delivery: Delivery) -> None:
+        self._in_hand.append(delivery[2])
+
+    def on_reader_ready(self) -> None:
+        if self._in_hand:
+            self._count_handled(self._in_hand.popleft())
+
+    def on_dropped(self, dropped: list[Delivery]) -> None:
+        super().on_dropped(dropped)
+        with self.backlog.lock:
+            self._dropped.update(publisher for _, _, publisher, _ in dropped)
+
+    def on_gap_read(self) -> None:
+        """Dropped messages stay outstanding until now, or a stuck member with a short backlog would seem fast."""
+        for publisher, count in self._dropped.items():
+            self._count_handled(publisher, count)
+        self._dropped.clear()
+
+    def _count_handled(self, publisher: str, count: int = 1) -> None:
+        if not self._handled:
+            self._call_on_loop(self._tell_publishers)
+        self._handled[publisher] += count
+
+    def _tell_publishers(self) -> None:
+        with self.backlog.lock:
+            handled = self._handled
+            self._handled = Counter()
+        for publisher, count in handled.items():
+            self._addressing.tell_handled(publisher, self.number, count)
+
+    # --- leaving
+
+    def stop_reading(self) -> None:
+        """Close the backlog of the readers, and collect all further messages in one without a reader."""
+        self._addressing.announce(replace(self._notice, state=LEAVING))
+        read = self.backlog
+        self.backlog = Backlog(read.scope, read.topic, is_pattern=read.is_pattern, queue=self.queue)
+        with read.lock:
+            read.observe(None)
+            self._unread.extend(read.take_all())
+            read.close()
+
+    async def drain(self, limit_s: float) -> None:
+        """After ``stop_reading``: give the other members all that was assigned to this one, and leave."""
+        step_s = min(DRAIN_S_MAX, limit_s / 2)
+        marks = {link: self._mark(link, behind_queues=True) for link in self._possible_publishers()}
+        try:
+            self._hand_over()
+            with Barrier({link.node: asyncio.shield(mark) for link, mark in marks.items()}) as barrier:
+                await barrier.wait(min(step_s, CONFIRMATION_S_MAX))
+                if self._has_late_publisher(marks):
+                    await barrier.wait(max(0.0, step_s - CONFIRMATION_S_MAX))
+            await wait_until(self._hand_over, step_s)
+        finally:
+            if not self._hand_over():
+                self._tell_of_gap()
+            self._handled.update(self._in_hand)
+            self._tell_publishers()  # a publisher reports what is still outstanding after the next notice
+            self._addressing.announce(replace(self._notice, state=LEFT))
+            lost_count = self._lost_count + len(self._unread)
+            if lost_count:
+                text = "a member of the queue %r has left %d unread messages, which no other member could take"
+                log.warning(text, self.queue, lost_count)
+
+    def _has_late_publisher(self, marks: dict[Link, asyncio.Future[None]]) -> bool:
+        return any(not mark.done() and self._topics.scope in link.account.received for link, mark in marks.items())
+
+    def _hand_over(self) -> bool:
+        """Return whether all is handed over. Otherwise the links to the other members are full."""
+        while self._unread or len(self.backlog) > 0:
+            if not self._unread:
+                self._unread.extend(self.backlog.take_all())
+            item = self._unread[0]
+            if isinstance(item, int):
+                self._tell_of_gap()
+                self._unread.popleft()
+                continue
+            try:
+                self._lost_count += not self._addressing.hand_over(self._topics.scope, self.queue, item[0], item[1])
+            except LinkBusy:
+                return False
+            self._handled[item[2]] += 1
+            self._unread.popleft()
+        return True
+
+    def _tell_of_gap(self) -> None:
+        self._addressing.tell_queue_of_gap(self._topics.scope, self.queue)
+
+
+def _runs_visibly(link: Link, scope: str) -> bool:
+    return link.interest.may_run(scope) and not link.is_hidden

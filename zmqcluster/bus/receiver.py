@@ -1,0 +1,119 @@
+"""``Receiver``: the node's side of one subscription, and the budget of memory that all of them share.
+
+Subscriptions with the same filter hold the same messages, so only the longest of their backlogs counts. Above the
+budget, the largest backlogs lose their oldest messages. A reader that keeps up has a small one, and loses nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable
+from contextlib import suppress
+
+from zmqcluster.bus.backlog import ENTRY_BYTES, Backlog, Delivery
+from zmqcluster.cluster.pubsub.topics import Topics
+from zmqcluster.core import Scheduler, current_scheduler
+from zmqcluster.node_local import NodeKey
+from zmqcluster.runtime.broadcasts.addressing import addressing_of
+from zmqcluster.runtime.overload import report_overload
+
+__all__ = ["Receiver"]
+
+BUDGET: NodeKey[Budget] = NodeKey("bus.budget")
+BUDGET_BYTES = 256 * 1024 * 1024
+REFERENCE_BYTES = 8  # what a shared message costs each backlog
+
+
+class Receiver:
+    """Base class: it fills a backlog. ``number`` addresses it among those of its node."""
+
+    is_member = False
+
+    def __init__(self, topics: Topics, backlog: Backlog) -> None:
+        self._scheduler = current_scheduler()
+        self._addressing = addressing_of(self._scheduler)
+        self._topics = topics
+        self._budget = _budget_of(self._scheduler)
+        self.backlog = backlog
+        self.number = next(self._addressing.subscription_numbers)
+        self.filter = (backlog.topic, backlog.is_pattern, backlog.latest)
+
+    def attach(self) -> None:
+        self.backlog.observe(self)
+        self._budget.receivers[self] = None
+        self._topics.add_sink(self)
+
+    def detach(self) -> None:
+        self.backlog.observe(None)
+        del self._budget.receivers[self]
+        self._topics.remove_sink(self)
+
+    def put(self, delivery: Delivery) -> None:
+        dropped = self.backlog.put(delivery)
+        if dropped:
+            self.on_dropped(dropped)
+        self._budget.count(delivery)
+
+    def report_gap(self, count: int) -> None:
+        self.backlog.put_gap(count)
+
+    def on_dropped(self, dropped: list[Delivery]) -> None:
+        report_overload(self._scheduler, "subscriber_lagged", self.backlog.scope, len(dropped))
+
+    # --- in the reader's thread: see BacklogObserver
+
+    def on_reader_ready(self) -> None:
+        """For subclasses."""
+
+    def on_taken(self, delivery: Delivery) -> None:
+        """For subclasses."""
+
+    def on_gap_read(self) -> None:
+        """For subclasses."""
+
+    def _call_on_loop(self, callback: Callable[[], None]) -> None:
+        with suppress(RuntimeError):  # the loop is closed, and the node gone
+            self._scheduler.loop.call_soon_threadsafe(callback, context=self._scheduler.context.copy())
+
+
+class Budget:
+    """The backlogs of one node. They are measured whenever an eighth of the budget has arrived."""
+
+    def __init__(self) -> None:
+        self.receivers: dict[Receiver, None] = {}
+        self._arrived_bytes = 0
+        self._last_id = 0
+
+    def count(self, delivery: Delivery) -> None:
+        self._arrived_bytes += REFERENCE_BYTES
+        if id(delivery) != self._last_id:  # else it is the same one, for another receiver
+            self._last_id = id(delivery)
+            self._arrived_bytes += ENTRY_BYTES + len(delivery[1])
+        if self._arrived_bytes > BUDGET_BYTES // 8:
+            self._arrived_bytes = 0
+            self._enforce()
+
+    def _enforce(self) -> None:
+        while self._used_bytes() > BUDGET_BYTES:
+            bytes_max = max(receiver.backlog.size_bytes for receiver in self.receivers) * 3 // 4
+            if bytes_max == 0:
+                return
+            for receiver in self.receivers:
+                dropped = receiver.backlog.shrink(bytes_max)
+                if dropped:
+                    receiver.on_dropped(dropped)
+
+    def _used_bytes(self) -> int:
+        longest_bytes: dict[Hashable, int] = {}
+        references_count = 0
+        for receiver in self.receivers:
+            backlog = receiver.backlog
+            shared_by = receiver if receiver.is_member else (backlog.scope, receiver.filter)
+            longest_bytes[shared_by] = max(backlog.size_bytes, longest_bytes.get(shared_by, 0))
+            references_count += len(backlog)
+        return sum(longest_bytes.values()) + REFERENCE_BYTES * references_count
+
+
+def _budget_of(scheduler: Scheduler) -> Budget:
+    if BUDGET not in scheduler.node_local:
+        scheduler.node_local[BUDGET] = Budget()
+    return scheduler.node_local[BUDGET]

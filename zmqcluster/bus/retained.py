@@ -1,0 +1,170 @@
+"""Retained values: a publisher keeps the last value of a topic, and each new subscription asks for it.
+
+    subscriber   in effect ──RetainedWanted, Mark──> publisher ──its values, for that subscription; MarkReached──>
+
+A subscription asks when it begins, when a publisher that retains has connected, and when its reader has met a gap.
+Until the mark is reached, it remembers the topics that arrive from that publisher, and ignores their retained values.
+Invariant: a retained value never follows the same broadcast or a newer one, unless a gap lies between them.
+Source: the latched topics of ROS, which also end with their publisher.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from math import inf
+from typing import NamedTuple
+
+from zmqcluster.bus.backlog import Backlog, Delivery
+from zmqcluster.bus.receiver import Receiver
+from zmqcluster.cluster.pubsub.topics import Topics
+from zmqcluster.errors import UsageError
+from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.protocol.notices import RetainedWanted
+from zmqcluster.runtime.broadcasts.protocol.patterns import matches
+
+__all__ = ["Retained", "RetainedValues", "TopicReceiver"]
+
+RETAINED_MAX = 50_000  # topics of one scope on one node
+RETAINED_BYTES_MAX = 16 * 1024 * 1024
+ASK_AGAIN_S = 1.0  # a reader that keeps losing messages asks at most this often
+
+
+class Retained(NamedTuple):
+    payload: bytes
+    sender: int  # it is sent in order with the broadcasts of that sender
+    owner: object  # the Bus with which it ends
+
+
+class RetainedValues:
+    """Those of one scope on one node."""
+
+    def __init__(self) -> None:
+        self.is_used = False
+        self._values: dict[str, Retained] = {}
+        self._size_bytes = 0
+
+    def check_room(self, topic: str, payload: bytes) -> None:
+        before = self._values.get(topic)
+        is_full = before is None and len(self._values) >= RETAINED_MAX
+        freed_bytes = 0 if before is None else len(before.payload)
+        if is_full or self._size_bytes - freed_bytes + len(payload) > RETAINED_BYTES_MAX:
+            raise UsageError(
+                f"a program retains at most {RETAINED_MAX:,} topics and {RETAINED_BYTES_MAX // 2**20} MiB in a scope, "
+                f"so {topic!r:.100} was not published: end others with bus.unretain(topic)"
+            )
+
+    def put(self, topic: str, value: Retained) -> None:
+        self.remove(topic)
+        self.is_used = True
+        self._values[topic] = value
+        self._size_bytes += len(value.payload)
+
+    def remove(self, topic: str) -> None:
+        if topic in self._values:
+            self._size_bytes -= len(self._values.pop(topic).payload)
+
+    def remove_those_of(self, owner: object) -> None:
+        for topic in [topic for topic, value in self._values.items() if value.owner is owner]:
+            self.remove(topic)
+
+    def matching(self, text: str, *, is_pattern: bool) -> dict[str, Retained]:
+        if is_pattern:
+            return {topic: value for topic, value in self._values.items() if matches(text, topic)}
+        if text in self._values:
+            return {text: self._values[text]}
+        return {}
+
+
+class TopicReceiver(Receiver):
+    """A subscription without a queue. ``own`` are the retained values of its node."""
+
+    def __init__(self, topics: Topics, backlog: Backlog, own: RetainedValues) -> None:
+        super().__init__(topics, backlog)
+        self._own = own
+        self._is_in_effect = False
+        self._asked_s = -inf
+        # These two are guarded by the lock of the backlog.
+        self._arrived: dict[str, set[str]] = {}  # by publisher whose answer is awaited, the topics since the question
+        self._is_asking_again = False
+
+    async def begin(self) -> None:
+        await self._topics.take_effect(self.filter)
+        self._is_in_effect = True
+        self._ask_all()
+
+    def put(self, delivery: Delivery) -> None:
+        if not self._is_in_effect:
+            return
+        topic, _, publisher, is_retained = delivery
+        with self.backlog.lock:
+            arrived = self._arrived.get(publisher)
+            if is_retained and (arrived is None or topic in arrived or self._is_asking_again):
+                return
+            if arrived is not None:
+                arrived.add(topic)
+            super().put(delivery)
+
+    def report_gap(self, count: int) -> None:
+        if self._is_in_effect:
+            super().report_gap(count)
+
+    # --- asking
+
+    def ask(self, link: Link) -> None:
+        """Ask a publisher for its retained values."""
+        if not self._is_in_effect:
+            return
+        with self.backlog.lock:
+            arrived = self._arrived.setdefault(link.node, set())
+        link.notify(RetainedWanted(self._topics.scope, self.number, self.backlog.topic, self.backlog.is_pattern))
+        link.mark(partial(self._on_answered, link.node, arrived), behind_queues=True)
+
+    def _on_answered(self, publisher: str, arrived: set[str]) -> None:
+        with self.backlog.lock:
+            if self._arrived.get(publisher) is arrived:  # else it has been asked again
+                del self._arrived[publisher]
+
+    def _ask_all(self) -> None:
+        here = self._scheduler.node
+        with self.backlog.lock:
+            self._is_asking_again = False
+            if self.backlog.is_closed:
+                return
+            links = self._retaining_links()
+            self._arrived = {node: self._arrived.get(node, set()) for node in (here, *(each.node for each in links))}
+            for topic, _, publisher, _ in self.backlog.deliveries():
+                self._note_arrival(publisher, topic)
+            for topic, value in self._own.matching(self.backlog.topic, is_pattern=self.backlog.is_pattern).items():
+                self.put((topic, value.payload, here, True))
+            del self._arrived[here]
+            for link in links:
+                self.ask(link)
+
+    def _retaining_links(self) -> list[Link]:
+        """Safe in the reader's thread, because the links are copied in one step."""
+        return [link for link in self._addressing.links.copy().values() if self._topics.scope in link.retaining_scopes]
+
+    def _note_arrival(self, publisher: str, topic: str) -> None:
+        if publisher in self._arrived:
+            self._arrived[publisher].add(topic)
+
+    def on_taken(self, delivery: Delivery) -> None:
+        if self._is_asking_again:
+            self._note_arrival(delivery[2], delivery[0])
+
+    def on_gap_read(self) -> None:
+        """Forget what has arrived. What waits behind the gap is noted when it is read, or at the next question."""
+        publishers = [link.node for link in self._retaining_links()]
+        if self._own.is_used:
+            publishers.append(self._scheduler.node)
+        if not publishers:
+            return
+        self._arrived = {publisher: set() for publisher in publishers}
+        if not self._is_asking_again:
+            self._is_asking_again = True
+            self._call_on_loop(self._ask_again)
+
+    def _ask_again(self) -> None:
+        loop = self._scheduler.loop
+        self._asked_s = max(loop.time(), self._asked_s + ASK_AGAIN_S)
+        loop.call_at(self._asked_s, self._ask_all)

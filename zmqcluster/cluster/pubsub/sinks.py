@@ -1,0 +1,67 @@
+"""Sinks: subscriptions that take a broadcast as its bytes, in place of a mailbox. Those of a Bus are sinks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Protocol
+
+from zmqcluster.runtime.broadcasts.protocol.notices import Filter
+from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
+
+__all__ = ["Delivery", "Sink", "Sinks"]
+
+Delivery = tuple[str, bytes, str, bool]  # the topic, the payload, the publisher's node, and whether it is retained
+
+
+class Sink(Protocol):
+    @property
+    def filter(self) -> Filter: ...
+
+    @property
+    def is_member(self) -> bool:
+        """A member of a queue is sent its share by the publishers, so it does not ask for the topic."""
+        ...
+
+    def put(self, delivery: Delivery) -> None: ...
+
+    def report_gap(self, count: int) -> None: ...
+
+
+class Sinks:
+    """The sinks of one scope on one node."""
+
+    def __init__(self) -> None:
+        self._by_filter: dict[Filter, dict[Sink, None]] = {}
+        self._patterns = PatternIndex()
+
+    def __iter__(self) -> Iterator[Sink]:
+        return iter([sink for sinks in self._by_filter.values() for sink in sinks])
+
+    @property
+    def is_empty(self) -> bool:
+        return not self._by_filter
+
+    def add(self, sink: Sink) -> None:
+        text, is_pattern, _ = sink.filter
+        self._by_filter.setdefault(sink.filter, {})[sink] = None
+        if is_pattern:
+            self._patterns.add(text)
+
+    def remove(self, sink: Sink) -> None:
+        text, is_pattern, is_latest = sink.filter
+        del self._by_filter[sink.filter][sink]
+        if self._by_filter[sink.filter]:
+            return
+        del self._by_filter[sink.filter]
+        if is_pattern and (text, True, not is_latest) not in self._by_filter:
+            self._patterns.remove(text)
+
+    def asking_for(self, wanted: Filter) -> Iterator[Sink]:
+        return (sink for sink in self._by_filter.get(wanted, ()) if not sink.is_member)
+
+    def matching(self, topic: str) -> tuple[Sink, ...]:
+        if not self._by_filter:
+            return ()
+        texts = [(topic, False), *((pattern, True) for pattern in self._patterns.matching(topic))]
+        filters = [(text, is_pattern, is_latest) for text, is_pattern in texts for is_latest in (False, True)]
+        return tuple(sink for each in filters for sink in self._by_filter.get(each, ()))

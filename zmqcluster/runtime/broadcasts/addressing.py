@@ -1,0 +1,229 @@
+"""Broadcasts that are addressed to one subscription of a Bus: those of a queue, and retained values.
+
+They travel on the links, with the same bounds and the same ledger as all others. Each publisher assigns its own
+broadcasts to the members of queues, also one that has only a PubSub: see protocol/queue_table.py. So each node tells
+all peers of its members.
+
+A starting node meets its peers one by one. It assigns its first broadcasts when it has met them all, or the first
+member would get everything.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from itertools import count
+from typing import Protocol
+
+from zmqcluster.core import Scheduler, running_sender
+from zmqcluster.errors import LinkBusy
+from zmqcluster.node_local import NodeKey
+from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.protocol.notices import LEFT, Handled, QueueMember, RetainedWanted, Retaining
+from zmqcluster.runtime.broadcasts.protocol.queue_table import Member, QueueTable
+from zmqcluster.runtime.broadcasts.publishing import Publishing
+from zmqcluster.runtime.overload import report_overload
+
+__all__ = ["ADDRESSING", "GAP", "Addressee", "Addressing", "addressing_of"]
+
+ADDRESSING: NodeKey[Addressing] = NodeKey("runtime.addressing")
+GAP = b""  # in place of a payload: the subscription has missed something
+JOINING_S_MAX = 1.0  # the first broadcasts wait this long for the other members
+POLL_S = 0.01
+
+
+class Addressee(Protocol):
+    """The Buses of one scope on this node: see bus/endpoint.py."""
+
+    @property
+    def is_retaining(self) -> bool: ...
+
+    def on_addressed(self, publisher: str, address: int, topic: str, payload: bytes) -> None: ...
+
+    def on_retaining(self, link: Link) -> None: ...
+
+    def on_retained_wanted(self, link: Link, wanted: RetainedWanted) -> None: ...
+
+    def on_member_lost(self, queue: str) -> None: ...
+
+
+def addressing_of(scheduler: Scheduler) -> Addressing:
+    """Return that of a node. One without a name has no peers, and gets it at the first use."""
+    if ADDRESSING not in scheduler.node_local:
+        scheduler.node_local[ADDRESSING] = Addressing(scheduler, None, lambda: False)
+    return scheduler.node_local[ADDRESSING]
+
+
+class Addressing:
+    """The addressed broadcasts of one node. ``is_joining`` returns whether it has yet to meet some peers."""
+
+    def __init__(self, scheduler: Scheduler, publishing: Publishing | None, is_joining: Callable[[], bool]) -> None:
+        self.table = QueueTable(f"{scheduler.node} {scheduler.incarnation}")
+        self.addressees: dict[str, Addressee] = {}  # by scope
+        self.links: dict[str, Link] = {} if publishing is None else publishing.links
+        self.subscription_numbers = count(1)
+        self.has_unassigned = False  # among the first broadcasts
+        self._scheduler = scheduler
+        self._publishing = publishing
+        self._is_joining = is_joining
+
+    # --- what this node tells its peers
+
+    def announce(self, notice: QueueMember) -> None:
+        """A member on this node has joined, is leaving, or has left."""
+        now_s = 0.0 if self._publishing is None else self._publishing.now_s()
+        self.table.on_notice(self._scheduler.node, notice, now_s)
+        self.tell_all(notice)
+
+    def tell_all(self, notice: QueueMember | Retaining) -> None:
+        for link in list(self.links.values()):
+            if link.account.peer.greets:
+                link.notify(notice)
+
+    def greet(self, link: Link) -> None:
+        for member in self.table.members_on(self._scheduler.node):
+            link.notify(replace(member.notice, age_ms=int((link.up_s - member.since_s) * 1000) + 1))
+        for scope, addressee in self.addressees.items():
+            if addressee.is_retaining:
+                link.notify(Retaining(scope))
+
+    def tell_handled(self, publisher: str, subscription: int, handled_count: int) -> None:
+        if publisher == self._scheduler.node:
+            self.table.on_handled(publisher, subscription, handled_count)
+        elif publisher in self.links and self.links[publisher].account.peer.greets:
+            self.links[publisher].notify(Handled(subscription, handled_count))
+
+    # --- what its peers tell it
+
+    def on_notice(self, link: Link, notice: QueueMember | Handled | Retaining | RetainedWanted) -> None:
+        match notice:
+            case Handled(subscription, handled_count):
+                self.table.on_handled(link.node, subscription, handled_count)
+            case QueueMember():
+                self._on_member(link, notice)
+            case Retaining(scope):
+                link.retaining_scopes.add(scope)
+                if scope in self.addressees:
+                    self.addressees[scope].on_retaining(link)
+            case RetainedWanted(scope) if scope in self.addressees:
+                self.addressees[scope].on_retained_wanted(link, notice)
+
+    def _on_member(self, link: Link, notice: QueueMember) -> None:
+        assert self._publishing is not None
+        self._publishing.on_links_changed()
+        if notice.state == LEFT and self.table.is_owed_work(link.node, notice.subscription):
+            self.tell_queue_of_gap(notice.scope, notice.queue)  # this node was blocked, and has assigned it too late
+        if notice.age_ms is None:
+            self.table.on_notice(link.node, notice)
+            return
+        self.table.on_notice(link.node, notice, link.up_s - notice.age_ms / 1000)
+        if self._publishing.ledger.first.has_any(notice.scope) and not self.has_unassigned:
+            self.has_unassigned = True
+            self._poll_later(round(JOINING_S_MAX / POLL_S))
+
+    def on_addressed(self, publisher: str, scope: str, address: int, topic: str, payload: bytes) -> None:
+        if scope in self.addressees:
+            self.addressees[scope].on_addressed(publisher, address, topic, payload)
+
+    def on_down(self, node: str) -> None:
+        """A member that leaves gracefully says so before its session ends. Any other may have had unread messages."""
+        for scope, queue in sorted({(each.notice.scope, each.notice.queue) for each in self.table.remove_node(node)}):
+            if scope in self.addressees:
+                self.addressees[scope].on_member_lost(queue)
+
+    # --- sending
+
+    def send(self, link: Link, scope: str, address: int, topic: str, payload: bytes, sender: int) -> bool:
+        """Return whether it was sent. Otherwise the link is full, and reports a gap."""
+        assert self._publishing is not None
+        is_sent = link.send_addressed(scope, address, topic, payload, sender)
+        if not is_sent:
+            report_overload(self._scheduler, "broadcast_dropped", link.node)
+        self._publishing.review_if_behind(link)
+        return is_sent
+
+    def check_room(self, members: Sequence[Member]) -> None:
+        """Raise LinkBusy if the links to all of these members are full, and one of them is making progress."""
+        if self._with_room(members, running_sender()):
+            return
+        for member in members:
+            connection = self.links[member.node].connection
+            if connection.paces_publishers:
+                raise LinkBusy(member.node, f"{connection.broadcast_bytes} bytes of broadcasts wait")
+
+    def _with_room(self, members: Sequence[Member], sender: int) -> Sequence[Member]:
+        if self._publishing is None or not self._publishing.is_reviewing:
+            return members
+        return [each for each in members if each.node not in self.links or self.links[each.node].has_room_for(sender)]
+
+    def assign(self, members: Sequence[Member], topic: str, payload: bytes, sender: int) -> None:
+        """Send a broadcast to one of the members of a queue."""
+        member = self.table.pick(self._with_room(members, sender) or members)
+        notice = member.notice
+        address = notice.subscription
+        is_sent = True
+        if member.node in self.links:
+            is_sent = self.send(self.links[member.node], notice.scope, address, topic, payload, sender)
+        else:
+            self.on_addressed(member.node, notice.scope, address, topic, payload)
+        if not is_sent or payload == GAP:
+            self.table.on_handled(member.node, notice.subscription, 1)
+
+    def hand_over(self, scope: str, queue: str, topic: str, payload: bytes) -> bool:
+        """Assign a message of a member that leaves. Return whether there is another. Raises LinkBusy."""
+        members = self.table.queues_of(scope, topic).get(queue)
+        if not members:
+            return False
+        self.check_room(members)
+        self._use_scope(scope)
+        self.assign(members, topic, payload, running_sender())
+        return True
+
+    def tell_queue_of_gap(self, scope: str, queue: str) -> None:
+        members = self.table.members_of(scope, queue)
+        if members:
+            self._use_scope(scope)
+            self.assign(members, "", GAP, running_sender())
+
+    def _use_scope(self, scope: str) -> None:
+        if self._publishing is not None:
+            self._publishing.use_scope(scope)
+
+    def assign_to_queues(self, scope: str, topic: str, payload: bytes) -> None:
+        """Give each queue of a topic the broadcast that this node has just made."""
+        queues = self.table.queues_of(scope, topic)
+        if self._publishing is not None and self._publishing.ledger.first.is_complete(scope):
+            first = self._publishing.ledger.first
+            first.note_queues(self._publishing.kept_count, queues, is_assigned=not self.has_unassigned)
+            if self.has_unassigned:
+                return
+        elif self.has_unassigned:
+            self.assign_first_broadcasts()
+        for members in queues.values():
+            self.assign(members, topic, payload, running_sender())
+
+    # --- first broadcasts
+
+    def _poll_later(self, polls_left: int) -> None:
+        self._scheduler.loop.call_later(POLL_S, self._poll, polls_left, context=self._scheduler.context.copy())
+
+    def _poll(self, polls_left: int) -> None:
+        if self.has_unassigned and polls_left > 0 and self._is_joining():
+            self._poll_later(polls_left - 1)
+        else:
+            self.assign_first_broadcasts()
+
+    def assign_first_broadcasts(self) -> None:
+        """Give each queue the kept broadcasts that it lacks, if it had a member at the time."""
+        if self._publishing is None or not self.has_unassigned:
+            return
+        self.has_unassigned = False
+        first = self._publishing.ledger.first
+        for kept in first.meant_for_all():
+            if not isinstance(kept.key, str):
+                continue
+            topic = str.__str__(kept.key)
+            for queue, members in self.table.queues_of(kept.scope, topic).items():
+                had_member = any(each.since_s <= kept.time_s and each.node in self.links for each in members)
+                if first.claim(kept.number, queue, had_member=had_member):
+                    self.assign(members, topic, kept.content[kept.head_bytes :], kept.sender)

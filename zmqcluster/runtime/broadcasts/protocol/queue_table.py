@@ -1,0 +1,105 @@
+"""The members of queues, as one publisher knows them, and the choice among them.
+
+A *queue* shares the broadcasts of a topic among its *members*, which are subscriptions of a Bus. The publisher assigns
+each broadcast to the member that has the fewest of its broadcasts *outstanding*: assigned, and not yet handled.
+Source: the queue groups of NATS, which also travel with the interest of a connection.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from math import inf
+
+from zmqcluster.core import hash64
+from zmqcluster.runtime.broadcasts.protocol.notices import LEAVING, LEFT, QueueMember
+from zmqcluster.runtime.broadcasts.protocol.patterns import matches
+
+__all__ = ["Member", "QueueTable"]
+
+CACHED_TOPICS_MAX = 16_384  # then the cache is emptied
+CACHED_TOPIC_LENGTH_MAX = 256
+
+
+@dataclass(slots=True, eq=False)
+class Member:
+    node: str
+    notice: QueueMember
+    since_s: float  # when it joined, if that was before the session; else infinite
+    last_turn: int
+    outstanding_count: int = 0
+
+    def matches(self, topic: str) -> bool:
+        if self.notice.is_pattern:
+            return matches(self.notice.topic, topic)
+        return self.notice.topic == topic
+
+
+class QueueTable:
+    """The members on all nodes. ``seed`` differs between publishers, so that they begin with different members."""
+
+    def __init__(self, seed: str) -> None:
+        self._seed = seed
+        self._members: dict[tuple[str, int], Member] = {}  # by node and subscription
+        self._cache: dict[tuple[str, str], dict[str, list[Member]]] = {}
+        self._turn = 0
+
+    def on_notice(self, node: str, notice: QueueMember, since_s: float = inf) -> None:
+        key = (node, notice.subscription)
+        if notice.state == LEFT:
+            self._members.pop(key, None)
+        elif key in self._members:
+            self._members[key].notice = notice
+        else:
+            self._members[key] = Member(node, notice, since_s, last_turn=-hash64(f"{self._seed} {key}"))
+        self._cache.clear()
+
+    def remove_node(self, node: str) -> list[Member]:
+        """Forget the members on a node, and return them."""
+        members = self.members_on(node)
+        for member in members:
+            del self._members[node, member.notice.subscription]
+            self._cache.clear()
+        return members
+
+    def members_on(self, node: str) -> list[Member]:
+        return [member for member in self._members.values() if member.node == node]
+
+    def members_of(self, scope: str, queue: str) -> list[Member]:
+        return [member for member in self._staying(scope) if member.notice.queue == queue]
+
+    def queues_of(self, scope: str, topic: str) -> dict[str, list[Member]]:
+        """Return the members that may get a broadcast, by their queue."""
+        if not self._members:
+            return {}
+        queues = self._cache.get((scope, topic))
+        if queues is None:
+            queues = {}
+            for member in self._staying(scope):
+                if member.matches(topic):
+                    queues.setdefault(member.notice.queue, []).append(member)
+            if len(self._cache) >= CACHED_TOPICS_MAX:
+                self._cache.clear()
+            if len(topic) <= CACHED_TOPIC_LENGTH_MAX:
+                self._cache[scope, topic] = queues
+        return queues
+
+    def _staying(self, scope: str) -> list[Member]:
+        return [each for each in self._members.values() if each.notice.scope == scope and each.notice.state != LEAVING]
+
+    def pick(self, members: Iterable[Member]) -> Member:
+        """Count a broadcast for the member with the least outstanding work. Equal ones take turns."""
+        member = min(members, key=lambda each: (each.outstanding_count, each.last_turn))
+        self._turn += 1
+        member.last_turn = self._turn
+        member.outstanding_count += 1
+        return member
+
+    def is_owed_work(self, node: str, subscription: int) -> bool:
+        member = self._members.get((node, subscription))
+        return member is not None and member.outstanding_count > 0
+
+    def on_handled(self, node: str, subscription: int, count: int) -> None:
+        member = self._members.get((node, subscription))
+        if member is not None:  # some may be from an earlier session
+            member.outstanding_count = max(0, member.outstanding_count - count)
