@@ -18,21 +18,20 @@ from operator import is_
 from types import GenericAlias, UnionType
 from typing import Any, Literal, Protocol, Union
 
-from zmqcluster.bus.plain_values import SentObject, opened, plain
+from zmqcluster.bus.plain_values import SentMember, SentObject, opened, plain
 from zmqcluster.constants import DEPTH_MAX
 from zmqcluster.errors import ConfigError, DecodeError
 from zmqcluster.monitoring.hint import Hint, Undefined
-from zmqcluster.monitoring.readable_state import HEADER_BYTES
 from zmqcluster.monitoring.typed_values import Misfit, Number, Place, alias_of, converted, field_hints, required_keys
 from zmqcluster.native.annotations import local_names, scope_of
 from zmqcluster.native.declarations import declare_received
 from zmqcluster.native.extension_types import TO_PAYLOAD
 from zmqcluster.native.message_types import MESSAGE_TYPES, MESSAGE_TYPES_BY_TAG, STR_TYPES, can_register
-from zmqcluster.native.notes import Undecoded, warn_once
+from zmqcluster.native.notes import warn_once
 from zmqcluster.native.shapes.custom_shape import CustomShape, hook_advice
 from zmqcluster.native.shapes.library_shape import COLLECTIONS, LibraryShape
 from zmqcluster.native.shapes.model_shape import is_model
-from zmqcluster.native.shapes.record_fields import construct, record_fields
+from zmqcluster.native.shapes.record_fields import construct, init_name, record_fields
 from zmqcluster.native.shapes.shape import MISSING, FieldError
 
 __all__ = ["Mismatch", "converter_for"]
@@ -48,7 +47,7 @@ class Mismatch(Exception):
 
 
 def _wrong_type(wanted: str, value: object) -> Mismatch:
-    if type(value) is SentObject:
+    if isinstance(value, SentObject | SentMember):
         return Mismatch(f" must be {wanted}, not {value.tag!r:.100}")
     return Mismatch(f" must be {wanted}, not {type(value).__name__}")
 
@@ -62,6 +61,15 @@ def _refused(cls: type[Any], error: Exception) -> Mismatch:
 def _bare_name(name: str) -> str:
     """Return ``Page`` for ``shop.models:Outer.Page[int]``."""
     return name.partition("[")[0].rpartition(":")[2].rpartition(".")[2]
+
+
+def _class_name(tag: str) -> str | None:
+    """Return the bare name of the class with ``tag``; None for a chosen tag that this program does not know."""
+    if tag in MESSAGE_TYPES_BY_TAG:
+        return _bare_name(MESSAGE_TYPES_BY_TAG[tag].cls.__name__)
+    if ":" in tag:
+        return _bare_name(tag)
+    return None
 
 
 class Converter:
@@ -107,6 +115,8 @@ class SingleConverter(Converter):
         cls = self.cls
         if issubclass(cls, Enum):
             value = opened(value)
+            if type(value) is SentMember and _class_name(value.tag) in (None, cls.__name__):
+                value = value.name
         value = plain(value)
         if type(value) in self.exact or isinstance(value, cls):
             return value
@@ -162,10 +172,9 @@ class UnionConverter(Converter):
         if type(value) in self.records:
             return self.records[type(value)].convert(value)
         outer = opened(value)
-        is_member = type(outer) is str and type(value) is Undecoded and value.content[0] in HEADER_BYTES
 
         def rank(member: Converter) -> tuple[bool, int]:
-            if is_member:
+            if type(outer) is SentMember:
                 return not isinstance(member.cls, type(Enum)), 0
             if type(outer) is SentObject:
                 return type(member) is not RecordConverter, 0
@@ -325,6 +334,7 @@ class RecordConverter(Converter):
         self.fields = {name: reader.converter(hint) for name, hint in self._hints(arguments).items()}
         self.checks = [(name, converter.exact, converter) for name, converter in self.fields.items()]
         self.names = {name: name for name in self.fields}  # by their keys in a dict
+        self.names |= {init_name(field): field.name for field in record_fields(cls)}
         if self.is_model:
             self.names |= {alias_of(name, field, cls): name for name, field in cls.model_fields.items()}
         elif hasattr(cls, "__struct_encode_fields__"):
@@ -394,14 +404,9 @@ class RecordConverter(Converter):
         known = MESSAGE_TYPES_BY_TAG.get(sent.tag)
         if known is not None and self.cls in known.cls.__mro__:
             return known.cls
-        if known is not None:
-            name = _bare_name(known.cls.__name__)
-        elif ":" in sent.tag:
-            name = _bare_name(sent.tag)
-        elif self.fields.keys() & sent.parts.keys():  # a chosen tag does not tell the name of its class
+        name = _class_name(sent.tag)
+        if name is None and self.fields.keys() & sent.parts.keys():
             return self.cls
-        else:
-            raise _wrong_type(self.cls.__name__, sent)
         classes = [self.cls]
         while classes:
             cls = classes.pop()  # the newest definition first
@@ -499,6 +504,8 @@ def _converter_class(cls: Any) -> type[Converter]:
     is_abstract = cls.__module__ == abc.__name__ and issubclass(cls, abc.Iterable)
     if cls in SEQUENCES or (is_abstract and any(issubclass(each, cls) for each in SEQUENCES)):
         return SequenceConverter
+    if cls.__module__ == "enum":  # a base, whose members are those of any enum
+        return Converter
     if cls in MESSAGE_TYPES:
         shape = MESSAGE_TYPES[cls].shape
         if shape is None or isinstance(shape, LibraryShape):
@@ -507,7 +514,9 @@ def _converter_class(cls: Any) -> type[Converter]:
     is_stand_in = hasattr(cls, "__get_pydantic_core_schema__")  # such as EmailStr, whose values are str
     if is_stand_in or Protocol in cls.__bases__:
         return Converter
-    if cls in TO_PAYLOAD or cls in STR_TYPES or cls.__module__.partition(".")[0] in SENDABLE_PACKAGES:
+    if cls in STR_TYPES:  # its values arrive as str
+        return Converter
+    if cls in TO_PAYLOAD or cls.__module__.partition(".")[0] in SENDABLE_PACKAGES:
         return SingleConverter
     return RecordConverter
 

@@ -16,7 +16,7 @@ from zmqcluster.native.notes import Undecoded
 from zmqcluster.native.shapes.custom_shape import ENCODED
 from zmqcluster.native.shapes.numpy_shapes import NUMPY_PREFIX
 
-__all__ = ["SentObject", "opened", "plain"]
+__all__ = ["SentMember", "SentObject", "opened", "plain"]
 
 COLLECTIONS: dict[int, Any] = {types.EXT_TUPLE: tuple, types.EXT_SET: set, types.EXT_FROZENSET: frozenset}
 SENT_AS_TEXT = ("pathlib", "ipaddress:", "pydantic.networks:")  # beginnings of tags
@@ -33,8 +33,16 @@ class SentObject:
         return {name: part for name, part in self.parts.items() if not name.startswith((".", "#"))}
 
 
+@dataclass(slots=True)
+class SentMember:
+    """The member of an enum, as it was sent."""
+
+    tag: str
+    name: str
+
+
 def opened(value: Any) -> Any:
-    """Decode only the outermost level of an Undecoded. An object becomes a SentObject, and a member its name.
+    """Decode only the outermost level of an Undecoded. An object becomes a SentObject, and a member a SentMember.
 
     Any other value is returned as it is. Raises DecodeError.
     """
@@ -72,7 +80,7 @@ def _opened_extension(content: bytes) -> Any:
         return decode(content)
     elements = split_parts(payload)
     if code == types.EXT_ENUM and len(elements) == 2:
-        return _text(elements[1])
+        return SentMember(_text(elements[0]), _text(elements[1]))
     count = len(elements) - 1
     pairs = note[count:]
     has_names = 0 <= count <= len(note) and len(pairs) % 2 == 0
@@ -101,6 +109,8 @@ def plain(value: Any, depth: int = 0) -> Any:
     value = opened(value)
     if type(value) is SentObject:
         return _plain_object(value, depth + 1)
+    if type(value) is SentMember:
+        return value.name
     if type(value) is dict:
         return _plain_dict(value, depth + 1)
     if type(value) not in (list, tuple, set, frozenset):

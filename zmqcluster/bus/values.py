@@ -34,13 +34,17 @@ def decoder_for(kind: Any = None) -> Callable[[bytes], Any]:
     def decode_payload(payload: bytes) -> Any:
         try:
             return convert(decode(payload))
-        except (DecodeError, Mismatch, RecursionError):
-            pass  # the codec chooses classes by their tags. The second attempt chooses them by the annotations
+        except Exception:  # the codec chooses classes by their tags, but the annotations decide
+            return decode_by_annotations(payload)
+
+    def decode_by_annotations(payload: bytes) -> Any:
         try:
             return convert(Undecoded(bytes(payload)))
         except Mismatch as mismatch:
             raise DecodeError(0, f"value{mismatch}") from None
-        except RecursionError:
-            raise DecodeError(0, "it is nested too deeply") from None
+        except DecodeError:
+            raise
+        except Exception as error:  # of the program's code, such as a __hash__, or a RecursionError
+            raise DecodeError(0, f"its conversion raised {error!r:.300}") from error
 
     return decode_payload

@@ -9,9 +9,12 @@ from __future__ import annotations
 from dataclasses import fields, is_dataclass
 from typing import Any
 
+from zmqcluster.native.shapes.custom_shape import ENCODED
 from zmqcluster.shown_text import MASK, is_secret_name, masked_text
 
 __all__ = ["MASK", "is_secret_name", "masked", "masked_text"]
+
+UNNAMED = ("$fields", ENCODED)
 
 
 def masked(value: Any) -> Any:
@@ -19,9 +22,9 @@ def masked(value: Any) -> Any:
     if is_dataclass(value) and not isinstance(value, type):
         value = {"$class": type(value).__name__} | {each.name: getattr(value, each.name) for each in fields(value)}
     if isinstance(value, dict):
-        # "$fields" were saved without their names, so any of them may be a secret.
+        # UNNAMED parts were saved without their names, so any of them may be a secret.
         return {
-            masked_text(str(name)): MASK if name == "$fields" or is_secret_name(name) else masked(part)
+            masked_text(str(name)): MASK if name in UNNAMED or is_secret_name(name) else masked(part)
             for name, part in value.items()
         }
     if isinstance(value, list | tuple | set | frozenset):

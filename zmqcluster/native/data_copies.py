@@ -17,7 +17,7 @@ from typing import Any
 __all__ = ["copy_data"]
 
 TUPLE_DEPTH_MAX = 100  # of tuples directly within each other, which are copied by recursion. Deeper ones stay shared
-RECORD_ATTRIBUTES = ("__dataclass_fields__", "__pydantic_fields__", "__attrs_attrs__")
+RECORD_ATTRIBUTES = ("__dataclass_fields__", "__pydantic_fields__", "__attrs_attrs__", "__struct_fields__")
 
 
 def copy_data(value: Any) -> Any:

@@ -148,10 +148,10 @@ def unknown_tag(tag: str) -> str:
 
 
 def check_field_class(cls: type[Any]) -> None:
-    """Raise EncodeError within ``without_field_classes``, if only the fields of messages declare ``cls``."""
+    """Raise EncodeError within ``without_field_classes``, if ``cls`` is a field class."""
     if refuses_field_classes():
         with _lock:
-            if not _of_servers.reaches(cls):
+            if MESSAGE_TYPES[cls].is_newer or not _of_servers.reaches(cls):
                 raise EncodeError("message", f"a value of type {cls.__name__} is left out here")
 
 

@@ -12,8 +12,15 @@ from typing import Any
 
 from zmqcluster.native.annotations import Scope, annotations_of, named_by, scope_of
 from zmqcluster.native.extension_types import TO_PAYLOAD
-from zmqcluster.native.message_types import MESSAGE_TYPES, MESSAGE_TYPES_BY_TAG, MessageType, register_declared
+from zmqcluster.native.message_types import (
+    MESSAGE_TYPES,
+    MESSAGE_TYPES_BY_TAG,
+    UNREAD_MESSAGES,
+    MessageType,
+    register_declared,
+)
 from zmqcluster.native.shapes.model_shape import is_model
+from zmqcluster.native.shapes.record_fields import is_attrs, record_fields
 from zmqcluster.native.wire_names import wire_name
 
 __all__ = ["DeclaredClasses"]
@@ -56,6 +63,8 @@ class DeclaredClasses:
         for each in cls.__mro__:
             if not each.__module__.startswith("pydantic."):
                 self.declare(each, local)
+        if is_attrs(cls):  # attr.ib(type=...) is no annotation
+            self._unread.extend((field.type, scope_of(cls, local), local) for field in record_fields(cls))
         if is_model(cls):
             generic = cls.__pydantic_generic_metadata__
             hints = [generic["origin"], *generic["args"], *(field.annotation for field in cls.model_fields.values())]
@@ -107,7 +116,8 @@ class DeclaredClasses:
             return [MESSAGE_TYPES_BY_TAG[tag].cls]
         if there is not None:  # it has not moved, or its old module imports it
             return [there] if there in self.declared and there in MESSAGE_TYPES else []
-        return list(self._named(name)) or list(self._named(name.partition("[")[0]))  # Page[Item] is a Page
+        named = list(self._named(name)) or list(self._named(name.partition("[")[0]))  # Page[Item] is a Page
+        return [cls for cls in named if not MESSAGE_TYPES[cls].is_newer] or named  # as release 0.4.0 has chosen
 
     def _read_annotation(self, annotation: Annotation) -> None:
         hint, scope, local = annotation
@@ -132,7 +142,9 @@ class DeclaredClasses:
         self._moved.clear()
         local = local if "<locals>" in cls.__qualname__ else {}
         is_typed_dict = hasattr(cls, "__total__")
-        if is_registered or is_typed_dict or is_model(cls):
+        if is_registered and MESSAGE_TYPES[cls].is_newer and not self._is_of_field:
+            UNREAD_MESSAGES.append((cls, local))  # release 0.4.0 did not read its fields
+        elif is_registered or is_typed_dict or is_model(cls):
             self.declare_fields(cls, local)
         if cls.__module__ == "pydantic.networks":  # before version 2.10 all its URLs were of these two classes
             self._unread.append(("Url | MultiHostUrl", vars(sys.modules["pydantic_core"]), {}))

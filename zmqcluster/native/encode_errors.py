@@ -14,6 +14,7 @@ from typing import Any
 
 from zmqcluster.errors import EncodeError
 from zmqcluster.native.message_types import MESSAGE_TYPES, can_register, is_mapped
+from zmqcluster.native.shapes.custom_shape import hook_advice
 
 __all__ = ["describe_problem", "path_to_problem"]
 
@@ -75,7 +76,14 @@ def describe_problem(value: object) -> str:
             f"{name} is not registered: name it in the annotation of a typed method or a durable attribute, "
             "or decorate the class with @message"
         )
-    return f"a value of type {name} cannot be encoded{_advice(value, cls)}"
+    problem = f"a value of type {name} cannot be encoded"
+    advice = _advice(value, cls)
+    is_standard = cls.__module__.partition(".")[0] in (*sys.stdlib_module_names, "zmqcluster")
+    if is_standard or isinstance(value, type) or hasattr(cls, "whereis"):
+        return problem + advice
+    if advice:
+        return f"{problem}{advice}, or {hook_advice(cls)}"
+    return f"{problem}: {hook_advice(cls)}"
 
 
 def _advice(value: object, cls: type) -> str:

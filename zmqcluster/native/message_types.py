@@ -17,11 +17,15 @@ from typing import Any, TypeVar, overload
 from zmqcluster import exits
 from zmqcluster.errors import ConfigError
 from zmqcluster.native.annotations import Scope, local_names
+from zmqcluster.native.extension_types import TO_PAYLOAD
 from zmqcluster.native.notes import DETAIL, LAYOUT
+from zmqcluster.native.shapes.custom_shape import CustomShape, hook_advice
 from zmqcluster.native.shapes.dataclass_shape import DataclassShape
-from zmqcluster.native.shapes.library_shape import COLLECTIONS, FACTORIES, library_shape
+from zmqcluster.native.shapes.library_shape import COLLECTIONS, EMPTY_WHEN_CALLED, FACTORIES, library_shape
 from zmqcluster.native.shapes.model_shape import ModelShape, is_model
 from zmqcluster.native.shapes.numpy_shapes import numpy_classes, numpy_shape
+from zmqcluster.native.shapes.record_fields import has_fields
+from zmqcluster.native.shapes.record_shapes import record_shape
 from zmqcluster.native.shapes.shape import FieldError, Shape
 from zmqcluster.native.shapes.tuple_shape import TupleShape
 from zmqcluster.native.wire_names import wire_name
@@ -42,7 +46,10 @@ __all__ = [
 
 T = TypeVar("T")
 
+Hook = Callable[[Any], Any]
+
 TAG_BYTES_MAX = 255
+FIXED_ENCODINGS = (*EMPTY_WHEN_CALLED, type(None), bytearray, memoryview)
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,8 +62,13 @@ class MessageType:
     by_keyword: bool = False  # the fields are not the first positional parameters of the class
     shape: Shape | None = None  # of a program's class. The fields of the package's own are frozen, and have no notes
     is_declared: bool = False  # by an annotation alone
-    is_of_field: bool = False  # that annotation was reached through the fields of a class with ``@message``
+    is_of_field: bool = False  # it may be a field class of newer_types.py
     has_entries: bool = False  # see ``with_entries``
+
+    @property
+    def is_newer(self) -> bool:
+        """Whether release 0.4.0 cannot encode the class, however it is declared."""
+        return self.shape is not None and self.shape.is_newer
 
     def build(self, values: Sequence[object]) -> object:
         """Return the value with these fields, by position. The ``__init__`` of a class without a shape checks them."""
@@ -118,6 +130,8 @@ UNREAD_MESSAGES: list[tuple[type, Scope]] = []
 def register_message(cls: type[T], tag: str | None = None) -> type[T]:
     """Register ``cls``, so that its values can be sent: a dataclass, a pydantic model, a NamedTuple or an enum.
 
+    Classes of attrs and Structs of msgspec count as dataclasses.
+
     A class needs no registration if the annotation of a durable attribute, of a typed method, or of a field of a
     registered class names it. Returns ``cls``.
 
@@ -127,22 +141,31 @@ def register_message(cls: type[T], tag: str | None = None) -> type[T]:
     Raises:
         ConfigError: it is no such class, or the class or the tag is registered already.
     """
+    message_type = _message_type(cls, _chosen_tag(cls, tag), False)
+    if message_type is None:
+        raise ConfigError(f"values of {cls!r} cannot be sent: make it a @dataclass, or {hook_advice(cls)}")
+    _register(message_type)
+    return cls
+
+
+def _chosen_tag(cls: type, tag: str | None) -> str:
     if not isinstance(cls, type):
         raise ConfigError(f"{cls!r} is not a class")
     chosen = wire_name(cls) if tag is None else tag
     if not isinstance(chosen, str) or not 0 < len(chosen.encode(errors="replace")) <= TAG_BYTES_MAX:
         raise ConfigError(f"a tag has 1 to {TAG_BYTES_MAX} bytes, not {chosen!r}")
-    message_type = _message_type(cls, chosen, False)
-    if message_type is None:
-        raise ConfigError(f"values of {cls!r} cannot be sent: make it a @dataclass")
+    return chosen
+
+
+def _register(message_type: MessageType) -> None:
+    cls = message_type.cls
     known = MESSAGE_TYPES.get(cls)
-    if known is not None and not known.is_declared and known.tag != chosen:
+    if known is not None and not known.is_declared and known.tag != message_type.tag:
         raise ConfigError(f"{cls!r} is registered already, as {known.tag!r}")
-    _check_free(chosen, cls)
+    _check_free(message_type.tag, cls)
     _enter(message_type)
     if message_type.shape is not None:
         UNREAD_MESSAGES.append((cls, local_names(cls)))
-    return cls
 
 
 def with_entries(cls: type[T]) -> type[T]:
@@ -180,10 +203,12 @@ def register_numpy() -> None:
 def can_register(cls: type) -> bool:
     """Whether values of ``cls`` can be sent once it is registered or declared."""
     is_tuple = issubclass(cls, tuple) and hasattr(cls, "_fields")
-    return issubclass(cls, Enum) or is_dataclass(cls) or is_model(cls) or is_tuple or library_shape(cls) is not None
+    return issubclass(cls, Enum) or has_fields(cls) or is_model(cls) or is_tuple or library_shape(cls) is not None
 
 
 def _enter(message_type: MessageType) -> None:
+    if message_type.is_newer:
+        message_type = replace(message_type, is_of_field=True)
     cls, tag = message_type.cls, message_type.tag
     MESSAGE_TYPES[cls] = MESSAGE_TYPES_BY_TAG[tag] = message_type
     COMPILED_TYPES.pop(cls, None)
@@ -214,17 +239,38 @@ def register_signal(cls: type, tag: str) -> None:
 
 
 @overload
-def message(cls: type[T], *, tag: str | None = None) -> type[T]: ...
+def message(
+    cls: type[T],
+    *,
+    tag: str | None = None,
+    encode: Callable[[T], object] | None = None,
+    decode: Callable[[Any], T] | None = None,
+) -> type[T]: ...
 @overload
-def message(*, tag: str | None = None) -> Callable[[type[T]], type[T]]: ...
-def message(cls: type[T] | None = None, *, tag: str | None = None) -> type[T] | Callable[[type[T]], type[T]]:
-    """Decorator: the values of a dataclass, a pydantic model, a NamedTuple or an enum can be sent.
+def message(
+    *, tag: str | None = None, encode: Hook | None = None, decode: Hook | None = None
+) -> Callable[[type[T]], type[T]]: ...
+def message(
+    cls: type[T] | None = None, *, tag: str | None = None, encode: Hook | None = None, decode: Hook | None = None
+) -> type[T] | Callable[[type[T]], type[T]]:
+    """Decorator: the values of this class can be sent. See ``register_message``.
 
-    See ``register_message``.
+    Args:
+        encode: for any other class, a function that returns a value that can be sent, such as bytes.
+        decode: makes an object of the class from that value. Both may run in any thread.
     """
-    if cls is not None:
+    if cls is None:
+        return lambda decorated: message(decorated, tag=tag, encode=encode, decode=decode)
+    if encode is None and decode is None:
         return register_message(cls, tag)
-    return lambda decorated: register_message(decorated, tag)
+    chosen = _chosen_tag(cls, tag)
+    if not callable(encode) or not callable(decode):
+        raise ConfigError(f"encode and decode must both be functions, not {encode!r} and {decode!r}")
+    if cls in FIXED_ENCODINGS or cls in TO_PAYLOAD or cls.__module__.startswith("zmqcluster."):
+        raise ConfigError(f"the encoding of {cls.__qualname__} cannot be replaced")
+    shape = CustomShape(cls, encode, decode)
+    _register(MessageType(chosen, cls, shape.names, shape=shape))
+    return cls
 
 
 def register_stand_in(cls: type, stand_in: type) -> None:
@@ -281,7 +327,7 @@ def _shape_of(cls: type) -> Shape | None:
         return ModelShape(cls)
     if issubclass(cls, tuple) and hasattr(cls, "_fields"):
         return TupleShape(cls)
-    return library_shape(cls)
+    return library_shape(cls) or record_shape(cls)
 
 
 def _positional_type(cls: type, tag: str) -> MessageType | None:

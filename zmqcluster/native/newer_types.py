@@ -1,7 +1,8 @@
 """The types that an earlier release cannot encode. Some values are still encoded without them.
 
 *Buffers* are numpy's types, a memoryview, and a bytearray that no annotation declares: release 0.3.0 lacks them.
-*Field classes* are declared only through the fields of a class with ``@message``: release 0.4.0 lacks them.
+*Field classes* are declared only through the fields of a class with ``@message``, or by a Bus. Classes of attrs and
+msgspec, and those with an ``encode`` function, always count as such. Release 0.4.0 lacks them.
 
 - An attribute that may be left out is encoded without buffers, so that a program does not begin to save its caches.
 - The arguments of a step are encoded without both, so that a job finds the same fingerprints after an upgrade or a

@@ -7,6 +7,8 @@ from collections import deque
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
+from zmqcluster.native.shapes.record_fields import has_fields, record_fields
+
 __all__ = ["ABSENT", "Comparison"]
 
 ABSENT = "<absent>"
@@ -51,8 +53,8 @@ class Comparison:
 
 def _parts(value: Any, names: Mapping[str, str]) -> dict[str, Any] | None:
     """Return the fields or items of a value, by what each adds to the path; None if it has no structure."""
-    if dataclasses.is_dataclass(value.__class__):
-        compared = [each.name for each in dataclasses.fields(value) if each.compare]
+    if has_fields(value.__class__):
+        compared = [each.name for each in record_fields(value.__class__) if each.compare]
         return {f".{name}": getattr(value, name, ABSENT) for name in compared}
     if hasattr(type(value), "model_fields"):  # pydantic
         return {f".{name}": item for name, item in value}

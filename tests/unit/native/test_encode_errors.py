@@ -55,7 +55,10 @@ UNDECLARED = (
     "or decorate the class with @message"
 )
 UNSENDABLE = Unprintable()
-UNSENDABLE_PROBLEM = f"a value of type {__name__}.Unprintable cannot be encoded"
+UNSENDABLE_PROBLEM = (
+    f"a value of type {__name__}.Unprintable cannot be encoded: "
+    "register it with zc.message(Unprintable, encode=..., decode=...)"
+)
 
 
 @pytest.mark.parametrize(
@@ -116,13 +119,13 @@ def test_encode_error_has_the_reason_and_an_advice(codec: Any, value: object, pr
 @pytest.mark.parametrize(
     ("methods", "ending"),
     [
-        ("to_dict itertuples", 'take its to_dict("split")'),
-        ("to_dict to_dicts", "take its to_dicts()"),
-        ("to_pydict", "take its to_pydict()"),
-        ("", "cannot be encoded"),
+        ("to_dict itertuples", 'take its to_dict("split"), or'),
+        ("to_dict to_dicts", "take its to_dicts(), or"),
+        ("to_pydict", "take its to_pydict(), or"),
+        ("", "cannot be encoded:"),
     ],
     ids=["pandas", "polars", "arrow", "unknown"],
 )
 def test_the_advice_for_a_table_keeps_its_values(methods: str, ending: str) -> None:
     table = type("Table", (), dict.fromkeys(["__iter__", *methods.split()], print))
-    assert describe_problem(table()).endswith(ending)
+    assert describe_problem(table()).endswith(f"{ending} register it with zc.message(Table, encode=..., decode=...)")

@@ -8,6 +8,7 @@ from functools import cached_property
 from typing import Any
 
 from zmqcluster.native.reachable_code import assigned_names
+from zmqcluster.native.shapes.record_fields import init_name, record_fields
 from zmqcluster.native.shapes.shape import IMMUTABLE, MISSING, Shape
 
 __all__ = ["DataclassShape"]
@@ -19,20 +20,25 @@ class DataclassShape(Shape):
     """Fields with ``compare=False`` and other attributes are sent if they can be encoded."""
 
     def __init__(self, cls: type[Any]) -> None:
-        self.fields = {field.name: field for field in dataclasses.fields(cls)}
+        self.fields = {field.name: field for field in record_fields(cls)}
         super().__init__(cls, tuple(name for name, field in self.fields.items() if field.compare), self.fields)
         self.uncompared = [name for name in self.fields if name not in self.names]
         self.base: Any = next(each for each in cls.__mro__ if not each.__flags__ & HEAP_TYPE)
         classes = [each for each in cls.__mro__ if each.__flags__ & HEAP_TYPE]
         slots = {name for each in classes for name, slot in vars(each).items() if inspect.ismemberdescriptor(slot)}
         self.other_slots = sorted(slots - self.fields.keys())
-        is_generated = getattr(getattr(cls.__init__, "__code__", None), "co_qualname", "").startswith("__create_fn__")
-        hooks = [getattr(cls, "__post_init__", None), None if is_generated else cls.__init__]
+        hooks = self.hooks()
         self.has_hooks = any(hooks)
         self.derived_names = assigned_names(cls, hooks)
         is_simple = self.base is object and all(field.init and field.compare for field in self.fields.values())
         if is_simple and not self.other_slots and self.derived_names <= self.all_names:
             self.plain_size = len(self.all_names - slots) if cls.__dictoffset__ else -1
+
+    def hooks(self) -> list[Any]:
+        """Return the class's own functions that run when a value is made, with None for one that it lacks."""
+        cls = self.cls
+        is_generated = getattr(getattr(cls.__init__, "__code__", None), "co_qualname", "").startswith("__create_fn__")
+        return [getattr(cls, "__post_init__", None), None if is_generated else cls.__init__]
 
     def further(self, value: Any) -> tuple[dict[str, object], dict[str, object]]:
         required: dict[str, object] = {}
@@ -77,7 +83,8 @@ class DataclassShape(Shape):
         return value
 
     def _run_init(self, value: Any, copies: dict[str, Any]) -> None:
-        self.cls.__init__(value, **{name: part for name, part in copies.items() if self.fields[name].init})
+        arguments = {init_name(self.fields[name]): part for name, part in copies.items() if self.fields[name].init}
+        self.cls.__init__(value, **arguments)
 
     def _takes_attribute(self, value: Any, name: str) -> bool:
         """Not one that would hide a method or a property, which this release of the class has in its place."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 import json
 from datetime import date, time, timedelta
 from decimal import Decimal
@@ -11,6 +10,7 @@ from typing import Any
 from uuid import UUID
 
 from zmqcluster.errors import UsageError
+from zmqcluster.native.shapes.record_fields import has_fields, record_fields
 from zmqcluster.otp.streams.resumable import ResumePosition
 
 __all__ = ["END", "HEADERS", "HEARTBEAT", "RESET", "failed", "message", "position_of", "resume"]
@@ -74,6 +74,6 @@ def _plain(value: Any) -> object:
         return list(value)
     if hasattr(value, "model_dump"):  # pydantic
         return value.model_dump(mode="json", by_alias=True)
-    if dataclasses.is_dataclass(value):
-        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+    if has_fields(type(value)):
+        return {field.name: getattr(value, field.name) for field in record_fields(type(value))}
     raise TypeError(f"it has no form for {type(value).__name__}")

@@ -10,9 +10,9 @@ from __future__ import annotations
 import json
 import re
 from contextlib import suppress
-from dataclasses import fields, is_dataclass
 from typing import Any
 
+from zmqcluster.native.shapes.record_fields import has_fields, record_fields
 from zmqcluster.shown_text import MASK, is_secret_name, masked_text
 
 __all__ = ["has_secret", "is_secret", "is_secret_header", "masked_content", "masked_message", "text_of"]
@@ -95,8 +95,8 @@ def has_secret(value: Any) -> bool:
     """Whether a value that can be encoded, such as a model, has a secret anywhere."""
     if hasattr(value, "get_secret_value"):
         return True
-    if is_dataclass(value):
-        value = {each.name: getattr(value, each.name) for each in fields(value)}
+    if has_fields(type(value)):
+        value = {each.name: getattr(value, each.name) for each in record_fields(type(value))}
     elif hasattr(value, "_asdict"):
         value = value._asdict()
     elif hasattr(value, "__pydantic_fields_set__"):
