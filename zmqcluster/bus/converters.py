@@ -108,7 +108,7 @@ class SingleConverter(Converter):
     """A class without annotated parts, such as a number, an enum, a path or an array."""
 
     def read(self, arguments: list[Hint], reader: HintReader) -> None:
-        promoted = {float: (int,), complex: (int, float)}.get(self.cls, ())
+        promoted = {float: (int, bool), complex: (int, float)}.get(self.cls, ())
         self.exact = frozenset((self.cls, *promoted))
 
     def convert(self, value: Any) -> Any:
@@ -136,10 +136,14 @@ class SingleConverter(Converter):
             raise Mismatch(str(misfit)) from None
 
     def _of_numpy(self, value: Any) -> Any:
-        with suppress(ValueError):  # its rows have different lengths
-            array = sys.modules["numpy"].array(value)[()]
+        numpy = sys.modules["numpy"]
+        with suppress(ValueError, TypeError, OverflowError):  # such as for rows of different lengths
+            array = numpy.array(value)[()]
             if isinstance(array, self.cls) and not array.dtype.hasobject:
                 return array
+            is_number = type(value) is int or (type(value) is float and issubclass(self.cls, numpy.inexact))
+            if is_number and issubclass(self.cls, numpy.number):
+                return self.cls(value)
         raise _wrong_type(self.cls.__name__, value)
 
 
@@ -190,7 +194,9 @@ class UnionConverter(Converter):
                     problems.append(f"{mismatch!s:.500}")
             if found:
                 return self._choose(value, found)
-        raise Mismatch("; or".join(problems))
+        # A member that has failed within the value is the one that was meant.
+        inner = [problem for problem in problems if problem.startswith((".", "["))]
+        raise Mismatch("; or ".join(inner) or "; or".join(problems))
 
     def _choose(self, value: Any, found: list[Any]) -> Any:
         if any(each is value for each in found):

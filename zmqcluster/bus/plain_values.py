@@ -59,7 +59,9 @@ def opened(value: Any) -> Any:
         return dict(zip(elements[::2], elements[1::2], strict=True))
     if first not in HEADER_BYTES:
         return decode(content)
-    split_parts(b"\x91" + content)  # checks the length in the header
+    header_bytes = HEADER_BYTES[first]
+    if int.from_bytes(content[1 : header_bytes - 1]) != len(content) - header_bytes:
+        raise DecodeError(0, "the length of an extension is wrong")
     return _opened_extension(content)
 
 

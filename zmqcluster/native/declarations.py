@@ -73,6 +73,7 @@ def declare(defined: Any, local: Scope | None = None, names: Container[str] | No
     """
     with _lock:
         _of_servers.declare(defined, local or {}, names)
+        _of_buses.forget_moved()
 
 
 def declare_received(cls: type[Any]) -> None:
@@ -112,6 +113,9 @@ def find_by_tag(tag: str) -> MessageType | None:
     if tag in MESSAGE_TYPES_BY_TAG:
         return MESSAGE_TYPES_BY_TAG[tag]
     with _lock:
+        # Another program's copy of a class is found for each message, and the search of the other sets is slow.
+        if _of_buses.has_moved(tag) and not UNREAD_MESSAGES:
+            return _of_buses.find_by_tag(tag)
         if tag.startswith(NUMPY_PREFIX):
             with suppress(ImportError):  # ``unknown_tag`` reports it
                 register_numpy()
@@ -160,6 +164,7 @@ def _in_order() -> Iterator[DeclaredClasses]:
     yield _of_servers
     while UNREAD_MESSAGES:
         _of_messages.declare_fields(*UNREAD_MESSAGES.pop(0))
+        _of_buses.forget_moved()
     yield _of_messages
     yield _of_buses
 

@@ -102,6 +102,13 @@ class DeclaredClasses:
             self._moved[tag] = found[0]
         return MESSAGE_TYPES_BY_TAG.get(tag) or MESSAGE_TYPES[self._moved[tag]]
 
+    def has_moved(self, tag: str) -> bool:
+        """Whether ``find_by_tag`` remembers a class for this earlier tag."""
+        return tag in self._moved
+
+    def forget_moved(self) -> None:
+        self._moved.clear()
+
     def candidates(self, tag: str) -> list[type[Any]]:
         """Return the declared classes that may have had this default tag."""
         module, _, name = tag.partition(":")

@@ -143,6 +143,7 @@ FITTING: list[tuple[Any, Any, Any]] = [
     (Quota, {"rate_max": 1}, Quota(rateMax=1)),
     (Packed, {"firstProbe": {"value": 1}}, Packed(Probe(1))),
     (Defined, {"probe": {"value": 1}}, Defined(Probe(1))),
+    (np.float32, 1.5, np.float32(1.5)),
     (np.ndarray, [1, 2], np.array([1, 2])),
 ]
 
