@@ -5,6 +5,9 @@
     receiver.py      fills a backlog, within the budget of the node
     retained.py      retained values, and the subscriptions that ask for them
     queue_member.py  a subscription that shares its topic with others
+    values.py        payloads, and the decoder of a subscriber
+    converters.py    check and convert values by the subscriber's type
+    plain_values.py  values whose classes this program lacks
 
 Routes, links and the ledger of losses are those of PubSub: see cluster/pubsub and runtime/broadcasts.
 """

@@ -541,8 +541,9 @@ def _check_type(hint: Hint) -> None:
     if cls is Union:
         for member in arguments:
             _check_type(member)
-    elif cls is not Literal and not isinstance(cls, type):
-        raise ConfigError(problem)
+    elif not isinstance(cls, type):
+        if cls is not Literal:
+            raise ConfigError(problem)
     elif _converter_class(cls) is RecordConverter and not _can_arrive(cls):
         raise ConfigError(f"values of {cls.__qualname__} cannot be sent: make it a @dataclass, or {hook_advice(cls)}")
 
