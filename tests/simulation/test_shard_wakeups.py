@@ -18,7 +18,6 @@ from zmqcluster.durable.workers import waker
 from zmqcluster.durable.workers.directory import directory_of
 from zmqcluster.durable.workers.starter import WorkerStarter
 from zmqcluster.monitoring import worker_requests
-from zmqcluster.monitoring.typed_arguments import readings_of_json
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import SimulatedStore, Simulation
@@ -199,10 +198,10 @@ def test_shards_that_do_not_run_start_for_their_alarms_jobs_and_letters(cluster:
 
 def test_the_command_call_reaches_a_worker_in_a_shard(cluster: Simulation) -> None:
     for name in "ab":
-        load = partial(worker_requests._call, Key(KIND, "x"), "load", (0.0,), {}, readings_of_json, True, 5.0)
+        load = partial(worker_requests._call, Key(KIND, "x"), "load", ("0.0",), {}, True, 5.0)
         cluster.run_on(name, load)
         cluster.run_ms(50)
-        read = partial(worker_requests._call, Key(KIND, "x"), "read", (), {}, readings_of_json, False, 5.0)
+        read = partial(worker_requests._call, Key(KIND, "x"), "read", (), {}, False, 5.0)
         assert "reply" in cluster.run_on(name, read)
     assert cluster.run_on("a", kilns["x"].read) == 2
 

@@ -8,6 +8,7 @@
     values.py        payloads, and the decoder of a subscriber
     converters.py    check and convert values by the subscriber's type
     plain_values.py  values whose classes this program lacks
+    services.py      ``serve`` and ``request``, with service_member.py, service_function.py and service_balancer.py
 
 Routes, links and the ledger of losses are those of PubSub: see cluster/pubsub and runtime/broadcasts.
 """
