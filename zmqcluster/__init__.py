@@ -12,6 +12,7 @@ Run nodes:
 
 Send messages:
 
+- `zc.Bus` and `zc.AsyncBus` publish, subscribe, request and serve, from any program.
 - `zc.PubSub` broadcasts to the subscribers of a topic, on all nodes.
 - `@zc.message` lets a class of your own travel between nodes.
 - `zc.GenServer` is the base class of a server, which handles one message at a time.
@@ -69,6 +70,9 @@ __version__ = constants.VERSION
 # A module is imported when a program first uses one of its names, and the rest by ``run``, before its loop begins.
 # For a program without durable workers, ``run`` imports only the common ones. ``__init__.pyi`` has their types.
 NAMES_OF_MODULES = {
+    "bus.asynchronous": "AsyncBus",
+    "bus.blocking": "Bus",
+    "bus.message": "Message",
     "cluster": "keyring",
     "cluster.groups.handle": "Groups",
     "cluster.groups.presence": "Presence",

@@ -33,6 +33,7 @@ DURABLE_PACKAGE = "zmqcluster.durable"
 
 # A program that uses one of these parts of the bus nearly always does so before its event loop begins.
 RARE = (
+    "zmqcluster.bus",
     "zmqcluster.cluster.strong_registry",
     "zmqcluster.cluster.supervisor",
     "zmqcluster.discovery",

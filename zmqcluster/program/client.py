@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from zmqcluster.durable.limits.limit import Limit
     from zmqcluster.durable.workers.api import Workers
 
-__all__ = ["Client", "client", "meet_peers"]
+__all__ = ["JOIN_S_MAX", "Client", "client", "meet_peers"]
 
 Part: TypeAlias = "Workers[Any] | Limit | PubSub | Presence | Groups | ClusterRegistry | StrongRegistry"
 Application = Callable[[Any, Any, Any], Awaitable[None]]  # of ASGI

@@ -30,14 +30,16 @@ __all__ = ["client_options"]
 LOOPBACK = "127.0.0.1"
 
 
-def client_options(given: NodeOptions) -> tuple[NodeOptions, float]:
-    """Return the arguments of the node, with a new name, and its time to stop. Raises ConfigError."""
+def client_options(given: NodeOptions, label: str | None = None) -> tuple[NodeOptions, float]:
+    """Return the arguments of the node, with a new name after ``label``, and its time to stop. Raises ConfigError."""
     found, program = complete(given)
     name = found.pop("name", None)
     topologies = checked_options(name or "client", found).get("topologies") or [Local()]
     host = _own_host(topologies, found.get("cookie")) if name is None else _bracketed(NodeName.parse(name).host)
     options: NodeOptions = {"services": SERVICES, **found, "topologies": topologies, "hidden": False}
     options["name"] = unique_name("client", host)
+    if label is not None:
+        options["name"] = unique_name(f"{label}-client", host)
     if not all(isinstance(each, Local) for each in topologies):  # a node that restarts does not find its clients
         options["timing"] = replace(found.get("timing") or Timing.lan(), rejoin_ms=0)
     if found.get("store") == COPIES:

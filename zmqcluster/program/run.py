@@ -37,7 +37,7 @@ from zmqcluster.runtime.node_identity import NO_NAME
 from zmqcluster.runtime.node_options import NodeOptions
 from zmqcluster.runtime.process import forever
 
-__all__ = ["SERVICES", "run", "running", "running_node", "running_with"]
+__all__ = ["SERVICES", "completed_options", "run", "running", "running_node", "running_with"]
 
 T = TypeVar("T")
 
@@ -109,7 +109,7 @@ def run(
         what ``main`` raises; ProgramExited when an exit signal ended it abnormally; ConfigError, NameInUse.
     """
     given = NodeArguments(node, health)
-    options, program = _completed(given.options, given.health, shutdown_s)
+    options, program = completed_options(given.options, given.health, shutdown_s)
     # Import now, because later it would block the loop. With a store, ``main`` may still define durable classes.
     if uses_durable() or options.get("store") is not None:
         import_all()
@@ -154,7 +154,7 @@ def running_with(
     if (test := given.hosting_test()) is not None and test.is_on_loop():
         _check_tree(tree)
         return test.running(tree, arguments)
-    options, program = _completed(given.options, given.health, shutdown_s)
+    options, program = completed_options(given.options, given.health, shutdown_s)
     block = running_node(Node(**options), tree, arguments, program.shutdown_s)
     return test.serving(block) if (test := current_test()) is not None and test.is_on_loop() else block
 
@@ -204,7 +204,9 @@ async def _run_until_stopped(tree: Any, arguments: tuple[Any, ...], on_start: Ca
         await forever()
 
 
-def _completed(node: NodeOptions, health: str | None, shutdown_s: float | None) -> tuple[NodeOptions, ProgramSettings]:
+def completed_options(
+    node: NodeOptions, health: str | None, shutdown_s: float | None
+) -> tuple[NodeOptions, ProgramSettings]:
     """Return the arguments with those of the settings, the services, and an entry in the list of this host's nodes.
 
     The second result holds the settings of the program, with ``shutdown_s`` if that is given.

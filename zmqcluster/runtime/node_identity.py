@@ -33,7 +33,7 @@ def unique_name(purpose: str, host: str) -> str:
 
 def is_client_name(name: str) -> bool:
     """Return whether a client has made up this name. For a connected peer, ask ``Node.is_client``."""
-    return re.match(r"client-\d+-[0-9a-f]{6}@", name) is not None
+    return re.match(r"([^@]+-)?client-\d+-[0-9a-f]{6}@", name) is not None
 
 
 def new_incarnation() -> int:

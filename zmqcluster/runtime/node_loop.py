@@ -7,6 +7,7 @@ import os
 import signal
 import threading
 from asyncio import AbstractEventLoop
+from typing import Any
 from weakref import WeakKeyDictionary, WeakSet
 
 from zmqcluster.core import reset_after_fork
@@ -14,7 +15,7 @@ from zmqcluster.errors import NameInUse, UsageError
 from zmqcluster.runtime.forked_child import forbid_loop
 from zmqcluster.runtime.introspection import is_importing_main
 
-__all__ = ["check_main_guard", "claim_thread", "keep_node", "release_node"]
+__all__ = ["check_main_guard", "claim_thread", "keep_node", "loop_of_nodes", "nodes_on", "release_node"]
 
 NO_MAIN_GUARD = (
     "the program runs it. This is a child of its process pool, which imports the program again and must not start the "
@@ -60,15 +61,31 @@ def check_main_guard(error: BaseException) -> None:
 
 def keep_node(loop: AbstractEventLoop, node: object) -> None:
     """Keep a started node as long as its loop: ``await Node().start()`` in a notebook leaves no other reference."""
+    with _claiming:  # the loop's only other node may have stopped during this one's start
+        _threads[loop] = threading.get_ident()
     nodes: list[object] = getattr(loop, NODES, [])
     with contextlib.suppress(AttributeError):  # a loop that takes no attributes; there the sockets of a node keep it
         setattr(loop, NODES, [*nodes, node])
 
 
 def release_node(loop: AbstractEventLoop, node: object) -> None:
-    """Undo ``keep_node``."""
+    """Undo ``keep_node``. After the last node of a loop, another thread may start one."""
     if nodes := getattr(loop, NODES, None):
         setattr(loop, NODES, [each for each in nodes if each is not node])
+    if getattr(loop, NODES, None) == []:
+        with _claiming:
+            _threads.pop(loop, None)
+
+
+def loop_of_nodes() -> AbstractEventLoop | None:
+    """Return the running loop that has the nodes of this OS process, if any."""
+    with _claiming:
+        return next((loop for loop in _threads if loop.is_running()), None)
+
+
+def nodes_on(loop: AbstractEventLoop) -> list[Any]:
+    """Return the started nodes of a loop."""
+    return getattr(loop, NODES, [])
 
 
 def _after_fork() -> None:

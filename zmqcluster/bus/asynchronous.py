@@ -1,0 +1,208 @@
+"""``zc.AsyncBus``: ``zc.Bus`` for async code.
+
+Its methods check and encode their arguments at the call, and return a coroutine for the rest.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import asynccontextmanager
+from functools import partial
+from math import inf
+from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
+
+from zmqcluster.bus.backlog import BACKLOG_MAX
+from zmqcluster.bus.services import Server
+
+from zmqcluster.bus.awaits import Done, MustAwait
+from zmqcluster.bus.checks import check_flag, checked_name, checked_topic
+from zmqcluster.bus.lifetime import Lifetime
+from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, PendingRequest
+from zmqcluster.bus.session import Session
+from zmqcluster.bus.signals import calling_at_signal
+from zmqcluster.bus.subscriptions import AsyncSubscription, OnLagged
+from zmqcluster.bus.values import encode_value
+from zmqcluster.bus.waiting import TaskWaiter
+from zmqcluster.errors import UsageError
+from zmqcluster.runtime.introspection import mark_async
+from zmqcluster.runtime.node_options import NodeOptions
+
+__all__ = ["AsyncBus", "AsyncService"]
+
+T = TypeVar("T")
+
+
+class AsyncService:
+    """What ``AsyncBus.serve`` returns."""
+
+    def __init__(self, session: Session, server: Server) -> None:
+        self._session = session
+        self._server = server
+
+    @mark_async
+    def stop(self) -> Coroutine[Any, Any, None]:
+        """Take no more requests, and wait for those that have begun."""
+        return MustAwait(self._stop(), "service.stop()")
+
+    async def _stop(self) -> None:
+        await self._session.outcome(self._session.clean_up(self._server.stop))
+
+
+class AsyncBus:
+    """``Bus`` for async code: ``async with zc.AsyncBus("factory") as bus:``, or ``FastAPI(lifespan=bus)``.
+
+    It has the arguments and methods of ``Bus``. A call that lacks its ``await`` is logged at once, and the end of the
+    block raises UsageError for it.
+    """
+
+    def __init__(self, scope: str, *, shutdown_s: float | None = None, **node: Unpack[NodeOptions]) -> None:
+        self._lifetime = Lifetime(scope, node, shutdown_s, is_blocking=False)
+        self.scope = self._lifetime.scope
+        self._missing_await: str | None = None
+
+    def __repr__(self) -> str:
+        return f"AsyncBus({self.scope!r})"
+
+    async def __aenter__(self) -> Self:
+        self._missing_await = None
+        self._lifetime.begin_block()
+        try:
+            await self._lifetime.async_session()
+        except BaseException:
+            self._lifetime.end_block()
+            raise
+        return self
+
+    async def __aexit__(self, error_type: object = None, *_: object) -> None:
+        session = self._lifetime.end_block()
+        if error_type is not GeneratorExit:  # a process that is killed cannot wait
+            await self._finish(session, may_raise=error_type is None)
+        if error_type is None and self._missing_await is not None:
+            raise UsageError(self._missing_await)
+
+    @asynccontextmanager
+    async def __call__(self, app: object = None) -> AsyncIterator[None]:
+        """Keep the bus open during the lifespan of an ASGI application. Unsent messages are only logged."""
+        await self.__aenter__()
+        try:
+            yield
+        finally:
+            await self._finish(self._lifetime.end_block(), may_raise=False)
+
+    async def close(self) -> None:
+        """As ``Bus.close``."""
+        await self._finish(self._lifetime.begin_close(), may_raise=True)
+
+    async def _finish(self, session: Session | None, *, may_raise: bool) -> None:
+        if session is not None:
+            await session.until_done(session.closed)
+            self._lifetime.finish_close(session, may_raise=may_raise)
+
+    def _on_missing_await(self, advice: str) -> None:
+        self._missing_await = advice
+
+    @mark_async
+    def publish(self, topic: str, value: object, *, retain: bool = False) -> Coroutine[Any, Any, None]:
+        """As ``Bus.publish``."""
+        check_flag(retain, "retain")
+        publishing = self._publish(checked_topic(topic), encode_value(value), retain)
+        return MustAwait(publishing, "bus.publish(topic, value)", self._on_missing_await)
+
+    async def _publish(self, topic: str, payload: bytes, retain: bool) -> None:
+        session = await self._lifetime.async_session()
+        sent = session.publish(topic, payload, retain)
+        if sent is not None:
+            await session.outcome(sent)
+        elif session.turns.is_over():
+            await session.turns.pass_on()
+
+    def unretain(self, topic: str) -> Done:
+        """As ``Bus.unretain``. It never waits, and needs no ``await``."""
+        topic = checked_topic(topic)
+        session = self._lifetime.current
+        if session is not None and session.is_open:
+            session.unretain(topic)
+        return Done()
+
+    @overload
+    def subscribe(
+        self,
+        topic: str,
+        kind: type[T],
+        *,
+        latest: bool = False,
+        queue: str | None = None,
+        on_lagged: OnLagged | None = None,
+        backlog_max: int = BACKLOG_MAX,
+    ) -> AsyncSubscription[T]: ...
+    @overload
+    def subscribe(
+        self,
+        topic: str,
+        kind: Any = None,
+        *,
+        latest: bool = False,
+        queue: str | None = None,
+        on_lagged: OnLagged | None = None,
+        backlog_max: int = BACKLOG_MAX,
+    ) -> AsyncSubscription[Any]: ...
+    def subscribe(
+        self,
+        topic: str,
+        kind: Any = None,
+        *,
+        latest: bool = False,
+        queue: str | None = None,
+        on_lagged: OnLagged | None = None,
+        backlog_max: int = BACKLOG_MAX,
+    ) -> AsyncSubscription[Any]:
+        """As ``Bus.subscribe``, for ``async with``. ``on_lagged`` may be an async function."""
+        return AsyncSubscription(self._lifetime, topic, kind, latest, queue, on_lagged, backlog_max)
+
+    @mark_async
+    def serve(
+        self, name: str, function: Callable[..., object], *, concurrency: int = 1
+    ) -> Coroutine[Any, Any, AsyncService]:
+        """As ``Bus.serve``. An async function runs on the caller's event loop."""
+        serving = self._serve(checked_name(name, "the name of a service"), function, concurrency)
+        return MustAwait(serving, "bus.serve(name, function)", self._on_missing_await)
+
+    async def _serve(self, name: str, function: Callable[..., object], concurrency: int) -> AsyncService:
+        session = await self._lifetime.async_session()
+        loop = None
+        if asyncio.get_running_loop() is not session.loop:
+            loop = asyncio.get_running_loop()
+        serving = session.submit(partial(session.services.serve, name, function, concurrency=concurrency, loop=loop))
+        return AsyncService(session, await session.outcome(serving))
+
+    @mark_async
+    def request(
+        self, name: str, *arguments: object, timeout_s: float | None = REQUEST_TIMEOUT_S
+    ) -> Coroutine[Any, Any, Any]:
+        """As ``Bus.request``."""
+        requesting = self._request(PendingRequest(name, arguments, timeout_s))
+        return MustAwait(requesting, "bus.request(name, ...)", self._on_missing_await)
+
+    async def _request(self, request: PendingRequest) -> Any:
+        return await request.outcome(await self._lifetime.async_session())
+
+    @mark_async
+    def wait(self) -> Coroutine[Any, Any, None]:
+        """As ``Bus.wait``."""
+        return MustAwait(self._wait(), "bus.wait()", self._on_missing_await)
+
+    async def _wait(self) -> None:
+        waiter = TaskWaiter()
+        with calling_at_signal(waiter.wake_soon):
+            session = await self._lifetime.async_session()
+            with session.calling_at_end(waiter.wake):
+                await waiter.wait(inf, session.periodic_check())
+
+    if not TYPE_CHECKING:  # a type checker reports these mistakes itself
+
+        def _refuse(self, *_: object) -> None:
+            scope = repr(self.scope)
+            raise UsageError(f"write `async with zc.AsyncBus({scope}) as bus:`, or `with zc.Bus({scope}) as bus:`")
+
+        __enter__ = __exit__ = _refuse

@@ -1,0 +1,216 @@
+"""``zc.Bus``: publish, subscribe, request and serve, for code without an event loop."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from functools import partial
+from math import inf
+from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
+
+from zmqcluster.bus.backlog import BACKLOG_MAX
+from zmqcluster.bus.services import Server
+
+from zmqcluster.bus.awaits import refuse_await
+from zmqcluster.bus.checks import check_flag, checked_name, checked_topic
+from zmqcluster.bus.lifetime import Lifetime
+from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, PendingRequest
+from zmqcluster.bus.placement import OWN_NODES
+from zmqcluster.bus.session import Session
+from zmqcluster.bus.signals import calling_at_signal
+from zmqcluster.bus.subscriptions import OnLagged, Subscription
+from zmqcluster.bus.values import encode_value
+from zmqcluster.bus.waiting import ThreadWaiter
+from zmqcluster.errors import ConfigError, UsageError
+from zmqcluster.runtime.node_options import NodeOptions
+
+__all__ = ["Bus", "Service"]
+
+T = TypeVar("T")
+
+
+class Service:
+    """What ``Bus.serve`` returns."""
+
+    def __init__(self, session: Session, server: Server) -> None:
+        self._session = session
+        self._server = server
+
+    def stop(self) -> None:
+        """Take no more requests, and wait for those that have begun."""
+        refuse_await("service.stop()")
+        self._session.check_may_block()
+        self._session.result(self._session.clean_up(self._server.stop))
+
+
+class Bus:
+    """A message bus among the programs that use the same scope: ``with zc.Bus("factory") as bus:``.
+
+    On one host it needs no settings. It is safe in threads, and starts at its first use, and again after a fork. The
+    end of its block is as ``close``. Without a block it closes when the program exits, and only logs a failure.
+
+    Args:
+        scope: the name of the bus. It shares its topics with a ``PubSub`` of that scope.
+        shutdown_s, node: as for ``zc.client``. Without ``node``, it uses the caller's node if there is one. Buses with
+            equal arguments share a node. ``name="camera"`` is what tools show. With ``name="camera@10.0.0.5"`` it
+            listens, so that other hosts can connect to it.
+    Raises:
+        ConfigError: an argument is malformed.
+        UsageError: it is used on its node's event loop, which needs ``AsyncBus``, or after it was closed.
+    """
+
+    def __init__(self, scope: str, *, shutdown_s: float | None = None, **node: Unpack[NodeOptions]) -> None:
+        refuse_await("with zc.Bus(...) as bus:")
+        self._lifetime = Lifetime(scope, node, shutdown_s, is_blocking=True)
+        self.scope = self._lifetime.scope
+
+    def __repr__(self) -> str:
+        return f"Bus({self.scope!r})"
+
+    def __enter__(self) -> Self:
+        self._lifetime.begin_block()
+        try:
+            self._lifetime.session()
+        except BaseException:
+            self._lifetime.end_block()
+            raise
+        return self
+
+    def __exit__(self, error_type: object = None, *_: object) -> None:
+        self._finish(self._lifetime.end_block(), may_raise=error_type is None)
+
+    def close(self) -> None:
+        """Finish the requests that it serves, send what waits, and end its subscriptions and retained values.
+
+        Raises:
+            NoConnectionError: its node has stopped without reaching a known receiver, or any configured address.
+        """
+        refuse_await("bus.close()")
+        self._finish(self._lifetime.begin_close(), may_raise=True)
+
+    def _finish(self, session: Session | None, *, may_raise: bool) -> None:
+        if session is not None:
+            session.check_may_block()
+            session.wait_for(session.closed)
+            self._lifetime.finish_close(session, may_raise=may_raise)
+
+    def publish(self, topic: str, value: object, *, retain: bool = False) -> None:
+        """Send ``value``, as it is now, to the subscribers of ``topic``, if any. Waits while a connection is full.
+
+        Args:
+            topic: at most 256 characters, without wildcards.
+            retain: also give it to later subscribers, until it is replaced, ``unretain``, or the end of this bus.
+        Raises:
+            ConfigError, EncodeError, FrameTooLarge: nothing was sent. UsageError: too much is retained.
+        """
+        refuse_await("bus.publish(topic, value)")
+        topic = checked_topic(topic)
+        check_flag(retain, "retain")
+        payload = encode_value(value)
+        session = self._lifetime.session()
+        sent = session.publish(topic, payload, retain)
+        if sent is not None:
+            session.result(sent)
+        if OWN_NODES.has_exited and not self._lifetime.has_block:  # in a late handler of ``atexit``
+            OWN_NODES.stop()
+
+    def unretain(self, topic: str) -> None:
+        """Drop the value that this bus retains for ``topic``, if any."""
+        refuse_await("bus.unretain(topic)")
+        topic = checked_topic(topic)
+        session = self._lifetime.session()
+        dropped = session.unretain(topic)
+        if dropped is not None:
+            session.result(dropped)
+
+    @overload
+    def subscribe(
+        self,
+        topic: str,
+        kind: type[T],
+        *,
+        latest: bool = False,
+        queue: str | None = None,
+        on_lagged: OnLagged | None = None,
+        backlog_max: int = BACKLOG_MAX,
+    ) -> Subscription[T]: ...
+    @overload
+    def subscribe(
+        self,
+        topic: str,
+        kind: Any = None,
+        *,
+        latest: bool = False,
+        queue: str | None = None,
+        on_lagged: OnLagged | None = None,
+        backlog_max: int = BACKLOG_MAX,
+    ) -> Subscription[Any]: ...
+    def subscribe(
+        self,
+        topic: str,
+        kind: Any = None,
+        *,
+        latest: bool = False,
+        queue: str | None = None,
+        on_lagged: OnLagged | None = None,
+        backlog_max: int = BACKLOG_MAX,
+    ) -> Subscription[Any]:
+        """Return a subscription, which is in effect during its block: ``with bus.subscribe("sensor.>") as readings:``.
+
+        Args:
+            topic: a topic or a pattern. Between dots, ``*`` stands for one token, and a final ``>`` for the rest.
+            kind: the type of the values. A message that does not fit is logged, and is a gap.
+            latest: keep only the newest unread message of each topic.
+            queue: each message goes to only one of the subscriptions with this name.
+            on_lagged: the reader calls it with a ``Lagged`` at each gap. By default a warning is logged.
+            backlog_max: with more unread messages, the oldest are lost.
+        Raises:
+            ConfigError: an argument is malformed, or ``latest`` is combined with ``queue``.
+        """
+        if inspect.iscoroutinefunction(on_lagged):
+            raise ConfigError("zc.Bus cannot await on_lagged: define it with `def`, or use zc.AsyncBus")
+        return Subscription(self._lifetime, topic, kind, latest, queue, on_lagged, backlog_max)
+
+    def serve(self, name: str, function: Callable[..., object], *, concurrency: int = 1) -> Service:
+        """Answer the requests to ``name`` in the background, at most ``concurrency`` at a time.
+
+        A plain function runs in a thread, and an async one on the node's loop. Servers of one name share the requests.
+        """
+        refuse_await("bus.serve(name, function)")
+        name = checked_name(name, "the name of a service")
+        session = self._lifetime.session()
+        serving = session.submit(partial(session.services.serve, name, function, concurrency=concurrency))
+        return Service(session, session.result(serving))
+
+    def request(self, name: str, *arguments: object, timeout_s: float | None = REQUEST_TIMEOUT_S) -> Any:
+        """Call the function of one server of ``name``, and return its result.
+
+        Raises:
+            NoMember: no server has appeared within ``timeout_s``.
+            RemoteError: the function has raised an exception.
+            CallTimeout: there was no reply in time. The function may still run.
+        """
+        refuse_await("bus.request(name, ...)")
+        request = PendingRequest(name, arguments, timeout_s)
+        return request.result(self._lifetime.session())
+
+    def wait(self) -> None:
+        """Return when the bus is closed or, in the main thread, at Ctrl-C or SIGTERM.
+
+        Raises:
+            NoConnectionError: the bus has lost its node.
+        """
+        refuse_await("bus.wait()")
+        waiter = ThreadWaiter()
+        with calling_at_signal(waiter.wake):
+            session = self._lifetime.session()
+            with session.calling_at_end(waiter.wake):
+                waiter.wait(inf, session.periodic_check())
+
+    if not TYPE_CHECKING:  # a type checker reports these mistakes itself
+
+        def _refuse(self, *_: object) -> None:
+            scope = repr(self.scope)
+            raise UsageError(f"write `with zc.Bus({scope}) as bus:`, or `async with zc.AsyncBus({scope}) as bus:`")
+
+        __aenter__ = __aexit__ = _refuse

@@ -1,0 +1,87 @@
+"""The checks of the arguments of a Bus. Each raises ConfigError, which shows what to write."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from math import inf
+
+from zmqcluster.cluster.pubsub.subscription import text_of
+from zmqcluster.errors import ConfigError
+from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST, check_pattern
+
+__all__ = ["TOPIC_LENGTH_MAX", "check_flag", "checked_filter", "checked_name", "checked_timeout", "checked_topic"]
+
+TOPIC_LENGTH_MAX = 256  # characters; also of a pattern, and of the name of a queue or a service
+MQTT_WILDCARDS = {"+": ONE, "#": REST}
+
+
+def checked_name(name: object, what: str) -> str:
+    """Return the name as a plain ``str``."""
+    if not isinstance(name, str) or not name:
+        raise ConfigError(f"{what} is a non-empty string, not {name!r:.100}")
+    if len(name) > TOPIC_LENGTH_MAX:
+        raise ConfigError(f"{what} has at most {TOPIC_LENGTH_MAX} characters, not {len(name)}: {name!r:.40}...")
+    try:
+        name.encode()
+    except UnicodeEncodeError:
+        raise ConfigError(f"{what} must be valid Unicode, not {name!r:.100}") from None
+    return text_of(name)
+
+
+def checked_topic(topic: object) -> str:
+    """Return a topic to publish to, as a plain ``str``."""
+    if type(topic) is not str:
+        topic = checked_name(topic, "a topic")
+    return _checked_text(topic)
+
+
+@lru_cache(maxsize=4096)
+def _checked_text(topic: str) -> str:
+    checked_name(topic, "a topic")
+    if _has_wildcard(topic) or _translated_from_mqtt(topic) is not None:
+        raise ConfigError(
+            f"the topic {topic!r} has a wildcard, but a message is published to one topic: "
+            "write bus.publish('sensor.oslo', value), and bus.subscribe('sensor.*')"
+        )
+    return topic
+
+
+def checked_filter(topic: object) -> tuple[str, bool]:
+    """Return the text of a subscription, and whether it is a pattern."""
+    if isinstance(topic, str) and not topic:
+        raise ConfigError("the empty topic is no prefix of the others. For all topics, write bus.subscribe('>')")
+    text = checked_name(topic, "a topic")
+    translated = _translated_from_mqtt(text)
+    if translated is not None:
+        raise ConfigError(
+            f"'#' and '+' are not wildcards here. Between dots, '*' stands for one token and a final '>' for the "
+            f"rest: write bus.subscribe({translated!r})"
+        )
+    if _has_wildcard(text):
+        return check_pattern(text), True
+    return text, False
+
+
+def _has_wildcard(topic: str) -> bool:
+    return ONE in topic or REST in topic
+
+
+def _translated_from_mqtt(topic: str) -> str | None:
+    tokens = topic.replace("/", ".").split(".")
+    if MQTT_WILDCARDS.keys().isdisjoint(tokens):
+        return None
+    return ".".join(MQTT_WILDCARDS.get(token, token) for token in tokens)
+
+
+def check_flag(value: object, name: str) -> None:
+    if type(value) is not bool:
+        raise ConfigError(f"{name} is True or False, not {value!r:.100}")
+
+
+def checked_timeout(timeout_s: object, name: str = "timeout_s") -> float:
+    """Return the seconds, which are infinite for None."""
+    if timeout_s is None:
+        return inf
+    if isinstance(timeout_s, bool) or not isinstance(timeout_s, int | float) or not timeout_s >= 0:
+        raise ConfigError(f"{name} is a number of seconds, at least 0, or None, not {timeout_s!r:.100}")
+    return timeout_s

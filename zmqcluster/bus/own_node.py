@@ -1,0 +1,81 @@
+"""The node that a Bus starts if its caller has none: a client, or with ``name="camera@host"`` a node that listens."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from difflib import get_close_matches
+
+from zmqcluster.discovery.local import AnnounceOnly, Local
+from zmqcluster.discovery.multicast import Multicast
+from zmqcluster.errors import ConfigError
+from zmqcluster.ids import NodeName
+from zmqcluster.program.client_options import client_options
+from zmqcluster.program.run import completed_options
+from zmqcluster.program.settings import complete
+from zmqcluster.runtime.node import Node
+from zmqcluster.runtime.node_identity import of_client
+from zmqcluster.runtime.node_options import OPTIONS, NodeOptions
+
+__all__ = ["check_options", "comparable", "has_addresses", "own_node"]
+
+LABEL = re.compile(r"[A-Za-z0-9_.-]{1,40}")
+DEPTH_MAX = 8
+
+
+def check_options(options: NodeOptions) -> None:
+    """Raise ConfigError for what is wrong even if no node is started."""
+    for unknown in sorted(options.keys() - OPTIONS.keys()):
+        similar = get_close_matches(unknown, OPTIONS, 1)
+        if similar:
+            raise ConfigError(f"a Bus has no argument {unknown!r}: did you mean {similar[0]}?")
+        raise ConfigError(
+            f"a Bus has no argument {unknown!r}. To reach another host, write topologies=[zc.Static(['name@10.0.0.5'])]"
+        )
+    name = options.get("name")
+    if name is None:
+        return
+    if not isinstance(name, str) or "@" in name:
+        NodeName.parse(name)
+    elif not LABEL.fullmatch(name):
+        raise ConfigError(f"name is 1 to 40 letters, digits, '_', '-' or '.', or 'camera@10.0.0.5', not {name!r:.100}")
+
+
+def own_node(given: NodeOptions) -> Node:
+    """Return the node, which is not started yet. Raises ConfigError."""
+    options = given.copy()
+    if "@" in (options.get("name") or ""):
+        node = _listening_node(options)
+    else:
+        label = options.pop("name", None)
+        node = Node(**client_options(options, label)[0])
+        node.capabilities = of_client(node.capabilities)
+    return node
+
+
+def _listening_node(options: NodeOptions) -> Node:
+    if not complete(options)[0].get("topologies"):
+        local = Local()
+        local.any_port = False  # other hosts know only its name
+        options["topologies"] = [local]
+    return Node(**completed_options(options, None, None)[0])
+
+
+def has_addresses(node: Node) -> bool:
+    """Return whether the program has said where other nodes are, so that it is a failure to reach none."""
+    return not all(isinstance(each, Local | AnnounceOnly | Multicast) for each in node.topologies)
+
+
+def comparable(value: object, depth: int = 0) -> object:
+    """Return a snapshot that is equal for equal arguments. Topologies themselves are compared by identity."""
+    if depth > DEPTH_MAX or callable(value) or isinstance(value, str | Node):
+        return value
+    if isinstance(value, Mapping):
+        return {key: comparable(each, depth + 1) for key, each in list(value.items())}
+    if isinstance(value, list | tuple):
+        return [comparable(each, depth + 1) for each in value]
+    if isinstance(value, set):
+        return set(value)
+    if type(value).__module__.startswith(("zmqcluster.", "asyncio.locks")) and hasattr(value, "__dict__"):
+        return type(value), comparable(vars(value), depth + 1)
+    return value

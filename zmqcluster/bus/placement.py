@@ -1,0 +1,282 @@
+"""Which node a Bus uses, and in which thread that runs. In each row the first that applies is taken.
+
+    node    the test's ── the caller's, without arguments ── that of a Bus with equal arguments ── a new one
+    loop    the one that has the nodes of this OS process ── that of an AsyncBus ── a background thread
+
+A node that Buses have started stops with the last of them, and the thread with its last node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from contextvars import Context, copy_context
+from functools import partial
+from typing import Any
+
+from zmqcluster.bus.outbox import settle
+from zmqcluster.bus.own_node import check_options, comparable, has_addresses, own_node
+from zmqcluster.bus.session import OWN_LOOP, Session
+from zmqcluster.core import Scheduler
+from zmqcluster.errors import SeveralNodes, UsageError
+from zmqcluster.program.background import Background
+from zmqcluster.program.client import JOIN_S_MAX
+from zmqcluster.program.node_arguments import NodeArguments
+from zmqcluster.program.run import running_node
+from zmqcluster.program.settings import complete
+from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
+from zmqcluster.runtime.current_test import CurrentTest, current_test
+from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.runtime.lazy_nodes import LAZY_NODES
+from zmqcluster.runtime.node import Node
+from zmqcluster.runtime.node_loop import loop_of_nodes, nodes_on
+from zmqcluster.runtime.node_options import NodeOptions
+
+__all__ = ["OWN_NODES", "Placement"]
+
+log = logging.getLogger("zmqcluster.bus")
+
+NO_NETWORK = (
+    "Bus(%r) uses the node of its caller, which has no name, so it reaches no other program: "
+    "write zc.run(main, name='app@127.0.0.1', topologies=[zc.Local()])"
+)
+
+
+class SharedNode:
+    """A node that Buses have started. A task on ``loop`` runs it while it has sessions."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, options: NodeOptions, key: object, shutdown_s: float) -> None:
+        self.loop = loop
+        self.options = options
+        self.key = key
+        self.is_stopping = False
+        self.node: Node | None = None
+        self._shutdown_s = shutdown_s
+        self._sessions: list[Session] = []
+        self._joined: Scheduler | None = None
+        self._unreached: list[str] = []
+        self._unused = asyncio.Event()
+        self._stopped = asyncio.Event()
+
+    def add(self, session: Session) -> None:
+        """The caller holds the lock."""
+        self._sessions.append(session)
+        session.release = partial(self._release, session)
+        if self._joined is not None:
+            session.open_on(self._joined)
+
+    def start(self, earlier: list[SharedNode]) -> None:
+        self._task = self.loop.create_task(self._run(earlier), name="zmqcluster-bus")
+
+    async def stop(self) -> None:
+        self._unused.set()
+        await self._stopped.wait()
+
+    async def _release(self, session: Session) -> list[str]:
+        with OWN_NODES.lock:
+            self._sessions.remove(session)
+            if self._sessions or self.is_stopping:
+                return []
+            self.is_stopping = True
+        await self.stop()
+        return self._unreached
+
+    async def _run(self, earlier: list[SharedNode]) -> None:
+        failure: Exception = UsageError("the event loop has ended during the start of the bus")
+        try:
+            for each in earlier:  # they may still have its name
+                await each._stopped.wait()
+            await self._run_node()
+        except Exception as error:
+            if self._joined is not None:
+                raise
+            failure = error
+        finally:
+            if not self.loop.is_closed():
+                with OWN_NODES.lock:
+                    OWN_NODES.shared.remove(self)
+                for session in list(self._sessions):
+                    settle(session.opened, error=failure)
+                self._stopped.set()
+
+    async def _run_node(self) -> None:
+        self.node = own_node(self.options)
+        async with running_node(self.node, None, (), self._shutdown_s) as node:
+            stopping = node.scheduler.node_local[BROADCAST_DRIVER].stopping
+            stopping.may_be_alone = not has_addresses(node)
+            await wait_until(lambda: not stopping.is_joining(), JOIN_S_MAX)
+            with OWN_NODES.lock:
+                self._joined = node.scheduler
+                for session in self._sessions:
+                    session.open_on(node.scheduler)
+            with suppress(asyncio.CancelledError):  # the loop ends, and waits for this task
+                await self._unused.wait()
+            await self._close_sessions()
+        self._unreached = stopping.unreached
+
+    async def _close_sessions(self) -> None:
+        with OWN_NODES.lock:
+            self.is_stopping = True
+            sessions = list(self._sessions)
+        for session in sessions:
+            session.note_node_end()
+            session.close()
+        for session in sessions:
+            await session.until_done(session.closed)
+
+
+class OwnNodes(Background):
+    """The nodes that Buses have started. As a ``Background`` it is their thread, and stops them at exit."""
+
+    def __init__(self) -> None:
+        self.shared: list[SharedNode] = []
+        self._inherited: list[SharedNode] = []  # if a child collected these, their tasks would stop the parent's nodes
+        super().__init__()
+        LAZY_NODES.remove(self)
+
+    def _reset(self) -> None:
+        super()._reset()
+        self.lock = threading.RLock()
+        self._inherited += self.shared
+        self.shared = []
+
+    @property
+    def has_exited(self) -> bool:
+        return self._has_exited
+
+    @asynccontextmanager
+    async def _running(self) -> AsyncIterator[Any]:
+        yield None
+        for each in list(self.shared):
+            if each.loop is asyncio.get_running_loop():
+                await each.stop()
+
+    def choose_loop(self, is_blocking: bool) -> asyncio.AbstractEventLoop:
+        """The caller holds the lock."""
+        for each in self.shared:
+            if each.loop.is_running():
+                return each.loop
+        loop = loop_of_nodes()
+        if loop is not None:
+            return loop
+        if is_blocking:
+            return self._start().loop
+        return asyncio.get_running_loop()
+
+    def stop_if_idle(self) -> None:
+        with self.lock:
+            loop = self._running_loop()
+            if loop is None or loop is asyncio._get_running_loop():
+                return
+            if not any(each.loop is loop for each in self.shared):
+                self.stop()
+
+
+OWN_NODES = OwnNodes()
+
+
+class Placement:
+    """The arguments of one Bus for its node. Raises ConfigError."""
+
+    def __init__(self, scope: str, options: NodeOptions, shutdown_s: float | None, *, is_blocking: bool) -> None:
+        check_options(options)
+        self._scope = scope
+        self._given = NodeArguments(options)
+        self._key = comparable(options)
+        self._shutdown_s = shutdown_s
+        self._is_blocking = is_blocking
+
+    def open(self) -> Session:
+        """Return a new session, which has begun to open."""
+        test = self._given.hosting_test(is_client=True)
+        if test is not None:
+            return self._open_in_test(test)
+        has_arguments = any(each is not None for each in self._given.options.values())
+        is_simulated = getattr(asyncio._get_running_loop(), "is_virtual", False)
+        with OWN_NODES.lock:
+            scheduler = None
+            if is_simulated or not (has_arguments or current_test()):
+                scheduler = _scheduler_of_caller()
+            if scheduler is None:
+                return self._open_on_own_node()
+            for each in OWN_NODES.shared:
+                if each.node is scheduler.owner and not each.is_stopping:  # the caller is a served function
+                    session = self._new_session(each.loop)
+                    each.add(session)
+                    return session
+        session = self._new_session(scheduler.loop)
+        if BROADCAST_DRIVER not in scheduler.node_local and not scheduler.virtual:
+            log.warning(NO_NETWORK, self._scope)
+        session.open_on(scheduler)
+        return session
+
+    def _open_on_own_node(self) -> Session:
+        self._given.check_client()
+        options = self._given.options
+        shutdown_s = self._time_to_stop_s()
+        session = self._new_session(OWN_NODES.choose_loop(self._is_blocking))
+        on_loop = [each for each in OWN_NODES.shared if each.loop is session.loop]
+        equal = [each for each in on_loop if each.key == self._key or each.options == options]
+        if equal and not equal[-1].is_stopping:
+            equal[-1].add(session)
+            return session
+        shared = SharedNode(session.loop, options, self._key, shutdown_s)
+        OWN_NODES.shared.append(shared)
+        shared.add(session)
+        session.loop.call_soon_threadsafe(shared.start, equal, context=Context())
+        return session
+
+    def _open_in_test(self, test: CurrentTest) -> Session:
+        scheduler = _scheduler_in_context()
+        if scheduler is not None and test.is_on_loop() and not self._is_blocking:
+            session = self._new_session(scheduler.loop)
+            session.open_on(scheduler)
+            return session
+        sessions: list[Session] = []
+
+        @asynccontextmanager
+        async def until_test_ends() -> AsyncIterator[Node]:
+            async with test.client(()) as node:
+                session = Session(self._scope, node.scheduler.loop, self._time_to_stop_s())
+                sessions.append(session)
+                session.open_on(scheduler or node.scheduler)
+                yield node
+                session.close()
+                await session.until_done(session.closed)
+
+        test.loop_with(object(), until_test_ends)
+        return sessions[0]
+
+    def _new_session(self, loop: asyncio.AbstractEventLoop) -> Session:
+        if self._is_blocking and (loop is asyncio._get_running_loop() or getattr(loop, "is_virtual", False)):
+            raise UsageError(OWN_LOOP)
+        return Session(self._scope, loop, self._time_to_stop_s())
+
+    def _time_to_stop_s(self) -> float:
+        if self._shutdown_s is None:
+            return complete({})[1].shutdown_s
+        return self._shutdown_s
+
+
+def _scheduler_in_context() -> Scheduler | None:
+    """Return the node of a process, or of a task or a thread that a process has started."""
+    for each in copy_context().values():
+        if type(each) is Scheduler and not each.has_left and each.owner in nodes_on(each.loop):
+            return each
+    return None
+
+
+def _scheduler_of_caller() -> Scheduler | None:
+    """A web request or a plain thread has no node in its context, and gets the one that the program has started."""
+    scheduler = _scheduler_in_context()
+    loop = loop_of_nodes()
+    if scheduler is not None or loop is None:
+        return scheduler
+    of_buses = [each.node for each in OWN_NODES.shared]
+    nodes = [each for each in nodes_on(loop) if each not in of_buses]
+    if len(nodes) > 1:
+        raise SeveralNodes("a Bus", ", ".join(each.name for each in nodes))
+    return next((each.scheduler for each in nodes), None)

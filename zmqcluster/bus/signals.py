@@ -1,0 +1,58 @@
+"""Ctrl-C and SIGTERM during ``bus.wait()``. At any other time a Bus handles no signal."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from types import FrameType
+from typing import Any
+
+__all__ = ["calling_at_signal"]
+
+_callbacks: list[Callable[[], None]] = []  # several tasks may wait, and end in any order
+_replaced: dict[int, Any] = {}
+
+
+@contextmanager
+def calling_at_signal(callback: Callable[[], None]) -> Iterator[None]:
+    """Call ``callback`` at either signal during the block. Only the main thread can install the handlers."""
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    _callbacks.append(callback)
+    try:
+        for number in (signal.SIGINT, signal.SIGTERM):
+            if number not in _replaced:
+                _replaced[number] = signal.signal(number, _on_signal)
+        yield
+    finally:
+        _callbacks.remove(callback)
+        if not _callbacks:
+            _restore()
+
+
+def _on_signal(number: int, frame: FrameType | None) -> None:
+    for callback in list(_callbacks):
+        callback()
+    if _is_of_program(_replaced.get(number)):
+        _replaced[number](number, frame)
+
+
+def _is_of_program(handler: object) -> bool:
+    """Return whether this is a handler such as a web server's, and none that only raises KeyboardInterrupt."""
+    owner = getattr(getattr(handler, "func", None), "__self__", None)
+    return callable(handler) and handler is not signal.default_int_handler and not isinstance(owner, asyncio.Runner)
+
+
+def _restore() -> None:
+    for number, handler in _replaced.items():
+        if signal.getsignal(number) is _on_signal:
+            signal.signal(number, handler or signal.SIG_DFL)
+    _replaced.clear()
+
+
+os.register_at_fork(after_in_child=_restore)
