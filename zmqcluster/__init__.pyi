@@ -3,6 +3,9 @@
 from zmqcluster import core as core
 from zmqcluster import dashboard, telemetry
 from zmqcluster import errors as errors
+from zmqcluster.bus.asynchronous import AsyncBus
+from zmqcluster.bus.blocking import Bus
+from zmqcluster.bus.message import Message
 from zmqcluster.cluster import keyring
 from zmqcluster.cluster.groups.handle import Groups
 from zmqcluster.cluster.groups.presence import Presence
@@ -169,9 +172,11 @@ __all__ = [
     "Agent",
     "Alarm",
     "Application",
+    "AsyncBus",
     "Background",
     "Backoff",
     "BadReturn",
+    "Bus",
     "Call",
     "Child",
     "ChildId",
@@ -215,6 +220,7 @@ __all__ = [
     "Local",
     "Log",
     "Member",
+    "Message",
     "Multicast",
     "NameConflict",
     "NameLost",

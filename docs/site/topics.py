@@ -30,6 +30,7 @@ TOPICS = {
         "Normal Shutdown Crashed Kill Killed NoProcess NoConnection TimedOut BadReturn NameConflict NameLost "
         "Superseded is_expected"
     ),
+    "Bus": "Bus AsyncBus Message",
     "Nodes": (
         "client Client shared Shared "
         "run running run_node Background aevents Node node nodes connect disconnect joined node_state monitor_node "

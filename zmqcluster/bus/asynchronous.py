@@ -12,20 +12,18 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
+from zmqcluster.bus.awaits import Done, MustAwait, mark_async, require_await
 from zmqcluster.bus.backlog import BACKLOG_MAX
-from zmqcluster.bus.services import Server
-
-from zmqcluster.bus.awaits import Done, MustAwait
 from zmqcluster.bus.checks import check_flag, checked_name, checked_topic
 from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, PendingRequest
+from zmqcluster.bus.services import Server
 from zmqcluster.bus.session import Session
 from zmqcluster.bus.signals import calling_at_signal
 from zmqcluster.bus.subscriptions import AsyncSubscription, OnLagged
 from zmqcluster.bus.values import encode_value
 from zmqcluster.bus.waiting import TaskWaiter
 from zmqcluster.errors import UsageError
-from zmqcluster.runtime.introspection import mark_async
 from zmqcluster.runtime.node_options import NodeOptions
 
 __all__ = ["AsyncBus", "AsyncService"]
@@ -43,7 +41,8 @@ class AsyncService:
     @mark_async
     def stop(self) -> Coroutine[Any, Any, None]:
         """Take no more requests, and wait for those that have begun."""
-        return MustAwait(self._stop(), "service.stop()")
+        require_await("service.stop()")
+        return self._stop()
 
     async def _stop(self) -> None:
         await self._session.outcome(self._session.clean_up(self._server.stop))
@@ -52,20 +51,17 @@ class AsyncService:
 class AsyncBus:
     """``Bus`` for async code: ``async with zc.AsyncBus("factory") as bus:``, or ``FastAPI(lifespan=bus)``.
 
-    It has the arguments and methods of ``Bus``. A call that lacks its ``await`` is logged at once, and the end of the
-    block raises UsageError for it.
+    It has the arguments and methods of ``Bus``.
     """
 
     def __init__(self, scope: str, *, shutdown_s: float | None = None, **node: Unpack[NodeOptions]) -> None:
         self._lifetime = Lifetime(scope, node, shutdown_s, is_blocking=False)
         self.scope = self._lifetime.scope
-        self._missing_await: str | None = None
 
     def __repr__(self) -> str:
         return f"AsyncBus({self.scope!r})"
 
     async def __aenter__(self) -> Self:
-        self._missing_await = None
         self._lifetime.begin_block()
         try:
             await self._lifetime.async_session()
@@ -78,8 +74,6 @@ class AsyncBus:
         session = self._lifetime.end_block()
         if error_type is not GeneratorExit:  # a process that is killed cannot wait
             await self._finish(session, may_raise=error_type is None)
-        if error_type is None and self._missing_await is not None:
-            raise UsageError(self._missing_await)
 
     @asynccontextmanager
     async def __call__(self, app: object = None) -> AsyncIterator[None]:
@@ -90,24 +84,23 @@ class AsyncBus:
         finally:
             await self._finish(self._lifetime.end_block(), may_raise=False)
 
-    async def close(self) -> None:
+    @mark_async
+    def close(self) -> Coroutine[Any, Any, None]:
         """As ``Bus.close``."""
-        await self._finish(self._lifetime.begin_close(), may_raise=True)
+        require_await("bus.close()")
+        return self._finish(self._lifetime.begin_close(), may_raise=True)
 
     async def _finish(self, session: Session | None, *, may_raise: bool) -> None:
         if session is not None:
             await session.until_done(session.closed)
             self._lifetime.finish_close(session, may_raise=may_raise)
 
-    def _on_missing_await(self, advice: str) -> None:
-        self._missing_await = advice
-
     @mark_async
     def publish(self, topic: str, value: object, *, retain: bool = False) -> Coroutine[Any, Any, None]:
         """As ``Bus.publish``."""
+        require_await("bus.publish(topic, value)")
         check_flag(retain, "retain")
-        publishing = self._publish(checked_topic(topic), encode_value(value), retain)
-        return MustAwait(publishing, "bus.publish(topic, value)", self._on_missing_await)
+        return self._publish(checked_topic(topic), encode_value(value), retain)
 
     async def _publish(self, topic: str, payload: bytes, retain: bool) -> None:
         session = await self._lifetime.async_session()
@@ -165,8 +158,9 @@ class AsyncBus:
         self, name: str, function: Callable[..., object], *, concurrency: int = 1
     ) -> Coroutine[Any, Any, AsyncService]:
         """As ``Bus.serve``. An async function runs on the caller's event loop."""
+        require_await("bus.serve(name, function)")
         serving = self._serve(checked_name(name, "the name of a service"), function, concurrency)
-        return MustAwait(serving, "bus.serve(name, function)", self._on_missing_await)
+        return MustAwait(serving, "bus.serve(name, function)")
 
     async def _serve(self, name: str, function: Callable[..., object], concurrency: int) -> AsyncService:
         session = await self._lifetime.async_session()
@@ -181,8 +175,9 @@ class AsyncBus:
         self, name: str, *arguments: object, timeout_s: float | None = REQUEST_TIMEOUT_S
     ) -> Coroutine[Any, Any, Any]:
         """As ``Bus.request``."""
+        require_await("bus.request(name, ...)")
         requesting = self._request(PendingRequest(name, arguments, timeout_s))
-        return MustAwait(requesting, "bus.request(name, ...)", self._on_missing_await)
+        return MustAwait(requesting, "bus.request(name, ...)")
 
     async def _request(self, request: PendingRequest) -> Any:
         return await request.outcome(await self._lifetime.async_session())
@@ -190,7 +185,8 @@ class AsyncBus:
     @mark_async
     def wait(self) -> Coroutine[Any, Any, None]:
         """As ``Bus.wait``."""
-        return MustAwait(self._wait(), "bus.wait()", self._on_missing_await)
+        require_await("bus.wait()")
+        return self._wait()
 
     async def _wait(self) -> None:
         waiter = TaskWaiter()

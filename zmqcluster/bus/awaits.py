@@ -3,25 +3,51 @@
 from __future__ import annotations
 
 import asyncio
-import logging
+import inspect
 import sys
 from collections.abc import Callable, Coroutine, Generator
 from typing import Any, NoReturn, TypeVar
 
 from zmqcluster.errors import UsageError
-from zmqcluster.runtime.introspection import awaits_result
+from zmqcluster.private_names import PYTHON, private_attribute
+from zmqcluster.runtime.introspection import is_awaited, is_dropped_or_tested
 
-__all__ = ["Done", "MustAwait", "refuse_await"]
+__all__ = ["Done", "MustAwait", "mark_async", "refuse_await", "require_await"]
 
 T = TypeVar("T")
+F = TypeVar("F", bound=Callable[..., Any])
 
-log = logging.getLogger("zmqcluster.bus")
+MISSING = "a call of zc.AsyncBus does nothing until it is awaited: write `await {}`"
 
 
 def refuse_await(call: str) -> None:
     """In a blocking method: raise UsageError if its caller is about to await the result."""
-    if asyncio._get_running_loop() is not None and awaits_result(sys._getframe(1).f_back):
+    if asyncio._get_running_loop() is None:
+        return
+    caller = sys._getframe(1).f_back
+    if caller is not None and is_awaited(caller):
         raise UsageError(f"zc.Bus blocks: write `{call}` without await, or use `async with zc.AsyncBus(...) as bus:`")
+
+
+def require_await(call: str) -> None:
+    """In a method that returns a coroutine: raise UsageError if its caller is about to drop the result."""
+    method = sys._getframe(1)
+    caller = method.f_back
+    if caller is None or not is_dropped_or_tested(caller, method.f_code.co_name):
+        return
+    # Compiled callers have no frame. In ``zc.spawn(bus.wait)`` the dropped result is that of ``spawn``.
+    names = caller.f_code.co_names
+    if method.f_code.co_name in names and not any(name.startswith("spawn") for name in names):
+        raise UsageError(MISSING.format(call))
+
+
+def mark_async(function: F) -> F:
+    """Let frameworks and mocks know that a plain function returns a coroutine."""
+    if sys.version_info >= (3, 12):
+        inspect.markcoroutinefunction(function)
+    else:
+        vars(function)["_is_coroutine"] = private_attribute(PYTHON, asyncio.coroutines, "_is_coroutine")
+    return function
 
 
 class Done:
@@ -36,53 +62,30 @@ class MissingAwait(UsageError, AttributeError):
 
 
 class MustAwait(Coroutine[Any, Any, T]):
-    """The coroutine of a public method. If it is dropped unused, it logs the caller's line and calls ``on_dropped``."""
+    """A coroutine that says what to write if it is taken for its result."""
 
-    __slots__ = ("_call", "_coroutine", "_file", "_is_used", "_line", "_on_dropped")
+    __slots__ = ("_call", "_coroutine")
 
-    def __init__(
-        self, coroutine: Coroutine[Any, Any, T], call: str, on_dropped: Callable[[str], None] | None = None
-    ) -> None:
+    def __init__(self, coroutine: Coroutine[Any, Any, T], call: str) -> None:
         self._coroutine = coroutine
         self._call = call
-        self._on_dropped = on_dropped
-        self._is_used = False
-        method = sys._getframe(1)
-        caller = method.f_back or method
-        self._file = caller.f_code.co_filename
-        self._line = caller.f_lineno
 
     def __await__(self) -> Generator[Any, None, T]:
-        self._is_used = True
         return self._coroutine.__await__()
 
     def send(self, value: Any) -> Any:
-        self._is_used = True
         return self._coroutine.send(value)
 
     def throw(self, *error: Any) -> Any:
-        self._is_used = True
         return self._coroutine.throw(*error)
 
     def close(self) -> None:
-        self._is_used = True
         self._coroutine.close()
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith(("_", "cr_", "gi_", "ag_")):  # asyncio and debuggers look for these
             return getattr(self._coroutine, name)
-        raise MissingAwait(self._advice())
+        raise MissingAwait(MISSING.format(self._call))
 
     def __getitem__(self, _: object) -> NoReturn:
-        raise MissingAwait(self._advice())
-
-    def __del__(self) -> None:
-        if self._is_used:
-            return
-        self._coroutine.close()
-        log.error("%s", self._advice())
-        if self._on_dropped is not None:
-            self._on_dropped(self._advice())
-
-    def _advice(self) -> str:
-        return f"the call at {self._file}:{self._line} was never awaited, and did nothing: write `await {self._call}`"
+        raise MissingAwait(MISSING.format(self._call))

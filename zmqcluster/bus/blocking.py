@@ -8,14 +8,13 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
-from zmqcluster.bus.backlog import BACKLOG_MAX
-from zmqcluster.bus.services import Server
-
 from zmqcluster.bus.awaits import refuse_await
+from zmqcluster.bus.backlog import BACKLOG_MAX
 from zmqcluster.bus.checks import check_flag, checked_name, checked_topic
 from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, PendingRequest
 from zmqcluster.bus.placement import OWN_NODES
+from zmqcluster.bus.services import Server
 from zmqcluster.bus.session import Session
 from zmqcluster.bus.signals import calling_at_signal
 from zmqcluster.bus.subscriptions import OnLagged, Subscription

@@ -16,6 +16,7 @@ from zmqcluster.program.settings import complete
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_identity import of_client
 from zmqcluster.runtime.node_options import OPTIONS, NodeOptions
+from zmqcluster.transport.addresses import is_loopback
 
 __all__ = ["check_options", "comparable", "has_addresses", "own_node"]
 
@@ -50,13 +51,14 @@ def own_node(given: NodeOptions) -> Node:
         label = options.pop("name", None)
         node = Node(**client_options(options, label)[0])
         node.capabilities = of_client(node.capabilities)
+    node.is_of_bus = True
     return node
 
 
 def _listening_node(options: NodeOptions) -> Node:
     if not complete(options)[0].get("topologies"):
         local = Local()
-        local.any_port = False  # other hosts know only its name
+        local.any_port = is_loopback(NodeName.parse(str(options.get("name"))).host)  # other hosts know only its name
         options["topologies"] = [local]
     return Node(**completed_options(options, None, None)[0])
 

@@ -22,7 +22,7 @@ from zmqcluster.bus.own_node import check_options, comparable, has_addresses, ow
 from zmqcluster.bus.session import OWN_LOOP, Session
 from zmqcluster.core import Scheduler
 from zmqcluster.errors import SeveralNodes, UsageError
-from zmqcluster.program.background import Background
+from zmqcluster.program.background import HOSTS, Background
 from zmqcluster.program.client import JOIN_S_MAX
 from zmqcluster.program.node_arguments import NodeArguments
 from zmqcluster.program.run import running_node
@@ -37,7 +37,7 @@ from zmqcluster.runtime.node_options import NodeOptions
 
 __all__ = ["OWN_NODES", "Placement"]
 
-log = logging.getLogger("zmqcluster.bus")
+log = logging.getLogger("zmqcluster.cluster")
 
 NO_NETWORK = (
     "Bus(%r) uses the node of its caller, which has no name, so it reaches no other program: "
@@ -136,6 +136,7 @@ class OwnNodes(Background):
         self._inherited: list[SharedNode] = []  # if a child collected these, their tasks would stop the parent's nodes
         super().__init__()
         LAZY_NODES.remove(self)
+        HOSTS.append(self)
 
     def _reset(self) -> None:
         super()._reset()
@@ -167,11 +168,13 @@ class OwnNodes(Background):
         return asyncio.get_running_loop()
 
     def stop_if_idle(self) -> None:
+        if self._running_loop() is asyncio._get_running_loop():
+            return
         with self.lock:
             loop = self._running_loop()
-            if loop is None or loop is asyncio._get_running_loop():
+            if loop is None:
                 return
-            if not any(each.loop is loop for each in self.shared):
+            if not self._guests and not any(each.loop is loop for each in self.shared):
                 self.stop()
 
 
@@ -275,8 +278,7 @@ def _scheduler_of_caller() -> Scheduler | None:
     loop = loop_of_nodes()
     if scheduler is not None or loop is None:
         return scheduler
-    of_buses = [each.node for each in OWN_NODES.shared]
-    nodes = [each for each in nodes_on(loop) if each not in of_buses]
+    nodes = [each for each in nodes_on(loop) if not each.is_of_bus]
     if len(nodes) > 1:
         raise SeveralNodes("a Bus", ", ".join(each.name for each in nodes))
     return next((each.scheduler for each in nodes), None)

@@ -19,11 +19,10 @@ from typing import Any, TypeVar
 
 from zmqcluster.bus.backlog import Backlog
 from zmqcluster.bus.endpoint import Endpoint
-from zmqcluster.bus.services import Services
-
 from zmqcluster.bus.outbox import Outbox, settle
+from zmqcluster.bus.services import Services
 from zmqcluster.bus.waiting import TaskWaiter, ThreadWaiter, Turns
-from zmqcluster.core import Scheduler, at_end
+from zmqcluster.core import Scheduler, at_end, running_sender
 from zmqcluster.errors import LinkBusy, NoConnectionError, UsageError
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
@@ -36,7 +35,7 @@ __all__ = ["CLOSED", "OWN_LOOP", "Session"]
 
 T = TypeVar("T")
 
-log = logging.getLogger("zmqcluster.bus")
+log = logging.getLogger("zmqcluster.cluster")
 
 OUTBOXES: NodeKey[set[Outbox]] = NodeKey("bus.outboxes")
 CLOSED = "this bus is closed: use it inside its `with` block"
@@ -207,7 +206,8 @@ class Session:
         step = partial(self.endpoint.publish, topic, payload, retain=retain)
         if asyncio._get_running_loop() is not self.loop or self._closing is not None:
             return self.outbox.put(step, len(payload), confirm=retain)
-        if not self.outbox.steps and self._scheduler is not None:
+        is_process = running_sender() != 0  # a link orders messages by their sender, and the outbox is no process
+        if not is_process and not self.outbox.steps and self._scheduler is not None:
             with suppress(LinkBusy):
                 self._scheduler.context.copy().run(step)
                 return None

@@ -13,9 +13,8 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, TypeVar
 
+from zmqcluster.bus.awaits import MustAwait, mark_async, refuse_await, require_await
 from zmqcluster.bus.backlog import Backlog
-
-from zmqcluster.bus.awaits import MustAwait, refuse_await
 from zmqcluster.bus.checks import check_flag, checked_filter, checked_name, checked_timeout
 from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.message import Message
@@ -23,7 +22,6 @@ from zmqcluster.bus.session import Session
 from zmqcluster.bus.values import decoder_for
 from zmqcluster.bus.waiting import TaskWaiter, ThreadWaiter, Turns
 from zmqcluster.errors import ConfigError, DecodeError, UsageError
-from zmqcluster.runtime.introspection import mark_async
 from zmqcluster.runtime.subscribers import Lagged
 
 __all__ = ["AsyncSubscription", "OnLagged", "Subscription"]
@@ -31,7 +29,7 @@ __all__ = ["AsyncSubscription", "OnLagged", "Subscription"]
 T = TypeVar("T")
 OnLagged = Callable[[Lagged], object]
 
-log = logging.getLogger("zmqcluster.bus")
+log = logging.getLogger("zmqcluster.cluster")
 
 
 class BaseSubscription(Generic[T]):
@@ -114,7 +112,7 @@ class BaseSubscription(Generic[T]):
         try:
             return Message(topic, self._decode(payload), publisher, is_retained)
         except DecodeError as error:
-            log.warning("Bus(%r): a message to %r from %s is skipped: %r", scope, topic, publisher, str(error))
+            log.warning("Bus(%r): a message to %r from %s is skipped: %s", scope, topic, publisher, error)
             return Lagged("pubsub", scope, self._topic, 1)
 
     def _timeout(self, timeout_s: float) -> TimeoutError:
@@ -245,6 +243,7 @@ class AsyncSubscription(BaseSubscription[T]):
     @mark_async
     def get(self, timeout_s: float | None = None) -> Coroutine[Any, Any, Message[T]]:
         """As ``Subscription.get``. Cancelling it loses no message."""
+        require_await("messages.get()")
         return MustAwait(self._get(checked_timeout(timeout_s)), "messages.get()")
 
     async def _get(self, timeout_s: float) -> Message[T]:

@@ -13,7 +13,7 @@ from zmqcluster.django.worker import QueueRules, limit_name, task_workers
 from zmqcluster.durable.jobs.api import check_tries
 from zmqcluster.durable.limits.limit import Limit
 from zmqcluster.errors import ConfigError
-from zmqcluster.program.background import Background
+from zmqcluster.program.background import HOSTS, Background
 from zmqcluster.program.client import Client, Part
 from zmqcluster.program.settings import complete
 from zmqcluster.runtime.current_test import BACKGROUNDS, current_test
@@ -69,7 +69,8 @@ class Options:
             test.loop_with(self, partial(test.client, self.children))
 
     def check_clients(self) -> None:
-        if isinstance(self.client, TasksClient) and not all(isinstance(each, TasksClient) for each in BACKGROUNDS):
+        others = [each for each in BACKGROUNDS if not isinstance(each, TasksClient) and each not in HOSTS]
+        if isinstance(self.client, TasksClient) and others:
             raise ConfigError(SECOND_CLIENT)
 
 

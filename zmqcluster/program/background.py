@@ -52,11 +52,12 @@ from zmqcluster.runtime.lifecycle.first_process import FINISH_S_MAX
 from zmqcluster.runtime.lifecycle.run_node import fastest_loop
 from zmqcluster.runtime.lifecycle.shutdown import REPORT_S, ShutdownTime, end_tasks_and_threads
 from zmqcluster.runtime.node import Node
+from zmqcluster.runtime.node_loop import SECOND_THREAD, nodes_on
 from zmqcluster.runtime.node_options import NodeOptions
 from zmqcluster.runtime.thread_pool import use_daemon_threads
 from zmqcluster.runtime.thread_stack import calls_of
 
-__all__ = ["Background", "aevents"]
+__all__ = ["HOSTS", "Background", "aevents"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -68,6 +69,8 @@ PRELOADED = (
     "call it in the hook post_worker_init of gunicorn.conf.py instead"
 )
 TURN_S = 0.1  # at the shutdown deadline, a loop that does not respond within this time counts as blocked
+# The thread of the Buses. All nodes share one thread, so while it runs, any other Background is its guest.
+HOSTS: list[Background] = []
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,6 +157,7 @@ class Background:
         self._lock = threading.RLock()  # a signal handler may stop the node while its thread holds this
         self._node_thread: _NodeThread | None = None
         self._host_loop: asyncio.AbstractEventLoop | None = None
+        self._guests: list[Background] = []
         self._is_stopping = False
         self._has_exited = False  # nothing will stop a node that starts now
 
@@ -269,6 +273,8 @@ class Background:
         """
         if (test := current_test()) is not None:
             test.stop(self)
+        for guest in list(self._guests):
+            guest.stop()
         with self._lock:
             self._is_stopping = True
             try:
@@ -357,26 +363,52 @@ class Background:
 
     def _run_thread(self, started: Future[_NodeThread]) -> None:
         try:
-            with new_runner(fastest_loop()) as runner:
-                runner.run(self._serve(started))
+            if not any(self._run_as_guest(host, started) for host in HOSTS if host is not self):
+                with new_runner(fastest_loop()) as runner:
+                    runner.run(self._serve_on_own_loop(started))
         except BaseException as error:
             if not started.done():
                 started.set_exception(error)
             elif not is_late_thread(error):  # asyncio wants a thread to close our pool, which has no work left
                 raise
 
-    async def _serve(self, started: Future[_NodeThread]) -> None:
-        loop, stopping = asyncio.get_running_loop(), asyncio.Event()
-        shutdown_s = complete({})[1].shutdown_s if self._shutdown_s is None else self._shutdown_s
-        threads, left = use_daemon_threads(), ShutdownTime(shutdown_s)
+    def _run_as_guest(self, host: Background, started: Future[_NodeThread]) -> bool:
+        """Run the node on the loop of ``host``, and wait for its end. Return False if that has no loop."""
+        with host._lock:
+            loop = host._running_loop()
+            if loop is None:
+                return False
+            if not all(node.is_of_bus for node in nodes_on(loop)):
+                raise UsageError(SECOND_THREAD)
+            host._guests.append(self)
+        thread = threading.current_thread()
+
+        async def serve() -> None:
+            await self._serve(started, thread, self._shutdown_time())
+
         try:
-            async with self._running():
-                thread = threading.current_thread()
-                started.set_result(_NodeThread(thread, loop, stopping, shutdown_s, is_django_test()))
-                await stopping.wait()
-                left.begin()
+            asyncio.run_coroutine_threadsafe(serve(), loop).result()
+        finally:
+            host._guests.remove(self)
+        return True
+
+    def _shutdown_time(self) -> ShutdownTime:
+        return ShutdownTime(complete({})[1].shutdown_s if self._shutdown_s is None else self._shutdown_s)
+
+    async def _serve_on_own_loop(self, started: Future[_NodeThread]) -> None:
+        left = self._shutdown_time()
+        threads = use_daemon_threads()
+        try:
+            await self._serve(started, threading.current_thread(), left)
         finally:
             await end_tasks_and_threads(left, threads)
+
+    async def _serve(self, started: Future[_NodeThread], thread: threading.Thread, left: ShutdownTime) -> None:
+        loop, stopping = asyncio.get_running_loop(), asyncio.Event()
+        async with self._running():
+            started.set_result(_NodeThread(thread, loop, stopping, left.limit_s, is_django_test()))
+            await stopping.wait()
+            left.begin()
 
 
 async def aevents(

@@ -136,6 +136,7 @@ class Node:
         self.topologies = tuple(options["topologies"])
         self.remote = RemoteService(options["spawn_allow"])
         self.callers = Callers()
+        self.is_of_bus = False  # a Bus has started it: code without a context prefers any other node of the loop
         self.endpoints: tuple[str, ...] = ()  # where other nodes dial this one; known after the start
         # Refused and dropped input: auth_failed refused control_malformed offer_surplus gossip_malformed gossip_foreign
         # datagram_malformed

@@ -15,7 +15,15 @@ from zmqcluster.errors import NameInUse, UsageError
 from zmqcluster.runtime.forked_child import forbid_loop
 from zmqcluster.runtime.introspection import is_importing_main
 
-__all__ = ["check_main_guard", "claim_thread", "keep_node", "loop_of_nodes", "nodes_on", "release_node"]
+__all__ = [
+    "SECOND_THREAD",
+    "check_main_guard",
+    "claim_thread",
+    "keep_node",
+    "loop_of_nodes",
+    "nodes_on",
+    "release_node",
+]
 
 NO_MAIN_GUARD = (
     "the program runs it. This is a child of its process pool, which imports the program again and must not start the "

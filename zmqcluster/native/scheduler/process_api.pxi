@@ -53,6 +53,7 @@ cdef object scheduler_without_context(str what):
         return last
     found = [each for each in OPEN_SCHEDULERS if (<Scheduler>each).loop is loop]
     found = [each for each in found if not (<Scheduler>each).has_left] or found
+    found = [each for each in found if not getattr(each.owner, "is_of_bus", False)] or found
     names = sorted({each.node for each in found})
     if len(names) > 1:
         raise SeveralNodes(what, ", ".join(names))

@@ -44,6 +44,7 @@ class Stopping:
         is_searching: returns whether the node has yet to try nodes that a topology or a peer names.
     Attributes:
         unreached: after ``leave``, the nodes that may have missed a broadcast, and were not told by this node.
+        may_be_alone: it is no failure to have broadcast while no other node was known.
     """
 
     def __init__(
@@ -54,6 +55,7 @@ class Stopping:
         is_searching: Callable[[], bool],
     ) -> None:
         self.unreached: list[str] = []
+        self.may_be_alone = False
         self._publishing = publishing
         self._links = publishing.links
         self._ledger = publishing.ledger
@@ -153,7 +155,7 @@ class Stopping:
         sought = []
         if is_starting and self._ledger.latest_s:
             sought += self._connections.awaited_nodes()
-        if self._publishing.has_published_alone:
+        if self._publishing.has_published_alone and not self.may_be_alone:
             sought += [node for node in self._connections.problems if not self._connections.has_had_session(node)]
             if not sought and (self._is_searching() or (is_starting and self._has_fixed_port())):
                 sought.append(ANY_NODE)
@@ -168,8 +170,10 @@ class Stopping:
     def _out_of_reach_of_client(self) -> list[str]:
         connections = self._connections
         owed = [*self._lost_receivers(), *self._ledger.absent_receivers()]
-        if self._publishing.has_published_alone:
+        if self._publishing.has_published_alone and not self.may_be_alone:
             return [*owed, *connections.awaited_nodes(), *connections.problems] or [ANY_NODE]
+        if self._publishing.has_published_alone:
+            return owed
         running = connections.relay.named_nodes() if self._publishing.has_visible_peer else self._last_running
         absent = [node for node in running if node not in self._links]
         if self._latest_s() > -inf:
