@@ -1,0 +1,221 @@
+"""``Bus`` and ``AsyncBus`` in real programs: their node, their thread, signals, forks and exits."""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from textwrap import dedent
+
+import pytest
+
+Program = subprocess.Popen[str]
+Start = Callable[..., Program]
+
+HEAD = "import asyncio, atexit, os, signal, sys, threading, time, zmqcluster as zc\nsignal.alarm(40)\n"
+READER = """
+    with zc.Bus("f", {}) as bus, bus.subscribe("n") as messages:
+        print("ready")
+        print([messages.get().value for _ in range(2)])
+"""
+
+
+@pytest.fixture
+def start(tmp_path: Path) -> Iterator[Start]:
+    environment = {name: value for name, value in os.environ.items() if not name.startswith(("ZMQCLUSTER_", "XDG_"))}
+
+    def start(source: str, *, host: str = "run") -> Program:
+        program = subprocess.Popen(
+            [sys.executable, "-u", "-Wignore::DeprecationWarning", "-c", HEAD + dedent(source)],
+            env={**environment, "HOME": str(tmp_path), "ZMQCLUSTER_RUN_DIR": str(tmp_path / host)},
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+        )
+        stack.enter_context(program)
+        stack.callback(program.kill)
+        if '"ready"' in source:
+            assert program.stdout is not None
+            assert program.stdout.readline() == "ready\n", program.communicate()[1]
+        return program
+
+    with ExitStack() as stack:
+        yield start
+
+
+def output(program: Program) -> str:
+    printed, logged = program.communicate()
+    assert program.returncode == 0, logged
+    assert "Traceback" not in logged, logged
+    assert "may not have reached" not in logged
+    return printed.strip()
+
+
+def free_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        return int(server.getsockname()[1])
+
+
+PUBLISHERS = {
+    "no block": "bus = zc.Bus('f'); bus.publish('n', 1); bus.publish('n', 2)",
+    "late exit handler": "atexit.register(lambda: bus.publish('n', 2)); bus = zc.Bus('f'); bus.publish('n', 1)",
+    "two loops": "bus = zc.AsyncBus('f'); asyncio.run(bus.publish('n', 1)); asyncio.run(bus.publish('n', 2))",
+    "fork": """
+        with zc.Bus("f") as bus:
+            if os.fork() == 0:
+                bus.publish("n", 1)
+                os._exit(0)
+            os.wait()
+            bus.publish("n", 2)
+    """,
+    "child leaves the block": """
+        with zc.Bus("f") as bus, bus.subscribe("other"):
+            if os.fork() == 0:
+                bus.publish("n", 1)
+                sys.exit()
+            os.wait()
+            bus.publish("n", 2)
+    """,
+    "notebook": """
+        async def cells():
+            async with zc.AsyncBus("f") as bus:
+                await bus.publish("n", 1)
+            with zc.Bus("f") as bus:
+                async with zc.AsyncBus("f") as second:
+                    await second.publish("n", 2)
+        asyncio.run(cells())
+    """,
+    "in a node": """
+        async def main():
+            try:
+                zc.Bus("f").publish("n", 0)
+            except zc.UsageError:
+                await zc.AsyncBus("f").publish("n", 1)
+            await asyncio.get_running_loop().run_in_executor(None, zc.Bus("f").publish, "n", 2)
+        zc.run(main, name="app@127.0.0.1", topologies=[zc.Local()])
+    """,
+    "before a client": """
+        with zc.Bus("f") as bus:
+            bus.publish("n", 1)
+            client = zc.client(pubsub := zc.PubSub("f"))
+            assert client.run(zc.node).startswith("client-")
+        client.run(pubsub.broadcast, "n", 2)
+    """,
+}
+
+
+@pytest.mark.parametrize("publisher", PUBLISHERS)
+def test_two_scripts_talk_without_settings(start: Start, publisher: str) -> None:
+    reader = start(READER.format(""))
+    output(start(PUBLISHERS[publisher]))
+    assert output(reader) == "[1, 2]"
+
+
+def test_cookie_and_one_address_connect_two_hosts(start: Start) -> None:
+    name = f"hub@127.0.0.1:{free_port()}"
+    cookie = f"cookie='{os.urandom(32).hex()}'"
+    publisher = f"with zc.Bus('f', {cookie}, topologies=[zc.Static(['{name}'])]) as bus: bus.publish('n', 1)"
+    reader = start(READER.format(f"name='{name}', {cookie}"))
+    output(start(f"{publisher}\n{publisher}", host="other"))
+    assert output(reader) == "[1, 1]"
+    assert "NoConnectionError" in start(publisher, host="other").communicate()[1]
+
+
+def test_equal_arguments_share_a_node_until_the_last_closes(start: Start) -> None:
+    source = """
+        def new(): return zc.Bus("f", name="camera", topologies=[zc.Local()])
+        with new() as first, first.subscribe("n") as messages:
+            with new() as second:
+                second.publish("n", 1)
+            first.publish("n", 2)
+            [name] = {messages.get().publisher, messages.get().publisher}
+        print(name.split("-")[0], "zmqcluster" in [each.name for each in threading.enumerate()])
+    """
+    assert output(start(source)) == "camera False"
+
+
+def test_threads_publish_in_order_with_their_requests(start: Start) -> None:
+    server = start("""
+        with zc.Bus("f") as bus, bus.subscribe("a") as a, bus.subscribe("b") as b:
+            bus.serve("read", lambda topic: [globals()[topic].get(0).value for _ in range(3000)])
+            print("ready")
+            bus.wait()
+    """)
+    source = """
+        from concurrent.futures import ThreadPoolExecutor
+        bus = zc.Bus("f")
+        def work(topic):
+            for number in range(3000):
+                bus.publish(topic, number)
+            return bus.request("read", topic, timeout_s=30) == list(range(3000))
+        print(list(ThreadPoolExecutor().map(work, "ab")))
+    """
+    assert output(start(source)) == "[True, True]"
+    server.terminate()
+    output(server)
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.parametrize("wait", ["zc.Bus('f').wait()", "asyncio.run(zc.AsyncBus('f').wait())"])
+def test_wait_handles_signals_only_while_it_waits(start: Start, wait: str, number: int) -> None:
+    source = f"""
+        def send():
+            while signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+                time.sleep(0.01)
+            os.kill(os.getpid(), {number})
+        threading.Thread(target=send).start()
+        {wait}
+        print(signal.getsignal(signal.SIGTERM).name)
+    """
+    assert output(start(source)) == "SIG_DFL"
+
+
+def test_ctrl_c_ends_a_read(start: Start) -> None:
+    reader = start("signal.signal(signal.SIGINT, signal.default_int_handler)" + dedent(READER.format("")))
+    reader.send_signal(signal.SIGINT)
+    assert reader.communicate()[1].endswith("KeyboardInterrupt\n")
+
+
+@pytest.mark.parametrize(
+    "run", ["asyncio.run(main())", "zc.run(main)", "asyncio.new_event_loop().run_until_complete(main())"]
+)
+def test_read_raises_when_the_loop_of_its_node_ends(start: Start, run: str) -> None:
+    source = f"""
+        subscribed = threading.Event()
+        def read():
+            with zc.Bus("f") as bus, bus.subscribe("n") as messages:
+                subscribed.set()
+                try:
+                    list(messages)
+                except zc.NoConnectionError:
+                    print("raised")
+        async def main():
+            async with zc.AsyncBus("f"):
+                threading.Thread(target=read).start()
+                await asyncio.to_thread(subscribed.wait)
+        {run}
+    """
+    assert output(start(source)) == "raised"
+
+
+def test_latest_reader_reads_the_network_after_it_has_computed(start: Start) -> None:
+    source = """
+        import subprocess
+        CAMERA = "import zmqcluster as zc; b = zc.Bus('f'); b.publish('n', 1); input(); b.publish('n', 3); input()"
+        async def main():
+            async with zc.AsyncBus("f") as bus, bus.subscribe("n", latest=True) as frames, bus.subscribe("n"):
+                camera = subprocess.Popen([sys.executable, "-c", CAMERA], stdin=subprocess.PIPE, bufsize=0)
+                await frames.get()
+                await bus.publish("n", 2)
+                camera.stdin.write(b"\\n")
+                time.sleep(1)  # it computes
+                print((await frames.get()).value)
+                await asyncio.to_thread(camera.communicate, b"\\n")
+        asyncio.run(main())
+    """
+    assert output(start(source)) == "3"

@@ -1,0 +1,36 @@
+"""What mypy knows of a Bus. A line with ``# E: text`` is an error there, and no other line is.
+
+Not run: ``test_typing.py`` gives it to mypy --strict.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any, assert_type
+
+import zmqcluster as zc
+
+
+@dataclass
+class Reading:
+    celsius: float
+
+
+def blocking() -> None:
+    with zc.Bus("factory", name="camera") as bus, bus.subscribe("sensor.>", Reading) as readings:
+        for message in readings:
+            assert_type(message, zc.Message[Reading])
+            print(message.value.kelvin)  # E: has no attribute "kelvin"
+            print(message.subject)  # E: has no attribute "subject"
+        assert_type(bus.subscribe("any").get(timeout_s=1), zc.Message[Any])
+        assert_type(bus.subscribe("batches", list[Reading]).get().value, list[Reading])
+        bus.serve("length", len, concurrency=2).stop()
+
+
+async def asynchronous() -> None:
+    async with zc.AsyncBus("factory") as bus, bus.subscribe("sensor.>", Reading, latest=True) as readings:
+        async for message in readings:
+            assert_type(message.value.celsius, float)
+        assert_type(await readings.get(), zc.Message[Reading])
+        bus.publish("sensor.oslo", Reading(4.5))  # E: must be used
+        bus.unretain("sensor.oslo")
