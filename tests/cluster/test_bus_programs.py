@@ -103,7 +103,7 @@ PUBLISHERS = {
         with zc.Bus("f") as bus:
             bus.publish("n", 1)
             client = zc.client(pubsub := zc.PubSub("f"))
-            assert client.run(zc.node).startswith("client-")
+            assert client.run(zc.node).name.startswith("client-")
         client.run(pubsub.broadcast, "n", 2)
     """,
 }

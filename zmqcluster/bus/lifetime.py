@@ -68,7 +68,7 @@ class Lifetime:
                 if self._blocks_count:
                     raise copy(self.current.error)
             self._is_closed = False
-            self.current = self._placement.open()
+            self.current = self._placement.open(has_block=self.has_block)
             return self.current
 
     def _check_start(self, session: Session) -> None:

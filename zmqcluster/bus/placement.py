@@ -20,7 +20,7 @@ from typing import Any
 from zmqcluster.bus.outbox import settle
 from zmqcluster.bus.own_node import check_options, comparable, has_addresses, own_node
 from zmqcluster.bus.session import OWN_LOOP, Session
-from zmqcluster.core import Scheduler
+from zmqcluster.core import Scheduler, current_scheduler
 from zmqcluster.errors import SeveralNodes, UsageError
 from zmqcluster.program.background import HOSTS, Background
 from zmqcluster.program.client import JOIN_S_MAX
@@ -192,11 +192,11 @@ class Placement:
         self._shutdown_s = shutdown_s
         self._is_blocking = is_blocking
 
-    def open(self) -> Session:
+    def open(self, *, has_block: bool) -> Session:
         """Return a new session, which has begun to open."""
         test = self._given.hosting_test(is_client=True)
         if test is not None:
-            return self._open_in_test(test)
+            return self._open_in_test(test, has_block)
         has_arguments = any(each is not None for each in self._given.options.values())
         is_simulated = getattr(asyncio._get_running_loop(), "is_virtual", False)
         with OWN_NODES.lock:
@@ -232,26 +232,21 @@ class Placement:
         session.loop.call_soon_threadsafe(shared.start, equal, context=Context())
         return session
 
-    def _open_in_test(self, test: CurrentTest) -> Session:
+    def _open_in_test(self, test: CurrentTest, has_block: bool) -> Session:
         scheduler = _scheduler_in_context()
-        if scheduler is not None and test.is_on_loop() and not self._is_blocking:
-            session = self._new_session(scheduler.loop)
-            session.open_on(scheduler)
-            return session
-        sessions: list[Session] = []
+        if scheduler is None or self._is_blocking or not test.is_on_loop():
+            loop = test.loop_with(Placement, partial(test.client, ()))  # from now on, a blocking wait runs the loop
+            scheduler = scheduler or asyncio.run_coroutine_threadsafe(_current_scheduler(), loop).result()
+        session = Session(self._scope, scheduler.loop, self._time_to_stop_s())
+        session.open_on(scheduler)
 
-        @asynccontextmanager
-        async def until_test_ends() -> AsyncIterator[Node]:
-            async with test.client(()) as node:
-                session = Session(self._scope, node.scheduler.loop, self._time_to_stop_s())
-                sessions.append(session)
-                session.open_on(scheduler or node.scheduler)
-                yield node
-                session.close()
-                await session.until_done(session.closed)
+        async def close() -> None:
+            session.close()
+            await session.until_done(session.closed)
 
-        test.loop_with(object(), until_test_ends)
-        return sessions[0]
+        if not has_block:
+            test.call_at_end(close)
+        return session
 
     def _new_session(self, loop: asyncio.AbstractEventLoop) -> Session:
         if self._is_blocking and (loop is asyncio._get_running_loop() or getattr(loop, "is_virtual", False)):
@@ -262,6 +257,10 @@ class Placement:
         if self._shutdown_s is None:
             return complete({})[1].shutdown_s
         return self._shutdown_s
+
+
+async def _current_scheduler() -> Scheduler:
+    return current_scheduler()
 
 
 def _scheduler_in_context() -> Scheduler | None:

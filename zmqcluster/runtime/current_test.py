@@ -7,7 +7,7 @@ tests of Django's test runner, which must not use the real settings either.
 from __future__ import annotations
 
 from asyncio import AbstractEventLoop
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from types import CodeType, FrameType
 from typing import Any, Protocol
@@ -48,6 +48,10 @@ class CurrentTest(Protocol):
 
     def stop(self, owner: object) -> None:
         """Leave what ``loop_with`` has entered, if anything."""
+        ...
+
+    def call_at_end(self, cleanup: Callable[[], Awaitable[None]]) -> None:
+        """Await ``cleanup`` on that loop after the test, before the check for leaks."""
         ...
 
     def running(self, tree: type[Any] | None, arguments: tuple[Any, ...]) -> AbstractAsyncContextManager[Node]:

@@ -147,6 +147,8 @@ def test_each_simulated_node_has_its_own_bus(end: str) -> None:
             assert await bus.request("length", "abc") == 3
 
     with Simulation(nodes=2, seed=1) as simulation:
+        simulation.start("a")
+        simulation.start("b")
         simulation.spawn("b", listen)
         simulation.run_ms(3000)
         simulation.run_on("a", publish)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import inspect
 import threading
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
@@ -114,6 +114,9 @@ class IsolatedTest:
     def stop(self, owner: object) -> None:
         if self._application is not None and owner in self._application.blocks:
             self._wait_for(self._attached().leave(owner))
+
+    def call_at_end(self, cleanup: Callable[[], Awaitable[None]]) -> None:
+        self._attached().blocks.setdefault(cleanup, AsyncExitStack()).push_async_callback(cleanup)
 
     def running(self, tree: type[Any] | None, arguments: tuple[Any, ...]) -> AbstractAsyncContextManager[Node]:
         return self._attached().running(tree, arguments)
