@@ -1,6 +1,6 @@
 """Fuzz targets for topics, patterns, broadcasts and queue groups, on two whole nodes in virtual time.
 
-A pattern never leaves its node. What arrives from a peer is a topic, which the receiver matches with its patterns.
+A node matches the topics of a peer with its own patterns, and its own topics with the patterns that a peer wants.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from tests.support.memory_cluster import A, B, MemoryCluster, as_process
 from tests.support.scheduler_network import Recorder
 from zmqcluster.cluster.replica import PeerMessage
 from zmqcluster.core import current_scheduler, decode, encode
+from zmqcluster.runtime.broadcasts.protocol.notices import EVERYTHING, LISTED, NOTHING
 from zmqcluster.runtime.broadcasts.source import Fanout
 from zmqcluster.runtime.remote.service import node_pid
 
@@ -26,6 +27,7 @@ __all__ = ["broadcasts", "patterns", "stop_nodes"]
 
 BUS, GROUPS = zc.PubSub("bus"), zc.Groups("groups", labels=["region=eu"])
 BUS_NAME, GROUPS_NAME = "zmqcluster.pubsub:bus", "zmqcluster.groups:groups"
+ROUTED, ROUTED_NAME = zc.PubSub("routed", routed=True), "zmqcluster.pubsub:routed"
 LINES_MAX = 24
 LINE_LENGTH_MAX = 20_000
 
@@ -43,6 +45,9 @@ ODD_VALUES: tuple[Any, ...] = (
     *(b"", b"\xc1", encode(1), bytearray(1), [], ["t"], (), ("pattern", ">"), ("t", 1), {}, {1}, zc.Pid(A, 1, 0)),
     *(BUS_NAME, GROUPS_NAME),
 )
+FILTER_TEXTS = ("t", "*", ">", "t.*", "a.>", "", "..", ">.a", "a*", "*" + ".*" * 1_100, "x" * 5_000)
+TIMES_MS = (0, 1, 60_000, 2**53 - 1)
+NODE_NAMES = ("c@127.0.0.1:7103", A, B, "c", "c@", "c@127.0.0.1:x")
 
 
 class Crashes(logging.Handler):
@@ -167,13 +172,16 @@ def broadcasts(content: bytes) -> None:
             assert member.run(join) is None
         replicas = [nodes.a.scheduler.whereis(name) for name in (BUS_NAME, GROUPS_NAME)]
         for _ in range(choices.of((1, 2, 3))):
-            send = choices.of((_send_broadcast, _send_dropped, _send_total, _send_fanout, _send_profile))
+            send = choices.of(SENDERS)
             as_process(nodes.b, lambda send=send: send(nodes, choices))
             nodes.run_ms()
             if A not in nodes.b.nodes():  # a malformed message to a replica ends the session
                 nodes.run_ms(100)
                 nodes.cluster.joined(nodes.b, nodes.a)
                 nodes.run_ms(100)
+            as_process(nodes.a, lambda: BUS.broadcast("t", "own"))  # its route follows what the peer has asked for
+            nodes.run_ms()
+            assert "own" in member.messages
         gaps = filter(None, map(_lagged_in, member.messages))
         assert all(gap.count >= 0 for gap in gaps), "a negative number of messages was lost"
         member.messages.clear()
@@ -225,6 +233,71 @@ def _send_total(nodes: Nodes, choices: Choices) -> None:
     _send(nodes, message_of("broadcast.total", [encode(each) for each in _fields(choices, _scope(choices), 1, 0)]))
 
 
+def _send_first(nodes: Nodes, choices: Choices) -> None:
+    """Send one of a node's first broadcasts, or their gap: an integer precedes the head."""
+    uptime_ms = choices.of((*TIMES_MS, -1, 2**63 - 1, 2**63, 2**64, -(2**63), 10**400, True))
+    broadcast = encode(tuple(_fields(choices, _scope(choices), "t", None))) + encode(1)
+    gap = message_of("broadcast.dropped", [encode(each) for each in _fields(choices, _scope(choices), None, 1)])
+    _send(nodes, encode(uptime_ms), choices.of((broadcast, gap, b"", b"\xc1", encode(1) + broadcast)))
+
+
+def _send_notice(nodes: Nodes, choices: Choices, tag: str, *usual: Any) -> None:
+    fields = _seldom_odd(choices, *usual)
+    _send(nodes, message_of(tag, [encode(each) for each in choices.mostly(fields, [fields[:-1], (*fields, 1)])]))
+
+
+def _seldom_odd(choices: Choices, *usual: Any) -> tuple[Any, ...]:
+    return tuple(choices.mostly(each, ODD_VALUES) for each in usual)
+
+
+def _several(choices: Choices, item: Callable[[Choices], Any]) -> tuple[Any, ...]:
+    return _seldom_odd(choices, *(item(choices) for _ in range(choices.of((1, 0, 2)))))
+
+
+def _filter(choices: Choices) -> tuple[Any, ...]:
+    return _seldom_odd(choices, choices.of(FILTER_TEXTS), choices.of((False, True)))
+
+
+def _skip(choices: Choices) -> tuple[Any, ...]:
+    return _seldom_odd(choices, choices.of((None, _filter(choices))), choices.of(TIMES_MS))
+
+
+def _send_greeting(nodes: Nodes, choices: Choices) -> None:
+    scopes = choices.of((_several(choices, _scope), None))
+    clients = _seldom_odd(choices, choices.of(NODE_NAMES))
+    _send_notice(nodes, choices, "broadcast.greeting", choices.of(TIMES_MS), scopes, clients, choices.of((False, True)))
+
+
+def _send_departed(nodes: Nodes, choices: Choices) -> None:
+    publisher = (choices.of(NODE_NAMES), choices.of(range(256)), _several(choices, _scope))
+    times_ms = (choices.of(TIMES_MS), choices.of(TIMES_MS))
+    _send_notice(nodes, choices, "broadcast.departed", *publisher, *times_ms, choices.of((True, False)))
+
+
+def _send_interest(nodes: Nodes, choices: Choices) -> None:
+    extent = choices.of((LISTED, LISTED, NOTHING, EVERYTHING))
+    changes = (_several(choices, _filter), _several(choices, _filter))
+    _send_notice(nodes, choices, "broadcast.interest", _scope(choices), extent, *changes)
+
+
+def _send_confirmed(nodes: Nodes, choices: Choices) -> None:
+    """A new scope of the node awaits an answer, and this one precedes the real one. Other scopes have not asked."""
+
+    async def ask() -> None:
+        await ROUTED.start_link()
+        ROUTED.subscribe("t")
+        zc.exit(zc.self(), zc.Shutdown())
+
+    if nodes.a.scheduler.whereis(ROUTED_NAME) is None:
+        nodes.a.scheduler.spawn(ask())
+    scope = choices.of((ROUTED_NAME, BUS_NAME, GROUPS_NAME))
+    _send_notice(nodes, choices, "broadcast.confirmed", scope, _several(choices, _skip))
+
+
+def _send_discarding(nodes: Nodes, choices: Choices) -> None:
+    _send_notice(nodes, choices, "broadcast.discarding")
+
+
 def _send_fanout(nodes: Nodes, choices: Choices) -> None:
     """Send a broadcast as a joining client of 0.4 does. A malformed key would be logged as an error of the loop."""
     key = (_scope(choices), choices.of([each for each in ODD_VALUES if type(each) is str]))
@@ -245,3 +318,9 @@ def _send_profile(nodes: Nodes, choices: Choices) -> None:
 async def _call(parcel: PeerMessage) -> None:
     with contextlib.suppress(zc.ClusterError, TimeoutError):
         await current_scheduler().call_internal((GROUPS_NAME, A), parcel, None, None)
+
+
+SENDERS = (
+    *(_send_broadcast, _send_dropped, _send_total, _send_fanout, _send_profile, _send_first),
+    *(_send_greeting, _send_departed, _send_interest, _send_confirmed, _send_discarding),
+)

@@ -20,7 +20,17 @@ from tests.support import sessions
 from zmqcluster.core import encode
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.protocol.session.handshake import Goodbye, GoodbyeAck, Ready, Refused
-from zmqcluster.runtime.broadcasts.protocol.notices import Dropped, Listening, Total
+from zmqcluster.runtime.broadcasts.protocol.notices import (
+    LISTED,
+    Confirmed,
+    Departed,
+    Discarding,
+    Dropped,
+    Greeting,
+    Interest,
+    Listening,
+    Total,
+)
 from zmqcluster.transport.security.auth_token import TOKEN_USER, make_token
 from zmqcluster.transport.security.datagram_crypto import DatagramCrypto
 from zmqcluster.transport.security.key_derivation import derive_key
@@ -137,6 +147,13 @@ def data_frames() -> dict[str, bytes]:
         "broadcast-listening": encode(Listening()),
         "broadcast-dropped": encode(Dropped("scope", "a.b", 3)),
         "broadcast-total": encode(Total("scope", 3, 0)),
+        "broadcast-greeting": encode(Greeting(5, ("scope",), ("web@10.0.0.3",), False)),
+        "broadcast-departed": encode(Departed("c@10.0.0.3:7100", 7, ("scope",), 900, 5, True)),
+        "broadcast-interest": encode(Interest("scope", LISTED, (("a.*", True),), (("a.b", False),))),
+        "broadcast-confirmed": encode(Confirmed("scope", ((("a.*", True), 5), (None, 0)))),
+        "broadcast-discarding": encode(Discarding()),
+        "broadcast-first": encode(0) + encode(("scope", "a.b", None)) + encode(1),
+        "broadcast-first-dropped": encode(70_000) + encode(Dropped("scope", None, 3)),
     }
     seeds |= {name: with_parts(one(1, b"\x11" + content)) for name, content in broadcasts.items()}
     seeds["pressure"] = with_parts(one(1, b"\x18" + by_name + b"\x02\x64"))
@@ -155,7 +172,7 @@ def main() -> None:
         "zap": zap_requests(),
         "data_frame": data_frames(),
         "patterns": PATTERNS,
-        "broadcasts": choices(8),
+        "broadcasts": choices(32),
     }
     for target, seeds in corpus.items():
         folder = CORPUS / target
