@@ -33,6 +33,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.simulation.campaigns import run_command
+from tests.support.broadcast_checks import Reception, Stream
 from tests.support.slow_links import SlowLinks
 from zmqcluster.cluster.replica_keys import GROUPS
 from zmqcluster.runtime.broadcasts import link
@@ -53,8 +54,6 @@ LONG_PADDING = b"x" * 200_000  # sent in parts
 PUBLISHER_BYTES_MAX = 1_500_000  # in place of 32 MiB, so that a few seconds fill a queue
 
 bus, groups = zc.PubSub("bus"), zc.Groups("groups")
-
-Stream = tuple[str, str]  # a publisher, and its topic or group
 
 
 @dataclass
@@ -302,34 +301,12 @@ class Campaign:
             stream: [number for number in numbers if self.is_owed(subscriber, stream, number)]
             for stream, numbers in subscriber.owed.items()
         }
-        last: dict[Stream, int] = {}
-        unexplained: set[Stream] = set(self.sent)  # no Lagged has come since their last message
-        lagged_s = -inf
-        for time_s, item in subscriber.got:
-            if isinstance(item, zc.Lagged):
-                unexplained.clear()
-                lagged_s = time_s
-                continue
-            stream, number = item
-            assert subscriber.matches(stream[1]), f"wrong topic: {name} got {stream}"
-            before = last.get(stream, min([number, *owed.get(stream, ())[:1]]) - 1)
-            assert number > before, f"out of order: {name} got {number} of {stream} after {before}"
-            missing = range(before + 1, number)
-            if subscriber.topic == GROUP:
-                missing = [each for each in missing if each in subscriber.owed[stream]]
-            if missing:
-                assert stream not in unexplained, f"silent gap: {name} lacks {missing[0]} of {stream}"
-                is_told_in_time = lagged_s >= self.sent[stream][missing[-1]]
-                assert is_told_in_time, f"silent gap: {name} lost {missing[-1]} of {stream} after its Lagged"
-            last[stream] = number
-            unexplained.add(stream)
+        reception = Reception(name, self.sent, owed)
+        addressed = subscriber.owed if subscriber.topic == GROUP else None
+        reception.check_order_and_gaps(subscriber.got, subscriber.matches, addressed)
         if subscriber.has_ended or not self.is_running(subscriber.node):
             return
-        for stream, numbers in owed.items():
-            if numbers and last.get(stream, -1) < numbers[-1]:
-                sent_s = self.sent[stream][numbers[-1]]
-                assert sent_s < healthy_s, f"no recovery: {name} lacks the last of {stream}"
-                assert stream not in unexplained and lagged_s >= sent_s, f"silent gap: {name} lacks the end of {stream}"
+        reception.check_end(healthy_s)
         self.check_counts(subscriber)
 
     def check_counts(self, subscriber: Subscriber) -> None:
