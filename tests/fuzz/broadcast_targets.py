@@ -255,7 +255,7 @@ def _several(choices: Choices, item: Callable[[Choices], Any]) -> tuple[Any, ...
 
 
 def _filter(choices: Choices) -> tuple[Any, ...]:
-    return _seldom_odd(choices, choices.of(FILTER_TEXTS), choices.of((False, True)))
+    return _seldom_odd(choices, choices.of(FILTER_TEXTS), choices.of((False, True)), choices.of((False, True)))
 
 
 def _skip(choices: Choices) -> tuple[Any, ...]:
