@@ -175,6 +175,24 @@ def test_wait_handles_signals_only_while_it_waits(start: Start, wait: str, numbe
     assert output(start(source)) == "SIG_DFL"
 
 
+def test_daemon_threads_end_quietly_at_exit(start: Start) -> None:
+    source = """
+        bus = zc.Bus("f")
+        has_read = threading.Event()
+        def publish():
+            while True:
+                bus.publish("n", 1)
+        def read():
+            with bus.subscribe("n") as messages:
+                for _ in messages:
+                    has_read.set()
+        for work in (publish, read):
+            threading.Thread(target=work, daemon=True).start()
+        has_read.wait()
+    """
+    assert output(start(source)) == ""
+
+
 def test_ctrl_c_ends_a_read(start: Start) -> None:
     reader = start("signal.signal(signal.SIGINT, signal.default_int_handler)" + dedent(READER.format("")))
     reader.send_signal(signal.SIGINT)

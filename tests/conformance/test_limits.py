@@ -81,6 +81,8 @@ def figures() -> dict[str, list[float]]:
             of("runtime.broadcasts.protocol.own_interest.FILTER_BYTES"),
             of("runtime.broadcasts.protocol.own_interest.FILTER_LENGTH_MAX"),
         ],
+        "a topic or pattern of a Bus": [of("bus.checks.TOPIC_LENGTH_MAX")],
+        "messages of one Bus": [of("bus.outbox.OUTBOX_MAX"), of("bus.outbox.OUTBOX_BYTES_MAX") / MIB],
         "unread messages of one sub": [of("bus.backlog.BACKLOG_MAX"), of("bus.backlog.BACKLOG_BYTES_MAX") / MIB],
         "unread messages of all Buses": [of("bus.receiver.BUDGET_BYTES") / MIB],
         "retained values of": [of("bus.retained.RETAINED_MAX"), of("bus.retained.RETAINED_BYTES_MAX") / MIB],

@@ -1,5 +1,12 @@
 """``Bus`` and ``AsyncBus``: publish, subscribe, request and serve, from any Python program.
 
+    blocking.py      ``Bus``; asynchronous.py has ``AsyncBus``, and message.py ``Message``
+    subscriptions.py the reader of a subscription; pending_request.py is the caller of a request
+    checks.py        errors for bad arguments; awaits.py has those for a missing or surplus ``await``
+    lifetime.py      when a Bus starts and closes
+    placement.py     its node and that node's thread; own_node.py makes a node
+    session.py       connects callers in any thread with the node's loop, through outbox.py
+    waiting.py       how threads and tasks wait; signals.py ends ``bus.wait()``
     endpoint.py      one open Bus, as its node sees it
     backlog.py       the messages that wait for the reader of one subscription
     receiver.py      fills a backlog, within the budget of the node

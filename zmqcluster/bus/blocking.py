@@ -20,7 +20,7 @@ from zmqcluster.bus.signals import calling_at_signal
 from zmqcluster.bus.subscriptions import OnLagged, Subscription
 from zmqcluster.bus.values import encode_value
 from zmqcluster.bus.waiting import ThreadWaiter
-from zmqcluster.errors import ConfigError, UsageError
+from zmqcluster.errors import ConfigError, NoConnectionError, UsageError
 from zmqcluster.runtime.node_options import NodeOptions
 
 __all__ = ["Bus", "Service"]
@@ -107,9 +107,13 @@ class Bus:
         check_flag(retain, "retain")
         payload = encode_value(value)
         session = self._lifetime.session()
-        sent = session.publish(topic, payload, retain)
-        if sent is not None:
-            session.result(sent)
+        try:
+            sent = session.publish(topic, payload, retain)
+            if sent is not None:
+                session.result(sent)
+        except (UsageError, NoConnectionError):
+            OWN_NODES.end_daemon_thread()
+            raise
         if OWN_NODES.has_exited and not self._lifetime.has_block:  # in a late handler of ``atexit``
             OWN_NODES.stop()
 

@@ -58,6 +58,7 @@ class Lifetime:
         session = self.current
         if session is not None and session.is_open and not session.loop.is_closed():
             return session
+        OWN_NODES.end_daemon_thread()
         with self._lock:
             if self._is_closed and self._test is current_test():
                 raise UsageError(CLOSED)

@@ -141,12 +141,22 @@ class OwnNodes(Background):
     def _reset(self) -> None:
         super()._reset()
         self.lock = threading.RLock()
+        self._is_exiting = False
         self._inherited += self.shared
         self.shared = []
 
     @property
     def has_exited(self) -> bool:
         return self._has_exited
+
+    def _stop_at_exit(self) -> None:
+        self._is_exiting = True
+        super()._stop_at_exit()
+
+    def end_daemon_thread(self) -> None:
+        """At the program's exit, end a daemon thread whose bus was closed, without a traceback or another node."""
+        if self._is_exiting and threading.current_thread().daemon and asyncio._get_running_loop() is None:
+            raise SystemExit
 
     @asynccontextmanager
     async def _running(self) -> AsyncIterator[Any]:

@@ -120,7 +120,7 @@ class Session:
         try:
             if self.is_open:
                 await self.services.close()  # first, because their functions may still publish
-                self.outbox.refuse(UsageError(CLOSED))
+                self.outbox.refuse(self.failure or UsageError(CLOSED))
                 await wait_until(lambda: not self.outbox.steps, self._shutdown_s)
                 if self.outbox.steps:
                     unreached.append("a slow subscriber")

@@ -18,6 +18,7 @@ from zmqcluster.bus.backlog import Backlog
 from zmqcluster.bus.checks import check_flag, checked_filter, checked_name, checked_timeout
 from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.message import Message
+from zmqcluster.bus.placement import OWN_NODES
 from zmqcluster.bus.session import Session
 from zmqcluster.bus.values import decoder_for
 from zmqcluster.bus.waiting import TaskWaiter, ThreadWaiter, Turns
@@ -134,6 +135,7 @@ class BaseSubscription(Generic[T]):
 
 def _raise_failure(backlog: Backlog) -> None:
     if backlog.error is not None:
+        OWN_NODES.end_daemon_thread()
         raise copy(backlog.error)
 
 
