@@ -64,6 +64,7 @@ def free_port() -> int:
 PUBLISHERS = {
     "no block": "bus = zc.Bus('f'); bus.publish('n', 1); bus.publish('n', 2)",
     "late exit handler": "atexit.register(lambda: bus.publish('n', 2)); bus = zc.Bus('f'); bus.publish('n', 1)",
+    "made at exit": "atexit.register(lambda Bus=zc.Bus: [Bus('f').publish('n', n) for n in (1, 2)])",
     "two loops": "bus = zc.AsyncBus('f'); asyncio.run(bus.publish('n', 1)); asyncio.run(bus.publish('n', 2))",
     "fork": """
         with zc.Bus("f") as bus:

@@ -66,6 +66,7 @@ PUBLIC_ERRORS = """
 """
 ERRORS = {
     *(f"zmqcluster.errors:{name}" for name in PUBLIC_ERRORS.split()),
+    "zmqcluster.bus.awaits:MissingAwait",
     "zmqcluster.cluster.workers.job_calls:NotHosted",
     "zmqcluster.cluster.workers.mail.transactional.pending_letter:OtherDatabase",
     "zmqcluster.cluster.workers.via:LayoutChanged",

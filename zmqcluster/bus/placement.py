@@ -137,6 +137,19 @@ class OwnNodes(Background):
         super().__init__()
         LAZY_NODES.remove(self)
         HOSTS.append(self)
+        self._has_exit_hook = False
+
+    def _add_exit_hook(self) -> None:
+        """An import adds none: see ``expect_use``."""
+
+    def expect_use(self) -> None:
+        """The program has made a Bus."""
+        if self._has_exit_hook:
+            return
+        self._has_exit_hook = True
+        super()._add_exit_hook()
+        main = threading.main_thread()
+        self._has_exited = threading.current_thread() is main and not main.is_alive()  # too late for a hook
 
     def _reset(self) -> None:
         super()._reset()
@@ -196,6 +209,7 @@ class Placement:
 
     def __init__(self, scope: str, options: NodeOptions, shutdown_s: float | None, *, is_blocking: bool) -> None:
         check_options(options)
+        OWN_NODES.expect_use()
         self._scope = scope
         self._given = NodeArguments(options)
         self._key = comparable(options)

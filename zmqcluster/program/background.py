@@ -149,9 +149,12 @@ class Background:
         BACKGROUNDS.add(self)
         LAZY_NODES.append(self)
         os.register_at_fork(after_in_child=self._reset)
-        atexit.register(self._stop_at_exit)
+        self._add_exit_hook()
         if tree is not None and threading.main_thread().is_alive():
             call_before_pools_close(self._before_pools_close)
+
+    def _add_exit_hook(self) -> None:
+        atexit.register(self._stop_at_exit)
 
     def _reset(self) -> None:
         self._lock = threading.RLock()  # a signal handler may stop the node while its thread holds this
