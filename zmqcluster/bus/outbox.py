@@ -22,7 +22,7 @@ from zmqcluster.errors import LinkBusy
 
 __all__ = ["OUTBOX_BYTES_MAX", "OUTBOX_MAX", "Outbox", "settle"]
 
-log = logging.getLogger("zmqcluster.cluster")
+log = logging.getLogger("zmqcluster.bus")
 
 OUTBOX_MAX = 1024
 OUTBOX_BYTES_MAX = 4 * 2**20

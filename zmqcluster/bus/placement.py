@@ -37,7 +37,7 @@ from zmqcluster.runtime.node_options import NodeOptions
 
 __all__ = ["OWN_NODES", "Placement"]
 
-log = logging.getLogger("zmqcluster.cluster")
+log = logging.getLogger("zmqcluster.bus")
 
 NO_NETWORK = (
     "Bus(%r) uses the node of its caller, which has no name, so it reaches no other program: "

@@ -35,7 +35,7 @@ __all__ = ["CLOSED", "OWN_LOOP", "Session"]
 
 T = TypeVar("T")
 
-log = logging.getLogger("zmqcluster.cluster")
+log = logging.getLogger("zmqcluster.bus")
 
 OUTBOXES: NodeKey[set[Outbox]] = NodeKey("bus.outboxes")
 CLOSED = "this bus is closed: use it inside its `with` block"

@@ -30,7 +30,7 @@ __all__ = ["AsyncSubscription", "OnLagged", "Subscription"]
 T = TypeVar("T")
 OnLagged = Callable[[Lagged], object]
 
-log = logging.getLogger("zmqcluster.cluster")
+log = logging.getLogger("zmqcluster.bus")
 
 
 class BaseSubscription(Generic[T]):

@@ -17,8 +17,8 @@ __all__ = ["LOGGERS", "escape_logs"]
 
 # A filter sees only the records of its own logger, not those of the loggers below it.
 LOGGERS = (
-    *("application", "cluster", "dashboard", "discovery", "durable", "gen_server", "messages", "node", "overload"),
-    *("process", "supervisor", "sys", "telemetry", "trace", "transport"),
+    *("application", "bus", "cluster", "dashboard", "discovery", "durable", "gen_server", "messages", "node"),
+    *("overload", "process", "supervisor", "sys", "telemetry", "trace", "transport"),
 )
 PLACEHOLDER = re.compile(r"(\n?)(%(?:\((\w+)\))?[-#+ \d.]*[a-zA-Z%])")
 # The lines of a traceback that are not indented: its headings, and the first line of an error, which follows a frame.
