@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from benchmarks.harness.contender import serve
-from benchmarks.plan import BACKLOGS, BUSY, GROWTH, MEASURES, STORES
+from benchmarks.plan import AGES, BACKLOGS, BUSY, BYSTANDERS, GROWTH, MEASURES, STORES
 
 INDEX_GOALS = {
     "backfill_memory": 1.5,
@@ -37,6 +37,10 @@ FIXED_GOALS = {
     "overload.goodput_10x": 0.9,
     "overload.starts_10x": 0.8,
     "overload.starts_10x_shards": 0.8,
+    **dict.fromkeys(AGES, 100.0),
+    **dict.fromkeys(BYSTANDERS, 1.15),
+    "routing.listeners": 10.0,
+    "routing.subscriptions": 1.3,
     "strong.idle_messages": 10.0,
     "strong.takeover_leases": 1.25,
     "using.handler_commits": 10.0,

@@ -93,6 +93,16 @@ MEASURES += [  # a user's dataclass over encrypted TCP, from asyncio tasks. The 
     Measure("bus.codec_pydantic_us", TIME, "us", ("pydantic",)),
 ]
 
+BYSTANDERS = tuple(f"routing.{shape}{part}" for shape in ("bursts", "steady", "frames") for part in ("", "_later"))
+AGES = ("routing.age_ms", "routing.age_later_ms")
+
+MEASURES += [  # with routed=True
+    Measure("routing.bystanders", TIME, "x", ("goal",), names=BYSTANDERS),
+    Measure("routing.age", TIME, "ms", ("goal",), names=AGES),
+    Measure("routing.listeners", TIME, "round trips", ("goal",)),
+    Measure("routing.subscriptions", TIME, "x", ("goal",)),
+]
+
 MEASURES += [  # a client over tcp. dial_back: with a connection in each direction
     Measure("client.call", RATE, "calls/s", ("dial_back",)),
     Measure("client.call_100", RATE, "calls/s", ("dial_back",)),

@@ -47,7 +47,7 @@ DOUBTFUL_ROW_S = 45.0
 CONFIRMING_ROUNDS_COUNT = 15
 CLOSE_FACTOR = 1.33  # single rounds often differ by this much
 ANSWER_S_MAX = 60.0
-TIMEOUT_FACTORS = {"collector": 5, "index": 5, "jobs": 5, "limits": 10, "tasks": 3}  # one answer takes long there
+TIMEOUT_FACTORS = {"collector": 5, "index": 5, "jobs": 5, "limits": 10, "routing": 3, "tasks": 3}  # for slow answers
 OUTPUT = Path(__file__).parent / "latest.json"
 PACKAGES = ("pyzmq", "msgpack", "uvloop", "msgspec", "pydantic", "nats-py", "redis", "hiredis")
 CASTY_PYTHON = Path(__file__).parents[1] / ".venv-casty/bin/python"  # it needs Python 3.12
@@ -69,6 +69,7 @@ MODULES = {
     ("bus", "redis"): "benchmarks.bus.with_redis",
     ("bus", "pyzmq"): "benchmarks.bus.with_pyzmq",
     ("bus", "beam_tls"): "benchmarks.bus.with_erlang",
+    ("routing", OURS): "benchmarks.routing.routing_ours",
     ("client", OURS): "benchmarks.links.client_ours",
     ("client", "dial_back"): "benchmarks.links.client_dial_back",
     ("uvloop", OURS): "benchmarks.links.uvloop_ours",

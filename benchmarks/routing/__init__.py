@@ -1,0 +1,1 @@
+"""Routing by interest: what bystanders, floods and subscriptions of other topics cost."""
