@@ -72,6 +72,10 @@ class BusScope:
     # --- as an Addressee
 
     @property
+    def subscriptions_count(self) -> int:
+        return len(self.receivers)
+
+    @property
     def is_retaining(self) -> bool:
         return self.retained.is_used
 

@@ -106,8 +106,10 @@ class BaseSubscription(Generic[T]):
         scope = self._lifetime.scope
         if isinstance(item, Lagged):
             if self._on_lagged is None:
-                text = "Bus(%r): the subscription to %r has lagged, and lost %d or more messages"
-                log.warning(text, scope, self._topic, item.count)
+                loss = "may have lost messages"
+                if item.count > 0:
+                    loss = f"lost {item.count} or more messages"
+                log.warning("Bus(%r): the subscription to %r has lagged, and %s", scope, self._topic, loss)
             return item
         topic, payload, publisher, is_retained = item
         try:

@@ -45,6 +45,7 @@ from zmqcluster.otp.gen_server import call, reply
 from zmqcluster.otp.registry import Registry
 from zmqcluster.otp.registry_table import TABLES
 from zmqcluster.otp.server.system_server import SystemServer
+from zmqcluster.runtime.broadcasts.addressing import ADDRESSING
 from zmqcluster.runtime.current_node import node as own_node
 from zmqcluster.runtime.overload import overload_counts
 from zmqcluster.runtime.process import monitor, receive, spawn, trap_exits
@@ -134,7 +135,10 @@ class Peer:
 @message(tag="inspect.registry")
 @dataclass(frozen=True, slots=True)
 class RegistryInfo:
-    """A registry. ``kind`` is unique or duplicate, or cluster, groups or presence, whose ``count`` is of all nodes."""
+    """A registry. ``kind`` is unique or duplicate, or cluster, groups or presence, whose ``count`` is of all nodes.
+
+    The scope of an open Bus has the kind bus, and counts its subscriptions on this node.
+    """
 
     name: str
     kind: str
@@ -242,6 +246,9 @@ def registries() -> list[RegistryInfo]:
         *(RegistryInfo(scope, "groups", len(groups.view)) for scope, groups in GROUPS.items(node_local)),
         *(RegistryInfo(scope, "presence", len(presences.view)) for scope, presences in PRESENCES.items(node_local)),
     ]
+    if ADDRESSING in node_local:
+        for scope, bus in node_local[ADDRESSING].addressees.items():
+            found.append(RegistryInfo(scope, "bus", bus.subscriptions_count))
     return sorted(found, key=attrgetter("name"))
 
 

@@ -36,6 +36,9 @@ class Addressee(Protocol):
     """The Buses of one scope on this node: see bus/endpoint.py."""
 
     @property
+    def subscriptions_count(self) -> int: ...
+
+    @property
     def is_retaining(self) -> bool: ...
 
     def on_addressed(self, publisher: str, address: int, topic: str, payload: bytes) -> None: ...
