@@ -8,7 +8,8 @@ import socket
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection
 from pathlib import Path
 from textwrap import dedent
 
@@ -192,6 +193,99 @@ def test_daemon_threads_end_quietly_at_exit(start: Start) -> None:
         has_read.wait()
     """
     assert output(start(source)) == ""
+
+
+@pytest.mark.parametrize("run", ["loop.run_until_complete(main())", "in_thread()"])
+def test_exit_closes_a_bus_whose_loop_has_not_ended(start: Start, run: str) -> None:
+    source = f"""
+        loop = asyncio.new_event_loop()
+        async def main():
+            bus = zc.AsyncBus("f")
+            for value in (bytes(8_000_000), b"last"):
+                await bus.publish("n", value)
+        def in_thread():
+            threading.Thread(target=loop.run_forever, daemon=True).start()
+            asyncio.run_coroutine_threadsafe(main(), loop).result()
+        {run}
+    """
+    reader = start(READER.format("").replace("messages.get().value", "len(messages.get().value)"))
+    output(start(source))
+    assert output(reader) == "[8000000, 4]"
+
+
+def test_what_ends_with_a_loop_is_logged(start: Start) -> None:
+    source = """
+        bus = zc.AsyncBus("f")
+        asyncio.run(bus.serve("length", len))
+        asyncio.run(bus.publish("n", 1, retain=True))
+        asyncio.run(bus.publish("n", 2))
+        loop = asyncio.new_event_loop()
+        loop.run_until_complete(bus.publish("n", 3))
+        loop.close()
+    """
+    logged = start(source).communicate()[1]
+    assert logged.count("starts again without its services and retained values") == 2
+    assert "its last messages may be lost" in logged
+
+
+def test_failed_start_raises_each_time(start: Start) -> None:
+    source = """
+        bus = zc.Bus("f", topologies=["hub@127.0.0.1"])
+        for _ in range(20):
+            try:
+                bus.publish("n", 1)
+            except zc.ConfigError:
+                print(end="x")
+    """
+    assert output(start(source)) == "x" * 20
+
+
+WEB_SERVERS = {
+    "gunicorn": """
+        from gunicorn.app.wsgiapp import run
+        bus = zc.Bus("f")
+        bus.publish("other", "the master has a node before it forks")
+        def app(environ, start_response):
+            bus.publish("n", bus.request("length", environ["PATH_INFO"], timeout_s=30))
+            start_response("200 OK", [])
+            return []
+        sys.argv[1:] = ["--preload", "--workers=2", "--threads=2", f"--bind=fd://{listener.detach()}", "__main__:app"]
+        run()
+    """,
+    "FastAPI": """
+        import fastapi, uvicorn
+        bus = zc.AsyncBus("f")
+        app = fastapi.FastAPI(lifespan=bus)
+        @app.get("/")
+        async def on_the_loop():
+            await bus.publish("n", await bus.request("length", "/", timeout_s=30))
+        @app.get("/a")
+        def in_a_thread():
+            zc.Bus("f").publish("n", 2)
+        signal.signal(signal.SIGTERM, lambda *_: None)  # uvicorn raises it again at its end
+        uvicorn.Server(uvicorn.Config(app)).run([listener])
+    """,
+}
+
+
+@pytest.mark.parametrize("server", WEB_SERVERS)
+def test_web_server_publishes_and_requests(start: Start, server: str) -> None:
+    reader = start("""
+        with zc.Bus("f") as bus, bus.subscribe("n") as messages:
+            bus.serve("length", len)
+            print("ready")
+            print(sorted(messages.get().value for _ in range(2)))
+    """)
+    port = free_port()
+    listen = f'import socket; listener = socket.create_server(("127.0.0.1", {port})); print("ready")'
+    web = start(listen + dedent(WEB_SERVERS[server]))
+    for path in ("/", "/a"):
+        with closing(HTTPConnection("127.0.0.1", port)) as connection:
+            connection.request("GET", path)
+            assert connection.getresponse().status == 200
+    assert output(reader) == "[1, 2]"
+    web.terminate()
+    output(web)
 
 
 def test_ctrl_c_ends_a_read(start: Start) -> None:

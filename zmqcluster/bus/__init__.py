@@ -4,6 +4,7 @@
     subscriptions.py the reader of a subscription; pending_request.py is the caller of a request
     checks.py        errors for bad arguments; awaits.py has those for a missing or surplus ``await``
     lifetime.py      when a Bus starts and closes
+    reruns.py        a cell of a notebook replaces the servers of its earlier runs
     placement.py     its node and that node's thread; own_node.py makes a node
     session.py       connects callers in any thread with the node's loop, through outbox.py
     waiting.py       how threads and tasks wait; signals.py ends ``bus.wait()``

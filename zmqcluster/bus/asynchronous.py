@@ -17,6 +17,7 @@ from zmqcluster.bus.backlog import BACKLOG_MAX
 from zmqcluster.bus.checks import check_flag, checked_name, checked_topic
 from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, PendingRequest
+from zmqcluster.bus.reruns import origin_of
 from zmqcluster.bus.services import Server
 from zmqcluster.bus.session import Session
 from zmqcluster.bus.signals import calling_at_signal
@@ -167,7 +168,8 @@ class AsyncBus:
         loop = None
         if asyncio.get_running_loop() is not session.loop:
             loop = asyncio.get_running_loop()
-        serving = session.submit(partial(session.services.serve, name, function, concurrency=concurrency, loop=loop))
+        origin = origin_of(self.scope, name, function)
+        serving = session.submit(partial(session.serve, name, function, concurrency, origin, loop))
         return AsyncService(session, await session.outcome(serving))
 
     @mark_async

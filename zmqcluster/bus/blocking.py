@@ -14,6 +14,7 @@ from zmqcluster.bus.checks import check_flag, checked_name, checked_topic
 from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, PendingRequest
 from zmqcluster.bus.placement import OWN_NODES
+from zmqcluster.bus.reruns import origin_of
 from zmqcluster.bus.services import Server
 from zmqcluster.bus.session import Session
 from zmqcluster.bus.signals import calling_at_signal
@@ -178,11 +179,13 @@ class Bus:
         """Answer the requests to ``name`` in the background, at most ``concurrency`` at a time.
 
         A plain function runs in a thread, and an async one on the node's loop. Servers of one name share the requests.
+        In a notebook, it replaces the server that an earlier run has started with a function of the same name.
         """
         refuse_await("bus.serve(name, function)")
         name = checked_name(name, "the name of a service")
         session = self._lifetime.session()
-        serving = session.submit(partial(session.services.serve, name, function, concurrency=concurrency))
+        origin = origin_of(self.scope, name, function)
+        serving = session.submit(partial(session.serve, name, function, concurrency, origin))
         return Service(session, session.result(serving))
 
     def request(self, name: str, *arguments: object, timeout_s: float | None = REQUEST_TIMEOUT_S) -> Any:

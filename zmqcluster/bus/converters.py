@@ -16,7 +16,7 @@ from functools import partial
 from itertools import groupby
 from operator import is_
 from types import GenericAlias, UnionType
-from typing import Any, Literal, Protocol, Union
+from typing import Any, Literal, Protocol, Union, cast
 
 from zmqcluster.bus.plain_values import SentMember, SentObject, opened, plain
 from zmqcluster.constants import DEPTH_MAX
@@ -362,7 +362,7 @@ class RecordConverter(Converter):
         for name in (*self.shape.names, *sorted(self.shape.all_names)):
             hint = hints.get(name, Hint(self.shape.annotation(name) or Any))
             if defaults.get(name, MISSING) is None:  # as in ``note: str = None``
-                hint = hint._replace(annotation=GenericAlias(UnionType, (hint.annotation, None)))
+                hint = hint._replace(annotation=GenericAlias(cast(type, UnionType), (hint.annotation, None)))
             found[name] = hint
         return found
 

@@ -5,6 +5,7 @@ A forked child opens a session of its own. So does a Bus without a block whose n
 
 from __future__ import annotations
 
+import logging
 import os
 import threading
 from copy import copy
@@ -19,6 +20,13 @@ from zmqcluster.runtime.current_test import current_test
 from zmqcluster.runtime.node_options import NodeOptions
 
 __all__ = ["Lifetime"]
+
+log = logging.getLogger("zmqcluster.bus")
+
+REOPENED = (
+    "Bus(%r) starts again without its services and retained values, which have ended with its node or that node's "
+    "event loop: serve and publish them again, or keep that loop running"
+)
 
 
 class Lifetime:
@@ -68,9 +76,15 @@ class Lifetime:
                     return self.current
                 if self._blocks_count:
                     raise copy(self.current.error)
+                self._forget(self.current)
             self._is_closed = False
             self.current = self._placement.open(has_block=self.has_block)
             return self.current
+
+    def _forget(self, ended: Session) -> None:
+        self.current = None
+        if ended.has_state and ended.failure is not None and not self._is_closed:
+            log.warning(REOPENED, self.scope)
 
     def _check_start(self, session: Session) -> None:
         """Raise what the start has raised. The next use tries again."""
@@ -88,7 +102,7 @@ class Lifetime:
             if self.current is not None and not self._blocks_count:
                 self.current.check()
                 if self._is_closed or self.current.error is not None:
-                    self.current = None
+                    self._forget(self.current)
             self._is_closed = False
             self._blocks_count += 1
 

@@ -9,6 +9,7 @@ A node that Buses have started stops with the last of them, and the thread with 
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
 import logging
 import threading
 from collections.abc import AsyncIterator
@@ -39,6 +40,10 @@ __all__ = ["OWN_NODES", "Placement"]
 
 log = logging.getLogger("zmqcluster.bus")
 
+NOT_CLOSED = (
+    "Bus(%r) was still open when its event loop ended, so its last messages may be lost: "
+    "write `async with zc.AsyncBus(...) as bus:`, or `await bus.close()`"
+)
 NO_NETWORK = (
     "Bus(%r) uses the node of its caller, which has no name, so it reaches no other program: "
     "write zc.run(main, name='app@127.0.0.1', topologies=[zc.Local()])"
@@ -75,7 +80,21 @@ class SharedNode:
         self._unused.set()
         await self._stopped.wait()
 
+    def stop_at_exit(self) -> None:
+        """Stop it on a loop of the program, which has not cancelled its tasks as ``asyncio.run`` does."""
+        scopes = [session.scope for session in self._sessions]
+        if self.loop.is_running():  # in a daemon thread
+            stopping = asyncio.run_coroutine_threadsafe(self.stop(), self.loop)
+            concurrent.futures.wait([stopping], self._shutdown_s)
+        elif not self.loop.is_closed():
+            self.loop.run_until_complete(self.stop())
+        if not self._stopped.is_set():
+            for scope in scopes:
+                log.warning(NOT_CLOSED, scope)
+
     async def _release(self, session: Session) -> list[str]:
+        if self._stopped.is_set():  # as after a failed start. Then ``stop_if_idle`` may wait for us, with the lock
+            return []
         with OWN_NODES.lock:
             self._sessions.remove(session)
             if self._sessions or self.is_stopping:
@@ -164,7 +183,11 @@ class OwnNodes(Background):
 
     def _stop_at_exit(self) -> None:
         self._is_exiting = True
+        own_loop = self._running_loop()
         super()._stop_at_exit()
+        for each in list(self.shared):
+            if each.loop is not own_loop and asyncio._get_running_loop() is None:
+                each.stop_at_exit()
 
     def end_daemon_thread(self) -> None:
         """At the program's exit, end a daemon thread whose bus was closed, without a traceback or another node."""

@@ -20,7 +20,8 @@ from typing import Any, TypeVar
 from zmqcluster.bus.backlog import Backlog
 from zmqcluster.bus.endpoint import Endpoint
 from zmqcluster.bus.outbox import Outbox, settle
-from zmqcluster.bus.services import Services
+from zmqcluster.bus.reruns import Origin, replace_earlier
+from zmqcluster.bus.services import Server, Services
 from zmqcluster.bus.waiting import TaskWaiter, ThreadWaiter, Turns
 from zmqcluster.core import Scheduler, at_end, running_sender
 from zmqcluster.errors import LinkBusy, NoConnectionError, UsageError
@@ -53,6 +54,7 @@ class Session:
         closed: its result is the nodes that may have missed a message.
         error: once it has ended, what a further use raises.
         failure: the same, unless the program has closed it.
+        has_state: whether it has served or retained anything, which a later session would lack.
         release: gives up its node, and returns the nodes that this has not reached.
     """
 
@@ -67,6 +69,7 @@ class Session:
         self.closed: Future[list[str]] = Future()
         self.is_open = False
         self.is_inherited = False
+        self.has_state = False
         self.error: Exception | None = None
         self.failure: Exception | None = None
         self.release: Callable[[], Awaitable[list[str]]] | None = None
@@ -203,6 +206,8 @@ class Session:
 
     def publish(self, topic: str, payload: bytes, retain: bool) -> Future[None] | None:
         """Return a future if the caller has to wait."""
+        if retain:
+            self.has_state = True
         step = partial(self.endpoint.publish, topic, payload, retain=retain)
         if asyncio._get_running_loop() is not self.loop or self._closing is not None:
             return self.outbox.put(step, len(payload), confirm=retain)
@@ -248,6 +253,20 @@ class Session:
         if self.error is not None:
             settle(done)
         return done
+
+    async def serve(
+        self,
+        name: str,
+        function: Callable[..., object],
+        concurrency: int,
+        origin: Origin | None,
+        loop: asyncio.AbstractEventLoop | None = None,
+    ) -> Server:
+        server = await self.services.serve(name, function, concurrency=concurrency, loop=loop)
+        self.has_state = True
+        if origin is not None:
+            await replace_earlier(server, origin)
+        return server
 
     async def subscribe(self, backlog: Backlog) -> None:
         self._backlogs[backlog] = None

@@ -65,6 +65,14 @@ async def test_async_bus_of_a_module_needs_no_block(cluster: Simulation, value: 
             await settings.get(1)
 
 
+def test_cell_that_runs_again_replaces_only_its_earlier_servers(node: zc.Node) -> None:
+    cell = "bus = zc.Bus('factory')\nfor n in {}: bus.serve('value', lambda n=n: n)"
+    notebook: dict[str, Any] = {"zc": zc}
+    for values in ({1, 2}, {3, 4}):
+        exec(cell.format(values), notebook)
+        assert {notebook["bus"].request("value") for _ in range(8)} == values
+
+
 def test_lifespan_runs_under_a_test_client(node: zc.Node) -> None:
     fastapi = pytest.importorskip("fastapi")
     bus = zc.AsyncBus("factory")

@@ -1,0 +1,52 @@
+"""A cell of a notebook that runs again replaces its servers. Otherwise the old function would answer every other time.
+
+A script has one top-level code object for its namespace, so it replaces nothing. Each run of a cell has a new one.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from types import CodeType, FrameType
+from weakref import WeakKeyDictionary
+
+from zmqcluster.bus.services import Server
+from zmqcluster.core import current_scheduler
+from zmqcluster.node_local import NodeKey
+
+__all__ = ["Origin", "origin_of", "replace_earlier"]
+
+
+@dataclass(frozen=True, slots=True)
+class Origin:
+    """What a call of ``serve`` serves, and the top-level code that has led to the call."""
+
+    key: tuple[object, ...]
+    code: CodeType
+
+
+def origin_of(scope: str, name: str, function: Callable[..., object]) -> Origin | None:
+    """Return the origin of the current call; None in a thread without top-level code."""
+    frame: FrameType | None = sys._getframe(1)
+    while frame is not None and frame.f_code.co_name != "<module>":
+        frame = frame.f_back
+    if frame is None:
+        return None
+    while isinstance(function, partial):
+        function = function.func
+    function_name = getattr(function, "__qualname__", type(function).__qualname__)
+    return Origin((scope, name, function_name, id(frame.f_globals)), frame.f_code)
+
+
+ORIGINS: NodeKey[WeakKeyDictionary[Server, Origin]] = NodeKey("bus.origins")
+
+
+async def replace_earlier(server: Server, origin: Origin) -> None:
+    """On the node: stop the servers that earlier runs have started in place of ``server``."""
+    origins = current_scheduler().node_local.setdefault(ORIGINS, WeakKeyDictionary())
+    origins[server] = origin
+    for other, earlier in list(origins.items()):
+        if earlier.key == origin.key and earlier.code is not origin.code:
+            await other.stop()
