@@ -179,7 +179,7 @@ docs: $(venv)/.built $(venv)/.docs  ## write the documentation site to build/doc
 lint: $(venv)/.built $(venv)/.lint  ## mypy --strict, pyright, ruff, cython-lint, and what Cython has warned of
 	@failed=0; \
 	$(python) -m mypy || failed=1; \
-	(cd examples && $(CURDIR)/$(python) -m mypy --strict *.py agent/*.py bank/*.py bus/*.py finance/*.py seed/*.py shop/*.py) || failed=1; \
+	(cd examples && $(CURDIR)/$(python) -m mypy --strict *.py agent/*.py bank/*.py bus/*.py factory/*.py finance/*.py seed/*.py shop/*.py) || failed=1; \
 	$(python) -m pyright --pythonpath $(python) || failed=1; \
 	$(python) -m pytest --timeout 0 -k pyright tests/typing || failed=1; \
 	$(python) -m ruff check . || failed=1; \

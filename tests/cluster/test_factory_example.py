@@ -1,0 +1,67 @@
+"""The programs of the factory example, alone and together. tests/netlab/test_factory.py has them on two hosts."""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import pytest
+
+import zmqcluster as zc
+from tests.support.readme import ROOT
+
+pytestmark = pytest.mark.cluster
+
+FOLDER = ROOT / "examples/factory"
+WITHIN_S = 60
+
+
+@pytest.fixture(autouse=True)
+def own_run_dir(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    with tempfile.TemporaryDirectory(prefix="zc-") as folder:  # the paths of pytest are too long for sockets
+        monkeypatch.setenv("ZMQCLUSTER_RUN_DIR", folder)
+        yield
+
+
+@contextmanager
+def running(program: str, *arguments: str) -> Iterator[subprocess.Popen[str]]:
+    command = [sys.executable, str(FOLDER / program), *arguments]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as child:
+        try:
+            yield child
+        finally:
+            child.terminate()
+
+
+def test_programs_are_short() -> None:
+    assert sum(len(each.read_text(encoding="utf-8").splitlines()) for each in FOLDER.glob("*.py")) <= 101
+
+
+def test_one_command_starts_all_and_ctrl_c_ends_all() -> None:
+    """``communicate`` returns only when each process that has inherited the pipes has ended."""
+    with running("start.py") as factory:
+        for words in ("one: reading", "two: reading", "three: reading", "is fine", "camera.belt: the frame"):
+            assert any(words in line for line in factory.stdout)
+        factory.send_signal(signal.SIGINT)
+        _, errors = factory.communicate(timeout=WITHIN_S)
+    assert factory.returncode == 0
+    assert "Traceback" not in errors
+
+
+def test_sensor_that_starts_late_gets_its_setting() -> None:
+    with zc.Bus("factory") as bus, bus.subscribe("sensor.>") as readings:
+        bus.publish("settings.interval_s", 0.01, retain=True)
+        with running("sensor.py"):
+            assert [readings.get(WITHIN_S).value["number"] for _ in range(3)] == [0, 1, 2]
+
+
+def test_grader_survives_wrong_requests() -> None:
+    with running("grader.py"), zc.Bus("factory") as bus:
+        for _ in range(12):
+            with pytest.raises(zc.RemoteError):
+                bus.request("grade", "warm", timeout_s=WITHIN_S)
+        assert [bus.request("grade", celsius) for celsius in (210, 210.5)] == ["fine", "too hot"]
