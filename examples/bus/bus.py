@@ -1,10 +1,9 @@
 """A message bus without a broker, on seven OS processes. Run ``python bus.py``; it ends after ten seconds.
 
-    metals ─┐ broadcast   ┌─> euro-desk   ticks.*.eur  ─┐ call one    ┌─> pricer-1    is killed halfway
+    metals ─┐ publish     ┌─> euro-desk   ticks.*.eur  ─┐ request     ┌─> pricer-1    is killed halfway
     energy ─┴─────────────┴─> gold-desk   ticks.gold.> ─┴─────────────┴─> pricer-2
 """
 
-import asyncio
 import itertools
 import logging
 import os
@@ -12,6 +11,7 @@ import secrets
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from collections import Counter
 from contextlib import ExitStack, suppress
@@ -24,103 +24,93 @@ DESKS = {"euro-desk": "ticks.*.eur", "gold-desk": "ticks.gold.>"}
 NODES = ["pricer-1", "pricer-2", *DESKS, *FEEDS]
 SECONDS = 10
 
-market = zc.PubSub("market")
-services = zc.Groups("services")
-counts = Counter[str]()  # of this node, since the last row of the table
+counts = Counter[str]()  # of this program, since its start
 
 
-@zc.message
 @dataclass(frozen=True)
 class Tick:
     number: int
     cents: int
 
 
-async def feed(symbols: list[str]) -> None:
-    """Broadcast 100 ticks every 10 ms. A feed does not know who listens."""
+def feed(bus: zc.Bus, symbols: list[str]) -> None:
+    """Publish 40 ticks every 10 ms. A feed does not know who listens."""
     topics = [f"ticks.{symbol}.{currency}" for symbol in symbols for currency in ("eur", "usd")]
     for number, topic in enumerate(itertools.cycle(topics)):
-        market.broadcast(topic, Tick(number, 10_000 + number % 97))
+        bus.publish(topic, Tick(number, 10_000 + number % 97))
         counts["done"] += 1
-        if number % 100 == 0:
-            await asyncio.sleep(0.01)
+        if number % 40 == 0:
+            time.sleep(0.01)
 
 
-async def desk(pattern: str) -> None:
+def desk(bus: zc.Bus, pattern: str) -> None:
     """Read the ticks that match a pattern, and ask for the price of every 25th."""
-    async with market.listen(pattern=pattern, backlog_max=50_000) as ticks:
-        async for _topic, tick in ticks:
-            if isinstance(tick, zc.Lagged):
-                counts["lost"] += tick.count
-                continue
+    with bus.subscribe(pattern, Tick, on_lagged=lambda gap: counts.update(lost=gap.count)) as ticks:
+        for tick in ticks:
             counts["done"] += 1
-            if tick.number % 25 == 0:
-                await price_of(tick)
+            if tick.value.number % 25 == 0:
+                request_price(bus, tick.value)
 
 
-async def price_of(tick: Tick) -> int:
-    """Call the next pricer of the queue group. A price changes nothing, so it is safe to ask again."""
+def request_price(bus: zc.Bus, tick: Tick) -> int:
+    """Ask one of the pricers. A price changes nothing, so it is safe to ask again."""
     while True:
         try:
-            return await Pricer.at(services.pick("pricers")).price(tick)
-        except zc.ClusterError:  # the pricer died during the call, or none has joined yet
+            return int(bus.request("price", tick))
+        except zc.ClusterError:  # the pricer died during the request
             counts["retried"] += 1
-            await asyncio.sleep(0.01)
+            time.sleep(0.01)
 
 
-class Pricer(zc.GenServer):
-    def init(self) -> None:
-        services.join("pricers")
-
-    @zc.call
-    def price(self, tick: Tick) -> int:
-        counts["done"] += 1
-        return tick.cents * 101 // 100
+def price(tick: Tick) -> int:
+    counts["done"] += 1
+    return tick.cents * 101 // 100
 
 
-class Meter(zc.GenServer):
-    def handle_call(self, request: object, caller: zc.Call) -> dict[str, int]:
-        taken = dict(counts)
-        counts.clear()
-        return taken
+def exit_with_parent() -> None:
+    sys.stdin.read()  # it is closed however the parent ends
+    os._exit(0)  # there is nothing to save
 
 
-async def run_node(name: str) -> None:
-    """Play the part ``name`` until stdin is closed, which happens however the parent ends."""
-    asyncio.get_running_loop().add_reader(sys.stdin, os._exit, 0)  # there is nothing to save
-    await zc.Supervisor.start_link([market, services, zc.ChildSpec("meter", Meter, name="meter")])
-    if name in FEEDS:
-        await feed(FEEDS[name])
-    elif name in DESKS:
-        await desk(DESKS[name])
-    else:
-        await Pricer.start_link()
-        await zc.forever()
+def play(name: str) -> None:
+    threading.Thread(target=exit_with_parent, daemon=True).start()
+    with zc.Bus("market", name=name) as bus:
+        bus.serve(f"counts.{name}", lambda: dict(counts))
+        if name in FEEDS:
+            feed(bus, FEEDS[name])
+        elif name in DESKS:
+            desk(bus, DESKS[name])
+        else:
+            bus.serve("price", price)
+            bus.wait()
 
 
-async def read_meters(after_s: float) -> dict[str, Counter[str]]:
-    """Scatter-gather: after a pause, ask all nodes at once for their counts."""
-    await asyncio.sleep(after_s)
-    replies, _without_reply = await zc.multi_call(zc.nodes(), "meter", "take")
-    return {node.partition("@")[0]: Counter(taken) for node, taken in replies}
+def read_counts(bus: zc.Bus, names: list[str]) -> dict[str, Counter[str]]:
+    """A request waits for its server, so the order in which the programs start does not matter."""
+    return {name: Counter(bus.request(f"counts.{name}", timeout_s=60)) for name in names}
 
 
-async def show_rates(victim: subprocess.Popen[bytes]) -> None:
-    """Wait until all nodes are at work. Then print their messages per second, and kill one halfway."""
-    async with asyncio.timeout(60):
-        while sum(taken["done"] > 0 for taken in (await read_meters(0.2)).values()) < len(NODES):
-            pass
+def show_rates(bus: zc.Bus, victim: subprocess.Popen[bytes]) -> None:
+    """Print the messages per second of each program, and kill one halfway."""
+    alive = list(NODES)
+    read_counts(bus, alive)  # returns when all have started
+    before = read_counts(bus, alive)
     print("per second", *(f"{name:>9}" for name in [*reversed(NODES), "lost", "retried"]), flush=True)
     for second in range(1, SECONDS + 1):
         started_s = time.monotonic()
-        meters = await read_meters(1)
+        time.sleep(1)
+        now = read_counts(bus, alive)
         elapsed_s = time.monotonic() - started_s
-        rates = [f"{meters[name]['done'] / elapsed_s:,.0f}" if name in meters else "-" for name in reversed(NODES)]
-        total = sum(meters.values(), Counter[str]())
-        print(f"{second:10}", *(f"{cell:>9}" for cell in [*rates, total["lost"], total["retried"]]), flush=True)
+        added = {name: now[name] - before[name] for name in alive}
+        before = now
+        rates = {name: f"{added[name]['done'] / elapsed_s:,.0f}" for name in alive}
+        total = sum(added.values(), Counter[str]())
+        cells = [*(rates.get(name, "-") for name in reversed(NODES)), total["lost"], total["retried"]]
+        print(f"{second:10}", *(f"{cell:>9}" for cell in cells), flush=True)
         if second == SECONDS // 2:
             victim.kill()
             victim.wait()
+            alive.remove("pricer-1")
             print(f"kill -9 {victim.pid} (pricer-1)", flush=True)
 
 
@@ -135,7 +125,8 @@ def main() -> None:
         for name in NODES:  # in a session of its own, which Ctrl-C does not reach; the end of the block waits for it
             child = subprocess.Popen([sys.executable, __file__, name], stdin=subprocess.PIPE, start_new_session=True)
             nodes[name] = children.enter_context(child)
-        zc.run(show_rates, nodes["pricer-1"], name="table@127.0.0.1", topologies=[zc.Local()])
+        with zc.Bus("market", name="table") as bus:
+            show_rates(bus, nodes["pricer-1"])
 
 
 if __name__ == "__main__":
@@ -144,4 +135,4 @@ if __name__ == "__main__":
         with suppress(KeyboardInterrupt):
             main()
     else:
-        zc.run(run_node, sys.argv[1], name=f"{sys.argv[1]}@127.0.0.1", topologies=[zc.Local()])
+        play(sys.argv[1])

@@ -22,6 +22,7 @@ pytestmark = pytest.mark.cluster
 
 EXAMPLE = ROOT / "examples/bus/bus.py"
 PAGE = (ROOT / "docs/start/bus.md").read_text(encoding="utf-8")
+NEW_USER = {"ZMQCLUSTER_COOKIE": None, "XDG_CONFIG_HOME": None}
 
 
 @pytest.fixture
@@ -78,38 +79,44 @@ def save_programs(host: CommandHost) -> None:
 
 def test_programs_of_the_page_do_what_it_says(host: CommandHost) -> None:
     save_programs(host)
-    new_user = {"ZMQCLUSTER_COOKIE": None, "XDG_CONFIG_HOME": None}
-    assert host.run("cookie", "gen", **new_user).code == 0
     tick = PAGE.partition("$ python desk.py\n")[2].partition("```")[0]
     with ExitStack() as stack:
-        feed, desk = (stack.enter_context(python(host, name, **new_user)) for name in ("feed.py", "desk.py"))
+        feed, desk = (stack.enter_context(python(host, name, **NEW_USER)) for name in ("feed.py", "desk.py"))
         assert [desk.stdout.readline(), desk.stdout.readline()] == [tick, tick]
-        with python(host, "-m", "zmqcluster", "tap", "market", **new_user) as tap:
+        with python(host, "-m", "zmqcluster", "tap", "market", **NEW_USER) as tap:
             assert json.loads(tap.stdout.readline())["message"]["price"] in ("2650.00", "2450.10")
         feed.kill()
         feed.wait()
-        stack.enter_context(python(host, "feed.py", **new_user))
+        stack.enter_context(python(host, "feed.py", **NEW_USER))
         assert next(line for line in desk.stdout if line != tick) == "some ticks may be missing\n"
         assert tick in desk.stdout
 
 
-def test_service_of_the_page_is_restarted_and_shares_its_work(host: CommandHost) -> None:
+def check_requests(host: CommandHost, heading: str) -> None:
+    section = PAGE.partition(f"## {heading}")[2].partition("\n## ")[0]
+    asked = re.findall(r"^\$ python ask\.py (\w+)\n(.*\n)", section, re.MULTILINE)
+    assert asked
+    for metal, shown in asked:
+        with python(host, "ask.py", metal, **NEW_USER) as ask:
+            assert ask.communicate(timeout=60)[0] == shown
+
+
+def test_service_of_the_page_shares_its_work(host: CommandHost) -> None:
     save_programs(host)
-    asked = re.findall(r"^\$ python ask\.py (\w+)\n(.*\n)", PAGE, re.MULTILINE)
-    assert [metal for metal, _ in asked] == ["gold", "tin", "wood", "gold"]
-    with ExitStack() as stack:
-        two = stack.enter_context(python(host, "pricer.py", "two"))
-        one = stack.enter_context(python(host, "pricer.py", "one"))
-        with python(host, "buyer.py") as buyer:
-            for node in ("one", "two"):
-                assert any(line.endswith(f" of {node}@127.0.0.1)\n") for line in buyer.stdout)
+    with python(host, "pricer.py", "one", **NEW_USER), python(host, "pricer.py", "two", **NEW_USER) as two:
+        with python(host, "buyer.py", **NEW_USER) as buyer:
+            for name in ("one", "two"):
+                assert f"tin costs 29, says {name}\n" in buyer.stdout
             two.send_signal(signal.SIGINT)
             assert two.wait(60) == 0
             assert all(buyer.stdout.readline().startswith("tin costs 29") for _ in range(3))
-        replies = []
-        for metal, _ in [("wood", ""), *asked]:  # the first crash resets the count of the buyer's quotes
-            with python(host, "ask.py", metal) as ask:
-                replies.append(ask.communicate(timeout=60)[0])
-        assert replies[1:] == [shown for _, shown in asked]
-        one.send_signal(signal.SIGINT)
-        assert "KeyError" in one.communicate(timeout=60)[1]
+        check_requests(host, "Call a service")
+
+
+def test_server_of_the_page_is_restarted(host: CommandHost) -> None:
+    save_programs(host)
+    with python(host, "counting_pricer.py", **NEW_USER) as pricer:
+        check_requests(host, "Let the supervisor")
+        pricer.send_signal(signal.SIGINT)
+        assert "KeyError" in pricer.communicate(timeout=60)[1]
+        assert pricer.returncode == 0
