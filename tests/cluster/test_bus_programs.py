@@ -228,6 +228,17 @@ def test_what_ends_with_a_loop_is_logged(start: Start) -> None:
     assert "its last messages may be lost" in logged
 
 
+def test_blocking_bus_is_refused_between_two_runs_of_its_loop(start: Start) -> None:
+    source = """
+        bus = zc.Bus("f")
+        loop = asyncio.new_event_loop()
+        loop.run_until_complete(zc.AsyncBus("f").publish("n", 1))
+        loop.run_until_complete(asyncio.to_thread(bus.publish, "n", 2))
+        bus.publish("n", 3, retain=True)
+    """
+    assert "UsageError: zc.Bus blocks" in start(source).communicate()[1]
+
+
 def test_failed_start_raises_each_time(start: Start) -> None:
     source = """
         bus = zc.Bus("f", topologies=["hub@127.0.0.1"])
@@ -238,6 +249,18 @@ def test_failed_start_raises_each_time(start: Start) -> None:
                 print(end="x")
     """
     assert output(start(source)) == "x" * 20
+
+
+def test_function_can_stop_its_service_and_close_its_bus(start: Start) -> None:
+    server = start("""
+        with zc.Bus("f") as bus:
+            service = bus.serve("once", lambda: service.stop())
+            bus.serve("quit", bus.close)
+            print("ready")
+            bus.wait()
+    """)
+    assert output(start("bus = zc.Bus('f'); print(bus.request('once'), bus.request('quit'))")) == "None None"
+    output(server)
 
 
 WEB_SERVERS = {

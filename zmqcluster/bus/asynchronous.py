@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
 from zmqcluster.bus.awaits import Done, MustAwait, mark_async, require_await
 from zmqcluster.bus.backlog import BACKLOG_MAX
-from zmqcluster.bus.checks import check_flag, checked_name, checked_topic
+from zmqcluster.bus.checks import check_flag, checked_service, checked_topic
 from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, PendingRequest
 from zmqcluster.bus.reruns import origin_of
@@ -46,7 +46,9 @@ class AsyncService:
         return self._stop()
 
     async def _stop(self) -> None:
-        await self._session.outcome(self._session.clean_up(self._server.stop))
+        stopped = self._session.clean_up(self._server.stop)
+        if not self._server.is_calling():
+            await self._session.outcome(stopped)
 
 
 class AsyncBus:
@@ -92,7 +94,7 @@ class AsyncBus:
         return self._finish(self._lifetime.begin_close(), may_raise=True)
 
     async def _finish(self, session: Session | None, *, may_raise: bool) -> None:
-        if session is not None:
+        if session is not None and not session.is_serving_caller():
             await session.until_done(session.closed)
             self._lifetime.finish_close(session, may_raise=may_raise)
 
@@ -160,7 +162,7 @@ class AsyncBus:
     ) -> Coroutine[Any, Any, AsyncService]:
         """As ``Bus.serve``. An async function runs on the caller's event loop."""
         require_await("bus.serve(name, function)")
-        serving = self._serve(checked_name(name, "the name of a service"), function, concurrency)
+        serving = self._serve(checked_service(name, function, concurrency), function, concurrency)
         return MustAwait(serving, "bus.serve(name, function)")
 
     async def _serve(self, name: str, function: Callable[..., object], concurrency: int) -> AsyncService:

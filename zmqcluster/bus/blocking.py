@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
 from zmqcluster.bus.awaits import refuse_await
 from zmqcluster.bus.backlog import BACKLOG_MAX
-from zmqcluster.bus.checks import check_flag, checked_name, checked_topic
+from zmqcluster.bus.checks import check_flag, checked_service, checked_topic
 from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, PendingRequest
 from zmqcluster.bus.placement import OWN_NODES
@@ -40,7 +40,9 @@ class Service:
         """Take no more requests, and wait for those that have begun."""
         refuse_await("service.stop()")
         self._session.check_may_block()
-        self._session.result(self._session.clean_up(self._server.stop))
+        stopped = self._session.clean_up(self._server.stop)
+        if not self._server.is_calling():
+            self._session.result(stopped)
 
 
 class Bus:
@@ -82,6 +84,8 @@ class Bus:
     def close(self) -> None:
         """Finish the requests that it serves, send what waits, and end its subscriptions and retained values.
 
+        In a function that it serves, it returns at once, and the bus closes after the reply.
+
         Raises:
             NoConnectionError: its node has stopped without reaching a known receiver, or any configured address.
         """
@@ -89,7 +93,7 @@ class Bus:
         self._finish(self._lifetime.begin_close(), may_raise=True)
 
     def _finish(self, session: Session | None, *, may_raise: bool) -> None:
-        if session is not None:
+        if session is not None and not session.is_serving_caller():
             session.check_may_block()
             session.wait_for(session.closed)
             self._lifetime.finish_close(session, may_raise=may_raise)
@@ -182,7 +186,7 @@ class Bus:
         In a notebook, it replaces the server that an earlier run has started with a function of the same name.
         """
         refuse_await("bus.serve(name, function)")
-        name = checked_name(name, "the name of a service")
+        name = checked_service(name, function, concurrency)
         session = self._lifetime.session()
         origin = origin_of(self.scope, name, function)
         serving = session.submit(partial(session.serve, name, function, concurrency, origin))

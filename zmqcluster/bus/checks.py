@@ -2,14 +2,26 @@
 
 from __future__ import annotations
 
+import inspect
 from functools import lru_cache
 from math import inf
 
 from zmqcluster.cluster.pubsub.subscription import text_of
+from zmqcluster.cluster.replica import replica_name
 from zmqcluster.errors import ConfigError
 from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST, check_pattern
 
-__all__ = ["TOPIC_LENGTH_MAX", "check_flag", "checked_filter", "checked_name", "checked_timeout", "checked_topic"]
+__all__ = [
+    "TOPIC_LENGTH_MAX",
+    "check_flag",
+    "check_on_lagged",
+    "check_scope",
+    "checked_filter",
+    "checked_name",
+    "checked_service",
+    "checked_timeout",
+    "checked_topic",
+]
 
 TOPIC_LENGTH_MAX = 256  # characters; also of a pattern, and of the name of a queue or a service
 MQTT_WILDCARDS = {"+": ONE, "#": REST}
@@ -26,6 +38,45 @@ def checked_name(name: object, what: str) -> str:
     except UnicodeEncodeError:
         raise ConfigError(f"{what} must be valid Unicode, not {name!r:.100}") from None
     return text_of(name)
+
+
+def check_scope(scope: str) -> None:
+    replica_name("pubsub:", scope, "a Bus")
+    if "://" in scope:  # it is not shown, because it may contain a password
+        raise ConfigError(
+            "a Bus takes its name, not a URL: write zc.Bus('factory'). "
+            "To reach another host, add topologies=[zc.Static(['name@10.0.0.5'])]"
+        )
+
+
+def checked_service(name: object, function: object, concurrency: object) -> str:
+    """Check the arguments of ``serve``, and return the name as a plain ``str``."""
+    text = checked_name(name, "the name of a service")
+    if _has_wildcard(text) or _translated_from_mqtt(text) is not None:
+        raise ConfigError(
+            f"the name {text!r} has a wildcard, but a service has one name: "
+            "write bus.serve('price', price), and bus.request('price', 'bolt')"
+        )
+    if not callable(function):
+        raise ConfigError(f"serve takes a function, not {function!r:.100}: write bus.serve({text!r}, function)")
+    if type(concurrency) is not int or concurrency < 1:
+        raise ConfigError(f"concurrency is a number of requests, at least 1, not {concurrency!r:.100}")
+    return text
+
+
+def check_on_lagged(on_lagged: object) -> None:
+    """A wrong function would otherwise end its reader only at the first gap."""
+    if on_lagged is None:
+        return
+    problem = f"on_lagged is a function that takes a Lagged, not {on_lagged!r:.100}: write on_lagged=lambda gap: ..."
+    if not callable(on_lagged):
+        raise ConfigError(problem)
+    try:
+        inspect.signature(on_lagged, follow_wrapped=False).bind(None)
+    except ValueError:  # some built-in functions have no signature
+        return
+    except TypeError:
+        raise ConfigError(problem) from None
 
 
 def checked_topic(topic: object) -> str:

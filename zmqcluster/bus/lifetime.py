@@ -9,12 +9,12 @@ import logging
 import os
 import threading
 from copy import copy
+from typing import NoReturn
 from weakref import WeakSet
 
-from zmqcluster.bus.checks import checked_timeout
+from zmqcluster.bus.checks import check_scope, checked_timeout
 from zmqcluster.bus.placement import OWN_NODES, Placement
 from zmqcluster.bus.session import CLOSED, Session
-from zmqcluster.cluster.replica import replica_name
 from zmqcluster.errors import NoConnectionError, UsageError
 from zmqcluster.runtime.current_test import current_test
 from zmqcluster.runtime.node_options import NodeOptions
@@ -31,7 +31,7 @@ REOPENED = (
 
 class Lifetime:
     def __init__(self, scope: str, options: NodeOptions, shutdown_s: float | None, *, is_blocking: bool) -> None:
-        replica_name("pubsub:", scope, "a Bus")
+        check_scope(scope)
         checked_timeout(shutdown_s, "shutdown_s")
         self.scope = str.__str__(scope)
         self.current: Session | None = None
@@ -41,6 +41,9 @@ class Lifetime:
         self._is_closed = False
         self._test = current_test()  # in which it was closed
         _lifetimes.add(self)
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(f"a Bus cannot be pickled: write zc.Bus({self.scope!r}) in the other process, or in a module")
 
     @property
     def has_block(self) -> bool:

@@ -16,7 +16,7 @@ from zmqcluster.native.notes import Undecoded
 from zmqcluster.native.shapes.custom_shape import ENCODED
 from zmqcluster.native.shapes.numpy_shapes import NUMPY_PREFIX
 
-__all__ = ["SentMember", "SentObject", "opened", "plain"]
+__all__ = ["SentMember", "SentObject", "opened", "plain", "plain_by_parts"]
 
 COLLECTIONS: dict[int, Any] = {types.EXT_TUPLE: tuple, types.EXT_SET: set, types.EXT_FROZENSET: frozenset}
 SENT_AS_TEXT = ("pathlib", "ipaddress:", "pydantic.networks:")  # beginnings of tags
@@ -108,6 +108,11 @@ def plain(value: Any, depth: int = 0) -> Any:
         raise DecodeError(0, f"nested deeper than {DEPTH_MAX}")
     with suppress(DecodeError):
         return decode(value.content)
+    return plain_by_parts(value, depth)
+
+
+def plain_by_parts(value: Any, depth: int = 0) -> Any:
+    """``plain`` for an Undecoded that the codec has refused. Each attempt with an unknown tag is slow."""
     value = opened(value)
     if type(value) is SentObject:
         return _plain_object(value, depth + 1)

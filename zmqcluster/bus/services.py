@@ -57,11 +57,15 @@ class Server:
         self._scheduler = current_scheduler()
         self._stopping: asyncio.Task[None] | None = None
 
+    def is_calling(self) -> bool:
+        """In any thread: return whether the caller is its function, which cannot wait for its own end."""
+        return RUNNING_FUNCTION.get() is self._function
+
     async def stop(self) -> None:
         """Take no further requests, and answer those that were sent. A cancellation ends only the wait for that."""
         if self._stopping is None:
             self._stopping = asyncio.create_task(self._drain_and_exit(), context=self._scheduler.context.copy())
-        if RUNNING_FUNCTION.get() is not self._function:  # it would wait for itself
+        if not self.is_calling():
             await asyncio.shield(self._stopping)
 
     async def _drain_and_exit(self) -> None:
@@ -123,6 +127,10 @@ class Services:
             raise Overloaded(f"the service {name!r}", timeout_s, error.queue_length, error.cause) from None
         except CallTimeout:
             raise CallTimeout(f"the service {name!r}", timeout_s) from None
+
+    def is_calling(self) -> bool:
+        """As ``Server.is_calling``, for any of its servers."""
+        return any(server.is_calling() for server in list(self._servers))
 
     async def close(self) -> None:
         """Drain and stop the servers, whose functions may still make requests meanwhile."""

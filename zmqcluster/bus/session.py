@@ -339,9 +339,16 @@ class Session:
             return None
         return self.check
 
+    def is_serving_caller(self) -> bool:
+        """Return whether its close waits for the caller, who therefore cannot wait for that."""
+        return self.is_open and self.services.is_calling()
+
     def check_may_block(self) -> None:
         """Raise UsageError in the thread of the loop. Only the test kit runs its loop during a wait."""
-        if not self._is_virtual and asyncio._get_running_loop() is self.loop:
+        if self._is_virtual:
+            return
+        is_paused = self.is_open and not self.loop.is_running() and not self.loop.is_closed()
+        if asyncio._get_running_loop() is self.loop or (is_paused and self._thread is threading.current_thread()):
             raise UsageError(OWN_LOOP)
 
     def wait_for(self, future: Future[Any], limit_s: float = inf) -> bool:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, TypeVar
 
 from zmqcluster.bus.awaits import MustAwait, mark_async, refuse_await, require_await
 from zmqcluster.bus.backlog import Backlog
-from zmqcluster.bus.checks import check_flag, checked_filter, checked_name, checked_timeout
+from zmqcluster.bus.checks import check_flag, check_on_lagged, checked_filter, checked_name, checked_timeout
 from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.message import Message
 from zmqcluster.bus.placement import OWN_NODES
@@ -59,8 +59,7 @@ class BaseSubscription(Generic[T]):
             )
         if type(backlog_max) is not int or not 1 <= backlog_max < 2**32:
             raise ConfigError(f"backlog_max is a number of messages, at least 1, not {backlog_max!r:.100}")
-        if on_lagged is not None and not callable(on_lagged):
-            raise ConfigError(f"on_lagged is a function that takes a Lagged, not {on_lagged!r:.100}")
+        check_on_lagged(on_lagged)
         if inspect.isroutine(kind):
             raise ConfigError(f"subscribe takes a type, not a callback: {self._usage()}")
         self._lifetime = lifetime

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from zmqcluster.bus.converters import Mismatch, converter_for
+from zmqcluster.bus.plain_values import plain_by_parts
 from zmqcluster.errors import DecodeError
 from zmqcluster.native.codec import decode, encode_noted
 from zmqcluster.native.declarations import declaring_classes
@@ -39,6 +40,8 @@ def decoder_for(kind: Any = None) -> Callable[[bytes], Any]:
 
     def decode_by_annotations(payload: bytes) -> Any:
         try:
+            if kind is Any:
+                return plain_by_parts(Undecoded(bytes(payload)))
             return convert(Undecoded(bytes(payload)))
         except Mismatch as mismatch:
             raise DecodeError(0, f"value{mismatch}") from None

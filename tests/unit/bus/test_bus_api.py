@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import pickle
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -71,6 +72,26 @@ def test_cell_that_runs_again_replaces_only_its_earlier_servers(node: zc.Node) -
     for values in ({1, 2}, {3, 4}):
         exec(cell.format(values), notebook)
         assert {notebook["bus"].request("value") for _ in range(8)} == values
+
+
+def test_bus_as_an_argument_of_a_process_pool_gets_advice() -> None:
+    with pytest.raises(TypeError, match="in the other process"):
+        pickle.dumps(OF_MODULE)
+
+
+async def test_function_can_stop_its_service_and_close_its_bus(node: zc.Node) -> None:
+    async with zc.AsyncBus("factory") as bus, zc.AsyncBus("factory") as caller:
+
+        async def once() -> None:
+            await service.stop()
+
+        service = await bus.serve("once", once)
+        await bus.serve("quit", bus.close)
+        for name in ("once", "quit"):
+            await caller.request(name)
+            await asyncio.sleep(1)
+            with pytest.raises(zc.NoMember):
+                await caller.request(name)
 
 
 def test_lifespan_runs_under_a_test_client(node: zc.Node) -> None:
@@ -180,6 +201,12 @@ def test_each_simulated_node_has_its_own_bus(end: str) -> None:
         (lambda bus: bus.publish("n" * 257, 1), "at most 256"),
         (lambda bus: bus.publish(b"n", 1), "string"),
         (lambda bus: bus.request("n", timeout_s=-1), "seconds"),
+        (lambda bus: bus.serve("n", 5), "bus.serve('n', function)"),
+        (lambda bus: bus.serve("n", len, concurrency=0), "at least 1"),
+        (lambda bus: bus.serve("n", len, concurrency="4"), "at least 1"),
+        (lambda bus: bus.serve("price.*", len), "has a wildcard"),
+        (lambda bus: bus.subscribe("n", on_lagged=lambda: None), "lambda gap"),
+        (lambda bus: type(bus)("nats://127.0.0.1:4222"), "not a URL"),
         (lambda bus: type(bus)("factory", cokie="c"), "cookie?"),
     ],
 )
