@@ -120,6 +120,20 @@ def test_held_value_that_is_lost_with_its_session_is_a_gap(world):
     assert world.read(frames)[-1] == "gap"
 
 
+def test_held_value_does_not_outlast_its_filter(world):
+    world.start("a", "b")
+    frames = world.subscribe("b", latest=True)
+    world.publish(0)
+    world.links.bytes_per_s["b"] = 1e6
+    world.publish(bytes(8_000_000), 1)
+    world.cluster.run_on("b", lambda: world.of["b"].unsubscribe(frames))
+    world.cluster.run_ms(5_000)
+    world.publish(2)
+    frames = world.subscribe("b", latest=True)
+    world.cluster.run_ms(10_000)
+    assert world.read(frames)[-1] == "gap"
+
+
 def test_complete_subscription_beside_a_latest_one_gets_all(world):
     world.start("a", "b")
     newest, complete = world.subscribe("b", latest=True), world.subscribe("b")
@@ -170,6 +184,41 @@ def test_retained_values_have_a_bound_and_end_with_their_bus(world, monkeypatch)
         world.publish(3, topic="u", retain=True)
     world.cluster.run_on("a", world.of["a"].close)
     assert world.read(world.subscribe("b", ">")) == []
+
+
+def test_reconnect_without_a_gap_repeats_no_retained_value(world):
+    world.start("a", "b")
+    backlog = world.subscribe("b")
+    world.publish(1, retain=True, then_ms=12_000)
+    world.cluster.reset("a", "b")
+    world.cluster.run_ms(3_000)
+    assert world.read(backlog) == [1]
+
+
+def test_many_subscriptions_at_once_get_more_retained_bytes_than_a_link_holds(world):
+    async def subscribe_all():
+        await asyncio.gather(*map(world.of["b"].subscribe, backlogs))
+
+    world.start("a", "b")
+    world.publish(bytes(1_000_000), retain=True)
+    backlogs = [Backlog("bus", "t", is_pattern=False) for _ in range(50)]
+    world.cluster.run_on("b", subscribe_all)
+    world.cluster.run_ms(5_000)
+    assert all(world.read(each) == [[bytes(1_000_000)]] for each in backlogs)
+
+
+def test_question_during_a_burst_causes_no_gap(world):
+    world.start("a", "b")
+    burst = world.subscribe("b")
+    world.publish(1, topic="settings", retain=True)
+    world.links.bytes_per_s["b"] = 20e6
+    world.subscribe("b", "settings")
+    with pytest.raises(zc.LinkBusy):
+        world.publish(*[bytes(3_000_000)] * 20)
+    settings = world.subscribe("b", "settings")
+    world.cluster.run_ms(5_000)
+    assert world.read(settings) == [[1]]
+    assert "gap" not in world.read(burst)
 
 
 # --- queues
@@ -261,3 +310,79 @@ def test_broadcast_of_0_4_is_a_gap_for_a_queue(world, monkeypatch, caplog):
     member = world.subscribe("b", queue="q")
     world.publish(1, 2)
     assert world.read(member) == ["gap"] and caplog.text.count("the queue 'q' gets no messages") == 1
+
+
+def test_stopping_node_lets_a_member_finish_its_message(world):
+    async def worker():
+        async with zc.AsyncBus("bus") as bus, bus.subscribe("t", queue="q") as messages:
+            async for message in messages:
+                await asyncio.sleep(2)
+                finished.append(message.value)
+
+    finished = []
+    world.cluster.start("b", worker)
+    world.start("a")
+    world.publish(1)
+    world.cluster.stop("b")
+    assert finished == [1]
+
+
+def test_process_that_is_too_fast_for_a_queue_is_paused(world):
+    async def burst():
+        await plain.start_link()
+        for _ in range(450):
+            plain.broadcast("t", bytes(100_000))
+            await asyncio.sleep(0)
+
+    world.start("a", "b")
+    member = world.subscribe("b", queue="q")
+    world.publish(0, topic="other")
+    world.links.bytes_per_s["b"] = 20e6
+    world.cluster.run_on("a", burst)
+    world.cluster.run_ms(3_000)
+    assert len(world.read(member)) == 450
+
+
+def test_publisher_reports_what_it_has_sent_to_a_member_that_only_it_has_lost(world):
+    world.start("a", "b", "c")
+    world.subscribe("b", queue="q")
+    survivor = world.subscribe("c", queue="q")
+    world.cluster.cut("a", "b")
+    world.publish(1, 2, then_ms=15_000)
+    assert world.read(survivor)[1:] == ["gap"]
+
+
+@pytest.mark.parametrize(("publisher", "other"), ["ab", "ba"])
+def test_message_between_a_reconnect_and_the_news_of_the_members_is_not_lost_silently(world, publisher, other):
+    def publish(event):
+        if isinstance(event, zc.NodeUp):
+            world.of[publisher].publish("t", zc.encode(1))
+
+    world.start("a", "b")
+    member = world.subscribe(other, queue="q")
+    world.publish(0, name=publisher, then_ms=30_000)
+    world.cluster.weather(latency_ms=(20, 20))
+    world.cluster.node(publisher).watch(publish)
+    world.cluster.reset("a", "b")
+    world.cluster.run_ms(3_000)
+    assert world.read(member) in ([0, 1], [0, "gap"])
+
+
+@pytest.mark.parametrize("options", [{"latest": True}, {"queue": "q"}], ids=["latest", "queue"])
+@pytest.mark.parametrize("blocked", ["a", "b"])
+def test_stop_beside_a_blocked_peer_is_short_and_hides_no_loss(world, options, blocked, caplog):
+    world.start("a", "b")
+    backlog = world.subscribe("b", **options)
+    world.publish(0)
+    world.publish(*[bytes(500_000)] * 20, "last", then_ms=0)
+    world.cluster.block(blocked)
+    began_s = world.cluster.loop.time()
+    world.cluster.stop("a" if blocked == "b" else "b")
+    assert world.cluster.loop.time() - began_s < 9
+    world.cluster.resume(blocked)
+    world.cluster.run_ms(15_000)
+    if blocked == "b":
+        assert "may not have reached b@" in caplog.text
+        assert world.read(backlog)[-1] in ("last", "gap")
+    elif "queue" in options:
+        assert "no member is left" in caplog.text

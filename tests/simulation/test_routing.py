@@ -1,6 +1,7 @@
 """Routing by interest: who is sent what, and what a subscription promises."""
 
 import asyncio
+import enum
 import threading
 from collections import Counter
 from contextlib import AsyncExitStack
@@ -27,6 +28,11 @@ from zmqcluster.testing import Simulation
 
 routed = zc.PubSub("bus", routed=True)
 GAP = zc.Lagged("pubsub", "bus", "t", 0)
+
+
+@zc.message
+class Channel(enum.StrEnum):
+    VIDEO = "video"
 
 
 class RoutedBus(Bus):
@@ -360,3 +366,76 @@ def test_plain_subscribe_precedes_the_next_message_to_the_publisher(world, notic
     world.start("a", "b")
     world.start_publishing()
     assert world.cluster.run_on("b", subscribe) == 2
+
+
+def subscribe_plainly(world, topic):
+    """Return the list of what a new process on b gets."""
+
+    async def subscriber():
+        bus.subscribe(topic)
+        while True:
+            got.append(type(await zc.receive()))
+
+    got = []
+    world.cluster.spawn("b", subscriber)
+    return got
+
+
+def keep_publishing(world, topic, pause_s):
+    async def publisher():
+        while True:
+            bus.broadcast(topic, (0,))
+            await asyncio.sleep(pause_s)
+
+    world.cluster.spawn("a", publisher)
+
+
+def test_busy_topic_of_an_enum_is_no_gap_for_a_new_subscriber_of_another(world):
+    world.start("a", "b")
+    world.cluster.weather(latency_ms=(5, 5))
+    keep_publishing(world, Channel.VIDEO, 0.005)
+    world.cluster.run_ms(500)
+    quiet = subscribe_plainly(world, "quiet")
+    world.cluster.run_ms(100)
+    assert quiet == []
+
+
+@pytest.mark.parametrize("topic", ["video", Channel.VIDEO], ids=["text", "enum"])
+def test_changes_of_other_filters_cause_no_gap_while_a_link_is_behind(world, topic):
+    world.start("a", "b")
+    world.start_publishing()
+    video, quiet = subscribe_plainly(world, topic), subscribe_plainly(world, "quiet")
+    world.listen("b", "old")
+    world.cluster.at("b", lambda: zc.exit(world.listener, zc.Shutdown()))
+    world.links.bytes_per_s["b"] = 5e6
+    keep_publishing(world, "t", 0.1)
+    world.cluster.spawn("a", lambda: world.burst(topic, 400))
+    world.cluster.run_ms(5_000)
+    world.listen("b")
+    world.cluster.run_ms(10_000)
+    assert video == [tuple] * 400 and quiet == []
+    assert world.got["b"] and not world.lagged("b")
+
+
+def test_bystander_that_is_blocked_before_the_first_broadcast_fails_no_publisher(world, caplog):
+    world.start("a", "b")
+    world.listen("b", "other")
+    world.cluster.run_ms(50)
+    world.cluster.block("b")
+    for _ in range(500):
+        world.publish(padding=PADDING)
+    world.cluster.stop("a")
+    assert "may not have reached" not in caplog.text
+
+
+@pytest.mark.parametrize("changes_count", [0, 40])
+def test_subscriber_that_is_blocked_before_the_first_broadcast_is_a_receiver(world, changes_count, notices, caplog):
+    world.start("a", "b")
+    for topic in [*map(str, range(changes_count)), "t"]:
+        world.listen("b", topic)
+    world.cluster.run_ms(50)
+    world.cluster.block("b")
+    world.publish()
+    world.cluster.stop("a")
+    assert "may not have reached b@" in caplog.text
+    assert notices["Preview", "a"] <= own_interest.PREVIEWS_MAX + 1

@@ -179,3 +179,13 @@ async def test_a_cancelled_serve_leaves_nothing(node, turns):
     await serving
     assert await ask(services, 1, 2) == 2
     await services.close()
+
+
+def test_own_requests_do_not_prolong_the_stop_of_the_only_server(pool):
+    pool.serve("a")
+    for _ in range(3):
+        pool.keep_asking("a")
+    pool.cluster.run_ms(200)
+    began_s = pool.cluster.loop.time()
+    pool.cluster.stop("a")
+    assert pool.cluster.loop.time() - began_s < 1

@@ -65,6 +65,7 @@ class BusScope:
     def publish_retained(self, topic: str, payload: bytes, owner: Endpoint) -> None:
         self.retained.check_room(topic, payload)
         if not self.retained.is_used:
+            self.retained.is_used = True
             self._addressing.tell_all(Retaining(self._name))
         self.topics.broadcast(topic, Encoded(payload))
         self.retained.put(topic, Retained(payload, running_sender(), owner))
@@ -95,7 +96,7 @@ class BusScope:
         values = self.retained.matching(wanted.topic, is_pattern=wanted.is_pattern)
         link.send_held(lambda scope, topic: scope == self._name and topic in values)  # they are not newer
         for topic, value in values.items():
-            self._addressing.send(link, self._name, wanted.subscription, topic, value.payload, value.sender)
+            self._addressing.send_retained(link, self._name, wanted.subscription, topic, value.payload, value.sender)
 
     def on_member_lost(self, queue: str) -> None:
         for receiver in self.receivers.values():
@@ -159,8 +160,9 @@ class Endpoint:
             await asyncio.wait([self._drains[backlog]])
 
     def leave_queues(self, limit_s: float) -> list[asyncio.Task[None]]:
-        for backlog in [each for each in self._receivers if each.queue is not None]:
-            self._end(backlog, limit_s)
+        for backlog, receiver in self._receivers.items():
+            if isinstance(receiver, QueueReceiver):
+                self._leave_queue(backlog, receiver, limit_s)
         return list(self._drains.values())
 
     async def close(self) -> None:
@@ -172,19 +174,26 @@ class Endpoint:
             await asyncio.shield(drained)
         self._scope.remove(self)
 
-    def _end(self, backlog: Backlog, limit_s: float = inf) -> None:
-        receiver = self._receivers.pop(backlog, None)
+    def _end(self, backlog: Backlog) -> None:
+        receiver = self._receivers.get(backlog)
         if isinstance(receiver, QueueReceiver):
+            self._leave_queue(backlog, receiver, inf)
+            receiver.on_block_ended()
+        elif receiver is not None:
+            backlog.close()
+            self._remove(backlog, receiver)
+
+    def _leave_queue(self, backlog: Backlog, receiver: QueueReceiver, limit_s: float) -> None:
+        if backlog not in self._drains:
             receiver.stop_reading()
             scheduler = current_scheduler()
             drain = scheduler.loop.create_task(receiver.drain(limit_s), context=scheduler.context.copy())
             drain.add_done_callback(lambda _: self._remove(backlog, receiver), context=scheduler.context.copy())
             self._drains[backlog] = drain
-        elif receiver is not None:
-            backlog.close()
-            self._remove(backlog, receiver)
 
     def _remove(self, backlog: Backlog, receiver: TopicReceiver | QueueReceiver) -> None:
         self._drains.pop(backlog, None)
+        backlog.observe(None)
+        del self._receivers[backlog]
         del self._scope.receivers[receiver.number]
         receiver.detach()

@@ -17,7 +17,7 @@ class Message(Generic[T]):
     Attributes:
         topic: the topic to which it was published, without wildcards.
         value: this subscription's own copy of the value.
-        publisher: the name of the publisher's node.
+        publisher: the name of the publisher's node, or of a member of the queue that has passed it on when it left.
         retained: it was published earlier with ``retain=True``, and is the topic's current value.
     """
 

@@ -3,6 +3,7 @@
     joins ──> all peers know it ──> reads ──> leaving ──> what was on its way has arrived ──> left
                                                  └──────── hands over what is unread ─────────┘
 
+A node that stops also waits for the readers: a message is handled when its reader asks for the next, or ends its block.
 Invariant: a message is read by one member, or a member gets ``Lagged``, or the log says that no member was left.
 """
 
@@ -29,7 +30,7 @@ __all__ = ["QueueReceiver"]
 
 log = logging.getLogger("zmqcluster.bus")
 
-DRAIN_S_MAX = 5.0  # for a blocked publisher, and again for a full link to the other members
+DRAIN_S_MAX = 5.0  # for a blocked publisher, and again for a busy reader or a full link to the other members
 
 
 class QueueReceiver(Receiver):
@@ -132,10 +133,15 @@ class QueueReceiver(Receiver):
         self._addressing.announce(replace(self._notice, state=LEAVING))
         read = self.backlog
         self.backlog = Backlog(read.scope, read.topic, is_pattern=read.is_pattern, queue=self.queue)
+        self.backlog.lock = read.lock  # a reader may still finish its message
         with read.lock:
-            read.observe(None)
             self._unread.extend(read.take_all())
             read.close()
+
+    def on_block_ended(self) -> None:
+        with self.backlog.lock:
+            while self._in_hand:
+                self.on_reader_ready()
 
     async def drain(self, limit_s: float) -> None:
         """After ``stop_reading``: give the other members all that was assigned to this one, and leave."""
@@ -147,11 +153,13 @@ class QueueReceiver(Receiver):
                 await barrier.wait(min(step_s, CONFIRMATION_S_MAX))
                 if self._has_late_publisher(marks):
                     await barrier.wait(max(0.0, step_s - CONFIRMATION_S_MAX))
-            await wait_until(self._hand_over, step_s)
+            await wait_until(lambda: self._hand_over() and not self._in_hand, step_s)
         finally:
-            if not self._hand_over():
+            if not self._hand_over() or self._in_hand:
                 self._tell_of_gap()
-            self._handled.update(self._in_hand)
+            if self._in_hand:
+                log.warning("the node stops while a member of the queue %r may still handle a message", self.queue)
+            self.on_block_ended()
             self._tell_publishers()  # a publisher reports what is still outstanding after the next notice
             self._addressing.announce(replace(self._notice, state=LEFT))
             lost_count = self._lost_count + len(self._unread)

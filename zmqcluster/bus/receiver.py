@@ -43,7 +43,6 @@ class Receiver:
         self._topics.add_sink(self)
 
     def detach(self) -> None:
-        self.backlog.observe(None)
         del self._budget.receivers[self]
         self._topics.remove_sink(self)
 

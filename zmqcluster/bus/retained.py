@@ -2,7 +2,8 @@
 
     subscriber   in effect ──RetainedWanted, Mark──> publisher ──its values, for that subscription; MarkReached──>
 
-A subscription asks when it begins, when a publisher that retains has connected, and when its reader has met a gap.
+A subscription asks when it begins, when a publisher that retains first connects, and when its reader has met a gap.
+Those of one node take turns, because all answers together might not fit into the link.
 Until the mark is reached, it remembers the topics that arrive from that publisher, and ignores their retained values.
 Invariant: a retained value never follows the same broadcast or a newer one, unless a gap lies between them.
 Source: the latched topics of ROS, which also end with their publisher.
@@ -13,12 +14,14 @@ from __future__ import annotations
 from functools import partial
 from math import inf
 from typing import NamedTuple
+from weakref import WeakKeyDictionary, WeakSet
 
 from zmqcluster.bus.backlog import Backlog, Delivery
 from zmqcluster.bus.receiver import Receiver
 from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.errors import UsageError
 from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.protocol.ledger import Account
 from zmqcluster.runtime.broadcasts.protocol.notices import RetainedWanted
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
 
@@ -55,7 +58,6 @@ class RetainedValues:
 
     def put(self, topic: str, value: Retained) -> None:
         self.remove(topic)
-        self.is_used = True
         self._values[topic] = value
         self._size_bytes += len(value.payload)
 
@@ -83,14 +85,21 @@ class TopicReceiver(Receiver):
         self._own = own
         self._is_in_effect = False
         self._asked_s = -inf
-        # These two are guarded by the lock of the backlog.
+        # These are guarded by the lock of the backlog.
         self._arrived: dict[str, set[str]] = {}  # by publisher whose answer is awaited, the topics since the question
+        self._answered: WeakSet[Account] = WeakSet()  # since the last gap
+        self._interrupted: WeakKeyDictionary[Account, set[str]] = WeakKeyDictionary()  # ``_arrived`` of lost sessions
         self._is_asking_again = False
 
     async def begin(self) -> None:
         await self._topics.take_effect(self.filter)
         self._is_in_effect = True
         self._ask_all()
+
+    def detach(self) -> None:
+        super().detach()
+        for link in self._addressing.links.values():
+            link.questions.pop(self.number, None)
 
     def put(self, delivery: Delivery) -> None:
         if not self._is_in_effect:
@@ -115,14 +124,23 @@ class TopicReceiver(Receiver):
         if not self._is_in_effect:
             return
         with self.backlog.lock:
-            arrived = self._arrived.setdefault(link.node, set())
-        link.notify(RetainedWanted(self._topics.scope, self.number, self.backlog.topic, self.backlog.is_pattern))
-        link.mark(partial(self._on_answered, link.node, arrived), behind_queues=True)
+            if link.account in self._answered:
+                return
+            arrived = self._arrived.setdefault(link.node, self._interrupted.pop(link.account, set()))
+            if self._is_asking_again:
+                return
+        wanted = RetainedWanted(self._topics.scope, self.number, self.backlog.topic, self.backlog.is_pattern)
+        link.ask(wanted, partial(self._on_answered, link, arrived))
 
-    def _on_answered(self, publisher: str, arrived: set[str]) -> None:
+    def _on_answered(self, link: Link, arrived: set[str]) -> None:
         with self.backlog.lock:
-            if self._arrived.get(publisher) is arrived:  # else it has been asked again
-                del self._arrived[publisher]
+            if self._arrived.get(link.node) is not arrived:  # it has been asked again
+                return
+            del self._arrived[link.node]
+            if self._addressing.links.get(link.node) is link:
+                self._answered.add(link.account)
+            else:
+                self._interrupted[link.account] = arrived
 
     def _ask_all(self) -> None:
         here = self._scheduler.node
@@ -154,6 +172,8 @@ class TopicReceiver(Receiver):
 
     def on_gap_read(self) -> None:
         """Forget what has arrived. What waits behind the gap is noted when it is read, or at the next question."""
+        self._answered.clear()
+        self._interrupted.clear()
         publishers = [link.node for link in self._retaining_links()]
         if self._own.is_used:
             publishers.append(self._scheduler.node)

@@ -22,7 +22,7 @@ from contextlib import suppress
 from functools import partial
 
 from zmqcluster.cluster.groups.protocol.memberships import Memberships
-from zmqcluster.core import Call, current_scheduler, work_at
+from zmqcluster.core import Call, current_scheduler, deferred_calls, work_at
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ClusterError, NotInProcess
 from zmqcluster.ids import Pid
@@ -156,7 +156,8 @@ class MemberDrain:
             await self._scheduler.call(pid, (), None, "$get_statistics")  # waits behind its mailbox
         except ClusterError:  # it has exited, or its mailbox is full
             await wait_until(partial(self._is_idle, pid), None)
-        await wait_until(lambda: not work_at(pid)[1], None)  # its deferred replies
+        owed = deferred_calls(pid)
+        await wait_until(lambda: owed.isdisjoint(deferred_calls(pid)), None)
 
     async def _finish_process(self, pid: Pid) -> None:
         """A plain process answers no system call, and may never receive again: wait while its mailbox shrinks."""

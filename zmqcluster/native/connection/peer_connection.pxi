@@ -503,6 +503,10 @@ cdef class PeerConnection:
         """Send a head and a payload that are encoded already. Nobody is paused for it."""
         send_broadcast(self, sender, content, len(content))
 
+    def pause_if_ahead(self):
+        """Pause the running process, if too many of its broadcasts wait."""
+        pause_if_ahead(self, running_id())
+
     def send_pending(self, uint64_t kept_number):
         """In ``on_opening``: send the envelopes that were written before the kept broadcast with this number."""
         send_pending(self, kept_number)

@@ -202,6 +202,19 @@ def work_at(Pid pid not None):
     return process.phase != SERVING, deferred_count, process.mailbox.used
 
 
+def deferred_calls(Pid pid not None):
+    """The calls whose replies a local server has deferred."""
+    cdef Process process = require_scheduler("deferred_calls()").find_pid(pid)
+    calls = set()
+    if process is None:
+        return calls
+    cdef Call call = process.open_calls
+    while call is not None:
+        calls.add(call)
+        call = call.next_open
+    return calls
+
+
 def count_unretried(Pid pid not None):
     """The messages in the mailbox of a server of this node, up to the last cast that nobody would send again."""
     cdef Process process = require_scheduler("count_unretried()").find_pid(pid)

@@ -10,21 +10,26 @@ member would get everything.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from itertools import count
+from math import inf
 from typing import Protocol
 
 from zmqcluster.core import Scheduler, running_sender
 from zmqcluster.errors import LinkBusy
 from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.protocol.ledger import uptime_to_report_s
 from zmqcluster.runtime.broadcasts.protocol.notices import LEFT, Handled, QueueMember, RetainedWanted, Retaining
 from zmqcluster.runtime.broadcasts.protocol.queue_table import Member, QueueTable
 from zmqcluster.runtime.broadcasts.publishing import Publishing
 from zmqcluster.runtime.overload import report_overload
 
 __all__ = ["ADDRESSING", "GAP", "Addressee", "Addressing", "addressing_of"]
+
+log = logging.getLogger("zmqcluster.bus")
 
 ADDRESSING: NodeKey[Addressing] = NodeKey("runtime.addressing")
 GAP = b""  # in place of a payload: the subscription has missed something
@@ -84,11 +89,20 @@ class Addressing:
                 link.notify(notice)
 
     def greet(self, link: Link) -> None:
-        for member in self.table.members_on(self._scheduler.node):
-            link.notify(replace(member.notice, age_ms=int((link.up_s - member.since_s) * 1000) + 1))
+        self.tell_ages(link, link.up_s)
         for scope, addressee in self.addressees.items():
             if addressee.is_retaining:
                 link.notify(Retaining(scope))
+
+    def tell_ages(self, link: Link, now_s: float) -> None:
+        """Name the members that are older than the session.
+
+        The peer counts their ages back from its own start of the session, which may be later. So its greeting gets
+        them again.
+        """
+        for member in self.table.members_on(self._scheduler.node):
+            if member.since_s <= link.up_s:
+                link.notify(replace(member.notice, age_ms=int((now_s - member.since_s) * 1000) + 1))
 
     def tell_handled(self, publisher: str, subscription: int, handled_count: int) -> None:
         if publisher == self._scheduler.node:
@@ -115,28 +129,49 @@ class Addressing:
         assert self._publishing is not None
         self._publishing.on_links_changed()
         if notice.state == LEFT and self.table.is_owed_work(link.node, notice.subscription):
-            self.tell_queue_of_gap(notice.scope, notice.queue)  # this node was blocked, and has assigned it too late
+            self._report_lost_work(link.node, notice)  # this node was blocked, and has assigned it too late
         if notice.age_ms is None:
             self.table.on_notice(link.node, notice)
             return
+        is_first = not self.table.members_of(notice.scope, notice.queue)
         self.table.on_notice(link.node, notice, link.up_s - notice.age_ms / 1000)
+        if is_first and self._has_skipped(link, notice.scope, notice.age_ms / 1000):
+            self.tell_queue_of_gap(notice.scope, notice.queue)
         if self._publishing.ledger.first.has_any(notice.scope) and not self.has_unassigned:
             self.has_unassigned = True
             self._poll_later(round(JOINING_S_MAX / POLL_S))
+
+    def _has_skipped(self, link: Link, scope: str, age_s: float) -> bool:
+        """Return whether this node has broadcast since the session began, unaware of a member that was owed that."""
+        assert self._publishing is not None
+        ledger = self._publishing.ledger
+        if ledger.first.is_complete(scope) or ledger.latest_s.get(scope, -inf) < link.up_s:
+            return False
+        return link.account.lost_s > -inf or age_s >= uptime_to_report_s(link.up_s - ledger.started_s, 0.0)
 
     def on_addressed(self, publisher: str, scope: str, address: int, topic: str, payload: bytes) -> None:
         if scope in self.addressees:
             self.addressees[scope].on_addressed(publisher, address, topic, payload)
 
-    def on_down(self, node: str) -> None:
+    def on_down(self, node: str, *, is_leaving: bool) -> None:
         """A member that leaves gracefully says so before its session ends. Any other may have had unread messages."""
-        for scope, queue in sorted({(each.notice.scope, each.notice.queue) for each in self.table.remove_node(node)}):
+        members = self.table.remove_node(node)
+        for member in members:
+            if member.outstanding_count > 0 and not is_leaving:  # the other members may not have lost that node
+                self._report_lost_work(node, member.notice)
+        for scope, queue in sorted({(each.notice.scope, each.notice.queue) for each in members}):
             if scope in self.addressees:
                 self.addressees[scope].on_member_lost(queue)
 
+    def _report_lost_work(self, node: str, member: QueueMember) -> None:
+        if self.table.members_of(member.scope, member.queue):
+            self.tell_queue_of_gap(member.scope, member.queue)
+        else:
+            log.warning("messages of the queue %r may be lost with %s, and no member is left", member.queue, node)
+
     # --- sending
 
-    def send(self, link: Link, scope: str, address: int, topic: str, payload: bytes, sender: int) -> bool:
+    def _send(self, link: Link, scope: str, address: int, topic: str, payload: bytes, sender: int) -> bool:
         """Return whether it was sent. Otherwise the link is full, and reports a gap."""
         assert self._publishing is not None
         is_sent = link.send_addressed(scope, address, topic, payload, sender)
@@ -145,6 +180,11 @@ class Addressing:
         self._publishing.review_if_behind(link)
         return is_sent
 
+    def send_retained(self, link: Link, scope: str, address: int, topic: str, payload: bytes, sender: int) -> None:
+        assert self._publishing is not None
+        link.send_retained(scope, address, topic, payload, sender)
+        self._publishing.review_if_behind(link)
+
     def check_room(self, members: Sequence[Member]) -> None:
         """Raise LinkBusy if the links to all of these members are full, and one of them is making progress."""
         if self._with_room(members, running_sender()):
@@ -152,6 +192,8 @@ class Addressing:
         for member in members:
             connection = self.links[member.node].connection
             if connection.paces_publishers:
+                self.links[member.node].on_refused()
+                report_overload(self._scheduler, "send_refused", member.node)
                 raise LinkBusy(member.node, f"{connection.broadcast_bytes} bytes of broadcasts wait")
 
     def _with_room(self, members: Sequence[Member], sender: int) -> Sequence[Member]:
@@ -166,7 +208,9 @@ class Addressing:
         address = notice.subscription
         is_sent = True
         if member.node in self.links:
-            is_sent = self.send(self.links[member.node], notice.scope, address, topic, payload, sender)
+            link = self.links[member.node]
+            is_sent = self._send(link, notice.scope, address, topic, payload, sender)
+            link.connection.pause_if_ahead()
         else:
             self.on_addressed(member.node, notice.scope, address, topic, payload)
         if not is_sent or payload == GAP:

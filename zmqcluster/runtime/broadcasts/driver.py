@@ -34,6 +34,7 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
     Listening,
     Mark,
     MarkReached,
+    Preview,
     Total,
     is_well_formed,
 )
@@ -103,6 +104,7 @@ class BroadcastDriver:
         link = self._links.get(node)
         topic = str.__str__(key)
         if link is not None and (link.interest.wants(scope, topic) or link.interest.wants_latest(scope, topic)):
+            link.interest.on_sending(scope, topic)
             link.send_held(lambda *held: held == (scope, topic))
             route.set_links((link,), must_encode=True)
         elif link is not None:
@@ -150,6 +152,7 @@ class BroadcastDriver:
         if peer.greets:
             link.notify(self._greeting_for(peer))
             self.addressing.greet(link)
+            self.interest.send_updates()
         self.interest.warn_if_unrouted(link)
         self._perform(effects)
         self.publishing.review_if_behind(link)
@@ -166,7 +169,7 @@ class BroadcastDriver:
 
     def on_down(self, node: str, reason: str) -> None:
         link = self.publishing.remove_link(node)
-        self.addressing.on_down(node)
+        self.addressing.on_down(node, is_leaving=self._connections.is_leaving)
         link.on_down()
         self.stopping.on_down(link, reason)
         if reason == nodedown_reasons.LEFT:
@@ -204,6 +207,8 @@ class BroadcastDriver:
                 link.on_discarding(now_s)
             case Interest():
                 self.interest.on_interest(link, notice)
+            case Preview():
+                link.interest.on_preview(notice, has_published=notice.scope in self._ledger.latest_s)
             case Confirmed():
                 self.interest.on_confirmed(link, notice)
             case Dropped():
@@ -215,6 +220,7 @@ class BroadcastDriver:
                 self._perform(self._ledger.on_greeting(node, notice, now_s))
                 self.publishing.review_if_behind(link)
                 self.interest.on_greeting(link, notice)
+                self.addressing.tell_ages(link, now_s)
                 self.stopping.expect(notice.clients, now_s + 2 * self._timing.catch_up_ms / 1000)
             case Departed():
                 self._perform(self._ledger.on_departed(notice, now_s))

@@ -72,7 +72,7 @@ class InterestDriver:
         can_be_published = encodable(wanted[0]) == wanted[0]
         if can_be_published and self._own.want(scope, wanted, now_s):
             self._ledger.on_widened(scope, now_s)
-            self._send_updates()  # at once, so that it precedes a message that asks a publisher to broadcast
+            self.send_updates()  # at once, so that it precedes a message that asks a publisher to broadcast
 
     def release(self, scope: str, wanted: Filter) -> None:
         self._own.release(scope, wanted, self._now_s())
@@ -114,7 +114,7 @@ class InterestDriver:
             self._is_flush_due = True
             self._scheduler.loop.call_soon(self._flush, context=self._scheduler.context.copy())
 
-    def _send_updates(self) -> None:
+    def send_updates(self) -> None:
         for node, notice in self._own.flush(self._now_s()):
             link = self._publishing.links.get(node)
             if link is not None:  # an earlier notice may have found the connection broken
@@ -122,7 +122,7 @@ class InterestDriver:
 
     def _flush(self) -> None:
         self._is_flush_due = False
-        self._send_updates()
+        self.send_updates()
         for scope, waiters in self._waiters.items():
             in_effect = self._own.number_in_effect(scope)
             for waiter, number in waiters.items():
@@ -182,7 +182,8 @@ class InterestDriver:
         now_s = self._now_s()
         before = link.interest.extent_of(scope)
         link.interest.on_interest(interest, now_s)
-        link.send_held(link.interest.wants)  # no newer broadcast may pass them
+        link.send_held(link.interest.is_not_conflated)  # none may stay behind a newer broadcast, sent or skipped
+        self._publishing.review_if_behind(link)
         widened: Iterable[Filter | None] = ()
         if before != EVERYTHING:
             widened = (None,) if interest.extent == EVERYTHING else interest.added

@@ -9,8 +9,9 @@ Invariant: ``totals`` counts each broadcast that was meant for this incarnation 
 from __future__ import annotations
 
 import itertools
-from collections import Counter
+from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterable
+from functools import partial
 from math import inf
 
 from zmqcluster.constants import BUFFER_BYTES_MAX, MESSAGE_BYTES_MAX
@@ -19,7 +20,15 @@ from zmqcluster.protocol.replication.keys import Key
 from zmqcluster.runtime.broadcasts.protocol.conflation import Conflation, Held
 from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import KeptBroadcast
 from zmqcluster.runtime.broadcasts.protocol.ledger import Account
-from zmqcluster.runtime.broadcasts.protocol.notices import ALL_TOPICS, Dropped, Filter, Mark, MarkReached, Notice
+from zmqcluster.runtime.broadcasts.protocol.notices import (
+    ALL_TOPICS,
+    Dropped,
+    Filter,
+    Mark,
+    MarkReached,
+    Notice,
+    RetainedWanted,
+)
 from zmqcluster.runtime.broadcasts.protocol.pacing import Sample
 from zmqcluster.runtime.broadcasts.protocol.peer_interest import Filters, PeerInterest
 
@@ -53,9 +62,12 @@ class Link(BroadcastLink):
         self.retaining_scopes: set[str] = set()  # in which the node has retained values
         self.conflation = Conflation()
         self.is_overdue = False  # it has not reached a mark in time, and is not waited for until it does
+        self.questions: OrderedDict[int, tuple[RetainedWanted, Callable[[], None]]] = OrderedDict()  # by subscription
+        self._is_asking = False
         self._marks: dict[int, Callable[[], None]] = {}
         self._reached_parts: Counter[int] = Counter()
         self._mark_numbers = itertools.count(1)
+        self._has_refused = False  # since the last review
         self._heard_s = -inf
         self._discarded_s = -inf
         self._unwanted = Filters()  # withdrawn while the link was behind, so their broadcasts may still wait
@@ -68,9 +80,19 @@ class Link(BroadcastLink):
     def on_discarding(self, now_s: float) -> None:
         self._discarded_s = now_s
 
+    def on_refused(self) -> None:
+        """A publisher waits for a queue's member on the node. That delays its other receivers as a pause does."""
+        self._has_refused = True
+
     def is_bystander(self, now_s: float) -> bool:
         """Return whether the node is behind with broadcasts that it only discards."""
-        return self.is_behind and now_s < self._discarded_s + BYSTANDER_S
+        return self.is_behind and (self.wants_none_of_it or now_s < self._discarded_s + BYSTANDER_S)
+
+    @property
+    def wants_none_of_it(self) -> bool:
+        """Whether all broadcasts to the node were sent only because it has not yet listed its filters."""
+        previews = self.interest.previews
+        return bool(previews) and all(scope in previews for scope, count in self.totals.items() if count > 0)
 
     def on_narrowed(self, removed: Iterable[Filter], now_s: float) -> None:
         if self.is_behind:
@@ -104,10 +126,12 @@ class Link(BroadcastLink):
         """Return the state for a review."""
         connection = self.connection
         in_flight_bytes = connection.sent_bytes - connection.acked_bytes
+        has_delayed = connection.has_paused_publishers or self._has_refused
+        self._has_refused = False
         return Sample(
             connection.acked_bytes,
             is_behind=self.is_behind,
-            has_paused_publishers=connection.has_paused_publishers,
+            has_paused_publishers=has_delayed,
             is_receiver=self.is_receiver(recent_s),
             is_idle=not self.is_behind and in_flight_bytes < connection.window_bytes // 2,
         )
@@ -182,8 +206,35 @@ class Link(BroadcastLink):
 
     def send_addressed(self, scope: str, address: int, topic: str, payload: bytes, publisher: int) -> bool:
         """Send a broadcast to one subscription. Return False if it was dropped."""
+        self.interest.previews.pop(scope, None)
         self.totals[scope] += 1
         return self._send_counted(encode((scope, topic, None, address)) + payload, publisher, scope, None)
+
+    def ask(self, wanted: RetainedWanted, on_answered: Callable[[], None]) -> None:
+        """Ask for retained values after the earlier questions. The end of the session also calls ``on_answered``."""
+        self.questions[wanted.subscription] = (wanted, on_answered)
+        self._ask_next()
+
+    def _ask_next(self) -> None:
+        if self.questions and not self._is_asking:
+            self._is_asking = True
+            wanted, on_answered = self.questions.popitem(last=False)[1]
+            self.notify(wanted)
+            self.mark(partial(self._on_answered, on_answered), behind_queues=True)
+
+    def _on_answered(self, on_answered: Callable[[], None]) -> None:
+        self._is_asking = False
+        on_answered()
+        self._ask_next()
+
+    def send_retained(self, scope: str, address: int, topic: str, payload: bytes, publisher: int) -> None:
+        """An answer may exceed the bound of its publisher, which a burst keeps filled: there is one at a time."""
+        if self._is_full_for_all():
+            self.send_addressed(scope, address, topic, payload, publisher)
+            return
+        self.totals[scope] += 1
+        self.connection.send_broadcast(encode((scope, topic, None, address)) + payload, publisher)
+        self.last_count = self.connection.sent_count
 
     def send_latest(self, broadcast: Held) -> None:
         """Send a broadcast when the node is ready for it, unless a newer one of its topic comes first."""
@@ -246,6 +297,9 @@ class Link(BroadcastLink):
     def on_down(self) -> None:
         self.connection.broadcast_source = None
         self.conflation = Conflation()
+        while self.questions:
+            _, on_answered = self.questions.popitem()[1]
+            on_answered()
         while self._marks:
             _, on_reached = self._marks.popitem()
             on_reached()

@@ -89,8 +89,10 @@ class Stopping:
             del self._lost[next(iter(self._lost))]
 
     def _is_bystander(self, link: Link) -> bool:
-        """Return whether a node is a tool, or runs none of the scopes in which this node may publish."""
-        return link.is_hidden or not any(map(link.interest.may_run, (*self._ledger.latest_s, *self._running_scopes)))
+        """Return whether a node is a tool, wants nothing that was sent, or runs none of this node's scopes."""
+        if link.is_hidden or (link.wants_none_of_it and link.is_unconfirmed):
+            return True
+        return not any(map(link.interest.may_run, (*self._ledger.latest_s, *self._running_scopes)))
 
     # --- waiting
 

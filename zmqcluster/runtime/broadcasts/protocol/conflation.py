@@ -16,6 +16,7 @@ from typing import NamedTuple
 __all__ = ["Conflation", "Held"]
 
 WINDOW_BYTES = 64 * 1024
+BATCH_BYTES = 256 * 1024  # of held ones after a mark. Their topics differ, so none makes another stale
 HELD_BYTES_MAX = 64 * 1024 * 1024
 ENTRY_BYTES = 300  # the memory of a held broadcast, without its payload
 
@@ -60,8 +61,10 @@ class Conflation:
 
     def take_due(self) -> list[Held]:
         """Return the broadcasts that the window has room for."""
+        if self.is_window_full:
+            return []
         due = []
-        while self._held and not self.is_window_full:
+        while self._held and self.unmarked_bytes < BATCH_BYTES:
             _, broadcast = self._held.popitem(last=False)
             self._held_bytes -= broadcast.size_bytes
             self.unmarked_bytes += broadcast.size_bytes

@@ -36,7 +36,10 @@ from zmqcluster.protocol.replication.keys import Key
 from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import FirstBroadcasts, KeptBroadcast
 from zmqcluster.runtime.broadcasts.protocol.notices import FIRST_USE, Departed, Dropped, Greeting, Notice, Total
 
-__all__ = ["RETURN_S", "STARTING_S", "Account", "Effect", "EndOfKept", "Ledger", "Peer", "Report", "SendKept", "Tell"]
+__all__ = [
+    "RETURN_S", "STARTING_S", "Account", "Effect", "EndOfKept", "Ledger", "Peer", "Report", "SendKept", "Tell",
+    "uptime_to_report_s",
+]
 
 STARTING_S = 10.0
 RETURN_S = 10.0  # for a lost node to return and say what was missed. After that, anything may have been
@@ -99,7 +102,7 @@ Effect = Tell | SendKept | EndOfKept | Report
 # --- records
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, weakref_slot=True)
 class Account:
     """What this node and one peer have sent each other. The core counts each broadcast in ``sent`` or ``received``."""
 

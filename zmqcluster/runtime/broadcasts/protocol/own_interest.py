@@ -10,6 +10,9 @@ A node narrows its interest freely, and waits when it widens it. The start of a 
 with a number. It is in effect once all peers have confirmed that number. A confirmation also says when the peer last
 skipped something that the wish asks for. If that was after the wish, its subscribers have missed a broadcast.
 
+A peer that does not publish yet gets a *preview* of the filters, while they are few and seldom change. It routes
+nothing by that. But if this node is blocked at its first broadcasts, it knows whether they have a receiver here.
+
 Invariant: a peer has only a few unconfirmed updates of a scope. Later changes are merged while they wait, so a blocked
 peer costs no more memory than the filters themselves.
 """
@@ -23,7 +26,15 @@ from itertools import islice
 from math import inf
 from typing import NamedTuple
 
-from zmqcluster.runtime.broadcasts.protocol.notices import EVERYTHING, LISTED, NOTHING, Confirmed, Filter, Interest
+from zmqcluster.runtime.broadcasts.protocol.notices import (
+    EVERYTHING,
+    LISTED,
+    NOTHING,
+    Confirmed,
+    Filter,
+    Interest,
+    Preview,
+)
 
 __all__ = ["Missed", "OwnInterest"]
 
@@ -33,6 +44,8 @@ FILTER_BYTES = 100  # the memory of a filter, without its text
 FILTER_LENGTH_MAX = 4_000  # a longer one exceeds the bound by itself
 NOTICE_BYTES_MAX = 24_000  # by the measure of ``filter_bytes``: in UTF-8 that is never sent in parts
 UNCONFIRMED_MAX = 16
+PREVIEWS_MAX = 16  # of one scope in one session
+PREVIEW_BYTES_MAX = 8_000
 GREETED_SCOPES_MAX = 256  # with more, a greeting names none, so the peer sends the broadcasts of all scopes
 
 
@@ -71,6 +84,8 @@ class Told:
     confirmed: float  # the number of the last wish that is in effect there; infinite while it sends everything
     changed: dict[Filter, None] = field(default_factory=dict)  # since the last update, if the extent is LISTED
     unconfirmed: deque[Unconfirmed] = field(default_factory=deque)
+    preview: tuple[Filter, ...] | None = None
+    previews_count: int = 0
 
 
 @dataclass(slots=True)
@@ -180,6 +195,7 @@ class OwnInterest:
         peer = self._peers[node] = PeerRecord(is_hidden, NOTHING if are_named else EVERYTHING)
         for scope in self._scopes.values():
             scope.told[node] = _told(EVERYTHING if scope.is_running else peer.default_extent)
+        self._changed_scopes.update({name: None for name in running if self._scopes[name].is_routed})
         return running if are_named else None
 
     def on_publishes(self, node: str, name: str) -> None:
@@ -198,9 +214,9 @@ class OwnInterest:
 
     # --- updates
 
-    def flush(self, now_s: float) -> list[tuple[str, Interest]]:
+    def flush(self, now_s: float) -> list[tuple[str, Interest | Preview]]:
         """Return the notices to send now, each with its peer."""
-        notices = []
+        notices: list[tuple[str, Interest | Preview]] = []
         for name in self._changed_scopes:
             scope = self._scopes[name]
             for node, told in scope.told.items():
@@ -209,6 +225,8 @@ class OwnInterest:
                     update = self._update(name, told, extent, now_s)
                     told.unconfirmed += update
                     notices += [(node, each.notice) for each in update]
+                if told.extent == EVERYTHING and _update_preview(scope, told):
+                    notices.append((node, Preview(name, told.preview)))
             if not scope.is_running and not any(told.unconfirmed for told in scope.told.values()):
                 del self._scopes[name]
         self._changed_scopes.clear()
@@ -299,6 +317,19 @@ def _may_update(told: Told, extent: str) -> bool:
     if not told.unconfirmed:
         return True
     return extent == told.extent and bool(told.changed) and len(told.unconfirmed) < UNCONFIRMED_MAX
+
+
+def _update_preview(scope: Scope, told: Told) -> bool:
+    """Return whether it has changed."""
+    preview = None
+    is_cheap = scope.size_bytes <= PREVIEW_BYTES_MAX and told.previews_count < PREVIEWS_MAX
+    if scope.is_routed and scope.is_running and is_cheap:
+        preview = tuple(scope.filters)
+    if preview == told.preview:
+        return False
+    told.preview = preview
+    told.previews_count += 1
+    return True
 
 
 def _told(extent: str) -> Told:

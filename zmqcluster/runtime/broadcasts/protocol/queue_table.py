@@ -50,6 +50,7 @@ class QueueTable:
             self._members.pop(key, None)
         elif key in self._members:
             self._members[key].notice = notice
+            self._members[key].since_s = min(since_s, self._members[key].since_s)
         else:
             self._members[key] = Member(node, notice, since_s, last_turn=-hash64(f"{self._seed} {key}"))
         self._cache.clear()
