@@ -230,6 +230,86 @@ class Service(Shared):
             await asyncio.sleep(0.2)
 
 
+class BusTopic(Shared):
+    """An AsyncBus on each node. Its subclasses have one option each."""
+
+    is_retained = False
+    padding = PADDING
+
+    async def produce(self, number):
+        if number == 0:
+            self.bus = zc.AsyncBus("bus")
+        await self.bus.publish(f"items.{number % KEPT_COUNT}", (number, self.padding), retain=self.is_retained)
+
+    async def observe(self):
+        await self.read()
+
+    async def read(self, kind=None, **options):
+        name = short(zc.node().name)
+        async with (
+            zc.AsyncBus("bus") as own,
+            own.subscribe("items.*", kind, on_lagged=lambda _: self.told.add(name), **options) as messages,
+        ):
+            async for message in messages:
+                self.see(message.value[0])
+
+    def has_last_values(self, node, count):
+        return all(number in self.seen[node] for number in range(count - KEPT_COUNT, count))
+
+
+class BusTyped(BusTopic):
+    async def observe(self):
+        await self.read(tuple[int, str])
+
+
+class BusBacklog(BusTopic):
+    async def observe(self):
+        await self.read(backlog_max=20)
+
+
+class BusLatest(BusTopic):
+    padding = PADDING[:20_000]  # with more, a flooded link skips some, as it may
+    waits_for_neighbours = False
+
+    async def observe(self):
+        await self.read(latest=True)
+
+    def is_complete(self, node, count):
+        return self.has_last_values(node, count) or node in self.told
+
+
+class BusRetained(BusTopic):
+    """A report of a loss is not enough: the current values must come again."""
+
+    is_retained = True
+
+    def is_complete(self, node, count):
+        return self.has_last_values(node, count) and super().is_complete(node, count)
+
+
+class BusQueue(BusTopic):
+    """Each node is the only member of a queue, so the publisher cannot avoid the neighbour."""
+
+    async def observe(self):
+        await self.read(queue=short(zc.node().name))
+
+
+class BusCombined(BusRetained):
+    """Retained values for a complete and a latest subscription and a shared queue, beside a plain PubSub."""
+
+    parts = (bus,)
+
+    async def observe(self):
+        zc.spawn_link(self.discard, {"latest": True})
+        zc.spawn_link(self.discard, {"queue": "all"})
+        await self.read()
+
+    async def discard(self, options):
+        async with zc.AsyncBus("bus") as own, own.subscribe("items.*", **options) as messages:
+            async for _ in messages:
+                pass
+
+
 class Replicated(Shared):
     """Entries come and go. A node that was behind must end up with those that are left."""
 
@@ -318,6 +398,13 @@ ROWS = [
     Group,
     QueueGroup,
     Service,
+    BusTopic,
+    BusTyped,
+    BusBacklog,
+    BusLatest,
+    BusRetained,
+    BusQueue,
+    BusCombined,
     Presence,
     Registry,
     StrongRegistry,

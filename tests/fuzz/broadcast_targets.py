@@ -19,7 +19,7 @@ from tests.support.memory_cluster import A, B, MemoryCluster, as_process
 from tests.support.scheduler_network import Recorder
 from zmqcluster.cluster.replica import PeerMessage
 from zmqcluster.core import current_scheduler, decode, encode
-from zmqcluster.runtime.broadcasts.protocol.notices import EVERYTHING, LISTED, NOTHING
+from zmqcluster.runtime.broadcasts.protocol.notices import EVERYTHING, JOINED, LEAVING, LEFT, LISTED, NOTHING
 from zmqcluster.runtime.broadcasts.source import Fanout
 from zmqcluster.runtime.remote.service import node_pid
 
@@ -47,6 +47,7 @@ ODD_VALUES: tuple[Any, ...] = (
 )
 FILTER_TEXTS = ("t", "*", ">", "t.*", "a.>", "", "..", ">.a", "a*", "*" + ".*" * 1_100, "x" * 5_000)
 TIMES_MS = (0, 1, 60_000, 2**53 - 1)
+NUMBERS = (1, 2, 3, 0, 99, 2**53 - 1)  # the first three are subscriptions of the Bus
 NODE_NAMES = ("c@127.0.0.1:7103", A, B, "c", "c@", "c@127.0.0.1:x")
 
 
@@ -63,7 +64,7 @@ class Crashes(logging.Handler):
 
 
 class Nodes:
-    """Two connected nodes with a PubSub and Groups. ``b`` is the peer that sends."""
+    """Two connected nodes with a PubSub, a Bus and Groups. ``b`` is the peer that sends."""
 
     def __init__(self) -> None:
         self.crashes = Crashes()
@@ -79,7 +80,17 @@ class Nodes:
         await BUS.start_link()
         await GROUPS.start_link()
         GROUPS.join("everywhere")
-        await zc.forever()
+        async with zc.AsyncBus(BUS.scope) as bus:
+            await bus.publish("a.retained", 1, retain=True)
+            for options in ({}, {"latest": True}, {"queue": "q"}):
+                zc.spawn_link(self._read, bus.subscribe("t", **options))
+            await zc.forever()
+
+    async def _read(self, subscription: Any) -> None:
+        with contextlib.suppress(zc.NoConnectionError):  # the node stops
+            async with subscription as messages:
+                async for _ in messages:
+                    pass
 
     def run_ms(self, ms: float = 3) -> None:
         """Let time pass. Raises if an error has reached the event loop, or a process has crashed."""
@@ -298,6 +309,40 @@ def _send_discarding(nodes: Nodes, choices: Choices) -> None:
     _send_notice(nodes, choices, "broadcast.discarding")
 
 
+def _send_preview(nodes: Nodes, choices: Choices) -> None:
+    scope = choices.of((ROUTED_NAME, BUS_NAME, GROUPS_NAME))
+    _send_notice(nodes, choices, "broadcast.preview", scope, choices.of((_several(choices, _filter), None)))
+
+
+def _send_mark(nodes: Nodes, choices: Choices) -> None:
+    _send_notice(nodes, choices, "broadcast.mark", choices.of(NUMBERS), choices.of((False, True)))
+
+
+def _send_count(nodes: Nodes, choices: Choices) -> None:
+    tag = choices.of(("broadcast.mark_reached", "broadcast.handled"))
+    _send_notice(nodes, choices, tag, choices.of(NUMBERS), choices.of(NUMBERS))
+
+
+def _send_member(nodes: Nodes, choices: Choices) -> None:
+    member = (_scope(choices), choices.of(NUMBERS), choices.of(("q", "r")), *_filter(choices)[:2])
+    state = choices.of((JOINED, LEAVING, LEFT))
+    _send_notice(nodes, choices, "broadcast.member", *member, state, choices.of((None, *TIMES_MS)))
+
+
+def _send_retaining(nodes: Nodes, choices: Choices) -> None:
+    _send_notice(nodes, choices, "broadcast.retaining", _scope(choices))
+
+
+def _send_retained_wanted(nodes: Nodes, choices: Choices) -> None:
+    fields = (_scope(choices), choices.of(NUMBERS), *_filter(choices)[:2])
+    _send_notice(nodes, choices, "broadcast.retained_wanted", *fields)
+
+
+def _send_addressed(nodes: Nodes, choices: Choices) -> None:
+    head = _seldom_odd(choices, _scope(choices), choices.of(FILTER_TEXTS), None, choices.of(NUMBERS))
+    _send(nodes, encode(head), choices.of((encode(1), b"", b"\xc1", b"\x92\1")))
+
+
 def _send_fanout(nodes: Nodes, choices: Choices) -> None:
     """Send a broadcast as a joining client of 0.4 does. A malformed key would be logged as an error of the loop."""
     key = (_scope(choices), choices.of([each for each in ODD_VALUES if type(each) is str]))
@@ -322,5 +367,6 @@ async def _call(parcel: PeerMessage) -> None:
 
 SENDERS = (
     *(_send_broadcast, _send_dropped, _send_total, _send_fanout, _send_profile, _send_first),
-    *(_send_greeting, _send_departed, _send_interest, _send_confirmed, _send_discarding),
+    *(_send_greeting, _send_departed, _send_interest, _send_confirmed, _send_discarding, _send_preview),
+    *(_send_mark, _send_count, _send_member, _send_retaining, _send_retained_wanted, _send_addressed),
 )

@@ -22,7 +22,7 @@ import asyncio
 import contextvars
 import random
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -192,10 +192,7 @@ class Campaign:
         cluster.weather(latency_ms=self.chance.choice(LATENCIES_MS))
         cluster.run_ms(2_000)
         self.check_start()
-        faults = [self.block, self.slow_down]
-        if self.chance.random() < 0.7:
-            faults += [self.cut, self.cut, self.reset, self.kill, self.kill_while_cut_off, self.restart]
-            faults += [self.restart_in_long_cut]
+        faults = self.choose_faults()
         for _ in range(FAULTS_COUNT):
             self.chance.choice(faults)(self.chance.choice(cluster.names))
             cluster.run_ms(self.chance.choice((0, 200, 2_000)))
@@ -213,7 +210,14 @@ class Campaign:
                 self.met_s.setdefault((node, connection.node, connection.incarnation), up_s)
         for subscriber in self.subscribers:
             self.check(subscriber, healthy_s)
-        self.check_traffic()
+        self.check_cluster()
+
+    def choose_faults(self) -> list[Callable[[str], None]]:
+        faults: list[Callable[[str], None]] = [self.block, self.slow_down]
+        if self.chance.random() < 0.7:
+            faults += [self.cut, self.cut, self.reset, self.kill, self.kill_while_cut_off, self.restart]
+            faults += [self.restart_in_long_cut]
+        return faults
 
     def is_drained(self) -> bool:
         nodes = [self.cluster.node(name) for name in self.cluster.names]
@@ -264,7 +268,8 @@ class Campaign:
 
     # --- checks
 
-    def check_traffic(self) -> None:
+    def check_cluster(self) -> None:
+        """Check the traffic."""
         cluster = self.cluster
         for topic in TOPICS:
             self.links.sent_bytes.clear()
@@ -324,14 +329,14 @@ class Campaign:
         return any(self.cluster.node(name) is node for name in self.cluster.running)
 
 
-def run_seed(seed: int, *, prints: bool = False) -> None:
+def run_seed(seed: int, *, prints: bool = False, kind: type[Campaign] = Campaign) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(link, "PUBLISHER_BYTES_MAX", PUBLISHER_BYTES_MAX)
         patch.setattr(link, "EXCUSED_BYTES_MAX", PUBLISHER_BYTES_MAX * (3 if seed % 2 else 1))
         patch.setattr(link, "GAP_KEYS_MAX", 1 if seed % 5 == 4 else link.GAP_KEYS_MAX)
         links = SlowLinks(patch)
         with Simulation(seed, NODES, clients=[CLIENT], timing=zc.Timing.lan()) as cluster:
-            campaign = Campaign(cluster, links, seed)
+            campaign = kind(cluster, links, seed)
             try:
                 campaign.run()
             finally:
