@@ -86,6 +86,7 @@ def figures() -> dict[str, list[float]]:
         "unread messages of one sub": [of("bus.backlog.BACKLOG_MAX"), of("bus.backlog.BACKLOG_BYTES_MAX") / MIB],
         "unread messages of all Buses": [of("bus.receiver.BUDGET_BYTES") / MIB],
         "retained values of": [of("bus.retained.RETAINED_MAX"), of("bus.retained.RETAINED_BYTES_MAX") / MIB],
+        "the message that a member": [of("bus.queue_member.DRAIN_S_MAX")],
         "latest values that": [of("runtime.broadcasts.protocol.conflation.HELD_BYTES_MAX") / MIB],
         "ended publishers": [of("runtime.broadcasts.protocol.ledger.DEPARTURES_MAX")],
         "waiting for a lost node": [of("runtime.connections.peer_connections.WAITING_BYTES_MAX") / KIB],
