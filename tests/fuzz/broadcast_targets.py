@@ -309,11 +309,6 @@ def _send_discarding(nodes: Nodes, choices: Choices) -> None:
     _send_notice(nodes, choices, "broadcast.discarding")
 
 
-def _send_preview(nodes: Nodes, choices: Choices) -> None:
-    scope = choices.of((ROUTED_NAME, BUS_NAME, GROUPS_NAME))
-    _send_notice(nodes, choices, "broadcast.preview", scope, choices.of((_several(choices, _filter), None)))
-
-
 def _send_mark(nodes: Nodes, choices: Choices) -> None:
     _send_notice(nodes, choices, "broadcast.mark", choices.of(NUMBERS), choices.of((False, True)))
 
@@ -367,6 +362,6 @@ async def _call(parcel: PeerMessage) -> None:
 
 SENDERS = (
     *(_send_broadcast, _send_dropped, _send_total, _send_fanout, _send_profile, _send_first),
-    *(_send_greeting, _send_departed, _send_interest, _send_confirmed, _send_discarding, _send_preview),
+    *(_send_greeting, _send_departed, _send_interest, _send_confirmed, _send_discarding),
     *(_send_mark, _send_count, _send_member, _send_retaining, _send_retained_wanted, _send_addressed),
 )

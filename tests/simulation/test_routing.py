@@ -43,7 +43,6 @@ class RoutedBus(Bus):
         await zc.forever()
 
     def start_publishing(self, name="a"):
-        """The first broadcast of a scope goes to all nodes that run it, because it asks them for their filters."""
         self.cluster.at(name, lambda: bus.broadcast("hello", None))
         self.cluster.run_ms(500)
 
@@ -100,7 +99,6 @@ def test_bytes_for_one_subscriber_do_not_depend_on_the_bystanders(nodes_count, m
         world.start(*names)
         for name in names[1:]:
             world.listen(name, "t" if name == "n1" else "other")
-        world.start_publishing("n0")
         world.links.sent_bytes.clear()
         for _ in range(1_000):
             world.publish("n0", padding=bytes(10_000))
@@ -146,7 +144,6 @@ def test_topic_beside_a_flood_stays_fresh_behind_a_slow_link(world):
             await asyncio.sleep(1 / 30)
 
     world.start("a", "b", subscribers="b")
-    world.start_publishing()
     world.links.bytes_per_s["b"] = 10e6 / 8
     world.cluster.run_on("a", robot, 6_000)
     assert max(got - sent for got, sent in zip(world.times_s["b"], sent_s, strict=True)) <= 0.1
@@ -177,7 +174,7 @@ def test_changes_of_other_topics_leave_a_route_cached_and_go_only_to_publishers(
     world.cluster.run_on("b", churn)
     world.cluster.run_ms(4_000)
     assert world.gets("b")
-    assert notices["Interest", "a"] > 0 and notices["Interest", "c"] == 0
+    assert notices["Interest", "a"] > 1_000 and notices["Interest", "c"] <= own_interest.EARLY_FILTERS_MAX
 
 
 @pytest.mark.parametrize("excess", [["x" * 5_000], [f"user.{number}" for number in range(200)]], ids=["long", "many"])
@@ -225,7 +222,7 @@ def test_each_broadcast_after_the_entry_of_listen_arrives(world, has_published):
     world.cluster.weather(latency_ms=(50, 50))
     if has_published:
         world.start_publishing()
-    assert world.listen("b") == pytest.approx(0.1 * has_published, abs=0.01)
+    assert world.listen("b") == pytest.approx(0.1, abs=0.01)
     world.publish()
     world.cluster.run_ms(200)
     assert world.got["b"] == [0]
@@ -428,7 +425,7 @@ def test_bystander_that_is_blocked_before_the_first_broadcast_fails_no_publisher
     assert "may not have reached" not in caplog.text
 
 
-@pytest.mark.parametrize("changes_count", [0, 40])
+@pytest.mark.parametrize("changes_count", [0, 80])
 def test_subscriber_that_is_blocked_before_the_first_broadcast_is_a_receiver(world, changes_count, notices, caplog):
     world.start("a", "b")
     for topic in [*map(str, range(changes_count)), "t"]:
@@ -438,4 +435,4 @@ def test_subscriber_that_is_blocked_before_the_first_broadcast_is_a_receiver(wor
     world.publish()
     world.cluster.stop("a")
     assert "may not have reached b@" in caplog.text
-    assert notices["Preview", "a"] <= own_interest.PREVIEWS_MAX + 1
+    assert notices["Interest", "a"] <= own_interest.EARLY_FILTERS_MAX + 2

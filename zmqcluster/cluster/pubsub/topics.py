@@ -182,7 +182,6 @@ class Topics(ScopeRoutes):
             if not link.account.gets_broadcasts:
                 continue
             if link.interest.wants(self.scope, topic):
-                link.interest.on_sending(self.scope, topic)
                 links.append(link)
             elif link.interest.wants_latest(self.scope, topic):
                 latest_links.append(link)

@@ -34,7 +34,6 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
     Listening,
     Mark,
     MarkReached,
-    Preview,
     Total,
     is_well_formed,
 )
@@ -104,7 +103,6 @@ class BroadcastDriver:
         link = self._links.get(node)
         topic = str.__str__(key)
         if link is not None and (link.interest.wants(scope, topic) or link.interest.wants_latest(scope, topic)):
-            link.interest.on_sending(scope, topic)
             link.send_held(lambda *held: held == (scope, topic))
             route.set_links((link,), must_encode=True)
         elif link is not None:
@@ -150,7 +148,7 @@ class BroadcastDriver:
         self.publishing.add_link(link)
         self.stopping.on_up(node)
         if peer.greets:
-            link.notify(self._greeting_for(peer))
+            link.notify(self._greeting_for(link))
             self.addressing.greet(link)
             self.interest.send_updates()
         self.interest.warn_if_unrouted(link)
@@ -159,10 +157,10 @@ class BroadcastDriver:
         if self._wants_broadcasts:
             link.notify(Listening())
 
-    def _greeting_for(self, peer: Peer) -> Greeting:
-        scopes = self.interest.on_up(peer.node, is_hidden=peer.is_hidden)
-        clients = [node for node, link in self._links.items() if link.is_client and link.account.peer.is_meshed]
-        if not peer.is_meshed or self._links[peer.node].is_client:  # the relay tells a client of the others
+    def _greeting_for(self, link: Link) -> Greeting:
+        scopes = self.interest.on_up(link)
+        clients = [node for node, each in self._links.items() if each.is_client and each.account.peer.is_meshed]
+        if not link.account.peer.is_meshed or link.is_client:  # the relay tells a client of the others
             clients = []
         uptime_ms = int(self._uptime_s() * 1000)
         return Greeting(uptime_ms, scopes, tuple(clients[:GREETED_CLIENTS_MAX]), self._wants_broadcasts)
@@ -207,8 +205,6 @@ class BroadcastDriver:
                 link.on_discarding(now_s)
             case Interest():
                 self.interest.on_interest(link, notice)
-            case Preview():
-                link.interest.on_preview(notice, has_published=notice.scope in self._ledger.latest_s)
             case Confirmed():
                 self.interest.on_confirmed(link, notice)
             case Dropped():

@@ -131,9 +131,9 @@ class InterestDriver:
 
     # --- the answers of the peers
 
-    def on_up(self, node: str, *, is_hidden: bool) -> tuple[str, ...] | None:
+    def on_up(self, link: Link) -> tuple[str, ...] | None:
         """Begin a session with a node that greets. Return the scopes for the greeting of this one."""
-        return self._own.on_up(node, is_hidden=is_hidden)
+        return self._own.on_up(link.node, link.interest.may_run, is_hidden=link.is_hidden)
 
     def on_publishes(self, link: Link, scope: str) -> None:
         if link.account.peer.greets:
@@ -192,6 +192,9 @@ class InterestDriver:
             skipped_s = self._skipped_s(link, scope, wanted)
             if skipped_s > -inf:
                 skipped.append((wanted, int((now_s - skipped_s) * 1000)))
+        if NOTHING in (before, interest.extent):  # its scope starts with our filters, which precede the answer
+            self._own.on_peer_scopes_changed()
+            self.send_updates()
         link.notify(Confirmed(scope, tuple(skipped)))
         is_narrower = before == EVERYTHING or interest.extent == NOTHING
         link.on_narrowed([ALL_TOPICS] if is_narrower else interest.removed, now_s)

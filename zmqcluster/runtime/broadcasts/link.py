@@ -86,13 +86,7 @@ class Link(BroadcastLink):
 
     def is_bystander(self, now_s: float) -> bool:
         """Return whether the node is behind with broadcasts that it only discards."""
-        return self.is_behind and (self.wants_none_of_it or now_s < self._discarded_s + BYSTANDER_S)
-
-    @property
-    def wants_none_of_it(self) -> bool:
-        """Whether all broadcasts to the node were sent only because it has not yet listed its filters."""
-        previews = self.interest.previews
-        return bool(previews) and all(scope in previews for scope, count in self.totals.items() if count > 0)
+        return self.is_behind and now_s < self._discarded_s + BYSTANDER_S
 
     def on_narrowed(self, removed: Iterable[Filter], now_s: float) -> None:
         if self.is_behind:
@@ -206,7 +200,6 @@ class Link(BroadcastLink):
 
     def send_addressed(self, scope: str, address: int, topic: str, payload: bytes, publisher: int) -> bool:
         """Send a broadcast to one subscription. Return False if it was dropped."""
-        self.interest.previews.pop(scope, None)
         self.totals[scope] += 1
         return self._send_counted(encode((scope, topic, None, address)) + payload, publisher, scope, None)
 

@@ -113,7 +113,6 @@ class Publishing(Publisher):
     def _refuse_if_all_are_behind(self, links: Sequence[Link], full: Sequence[Link]) -> None:
         """Raise LinkBusy if a node that paces is full, and no receiver keeps up: the publisher is too fast for all."""
         pacing = [link for link in full if link.connection.paces_publishers and not link.gaps]
-        pacing = [link for link in pacing if not link.wants_none_of_it]
         busy = next((link for link in pacing if link.is_full_for(running_sender())), None)
         if busy is None:
             return

@@ -89,8 +89,8 @@ class Stopping:
             del self._lost[next(iter(self._lost))]
 
     def _is_bystander(self, link: Link) -> bool:
-        """Return whether a node is a tool, wants nothing that was sent, or runs none of this node's scopes."""
-        if link.is_hidden or (link.wants_none_of_it and link.is_unconfirmed):
+        """Return whether a node is a tool, or runs none of this node's scopes."""
+        if link.is_hidden:
             return True
         return not any(map(link.interest.may_run, (*self._ledger.latest_s, *self._running_scopes)))
 

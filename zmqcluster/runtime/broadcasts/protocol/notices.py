@@ -14,7 +14,7 @@ from zmqcluster.protocol.replication.keys import Key
 __all__ = [
     "ALL_TOPICS", "EVERYTHING", "FIRST_USE", "JOINED", "LEAVING", "LEFT", "LISTED", "NOTHING", "Confirmed", "Departed",
     "Discarding", "Dropped", "Filter", "Greeting", "Handled", "Interest", "Listening", "Mark", "MarkReached", "Notice",
-    "Preview", "QueueMember", "RetainedWanted", "Retaining", "Total", "is_well_formed",
+    "QueueMember", "RetainedWanted", "Retaining", "Total", "is_well_formed",
 ]
 
 Filter = tuple[str, bool, bool]  # a text; whether it is a pattern; whether only the latest of each topic is wanted
@@ -104,15 +104,6 @@ class Interest:
     removed: tuple[Filter, ...]
 
 
-@message(tag="broadcast.preview")
-@dataclass(frozen=True, slots=True)
-class Preview:
-    """The filters that the sender would list if the receiver published in ``scope``. None: it no longer says."""
-
-    scope: str
-    filters: tuple[Filter, ...] | None
-
-
 @message(tag="broadcast.confirmed")
 @dataclass(frozen=True, slots=True)
 class Confirmed:
@@ -193,7 +184,7 @@ class RetainedWanted:
 
 
 Notice = (
-    Listening | Dropped | Total | Greeting | Departed | Interest | Preview | Confirmed | Discarding
+    Listening | Dropped | Total | Greeting | Departed | Interest | Confirmed | Discarding
     | Mark | MarkReached | QueueMember | Handled | Retaining | RetainedWanted
 )
 
@@ -219,8 +210,6 @@ def is_well_formed(notice: object, *, greets: bool) -> bool:
             return _are_texts(scopes) and _is_count(started_ms) and _is_count(ended_ms)
         case Interest(str(), str(extent), tuple(added), tuple(removed)):
             return extent in (NOTHING, LISTED, EVERYTHING) and all(map(_is_filter, added + removed))
-        case Preview(str(), tuple() | None as filters):
-            return all(map(_is_filter, filters or ()))
         case Confirmed(str(), tuple(skipped)):
             return all(map(_is_skip, skipped))
     return False

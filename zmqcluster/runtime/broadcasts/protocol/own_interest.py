@@ -3,15 +3,13 @@
 A *filter* is a topic or a pattern. Of each scope, a peer is told one of three *extents*:
 
     NOTHING      the scope does not run here
-    LISTED       the scope is routed, and the peer publishes in it: it gets the filters, and each change of them
+    LISTED       the scope is routed, and the peer publishes in it: it gets the filters, and each change of them.
+                 While there have been only a few, so does each peer that runs the scope, before it publishes
     EVERYTHING   in all other cases, and while the filters exceed their bound
 
 A node narrows its interest freely, and waits when it widens it. The start of a scope and each new filter is a *wish*,
 with a number. It is in effect once all peers have confirmed that number. A confirmation also says when the peer last
 skipped something that the wish asks for. If that was after the wish, its subscribers have missed a broadcast.
-
-A peer that does not publish yet gets a *preview* of the filters, while they are few and seldom change. It routes
-nothing by that. But if this node is blocked at its first broadcasts, it knows whether they have a receiver here.
 
 Invariant: a peer has only a few unconfirmed updates of a scope. Later changes are merged while they wait, so a blocked
 peer costs no more memory than the filters themselves.
@@ -20,7 +18,7 @@ peer costs no more memory than the filters themselves.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
 from math import inf
@@ -33,7 +31,6 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
     Confirmed,
     Filter,
     Interest,
-    Preview,
 )
 
 __all__ = ["Missed", "OwnInterest"]
@@ -44,8 +41,7 @@ FILTER_BYTES = 100  # the memory of a filter, without its text
 FILTER_LENGTH_MAX = 4_000  # a longer one exceeds the bound by itself
 NOTICE_BYTES_MAX = 24_000  # by the measure of ``filter_bytes``: in UTF-8 that is never sent in parts
 UNCONFIRMED_MAX = 16
-PREVIEWS_MAX = 16  # of one scope in one session
-PREVIEW_BYTES_MAX = 8_000
+EARLY_FILTERS_MAX = 64
 GREETED_SCOPES_MAX = 256  # with more, a greeting names none, so the peer sends the broadcasts of all scopes
 
 
@@ -84,8 +80,6 @@ class Told:
     confirmed: float  # the number of the last wish that is in effect there; infinite while it sends everything
     changed: dict[Filter, None] = field(default_factory=dict)  # since the last update, if the extent is LISTED
     unconfirmed: deque[Unconfirmed] = field(default_factory=deque)
-    preview: tuple[Filter, ...] | None = None
-    previews_count: int = 0
 
 
 @dataclass(slots=True)
@@ -95,6 +89,7 @@ class Scope:
     told: dict[str, Told]  # by peer
     is_running: bool = True
     filters: dict[Filter, Wish] = field(default_factory=dict)
+    wanted_count: int = 0  # with the filters that were withdrawn
     size_bytes: int = 0
     is_overflowing: bool = False
 
@@ -102,6 +97,7 @@ class Scope:
 @dataclass(slots=True)
 class PeerRecord:
     is_hidden: bool
+    may_run: Callable[[str], bool]  # a scope
     default_extent: str  # of the scopes that it has not been told of
     published_scopes: set[str] = field(default_factory=set)
     is_overdue: bool = False  # it has not confirmed in time, and is not waited for until it does
@@ -149,6 +145,7 @@ class OwnInterest:
         # Until a narrowing is confirmed, broadcasts from before it may arrive. What is skipped after those is a gap.
         oldest = [each for told in scope.told.values() for each in islice(told.unconfirmed, UNCONFIRMED_MAX)]
         scope.filters[wanted] = self._wish(min([now_s, *(each.narrowed_s for each in oldest)]))
+        scope.wanted_count += 1
         self._on_filter_changed(name, wanted, filter_bytes(wanted))
         return True
 
@@ -188,15 +185,18 @@ class OwnInterest:
 
     # --- peers
 
-    def on_up(self, node: str, *, is_hidden: bool) -> tuple[str, ...] | None:
+    def on_up(self, node: str, may_run: Callable[[str], bool], *, is_hidden: bool) -> tuple[str, ...] | None:
         """Begin a session, and return the scopes that its greeting names."""
         running = tuple(name for name, scope in self._scopes.items() if scope.is_running)
         are_named = len(running) <= GREETED_SCOPES_MAX
-        peer = self._peers[node] = PeerRecord(is_hidden, NOTHING if are_named else EVERYTHING)
+        peer = self._peers[node] = PeerRecord(is_hidden, may_run, NOTHING if are_named else EVERYTHING)
         for scope in self._scopes.values():
             scope.told[node] = _told(EVERYTHING if scope.is_running else peer.default_extent)
-        self._changed_scopes.update({name: None for name in running if self._scopes[name].is_routed})
+        self.on_peer_scopes_changed()
         return running if are_named else None
+
+    def on_peer_scopes_changed(self) -> None:
+        self._changed_scopes.update({name: None for name, scope in self._scopes.items() if scope.is_routed})
 
     def on_publishes(self, node: str, name: str) -> None:
         self._peers[node].published_scopes.add(name)
@@ -214,9 +214,9 @@ class OwnInterest:
 
     # --- updates
 
-    def flush(self, now_s: float) -> list[tuple[str, Interest | Preview]]:
+    def flush(self, now_s: float) -> list[tuple[str, Interest]]:
         """Return the notices to send now, each with its peer."""
-        notices: list[tuple[str, Interest | Preview]] = []
+        notices: list[tuple[str, Interest]] = []
         for name in self._changed_scopes:
             scope = self._scopes[name]
             for node, told in scope.told.items():
@@ -225,8 +225,6 @@ class OwnInterest:
                     update = self._update(name, told, extent, now_s)
                     told.unconfirmed += update
                     notices += [(node, each.notice) for each in update]
-                if told.extent == EVERYTHING and _update_preview(scope, told):
-                    notices.append((node, Preview(name, told.preview)))
             if not scope.is_running and not any(told.unconfirmed for told in scope.told.values()):
                 del self._scopes[name]
         self._changed_scopes.clear()
@@ -236,7 +234,8 @@ class OwnInterest:
         scope = self._scopes[name]
         if not scope.is_running:
             return peer.default_extent
-        if scope.is_routed and not scope.is_overflowing and name in peer.published_scopes:
+        is_told_early = scope.wanted_count <= EARLY_FILTERS_MAX and peer.may_run(name) and not peer.is_hidden
+        if scope.is_routed and not scope.is_overflowing and (is_told_early or name in peer.published_scopes):
             return LISTED
         return EVERYTHING
 
@@ -317,19 +316,6 @@ def _may_update(told: Told, extent: str) -> bool:
     if not told.unconfirmed:
         return True
     return extent == told.extent and bool(told.changed) and len(told.unconfirmed) < UNCONFIRMED_MAX
-
-
-def _update_preview(scope: Scope, told: Told) -> bool:
-    """Return whether it has changed."""
-    preview = None
-    is_cheap = scope.size_bytes <= PREVIEW_BYTES_MAX and told.previews_count < PREVIEWS_MAX
-    if scope.is_routed and scope.is_running and is_cheap:
-        preview = tuple(scope.filters)
-    if preview == told.preview:
-        return False
-    told.preview = preview
-    told.previews_count += 1
-    return True
 
 
 def _told(extent: str) -> Told:

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from math import inf
 
-from zmqcluster.runtime.broadcasts.protocol.notices import EVERYTHING, LISTED, NOTHING, Filter, Interest, Preview
+from zmqcluster.runtime.broadcasts.protocol.notices import EVERYTHING, LISTED, NOTHING, Filter, Interest
 from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
 
 __all__ = ["Filters", "PeerInterest"]
@@ -64,19 +64,6 @@ class PeerInterest:
     def __init__(self) -> None:
         self._default_extent = EVERYTHING
         self._scopes: dict[str, Wanted] = {}
-        self.previews: dict[str, Filters] = {}  # by scope, while no broadcast has matched them
-
-    def on_preview(self, preview: Preview, *, has_published: bool) -> None:
-        self.previews.pop(preview.scope, None)
-        if preview.filters is None or has_published:
-            return
-        filters = self.previews[preview.scope] = Filters()
-        for each in preview.filters:
-            filters.add(each, -inf)
-
-    def on_sending(self, scope: str, topic: str) -> None:
-        if scope in self.previews and self.previews[scope].since_s(topic) < inf:
-            del self.previews[scope]
 
     def on_greeting(self, scopes: Iterable[str] | None) -> None:
         if scopes is not None:
@@ -84,7 +71,6 @@ class PeerInterest:
             self._scopes = {scope: Wanted(EVERYTHING) for scope in scopes}
 
     def on_interest(self, interest: Interest, now_s: float) -> None:
-        self.previews.pop(interest.scope, None)
         wanted = self._scopes.pop(interest.scope, None) or Wanted(self._default_extent)
         if interest.extent == NOTHING:
             return
