@@ -9,7 +9,7 @@ import asyncio
 from math import inf
 from typing import Any, Self, cast
 
-from zmqcluster.bus.backlog import Backlog
+from zmqcluster.bus.backlog import Backlog, Delivery
 from zmqcluster.bus.queue_member import QueueReceiver
 from zmqcluster.bus.retained import Retained, RetainedValues, TopicReceiver
 from zmqcluster.cluster.pubsub.handle import KIND
@@ -17,7 +17,7 @@ from zmqcluster.cluster.pubsub.topics import topics_of
 from zmqcluster.cluster.replica import replica_name
 from zmqcluster.core import Encoded, Scheduler, current_scheduler, running_sender
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
-from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.link import ALL_LATEST, Link
 from zmqcluster.runtime.broadcasts.protocol.notices import RetainedWanted, Retaining
 from zmqcluster.runtime.lifecycle.shutdown import DRAINS
 
@@ -81,11 +81,20 @@ class BusScope:
         return self.retained.is_used
 
     def on_addressed(self, publisher: str, address: int, topic: str, payload: bytes) -> None:
+        if address == ALL_LATEST:
+            self._on_latest((topic, payload, publisher, False))
+            return
         receiver = self.receivers.get(address)
         if isinstance(receiver, QueueReceiver):
             receiver.put_assigned((topic, payload, publisher, False))
         elif receiver is not None:
             receiver.put((topic, payload, publisher, True))
+
+    def _on_latest(self, delivery: Delivery) -> None:
+        for sink in self.topics.find_sinks(delivery[0]):
+            _, _, is_latest = sink.filter
+            if is_latest:
+                sink.put(delivery)
 
     def on_retaining(self, link: Link) -> None:
         for receiver in self.receivers.values():

@@ -32,13 +32,14 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
 from zmqcluster.runtime.broadcasts.protocol.pacing import Sample
 from zmqcluster.runtime.broadcasts.protocol.peer_interest import Filters, PeerInterest
 
-__all__ = ["Link"]
+__all__ = ["ALL_LATEST", "Link"]
 
 PUBLISHER_BYTES_MAX = BUFFER_BYTES_MAX  # of one publisher; all plain tasks together are one
 EXCUSED_BYTES_MAX = BUFFER_BYTES_MAX * 3 // 2  # of all publishers, for a node that paces none
 PACING_BYTES_MAX = BUFFER_BYTES_MAX + MESSAGE_BYTES_MAX  # the same otherwise: many may be paused after a long message
 GAP_KEYS_MAX = 1_000  # topics or groups that one gap counts; the broadcasts to further ones are counted by scope
 ALL_PUBLISHERS = None
+ALL_LATEST = 0  # the address of all that want only the latest. Any other subscription would see gaps between these
 BYSTANDER_S = 2.0  # after a node has said that it discards the broadcasts
 
 Gap = Counter[tuple[str, Key | None]]  # by scope and key, the number of dropped broadcasts that are not reported yet
@@ -255,7 +256,7 @@ class Link(BroadcastLink):
 
     def _send_one_held(self, broadcast: Held) -> None:
         scope, topic, payload, publisher = broadcast
-        self._send_counted(encode((scope, topic, None)) + payload, publisher, scope, topic)
+        self._send_counted(encode((scope, topic, None, ALL_LATEST)) + payload, publisher, scope, topic)
 
     def mark(self, on_reached: Callable[[], None], *, after: int | None = None, behind_queues: bool = False) -> None:
         """Call ``on_reached`` when the node has read the earlier notices, or the session has ended.

@@ -20,7 +20,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
-from itertools import islice
+from itertools import chain, islice
 from math import inf
 from typing import NamedTuple
 
@@ -32,6 +32,7 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
     Filter,
     Interest,
 )
+from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST, matches
 
 __all__ = ["Missed", "OwnInterest"]
 
@@ -268,12 +269,16 @@ class OwnInterest:
         told = scope.told[node]
         sent = told.unconfirmed.popleft()
         missed = []
+        later = _later_filters(told) if confirmed.skipped else []
         for wanted, ago_ms in confirmed.skipped:
             skipped_s = now_s - ago_ms / 1000  # never too early, because the answer has taken some time
             if wanted is None:
                 missed += _wishes_between(name, scope, told.confirmed, skipped_s)
-            elif wanted in scope.filters and scope.filters[wanted].time_s <= skipped_s:
-                missed.append(Missed(name, wanted))
+                continue
+            # The broadcasts now resume for later wishes too, so their gap is here, and not only at their own answer.
+            for each in (wanted, *(other for other in later if _may_overlap(wanted, other))):
+                if each in scope.filters and scope.filters[each].time_s <= skipped_s:
+                    missed.append(Missed(name, each))
         told.confirmed = max(told.confirmed, sent.number)
         self._peers[node].is_overdue = False
         self._changed_scopes[name] = None
@@ -316,6 +321,24 @@ def _may_update(told: Told, extent: str) -> bool:
     if not told.unconfirmed:
         return True
     return extent == told.extent and bool(told.changed) and len(told.unconfirmed) < UNCONFIRMED_MAX
+
+
+def _later_filters(told: Told) -> list[Filter]:
+    """Return the first of the filters that the peer has yet to confirm."""
+    added = (each for sent in told.unconfirmed for each in sent.notice.added)
+    return list(islice(chain(added, told.changed), UNCONFIRMED_MAX))
+
+
+def _may_overlap(one: Filter, other: Filter) -> bool:
+    (text, is_pattern, _), (other_text, is_other_pattern, _) = one, other
+    if is_pattern and is_other_pattern:
+        pairs = zip(text.split("."), other_text.split("."), strict=False)
+        return all(pair[0] == pair[1] or ONE in pair or REST in pair for pair in pairs)
+    if is_pattern:
+        return matches(text, other_text)
+    if is_other_pattern:
+        return matches(other_text, text)
+    return text == other_text
 
 
 def _told(extent: str) -> Told:
