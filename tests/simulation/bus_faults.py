@@ -40,6 +40,7 @@ __all__ = ["run_seed", "run_seeds"]
 NEWS = "news"
 FIXED = "prices.fixed"  # published once by each node
 PADDINGS = [b"x" * size for size in (0, 0, 0, 0, 500, 20_000, 70_000)]
+OVERTAKING_S_MAX = 0.3  # by so much, the message of one publisher may pass that of another
 OPTIONS: dict[str, dict[str, Any]] = {
     "plain": {},
     "typed": {"kind": tuple[tuple[str, str], int, bytes]},
@@ -68,6 +69,7 @@ class BusCampaign(Campaign):
         self.pause_s_max = 0.3 if self.is_graceful else self.chance.choice((0.5, 0.5, 8))  # a quiet cut causes no gap
         self.options = self.chance.choice([list(OPTIONS)] * len(OPTIONS) + [[each] for each in OPTIONS])
         self.paddings = PADDINGS[:-2] if self.is_graceful else PADDINGS  # the links have small bounds here
+        self.has_latest = "latest" in self.options
         self.runs: Counter[int] = Counter()
         self.request_numbers = count()
         self.errors: list[Exception] = []
@@ -231,7 +233,10 @@ class BusCampaign(Campaign):
             running = [each for each in streams if self.is_running(self.origins[each])]
             retained = [each for each in running if each[0].endswith(".bus") and topic != NEWS]
             if reader.option == "latest":  # one publisher's value replaces another's
-                is_due = retained or any(self.sent[each][-1] > healthy_s for each in streams)
+                newest_s = max(self.sent[each][-1] for each in streams)
+                if newest_s > healthy_s:
+                    current = [each for each in current if self.sent[each][-1] > newest_s - OVERTAKING_S_MAX]
+                is_due = retained or newest_s > healthy_s
                 assert current or not is_due, f"not current: {reader.name} lacks the last of {topic}"
                 continue
             for stream in retained:

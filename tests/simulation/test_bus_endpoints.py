@@ -127,11 +127,12 @@ def test_held_value_does_not_outlast_its_filter(world):
     world.links.bytes_per_s["b"] = 1e6
     world.publish(bytes(8_000_000), 1)
     world.cluster.run_on("b", lambda: world.of["b"].unsubscribe(frames))
+    world.cluster.weather(latency_ms=(100, 100))
     world.cluster.run_ms(5_000)
     world.publish(2)
     frames = world.subscribe("b", latest=True)
-    world.cluster.run_ms(10_000)
-    assert world.read(frames)[-1] == "gap"
+    got = [item for _ in range(200) for item in world.read(frames)]
+    assert got[-1] == "gap"
 
 
 def test_complete_subscription_beside_a_latest_one_gets_all(world):

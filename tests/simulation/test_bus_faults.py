@@ -39,7 +39,7 @@ def test_faults_with_more_seeds(soak_seeds: Iterable[int]) -> None:
         (QueueReceiver, "report_gap", lambda *_: None, "silent loss"),
         (TopicReceiver, "on_gap_read", lambda *_: None, "not current"),
         (TopicReceiver, "put", Receiver.put, "repeated|stale"),
-        (Link, "_on_window_read", lambda *_: None, "not current"),
+        (Link, "_send_due", lambda *_: None, "not current"),
     ],
 )
 def test_planted_bug_is_found_by_one_of_a_few_seeds(owner, method, bug, problem, monkeypatch):
