@@ -81,8 +81,6 @@ class Relay(zc.GenServer):
 
 
 class Campaign:
-    has_latest = False  # then what precedes a subscription may arrive with the skips of another
-
     def __init__(self, cluster: Simulation, links: SlowLinks, seed: int) -> None:
         self.cluster = cluster
         self.links = links
@@ -310,7 +308,7 @@ class Campaign:
             for stream, numbers in subscriber.owed.items()
         }
         reception = Reception(name, self.sent, owed)
-        addressed = subscriber.owed if subscriber.topic == GROUP or self.has_latest else None
+        addressed = subscriber.owed if subscriber.topic == GROUP else None
         reception.check_order_and_gaps(subscriber.got, subscriber.matches, addressed)
         if subscriber.has_ended or not self.is_running(subscriber.node):
             return

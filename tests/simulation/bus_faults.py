@@ -69,7 +69,6 @@ class BusCampaign(Campaign):
         self.pause_s_max = 0.3 if self.is_graceful else self.chance.choice((0.5, 0.5, 8))  # a quiet cut causes no gap
         self.options = self.chance.choice([list(OPTIONS)] * len(OPTIONS) + [[each] for each in OPTIONS])
         self.paddings = PADDINGS[:-2] if self.is_graceful else PADDINGS  # the links have small bounds here
-        self.has_latest = "latest" in self.options
         self.runs: Counter[int] = Counter()
         self.request_numbers = count()
         self.errors: list[Exception] = []
