@@ -3,16 +3,18 @@
 import asyncio
 import itertools
 from collections import Counter
-from contextlib import contextmanager
+from contextlib import aclosing, contextmanager
 from functools import partial
 
 import pytest
 
 import zmqcluster as zc
 from tests.simulation.test_agenda import running
+from zmqcluster.dashboard.watch import Watch
 from zmqcluster.durable.jobs import suspects
 from zmqcluster.durable.jobs.record import Job
 from zmqcluster.durable.state.state_writer import current_writer
+from zmqcluster.monitoring import inspect
 from zmqcluster.monitoring.saved_worker import saved_worker
 from zmqcluster.monitoring.shown_values import ShownValues
 from zmqcluster.runtime.overload import overload_counts
@@ -137,6 +139,19 @@ def restart_doomed_until(cluster, is_done, within_s):
     return kills_count
 
 
+def crash_loop(cluster, every_s, kills_count):
+    for _ in range(kills_count):
+        cluster.run_ms(every_s * 1000)
+        restart(cluster, "a")
+
+
+async def headline():
+    await inspect.serve()
+    async with aclosing(Watch(zc.node()).views(5)) as views:
+        first = [view async for view in views][-1].sentences[0]
+    return f"{first.what} {first.more}"
+
+
 def start(cluster, reports, keys, *arguments):
     return cluster.run_on("a", lambda: asyncio.gather(*(reports[key].build.start(*arguments) for key in keys)))
 
@@ -168,6 +183,9 @@ def test_a_killer_frees_its_permit_names_the_cause_and_continues_after_a_retry(c
         assert kills_count + restart_doomed_until(cluster, lambda: len(ENDED) == 2, HOUR_S) == 12
         assert "lost with its worker or node 12 times" in ENDED["killer"].error
         assert f"'killer': the job build ({job_id}) has failed" in caplog.text
+        assert cluster.run_on("a", headline, 30_000) == (
+            "One job has failed in killer reports. The job build of 'killer' was lost with its node 12 times."
+        )
         REPAIRED.append(True)
         cluster.run_on("a", lambda: reports["killer"].build.retry(job_id))
         cluster.eventually(lambda: ENDED["killer"] == "done", 5_000)
@@ -246,6 +264,55 @@ def test_a_job_outlasts_kills_that_have_another_cause(attempts, every_s, kills_c
     assert ENDED == {"long": "done"}
 
 
+@pytest.mark.parametrize(("step_s", "every_s", "kills_count"), [(60, 40, 45), (60, 10, 30), (600, 400, 10)])
+def test_after_a_crash_loop_the_backlog_takes_at_most_twice_its_time(step_s, every_s, kills_count):
+    keys = [str(number) for number in range(12)]
+    with cluster_of_reports(shards=4) as (cluster, reports):
+        start(cluster, reports, keys, step_s)
+        crash_loop(cluster, every_s, kills_count)
+        restart_doomed_until(cluster, lambda: len(ENDED) == len(keys), 2 * step_s)
+    assert set(ENDED.values()) == {"done"}
+
+
+def test_after_a_crash_loop_ordered_steps_drain_in_their_order():
+    keys = list("fedcba")
+    with cluster_of_reports() as (cluster, reports):
+        for key in keys:
+            cluster.run_on("a", partial(reports[key].publish.start, 60))
+            cluster.run_ms(500)
+        crash_loop(cluster, 40, 40)
+        restart_doomed_until(cluster, lambda: len(ENDED) == len(keys), 2 * 60 * len(keys))
+    assert list(ENDED.items()) == [(key, "done") for key in keys]
+
+
+def test_the_headline_shows_suspects_and_a_later_kill_gives_none_up():
+    with cluster_of_reports() as (cluster, reports):
+        start(cluster, reports, ["x", "y"], 60)
+        crash_loop(cluster, 40, 45)
+        cluster.run_ms(5_000)
+        assert cluster.run_on("a", headline, 30_000) == (
+            "2 jobs are suspected of killing nodes in killer reports. "
+            "The job build of 'y' was lost with its node 5 times."
+        )
+        BEGUN.clear()
+        restart_doomed_until(cluster, lambda: BEGUN, HOUR_S)
+        crash_loop(cluster, 10, 1)
+        restart_doomed_until(cluster, lambda: len(ENDED) == 2, 300)
+    assert ENDED == {"x": "done", "y": "done"}
+
+
+def test_repaired_killers_make_room_for_each_other(monkeypatch):
+    shorten_count(monkeypatch, 3)  # after three losses they run alone
+    keys = [str(number) for number in range(9)]
+    with cluster_of_reports(shards=4) as (cluster, reports):
+        start(cluster, reports, keys, 100, True)
+        crash_loop(cluster, 20, 3)
+        REPAIRED.append(True)
+        restart_doomed_until(cluster, lambda: ENDED, HOUR_S)
+        restart_doomed_until(cluster, lambda: len(ENDED) == len(keys), 200)
+    assert set(ENDED.values()) == {"done"}
+
+
 def test_a_long_step_outlasts_an_alarm_that_kills_its_node(monkeypatch):
     shorten_count(monkeypatch, 1)
     with cluster_of_reports() as (cluster, reports):
@@ -293,7 +360,7 @@ def test_a_job_that_is_lost_while_its_node_lives_does_not_fail(monkeypatch):
 
 def test_after_failovers_in_a_row_all_jobs_resume_together(monkeypatch):
     monkeypatch.setattr(Report, "max_delivery_attempts", 1)
-    keys = [str(number) for number in range(300)]  # more than the suspects that may run at once
+    keys = [str(number) for number in range(300)]
     with cluster_of_reports(shards=4) as (cluster, reports):
         start(cluster, reports, keys, 600)
         for attempt in (1, 2, 3, 4):

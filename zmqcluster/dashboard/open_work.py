@@ -80,4 +80,5 @@ def _row(answer: Fields) -> WorkRow:
         answer.get("limit"),
         answer.get("lower_bounds", []),
         answer["is_hosted"],
+        answer.get("killers", {}),
     )

@@ -44,12 +44,13 @@ OPEN_WORK = {
     "held": ("One job is held", "jobs are held"),
     "held mail": ("One job or message is held before its start", "jobs or messages are held before their start"),
     "parked": ("One message is parked", "messages are parked"),
+    "suspected": ("One job is suspected of killing nodes", "jobs are suspected of killing nodes"),
     "overdue mail": ("One job or message is overdue to start", "jobs or messages are overdue to start"),
     "overdue": ("One job or alarm is overdue", "jobs or alarms are overdue"),
     "retrying": ("One job is retrying a step", "jobs are retrying a step"),
 }
-MAY_PASS = ("overdue mail", "overdue", "retrying")  # without a repair
-NEED_A_HOST = ("queued mail", "overdue mail", "overdue", "retrying", "suspended")
+MAY_PASS = ("suspected", "overdue mail", "overdue", "retrying")  # without a repair
+NEED_A_HOST = ("queued mail", "overdue mail", "overdue", "retrying", "suspended", "suspected")
 COUNT = re.compile(r"had ([\d,]+) ")  # in the event of an overload
 GIVEN_UP = "supervisor.child_failed"
 MOMENTARY = ("stalled", "suspect")  # states that a busy machine often has for a fraction of a second
@@ -215,7 +216,17 @@ def _of_work(work: Sequence[WorkRow]) -> Iterator[Sentence]:
             if any(status in each.lower_bounds for each in rows):
                 what = f"At least {what[0].lower()}{what[1:]}"
             kinds = listed([_brief(each.kind) for each in rows], NAMES_MAX)
-            yield Sentence("look" if status in MAY_PASS else "bad", what, f"in {kinds}.", "#jobs")
+            more = f"in {kinds}.{_killer(rows, status)}"
+            yield Sentence("look" if status in MAY_PASS else "bad", what, more, "#jobs")
+
+
+def _killer(rows: Sequence[WorkRow], status: str) -> str:
+    """Name the job with this status that is most likely to kill nodes, if there is one."""
+    killers = [each.killers[status] for each in rows if status in each.killers]
+    if not killers:
+        return ""
+    job = max(killers, key=lambda each: each["losses"])
+    return f" The job {_brief(job['name'])} of {_brief(job['key'])!r} was lost with its node {job['losses']} times."
 
 
 def _of_limits(work: Sequence[WorkRow]) -> Iterator[Sentence]:

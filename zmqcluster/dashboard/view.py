@@ -132,6 +132,7 @@ class WorkRow:
     limit: dict[str, Any] | None = None  # if the kind is that of one: see monitoring/open_work/answers.py
     lower_bounds: list[str] = field(default_factory=list)  # the statuses of which there may be more
     is_hosted: bool = True  # by any member
+    killers: dict[str, dict[str, Any]] = field(default_factory=dict)  # by status: the job that was lost most often
 
 
 @dataclass(slots=True)

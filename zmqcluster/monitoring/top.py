@@ -51,6 +51,7 @@ WORK = {
     "parked": "parked messages",
     "overdue mail": "overdue messages",
     "overdue": "overdue jobs and alarms",
+    "suspected": "suspected jobs",
     "retrying": "retrying jobs",
     "suspended": "suspended jobs",
     "queued mail": "queued messages",

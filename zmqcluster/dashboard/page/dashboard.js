@@ -17,7 +17,7 @@ const LATE_MS = 5000 // without a View for this long, the server counts as unrea
 const OF_WORKERS = ["gen_server.terminated", "job.failed"] // events that may be about a worker
 // The columns of the two tables of work, each with its level and the statuses that it adds up.
 const REPAIRS = { failed: ["bad", "failed"], held: ["bad", "held", "held mail"], parked: ["bad", "parked"], overdue: ["look", "overdue", "overdue mail"] }
-const WAITS = { queued: [null, "queued mail"], delayed: [null, "delayed mail"], suspended: [null, "suspended"], retrying: ["look", "retrying"] }
+const WAITS = { queued: [null, "queued mail"], delayed: [null, "delayed mail"], suspended: [null, "suspended"], retrying: ["look", "retrying", "suspected"] }
 const LIMIT = "zmqcluster.limit:" // begins the kind of a limit
 const URGENCY = { down: 0, up: 2 } // other states are between them
 

@@ -15,6 +15,7 @@ const GROUPS = {
   parked: ["Parked mail", "It is not delivered until you retry it.", letterEntry],
   "overdue mail": ["Overdue starts and messages", "They have been due for over a minute. Open a worker to see whether it runs, and its last crash.", letterEntry],
   overdue: ["Overdue jobs and alarms", "They should have run over a minute ago. Open a worker to see whether it runs, and its last crash.", overdueEntry],
+  suspected: ["Suspected jobs", "They were lost with their nodes again and again, and resume when nodes stay up.", jobEntry],
   retrying: ["Retrying jobs", "A step has failed, and is tried again.", jobEntry],
   suspended: ["Suspended jobs", "They wait for a signal, a limit, or another job.", jobEntry],
   "queued mail": ["Queued starts and messages", "They are due, and their workers have not taken them yet.", letterEntry],

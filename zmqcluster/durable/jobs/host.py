@@ -66,8 +66,7 @@ from zmqcluster.durable.jobs.suspects import (
     LENDING_LOSSES,
     is_killer,
     is_suspicious,
-    is_trial,
-    queue_delay_ms,
+    mark_attempt,
 )
 from zmqcluster.durable.jobs.unstarted import is_cancellation, job_id_of
 from zmqcluster.durable.mail.inbox import Inbox
@@ -95,7 +94,7 @@ WATCH = "@job watch"  # a job that is about to be suspended asks to be woken at 
 WAKE = "@job wake"  # that job has ended, and the waiter is a job of this host
 
 HELD = "%s %r: the job %s (%s) waits for a release that can run it: %s"
-LOST = "%s %r: the job %s (%s) was lost %d times without finishing a step, and may be the cause. It resumes in %d s"
+LOST = "%s %r: the job %s (%s) was lost %d times without finishing a step, and may be the cause. It waits %d s or more"
 KILLS = "it was lost with its worker or node %d times without finishing a step, and may be what kills them"
 GIVEN_UP = "%s %r: the job %s (%s) has failed, and is kept for a retry: " + KILLS
 MANY_JOBS = (
@@ -323,10 +322,11 @@ class ServerJobs(Feature):
     def _resume_in_turn(self, job: Job, now_ms: int) -> None:
         """Resume a job, unless it is a suspect that must wait for others, or for a calm."""
         state = self._state
-        if self._node_jobs.suspects.may_resume(job, state.fields.cls, now_ms, state.writer.calm_ms()):
+        delay_ms = self._node_jobs.suspects.delay_ms(job, state.fields.cls, now_ms, state.writer.calm_ms())
+        if delay_ms == 0:
             self._resume(job, now_ms)
         else:
-            job.interrupt(now_ms + queue_delay_ms(job.id, now_ms))
+            job.interrupt(now_ms + delay_ms)
 
     def _resume(self, job: Job, now_ms: int) -> None:
         cls = self._state.fields.cls
@@ -338,8 +338,7 @@ class ServerJobs(Feature):
         if self._is_observed:
             job.set_title(self._observer._job_title())  # release 0.3 starts it without one
             self._observer._on_job_resumed(job)
-        if is_trial(job, cls, self._state.writer.calm_ms()):
-            job.put_on_trial()
+        mark_attempt(job, cls, self._state.writer.calm_ms())
         self._begin_attempt(function, job, job.snapshot())
         self._node_jobs.suspects.on_resumed(job, self._attempts[job.id], now_ms)
         self._state.agenda.on_mark()
@@ -564,7 +563,7 @@ class ServerJobs(Feature):
             about = (*state.store_key, job.shown_name, job.id, job.losses)
             state.pending_rows().writes().callbacks.append(partial(log.error, GIVEN_UP, *about))
             return
-        if is_counted and job.losses >= LENDING_LOSSES and job.has_permits:
+        if may_count and job.losses >= LENDING_LOSSES and job.has_permits:
             self._permits_with(job, None).on_repeated_loss()
         if delay_ms:
             self._warn(LOST, job, job.losses, round(delay_ms / 1000))

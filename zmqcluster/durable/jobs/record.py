@@ -99,6 +99,7 @@ _WAITERS = "waiters"  # [[kind, key, id]] of the suspended jobs that wait for it
 _ERRORS = "errors"  # [[Unix time in ms, class, text]] of its failures before a retry
 _LOST = "lost"  # its RepeatedLosses
 _TRIAL = "trial"  # the number of the attempt whose loss gives it up
+_EXCUSED = "excused"  # the number of an attempt whose loss does not count
 _TITLE = "title"  # the name under which people see it, if that is not the one of its method
 _TRACE = "trace"  # of the handler that has started it
 
@@ -111,6 +112,8 @@ class RepeatedLosses(NamedTuple):
     last_ms: int  # when the last loss was noticed
     lived_ms: int  # how long that attempt has lived
     longest_ms: int  # the same for the longest of these attempts
+    second_longest_ms: int = 0  # release 0.4 saves neither this nor the next
+    excused_count: int = 0  # how many of these attempts were excused
 
 
 class JobRecord:
@@ -185,6 +188,11 @@ class JobRecord:
     def is_on_trial(self) -> bool:
         """Whether its last attempt is the one that shows if it kills its node."""
         return self._details.get(_TRIAL) == self.attempt
+
+    @property
+    def is_excused(self) -> bool:
+        """Whether its last attempt has begun while nodes were dying without it."""
+        return self._details.get(_EXCUSED) == self.attempt
 
     @property
     def holds(self) -> int:
@@ -444,6 +452,10 @@ class Job(JobRecord):
         """Note that the loss of the attempt that has just begun gives the job up."""
         self._own_details()[_TRIAL] = self.attempt
 
+    def excuse(self) -> None:
+        """Note that the loss of the attempt that has just begun does not count."""
+        self._own_details()[_EXCUSED] = self.attempt
+
     def interrupt(self, wake_ms: int) -> None:
         """End an attempt on purpose, or put the next one off. That does not count as a loss."""
         self._set_status("interrupted", wake_ms, "")
@@ -456,10 +468,14 @@ class Job(JobRecord):
         if is_counted:
             self._fields[_LOSSES] += 1
         if self.losses > ORDINARY_LOSSES:
-            lived_ms = max(0, now_ms - self.wake_ms)
-            longest_ms = lived_ms if earlier is None else max(lived_ms, earlier.longest_ms)
-            self._own_details()[_LOST] = list(RepeatedLosses(now_ms, lived_ms, longest_ms))
+            self._note_repeated_loss(earlier or RepeatedLosses(0, 0, 0), now_ms)
         self._set_status("interrupted", now_ms + spread_backoff_ms(self.losses, self.id), "")
+
+    def _note_repeated_loss(self, earlier: RepeatedLosses, now_ms: int) -> None:
+        lived_ms = max(0, now_ms - self.wake_ms)
+        lives_ms = sorted([lived_ms, earlier.longest_ms, earlier.second_longest_ms])
+        excused_count = earlier.excused_count + int(self.is_excused)
+        self._own_details()[_LOST] = list(RepeatedLosses(now_ms, lived_ms, lives_ms[-1], lives_ms[-2], excused_count))
 
     def hold(self, problem: str, step_number: int, now_ms: int) -> None:
         """Leave the job to a release that can run it, and try again after a growing delay."""

@@ -53,6 +53,7 @@ async def work_counts(kind: str, incidents: int) -> Fields:
     if survey is not None:
         fields |= {"counts": survey.counts, "tries": max((job.tries for _, job in survey.jobs["retrying"]), default=0)}
         fields["lower_bounds"] = survey.lower_bounds
+        fields["killers"] = {status: killer._asdict() for status, killer in survey.killers.items()}
         fields["limit"] = survey.limit and _shown_limit(survey.limit)
     return fields
 

@@ -52,6 +52,8 @@ def commands_for_all(kind: str, status: str) -> Commands:
     """``status`` is one of a survey: see survey.py."""
     if status == "overdue":
         return [["list all jobs", _command("jobs", [kind])]]
+    if status == "suspected":
+        return [["list all", _command("jobs", [kind], "--status", "interrupted")]]
     if status in MAIL_FILTERS:
         return [["list all", _command("mail", [kind], *MAIL_FILTERS[status])]]
     listing = ["list all", _command("mail" if status == "parked" else "jobs", [kind], "--status", status)]

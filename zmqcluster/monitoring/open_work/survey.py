@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from typing import NamedTuple
 
 from zmqcluster.durable.indexes.catalog import Catalog, read_catalog
 from zmqcluster.durable.indexes.hosts import wanted_here
-from zmqcluster.durable.indexes.job_search import JobFilter, JobIndex, JobSearch, shown_status
+from zmqcluster.durable.indexes.job_search import JobFilter, JobIndex, JobSearch, SavedJob, shown_status
 from zmqcluster.durable.indexes.server_entries import job_entries_in
 from zmqcluster.durable.jobs.record import JOBS
+from zmqcluster.durable.jobs.suspects import LENDING_LOSSES
 from zmqcluster.errors import IndexNotReady
 from zmqcluster.monitoring.open_work.overdue_work import Overdue, OverdueSearch
 from zmqcluster.monitoring.open_work.saved_limit import SavedLimit, limit_name, read_limit
@@ -26,8 +28,16 @@ from zmqcluster.stores.store import Store
 __all__ = ["COUNTED", "KindList", "Survey"]
 
 COUNTED = ("failed", "held", "retrying", "suspended")
+LISTED = (*COUNTED, "suspected")
 SHOWN_MAX = 20  # of each status
+INTERRUPTED_MAX = 200  # jobs that are read to find the suspected ones, which the index does not tell apart
 OVERDUE_MS = 60_000  # well above the time of a failover, and of the scan that starts sleeping workers
+
+
+class Killer(NamedTuple):
+    losses: int
+    name: str
+    key: str
 
 
 class Survey:
@@ -35,6 +45,8 @@ class Survey:
 
     Attributes:
         counts: the jobs with each status of COUNTED, the "overdue" jobs and alarms, and the statuses of ``mail``.
+            "suspected" jobs wait because they were lost again and again, and may be what kills their nodes.
+        killers: by "suspected" and "failed", the job that was lost most often, among those that were read.
         lower_bounds: the statuses of which there may be more than that.
     """
 
@@ -42,9 +54,10 @@ class Survey:
         """``search`` is that of the last survey, which this one continues."""
         self.kind, self.at_ms = kind, now_ms
         self._search = search or OverdueSearch(kind)
-        self.counts: dict[str, int] = dict.fromkeys((*COUNTED, "overdue", *MAIL_STATUSES), 0)
+        self.counts: dict[str, int] = dict.fromkeys((*LISTED, "overdue", *MAIL_STATUSES), 0)
         self.lower_bounds: list[str] = []
-        self.jobs: dict[str, list[tuple[str, JobInfo]]] = {status: [] for status in COUNTED}
+        self.jobs: dict[str, list[tuple[str, JobInfo]]] = {status: [] for status in LISTED}
+        self.killers: dict[str, Killer] = {}
         self.overdue: list[Overdue] = []
         self.mail = WaitingMail(kind, now_ms, now_ms - OVERDUE_MS)
         self.has_scanned = False
@@ -95,18 +108,46 @@ class Survey:
             self.counts[status] = await index.count(wanted.statuses[0])
             async for job in JobSearch(store, self.kind, wanted, self.at_ms).jobs():
                 self.jobs[status].append((job.key.name, job.info))
+                self._note_losses(job)
                 if len(self.jobs[status]) == SHOWN_MAX:
                     break
+        if await index.first("interrupted") is not None:
+            await self._read_interrupted(store)
+
+    async def _read_interrupted(self, store: IndexStore) -> None:
+        read_count = 0
+        async for job in JobSearch(store, self.kind, JobFilter("interrupted"), self.at_ms).jobs():
+            if read_count == INTERRUPTED_MAX:
+                self.lower_bounds.append("suspected")
+                break
+            read_count += 1
+            self._note_losses(job)
+
+    def _note_losses(self, job: SavedJob) -> None:
+        """Note a job that waits as a suspect, or was given up as one."""
+        record = job.record
+        if record.status != "interrupted" or record.losses < LENDING_LOSSES:
+            return
+        status = "failed"
+        if job.failure is None:
+            status = "suspected"
+            self._add(status, job)
+        killer = Killer(record.losses, job.info.name, job.key.name)
+        self.killers[status] = max(killer, self.killers.get(status, killer))
+
+    def _add(self, status: str, job: SavedJob) -> None:
+        self.counts[status] += 1
+        if self.counts[status] <= SHOWN_MAX:
+            self.jobs[status].append((job.key.name, job.info))
 
     async def _scan(self, store: RowStore) -> None:
         self.has_scanned = True
-        for status in COUNTED:
+        for status in LISTED:
             self.counts[status], self.jobs[status] = 0, []
         async for job in JobSearch(store, self.kind, JobFilter(), self.at_ms, may_use_index=False).jobs():
             if (status := shown_status(job.info.status)) in COUNTED:
-                self.counts[status] += 1
-                if self.counts[status] <= SHOWN_MAX:
-                    self.jobs[status].append((job.key.name, job.info))
+                self._add(status, job)
+            self._note_losses(job)
             await asyncio.sleep(0)
 
 
