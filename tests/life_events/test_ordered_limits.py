@@ -29,8 +29,8 @@ class Updates:
             raise ConnectionError
         self.done.append(name)
 
-    def deploy(self, *, ordered=True, step="push"):
-        limit = self.limit = zc.Limit("serial", running=1, running_per_group=1, ordered=ordered)
+    def deploy(self, *, ordered=True, step="push", name="serial", has_limit=True, at_once=False):
+        limit = self.limit = zc.Limit(name, running=1, running_per_group=1, ordered=ordered)
         outer = zc.Limit("outer", running=1)
         updates, is_whole = self, self.is_whole
 
@@ -60,7 +60,11 @@ class Updates:
                 await asyncio.gather(*(zc.step(n, updates.push, n, retries=2, limit=terms(n)) for n in names))
 
         self.workers = zc.Workers(Update)
-        program = type("Program", (zc.Supervisor,), {"children": [limit, outer, self.workers]})
+        children = [limit, outer, self.workers] if has_limit else [outer, self.workers]
+        program = type("Program", (zc.Supervisor,), {"children": children})
+        if at_once:
+            for host in HOSTS:
+                self.cluster.stop(host)
         for host in HOSTS:
             if host in self.cluster.running:
                 self.cluster.stop(host)
@@ -88,7 +92,7 @@ class Updates:
         self.cluster.eventually(lambda: len(self.done) >= len(names), within_s * 1000, step_ms=1000)
         assert self.done == list(names)
         self.run(1)
-        table, key = self.cluster.store.row_table, key_of_limit("serial")
+        table, key = self.cluster.store.row_table, key_of_limit(self.limit.name)
         assert not [row for each, life in table.lives() if each == key for row in table.rows_of(key, life)]
 
 
@@ -207,6 +211,28 @@ def test_jobs_of_one_worker_stay_in_order_when_the_clock_goes_back(updates):
     updates.ask(updates.workers["a"].run.start, "a4")
     updates.ask(updates.limit.reset)
     updates.expect("a1", "a2", "a3", "a4")
+
+
+@pytest.mark.parametrize("backoff_ms", [40_000, 90_000])
+def test_jobs_of_one_worker_stay_in_order_when_the_limit_is_renamed(updates, backoff_ms, monkeypatch):
+    monkeypatch.setattr(steps, "backoff_ms", lambda _: backoff_ms)
+    updates.failures["a1"] = 1
+    for name in ("a1", "a2", "a3"):
+        updates.ask(updates.workers["a"].run.start, name)
+    updates.run(3)
+    updates.deploy(name="renamed", at_once=True)
+    updates.ask(updates.workers["a"].run.start, "a4")
+    updates.expect("a1", "a2", "a3", "a4")
+
+
+def test_order_outlasts_a_release_without_the_limit(updates):
+    updates.block()
+    updates.deploy(has_limit=False)
+    updates.start("a3")
+    updates.run(50)
+    updates.deploy()
+    updates.start("a4")
+    updates.expect("b1", "a1", "a2", "a3", "a4")
 
 
 def test_deploy_without_the_order_ends_the_turn(updates):

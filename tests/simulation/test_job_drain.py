@@ -247,15 +247,19 @@ def test_a_change_of_the_layout_repeats_no_step(simulation, shards):
 
 
 @LAYOUTS
-def test_an_endless_step_blocks_no_move_and_no_deferred_reply(simulation, shards, monkeypatch, caplog):
-    monkeypatch.setattr(departures, "FINISH_S", 20.0)
+def test_a_move_waits_for_a_long_step_while_other_jobs_go_on(simulation, shards, monkeypatch):
+    monkeypatch.setattr(departures, "FINISH_S", 10.0)
+    monkeypatch.setattr(departures, "HANDLER_S", 10.0)
     start(simulation, "a", shards, redistribute=True)
-    send_all(simulation, 1e6)
+    send_all(simulation, 50)
     start(simulation, "b", shards, redistribute=True)
     simulation.run_ms(5_000)
     assert {simulation.run_on("a", senders[key].defer.__call__, 1_000) for key in KEYS} == {"released"}
-    simulation.eventually(lambda: BEGUN[-1][2] == "b", 25_000)
-    assert "this ends its running steps" in caplog.text
+    send_all(simulation, 0)
+    simulation.eventually(lambda: counts() == {"first": 16, "second": 8}, 5_000)
+    simulation.eventually(lambda: counts()["second"] == 16, 50_000)
+    assert counts()["first"] == 16
+    assert "b" in homes(simulation).values()
     assert not simulation.at("b", lambda: pool.node_jobs().events["drained_senders", "lost"])
 
 

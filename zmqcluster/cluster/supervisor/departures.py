@@ -6,10 +6,13 @@
     an open stream, a deferred reply, a message that was queued at ``add``  FINISH_S
     a commit that waits out an outage of the store                          FINISH_S
     the running handler, and casts that no sender would retry               HANDLER_S more
-    the running steps of its jobs                                           FINISH_S from when they are first drained
+    the running steps of its jobs                                           as long as they take
 
 It has to keep serving, because a later message may be what ends its stream, or what a deferred reply waits for. So may
 a later step: its jobs are drained only while it has neither. The callers of a job's ``result`` ask the next node.
+
+A drain holds up all jobs of the server, so it is called off after DRAIN_S, and tried again later. While the server
+stays for its steps, the times above begin anew.
 """
 
 from __future__ import annotations
@@ -40,6 +43,8 @@ log = logging.getLogger("zmqcluster.cluster")
 
 FINISH_S = 600.0
 HANDLER_S = 600.0  # a handler that begins just before FINISH_S has as much time as one that ran at the start
+DRAIN_S = 3.0
+DRAIN_EVERY_S = 60.0
 POLL_S, POLL_EACH_S = 0.1, 0.0002  # for servers that get no message; the pause grows with their number
 INTERRUPTED = (
     "%s: %r moves to another node, and has not finished in %d s: this ends its %s. Servers that are affected: %d"
@@ -62,7 +67,7 @@ class Departure:
     name: str
     began_s: float
     queued_count: int  # messages that it handles first
-    drained_since_s: float = math.inf
+    drained_since_s: float = -math.inf
 
 
 class Departures:
@@ -113,7 +118,7 @@ class Departures:
         waited_s = self._scheduler.loop.time() - departure.began_s
         is_handling, owes_reply, messages_count = _work_at(pid)
         if waited_s >= FINISH_S + HANDLER_S:
-            return True
+            return self._has_drained(pid, departure)
         if is_handling:
             return False
         if waited_s < FINISH_S and (owes_reply or has_open_streams(pid) or _waits_for_store(pid)):
@@ -126,10 +131,19 @@ class Departures:
         return not departure.queued_count
 
     def _has_drained(self, pid: Pid, departure: Departure) -> bool:
+        """Return whether no job of the server runs. If one does, begin a drain or call it off, as is due."""
+        if not _runs_jobs(pid):
+            _set_moving(pid, True)
+            return True
         now_s = self._scheduler.loop.time()
-        departure.drained_since_s = min(departure.drained_since_s, now_s)
-        _set_moving(pid, True)
-        return not _runs_jobs(pid) or now_s - departure.drained_since_s >= FINISH_S
+        drained_s = now_s - departure.drained_since_s
+        if drained_s >= DRAIN_EVERY_S and _may_drain_jobs(pid):
+            departure.drained_since_s = now_s
+            _set_moving(pid, True)
+        elif drained_s >= DRAIN_S:
+            departure.began_s = now_s
+            _set_moving(pid, False)
+        return False
 
     def _stop(self, pids: list[Pid]) -> None:
         interrupted: list[tuple[Departure, str]] = []
@@ -167,6 +181,11 @@ def _runs_jobs(pid: Pid) -> bool:
     return durable is not None and durable.runs_jobs(server)
 
 
+def _may_drain_jobs(pid: Pid) -> bool:
+    server, durable = _server_at(pid)
+    return durable is not None and durable.may_drain_jobs(server)
+
+
 def _set_moving(pid: Pid, is_moving: bool) -> None:
     server, durable = _server_at(pid)
     if durable is not None:
@@ -182,5 +201,4 @@ def _waits_for_store(pid: Pid) -> bool:
 def _unfinished(pid: Pid) -> str:
     is_handling, owes_reply, _ = _work_at(pid)
     work = {"running handler": is_handling, "deferred replies": owes_reply, "streams": has_open_streams(pid)}
-    work["running steps"] = _runs_jobs(pid)
     return " and its ".join(name for name, exists in work.items() if exists)

@@ -212,6 +212,10 @@ class DurableClass(DurableFields):
         if jobs is not None:
             jobs.set_moving(is_moving)
 
+    def may_drain_jobs(self, server: Any) -> bool:
+        jobs = _jobs_of(server)
+        return jobs is None or not any(each.is_draining or each.runs_concurrent_step for each in jobs.attempts.values())
+
     def runs_jobs(self, server: Any) -> bool:
         jobs = _jobs_of(server)
         return jobs is not None and any(each.is_launched and not each.has_exited for each in jobs.attempts.values())

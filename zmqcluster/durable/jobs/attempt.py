@@ -323,6 +323,8 @@ class Pool(Protocol):
 
     def admit_lingering(self, attempt: Attempt) -> bool: ...
 
+    def is_closed(self, kind: str) -> bool: ...
+
     def wake_queued(self, attempt: Attempt) -> None: ...
 
     def on_exit(self, attempt: Attempt) -> None: ...
@@ -334,6 +336,8 @@ class Pool(Protocol):
 
 class Runner(Protocol):
     """What runs the steps of an attempt."""
+
+    open: OpenSteps
 
     def schedule(self) -> None:
         """Call ``advance`` once the job has reacted to what has just happened."""
@@ -422,6 +426,13 @@ class Attempt:
         self._held_casts: list[tuple[tuple[Any, ...], dict[str, Any] | None]] = []
 
     # --- called by its server and its pool
+
+    @property
+    def runs_concurrent_step(self) -> bool:
+        """Whether a step with a function is open, beside which the job may begin others."""
+        if self.steps is None:
+            return False
+        return any(step.function is not None and not step.is_alone for step in self.steps.open.values())
 
     def launch(self) -> None:
         self.is_launched = True

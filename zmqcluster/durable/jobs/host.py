@@ -176,6 +176,11 @@ class ServerJobs(Feature):
         """Whether its jobs are left to the next instance."""
         return self._is_moving or self._state.is_leaving or self._node_jobs.drain.is_closed(self._state.store_key.kind)
 
+    @property
+    def waits_for_steps(self) -> bool:
+        """Whether it resumes no job, and cannot leave before its running steps have ended."""
+        return self._is_closed and any(not each.is_over for each in self._attempts.values())
+
     def _now_ms(self) -> int:
         return self._state.writer.clock.unix_ms()
 
@@ -264,7 +269,9 @@ class ServerJobs(Feature):
             return job_id_of(letter)
         self.check_room()
         terms = None if function.limit is None else function.terms_for(arguments)
+        unusable = None
         if terms is not None and self._limits.why_unusable(terms.limit, state.store_key.kind):
+            unusable = terms
             terms = None  # its attempt finds the same problem, and holds the job
         rows = state.pending_rows()
         rows.reserve(JOB_BYTES + len(arguments), "a start of the job", function.name)
@@ -286,6 +293,8 @@ class ServerJobs(Feature):
                 job.set_trace(trace)
 
         if terms is None:
+            if unusable is not None and self._node_jobs.drain.has_workers(state.store_key.kind):
+                self.permits(job).acquire(WHOLE_JOB, unusable)  # so it has its place when the limit is back
             self._begin_attempt(function, job, arguments)
         else:
             recheck_ms = self.permits(job).acquire(WHOLE_JOB, terms)

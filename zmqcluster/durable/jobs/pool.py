@@ -86,6 +86,10 @@ class NodeJobs:
     def is_full(self) -> bool:
         return len(self.queued) >= QUEUED_MAX
 
+    def is_closed(self, kind: str) -> bool:
+        """Return whether the node stops, or the ``Workers`` of this kind do."""
+        return self.drain.is_closed(kind)
+
     def servers(self) -> set[Key]:
         """Return the servers that have an attempt on this node."""
         return {each.key for each in self._attempts}

@@ -103,6 +103,8 @@ _EXCUSED = "excused"  # the number of an attempt whose loss does not count
 _TITLE = "title"  # the name under which people see it, if that is not the one of its method
 _TRACE = "trace"  # of the handler that has started it
 
+_PERMIT_LIMIT = 4  # the position of ``limit`` in a saved Permit
+
 Status = Literal["running", "sleeping", "suspended", "interrupted", "waiting"]
 
 
@@ -318,8 +320,18 @@ class JobRecord:
 
     @property
     def reservations(self) -> dict[str, Permit]:
-        """The permits of ordered limits that it has given back until its next try, by the same names."""
+        """The permits that it has given back while keeping its turn or its place, by the same names."""
         return {step: Permit.of(fields) for step, fields in self._details.get(_RESERVATIONS, {}).items()}
+
+    def permits_outside(self, limit: str) -> list[tuple[str, Permit]]:
+        """Return its permits, requests and reservations of all other limits, each with the name of its step."""
+        details = self._details
+        found = []
+        for table in (_PERMITS, _RESERVATIONS):
+            for step, fields in details.get(table, {}).items():
+                if fields[_PERMIT_LIMIT] != limit:
+                    found.append((step, Permit.of(fields)))
+        return found
 
     @property
     def revocations(self) -> int:

@@ -409,7 +409,8 @@ class Steps:
                 with self.waits.waiting_for(AwaitedJob(job_id, bind), is_saved=is_in_step):
                     yield
             else:
-                yield
+                with self.waits.inside_function():
+                    yield
         finally:
             if step is not None and step.name in self.open:
                 self.open.start_work(step)
@@ -572,7 +573,10 @@ class Steps:
 
     def _advance_to_end(self, closing: Pause) -> float | None:
         left_s = self.attempt.closing_by_s - self.attempt.loop.time()
-        if not self.open.working_count or left_s <= 0:
+        # A move can wait for the job that a step's function awaits. A stop cannot, because that job may be drained too.
+        is_move = self.attempt.is_draining and not self.attempt.pool.is_closed(self.attempt.kind)
+        has_work = self.open.working_count or (is_move and self.waits.functions_count)
+        if not has_work or left_s <= 0:
             self.end_attempt(closing)
             return None
         delay_s = None

@@ -104,6 +104,7 @@ class Waits:
         self._history = history
         self._order = order
         self._of_steps: dict[str, Wait] = {}  # all but those for results, by the name of the step
+        self.functions_count = 0  # of steps, which wait for the result of a job in the middle of their work
         self._heap: list[tuple[int, int, asyncio.Future[None]]] = []  # the same, by due time and arrival
         self._arrivals = count()
         self._results: ResultWaits | None = None
@@ -121,6 +122,15 @@ class Waits:
         self._inspect = inspect
 
     # --- waiting
+
+    @contextmanager
+    def inside_function(self) -> Generator[None]:
+        """Surround a wait of a step's function, which would begin again if the attempt ended."""
+        self.functions_count += 1
+        try:
+            yield
+        finally:
+            self.functions_count -= 1
 
     async def wait(self, step: Step, reason: Reason, due_ms: int) -> None:
         """Wait until a Unix time, the step's signal or ``wake``. The job may be suspended meanwhile."""

@@ -58,7 +58,8 @@ from zmqcluster.stores.store import Key, Saved
 
 __all__ = [
     "ANSWER_S", "Courier", "Lookahead", "Presence", "Report",
-    "is_ordered", "letter_to_limit", "permit_of", "presence_of", "request_for", "revoke_permits", "worker_of",
+    "is_declared", "is_ordered", "letter_to_limit", "permit_of", "presence_of", "request_for", "revoke_permits",
+    "worker_of",
 ]
 
 log = logging.getLogger("zmqcluster.cluster")
@@ -88,6 +89,11 @@ class Report(UndroppableMessage):
 def worker_of(request: Request) -> Key:
     """Return the key of the worker whose job has made the request."""
     return Key(request.kind, request.key)
+
+
+def is_declared(name: str) -> bool:
+    """Return whether the limit has been started on this node."""
+    return name in current_scheduler().node_local.get(DECLARED, ())
 
 
 def is_ordered(name: str) -> bool:

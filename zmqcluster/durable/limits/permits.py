@@ -17,6 +17,8 @@ Rules:
 - A job gives its own permit back while all its steps wait for a retry, and takes it again before the next try.
 - A permit that is given back for unfinished work is *lent*. In an ordered limit the job then has a *reservation*, which
   keeps its group's turn. Its next request takes the reservation over, and a release ends either.
+- A job that cannot use a grant for a while *declines* it. It then has a reservation in any limit, for its place.
+- A request that replaces a reservation, or a permit of another limit, gets the place of that one in the backlog.
 - A step has a reservation only while its job has its own slot, if it needs one. Otherwise another job could take that
   slot and wait for the step's turn, and both would wait forever.
 - Only the first few steps with the same terms ask. The others wait in a *line* within the attempt.
@@ -41,8 +43,17 @@ from zmqcluster.durable.jobs.record import WHOLE_JOB, Job, JobRecord, Permit
 from zmqcluster.durable.jobs.replay import awaits_only_steps
 from zmqcluster.durable.jobs.steps import Steps
 from zmqcluster.durable.limits import recovery
-from zmqcluster.durable.limits.delivery import is_ordered, letter_to_limit, request_for
-from zmqcluster.durable.limits.protocol import GRANT, Answer, JobSide, Pace, Request, new_ticket, time_of_ticket
+from zmqcluster.durable.limits.delivery import is_declared, is_ordered, letter_to_limit, request_for
+from zmqcluster.durable.limits.protocol import (
+    GRANT,
+    Answer,
+    JobSide,
+    Pace,
+    Request,
+    new_ticket,
+    ticket_in_place_of,
+    time_of_ticket,
+)
 from zmqcluster.durable.limits.settings import is_limit, key_of_limit
 from zmqcluster.durable.mail.inbox import CarriedLetter
 from zmqcluster.durable.mail.letter import CLOCK
@@ -162,8 +173,11 @@ class ServerPermits:
         self._job = job
         self._attempt = attempt
 
-    def acquire(self, step: str, terms: Terms) -> int:
+    def acquire(self, step: str, terms: Terms, is_renamed: bool = False) -> int:
         """Make sure that a grant comes. Return the Unix time at which to call this again if none has come."""
+        has_order = is_ordered(terms.limit)
+        if has_order and not is_renamed:
+            self._follow_rename(terms)
         job = self._job
         now_ms = self._state.writer.clock.unix_ms()
         is_first_letter = job.is_plain or job.attempt == 0
@@ -174,6 +188,9 @@ class ServerPermits:
                 job.pop_reservation(step)  # the request takes it over
             self.release(step)  # a deploy may have given the step another limit
             ticket = node_limits().new_ticket(self._arrival_ms(terms, now_ms), job.id, job.attempt)
+            earlier = permit or reserved
+            if earlier is not None:
+                ticket = ticket_in_place_of(earlier.ticket, ticket)
             permit = Permit(JobSide.REQUESTED, ticket, 0, 0, *terms)
         elif self._attempt is not None and step in self._attempt.grants:
             return now_ms + RECHECK_MS_MIN
@@ -182,11 +199,28 @@ class ServerPermits:
         elif now_ms < _recheck_ms(permit):
             return _recheck_ms(permit)
         # In an ordered limit, a request must not pass that of an earlier job whose hint is late. A read finds both.
-        is_carried = is_first_letter and not is_ordered(permit.limit)
+        is_carried = is_first_letter and not has_order
         self._send("ask_again" if permit.sent_ms else "ask", step, permit, is_carried=is_carried)
         permit = permit._replace(sent_ms=now_ms)
         job.put_permit(step, permit)
         return _recheck_ms(permit)
+
+    def _follow_rename(self, terms: Terms) -> None:
+        """Move what the worker's jobs have in this group of a removed limit to this limit, which may be its new name.
+
+        Otherwise the first of them to resume would pass the others. One that needs another limit asks that at its turn.
+        """
+        stranded = []
+        for job in Job.all(self._state.extra_fields):
+            for step, permit in job.permits_outside(terms.limit):
+                if permit.group == terms.group and not is_declared(permit.limit):
+                    stranded.append((permit, step, job))
+        jobs = self._state.feature(ServerJobs)
+        for permit, step, job in sorted(stranded, key=lambda each: each[0].ticket):
+            moved = Terms(terms.limit, permit.group, permit.priority, permit.cost)
+            ServerPermits(self._state, job, jobs.attempts.get(job.id)).acquire(step, moved, is_renamed=True)
+        if stranded:
+            jobs.on_change()
 
     def _arrival_ms(self, terms: Terms, now_ms: int) -> int:
         """Return the time of a new request. For an order, it must follow those that a node with a fast clock made.
@@ -223,10 +257,15 @@ class ServerPermits:
         permit = self._pop_permit(step)
         if permit is None:
             return
-        keeps_turn = is_ordered(permit.limit)
+        keeps_turn = _may_be_ordered(permit.limit)
         if keeps_turn:
             self._job.put_reservation(step, permit)
         self._send("release", step, permit, keeps_turn=keeps_turn, is_carried=self._may_carry_release(permit))
+
+    def decline(self, step: str, permit: Permit) -> None:
+        """Free the slot that a request was offered. The job asks again when it resumes, and has the same place."""
+        self.lend(step)
+        self._job.put_reservation(step, permit)
 
     def _may_carry_release(self, permit: Permit) -> bool:
         """Return whether the limit has handled all earlier letters about a permit that the job has just removed.
@@ -261,10 +300,15 @@ class ServerPermits:
             needed.add(WHOLE_JOB)
         awaits_own_permit = whole is not None and whole.is_requested
         has_reached_its_steps = not is_held and not awaits_own_permit
-        give_back = self.release if has_reached_its_steps else self.lend
-        for step in job.permits:
-            if step not in needed:
-                give_back(step)
+        for step, permit in job.permits.items():
+            may_have_turn = step == WHOLE_JOB or whole is None
+            if step in needed or (is_held and may_have_turn and _waits_in_order(permit)):
+                continue
+            is_retried = job.retrying is not None and job.retrying[0] == step
+            if has_reached_its_steps and not is_retried:
+                self.release(step)
+            else:
+                self.lend(step)
         # A request with a number is that of a lost try, which still has its slot.
         lacks_own_slot = whole is not None and (is_held or (whole.is_requested and not whole.number))
         if lacks_own_slot:
@@ -301,6 +345,16 @@ class ServerPermits:
         now_ms = state.writer.clock.unix_ms()
         letter = letter_to_limit(permit.limit, method, request, rows.life, clock, now_ms, keeps_turn=keeps_turn)
         rows.writes().send(CarriedLetter._make(letter) if is_carried else letter)
+
+
+def _may_be_ordered(limit: str) -> bool:
+    """Return whether a limit is ordered, or is missing from this release, so that its order is unknown."""
+    return is_ordered(limit) or not is_declared(limit)
+
+
+def _waits_in_order(permit: Permit) -> bool:
+    """Return whether a request must stay in the backlog, because later jobs of its group would pass it otherwise."""
+    return permit.is_requested and not permit.number and _may_be_ordered(permit.limit)
 
 
 def _recheck_ms(permit: Permit) -> int:
@@ -340,8 +394,24 @@ def take_grant(state: SavedState, request: Request, pace: Pace, revision_max: in
     is_ready = attempt is not None and not attempt.is_over and not attempt.is_draining
     if is_ready:
         ServerPermits(state, job, attempt).grant(step, permit._replace(number=request.number), pace)
+        answer: str = Answer.TAKEN
+    elif _should_decline(jobs, job, step, permit):
+        ServerPermits(state, job, attempt).decline(step, permit)
+        answer = Answer.RELEASED
+    else:
+        answer = Answer.OFFERED
     jobs.on_change()
-    return Answer.TAKEN if is_ready else Answer.OFFERED
+    return answer
+
+
+def _should_decline(jobs: ServerJobs, job: Job, step: str, permit: Permit) -> bool:
+    """Return whether a job that cannot take a grant now would leave its slot unused for long."""
+    if step == WHOLE_JOB and permit.number:  # the job has begun, and keeps its slot until its end
+        return False
+    attempt = jobs.attempts.get(job.id)
+    if attempt is not None and not attempt.is_over:  # it drains, and another of its steps still works
+        return True
+    return job.status in ("waiting", "sleeping") or jobs.waits_for_steps
 
 
 def _drop_if_unwanted(jobs: ServerJobs, job: Job, attempt: Attempt, step: str) -> None:
@@ -473,6 +543,8 @@ class AttemptPermits:
                 await steps.wait_for_end(step)
             problem = node_limits().why_unusable(terms.limit, attempt.kind)
             if problem:
+                if awake_servers(attempt.kind).has_workers:
+                    await attempt.call(ASK, (permit, tuple(terms)))  # so it has its place when the limit is back
                 await steps.hold(problem)
             recheck_ms = await attempt.call(ASK, (permit, tuple(terms)))
             steps.waits.on_permit_asked()

@@ -39,7 +39,7 @@ from typing import Any, Final, NamedTuple
 __all__ = [
     "GRANT", "RESERVE", "STALLED_MS", "TRANSITIONS",
     "Answer", "JobSide", "LimitSide", "Pace", "Phase", "RateWindow", "Request", "Transition",
-    "new_ticket", "request_of", "time_of_ticket",
+    "new_ticket", "request_of", "ticket_in_place_of", "time_of_ticket",
 ]
 
 # A limit or a worker that has not run for so long is taken to be down. This outlasts a failover and the next scan for
@@ -163,6 +163,12 @@ def request_of(fields: Sequence[Any]) -> Request:
 def new_ticket(now_ms: int, arrival: int, job_id: str, attempt: int) -> str:
     """Return the ticket of a request. ``arrival`` orders those that one node makes within a millisecond."""
     return f"{now_ms:012x}.{arrival % 2**32:08x}.{job_id}.{attempt}"
+
+
+def ticket_in_place_of(earlier: str, ticket: str) -> str:
+    """Return a ticket that is as unique as ``ticket``, and has the time and the place of an earlier one."""
+    place = earlier.split(".")[:2]
+    return ".".join([*place, ticket])
 
 
 def time_of_ticket(ticket: str) -> int:

@@ -226,8 +226,8 @@ def _fills(count: int, slots_count: int | None) -> bool:
 RETRY_S = 10.0  # of a search that could not reach a member or the store
 WAKEUPS_AT_ONCE = 100
 REMOVED = (
-    "no node runs the limit %r, which has holders or requests. %d jobs of %r that waited for it were resumed. If it is "
-    "gone for good, delete what it has stored: %s"
+    "no node runs the limit %r, which has holders or requests. %d jobs of %r that waited for it were resumed, in no "
+    "order between workers. If it is gone for good, delete what it has stored: %s"
 )
 
 

@@ -161,6 +161,10 @@ class Durability(Protocol):
     def set_moving(self, server: Any, is_moving: bool) -> None:
         """Let the running steps of its jobs finish, and begin no others; with False, let the jobs continue."""
 
+    def may_drain_jobs(self, server: Any) -> bool:
+        """Return False while a step outlasts an earlier drain, or could hold up the other steps of its job in one."""
+        ...
+
     def runs_jobs(self, server: Any) -> bool:
         """Return whether an attempt of one of its jobs is running."""
         ...

@@ -1,0 +1,113 @@
+"""A worker that waits for a long step before it moves keeps no slot of a limit unused."""
+
+import asyncio
+
+import pytest
+
+import zmqcluster as zc
+from tests.life_events.life import TIMING
+from zmqcluster.testing import Simulation
+
+KEYS = [f"k{number}" for number in range(6)]
+BEGUN = []
+slots = zc.Limit("slots_in_moves", running=2)
+
+
+async def work(name, duration_s):
+    BEGUN.append(name)
+    await asyncio.sleep(duration_s)
+
+
+class Tenant(zc.GenServer, durable="moving tenants"):
+    @zc.call
+    def where(self):
+        return zc.node().name[0]
+
+    @zc.job(limit=slots)
+    async def whole(tenant, name, duration_s):
+        await zc.step("work", work, name, duration_s)
+
+    @zc.job
+    async def stepwise(tenant, name, duration_s):
+        await zc.step("work", work, name, duration_s, limit=slots)
+
+    @zc.job
+    async def concurrent(tenant):
+        async def run_short_steps():
+            for number in range(8):
+                await zc.step(f"short {number}", work, "short", 1, limit=slots)
+
+        await asyncio.gather(zc.step("long", work, "long", 40), run_short_steps())
+
+    @zc.job
+    async def delegate(tenant):
+        async def start_and_wait():
+            await work("outer", 8)
+            await tenant.whole.result(await tenant.whole.start("inner", 3))
+
+        await zc.step("delegate", start_and_wait)
+
+
+tenants = zc.Workers(Tenant)
+
+
+@pytest.fixture
+def cluster():
+    BEGUN.clear()
+    with Simulation(nodes=2, timing=TIMING) as cluster:
+        yield cluster
+
+
+def start(cluster, names, shards):
+    supervisor = zc.ClusterSupervisor("moving tenants", redistribute=True)
+
+    class Program(zc.Supervisor):
+        children = (slots, zc.Workers(Tenant, shards=shards, supervisor=supervisor))
+
+    for name in names:
+        cluster.start(name, Program)
+    cluster.run_ms(3_000)
+
+
+@pytest.mark.parametrize("shards", [None, 8])
+@pytest.mark.parametrize("method", ["whole", "stepwise"])
+def test_stopping_worker_leaves_slots_to_others_and_keeps_its_places(cluster, method, shards):
+    def start_job(key, name, duration_s):
+        cluster.run_on(staying, lambda: getattr(tenants[key], method).start(name, duration_s))
+        cluster.run_ms(100)
+
+    start(cluster, "ab", shards)
+    stopping = cluster.run_on("a", lambda: tenants["big"].where())
+    staying = "ab".replace(stopping, "")
+    start_job("big", "long", 20)
+    for name in ("first", "second", "third"):
+        start_job("big", name, 1)
+    cluster.stop(stopping, wait=False)
+    for _ in range(10):
+        start_job("small", "other", 8)
+    cluster.eventually(lambda: "other" in BEGUN, 5_000)
+    cluster.eventually(lambda: len(BEGUN) == 14, 90_000)
+    assert [name for name in BEGUN if name != "other"] == ["long", "first", "second", "third"]
+    assert BEGUN[-3:] == ["other"] * 3
+
+
+@pytest.mark.parametrize("shards", [None, 8])
+def test_steps_beside_a_long_one_go_on_after_a_node_is_added(cluster, shards):
+    start(cluster, "a", shards)
+    for key in KEYS:
+        cluster.run_on("a", tenants[key].concurrent.start)
+    start(cluster, "b", shards)
+    cluster.eventually(lambda: BEGUN.count("short") == 8 * len(KEYS), 30_000)
+    cluster.run_ms(20_000)
+    assert BEGUN.count("long") == len(KEYS)
+    assert "b" in {cluster.run_on("a", tenants[key].where.__call__) for key in KEYS}
+
+
+def test_added_node_does_not_interrupt_a_step_that_waits_for_a_job(cluster):
+    start(cluster, "a", 8)
+    for key in KEYS:
+        cluster.run_on("a", tenants[key].delegate.start)
+    start(cluster, "b", 8)
+    cluster.run_ms(30_000)
+    assert ["outer"] * len(KEYS) + ["inner"] * len(KEYS) == BEGUN
+    assert "b" in {cluster.run_on("a", tenants[key].where.__call__) for key in KEYS}
