@@ -21,6 +21,7 @@ remains after its end. A *signal* is a value that is sent to a job by name.
 
     host.py            the side of the server: begins attempts, saves steps, and commits how an attempt has ended
     commands.py        cancel, signal, accept, retry and discard
+    cancel_letters.py  how a job at rest finds a cancellation that its server has not handled yet
     own_calls.py       the calls and casts of a job to its own server
     signals.py         which wait gets a signal
     retry.py           which saved steps the retry of a failed job removes

@@ -35,6 +35,7 @@ from zmqcluster.durable.jobs.attempt import (
     terms_of,
 )
 from zmqcluster.durable.jobs.backoff import Backoff
+from zmqcluster.durable.jobs.cancel_letters import end_if_cancelled
 from zmqcluster.durable.jobs.commands import OWN_METHODS, REFUSED
 from zmqcluster.durable.jobs.handles import BoundJob, JobHandle, check_all_awaited
 from zmqcluster.durable.jobs.host import ServerJobs, named
@@ -197,6 +198,8 @@ class JobMethod(JobFunction, Generic[P, R_co]):
         send_as_worker(attempt.key)
         origin = attempt.take_origin()
         record = None if isinstance(origin, bytes) else origin
+        if attempt.has_rested:
+            await end_if_cancelled(attempt)
         try:
             encoded, rows = (origin, {}) if isinstance(origin, bytes) else await _load(attempt, origin)
             decoded: Any = decode(encoded)

@@ -370,6 +370,7 @@ class Attempt:
         closing: the pause with which it ends when no step works any more, at the latest at ``closing_by_s``.
             Meanwhile no step begins.
         ending: how it has ended. ``last_rows`` are rows of steps, which the server commits with the ending.
+        has_rested: its job has waited, and must look for a stored cancellation: see cancel_letters.py.
         is_launched: its number is committed, so it may run.
         is_draining: its node stops, or its server moves.
         is_over: it was stopped, or has set its ending. It runs no further step, and sends nothing.
@@ -377,9 +378,9 @@ class Attempt:
 
     __slots__ = (
         "__weakref__", "_held_casts", "_origin", "_pid", "answered_s", "closing", "closing_by_s", "cls", "ending",
-        "function", "grants", "handover", "has_exited", "id", "is_draining", "is_launched", "is_over", "key", "kind",
-        "last_rows", "life", "loop", "name", "number", "pool", "received", "signals", "state", "steps", "trace",
-        "writer",
+        "function", "grants", "handover", "has_exited", "has_rested", "id", "is_draining", "is_launched", "is_over",
+        "key", "kind", "last_rows", "life", "loop", "name", "number", "pool", "received", "signals", "state", "steps",
+        "trace", "writer",
     )
 
     def __init__(
@@ -418,6 +419,7 @@ class Attempt:
         self.closing_by_s = math.inf
         self.ending: Outcome | Failure | Pause | None = None
         self.last_rows: dict[str, bytes] | None = None
+        self.has_rested = number > 1
         self.is_launched = False
         self.is_draining = is_draining
         self.is_over = False
@@ -436,6 +438,9 @@ class Attempt:
 
     def launch(self) -> None:
         self.is_launched = True
+
+    def on_rest(self) -> None:
+        self.has_rested = True
 
     def spawn(self) -> None:
         """Start the process, in a clean context: the caller may be any handler, or a job that frees its slot."""
@@ -574,6 +579,15 @@ class Attempt:
     def pause(self, pause: Pause) -> NoReturn:
         """As ``interrupt``, from one of the attempt's own tasks."""
         self.interrupt(pause)
+        raise ProcessExit(OVER)
+
+    def on_not_cancelled(self) -> None:
+        self.has_rested = False
+
+    def end_as_cancelled(self) -> NoReturn:
+        """End the job now, from one of the attempt's own tasks."""
+        self.end(Outcome(self.function.name, "cancelled"))
+        self._exit()
         raise ProcessExit(OVER)
 
     # --- called in its process: signals and grants

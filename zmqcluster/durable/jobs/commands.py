@@ -39,23 +39,22 @@ from zmqcluster.durable.jobs.retry import reopen_failed
 from zmqcluster.durable.jobs.signals import EARLY_MAX, checked_signal
 from zmqcluster.durable.jobs.unstarted import (
     REPAIR,
-    Unstarted,
     cancel_unstarted,
     cancelled_letter,
     is_cancellation,
     is_of_duplicate,
+    is_sent_after,
     job_id_of,
     may_be_letter,
     unstarted_work,
 )
-from zmqcluster.durable.mail.inbox import MISFITS, Delivery, Inbox, MailHint
+from zmqcluster.durable.mail.inbox import MISFITS, Delivery, Inbox
 from zmqcluster.durable.mail.letter import body_of
 from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.errors import ConfigError, DecodeError, EncodeError, NotSaved, Refusal, TooManyJobs, UsageError
 from zmqcluster.otp.server.job_info import JobInfo
-from zmqcluster.runtime.process import send
-from zmqcluster.stores.row_store import Letter
+from zmqcluster.stores.row_store import InboxRange, Letter
 
 __all__ = [
     "CANCEL", "LIST", "OWN_METHODS", "REFUSED", "REPAIR",
@@ -101,35 +100,51 @@ def cancel(state: SavedState, method: str | None, job_id: str | None = None) -> 
 
 
 def cancel_for_caller(server: Any, method: str, job_id: str | None) -> Coroutine[Any, Any, None] | None:
-    """As ``cancel``, but an id also reaches a start that is still a letter. Only for that, return a coroutine."""
+    """As ``cancel``, but it also reaches the starts that are still letters. Only for those, return a coroutine."""
     state = server._saved
-    if cancel(state, method, job_id) or job_id is None or not may_be_letter(job_id):
+    if job_id is not None and (cancel(state, method, job_id) or not may_be_letter(job_id)):
         return None
-    return _cancel_start(state, method, job_id)
+    return _cancel_with_starts(state, method, job_id)
 
 
-async def _cancel_start(state: SavedState, method: str, job_id: str) -> None:
-    """Replace the letter of a job. The server handles no letter meanwhile, so the job cannot start unnoticed."""
-    writer = state.writer
-    now_ms = writer.clock.unix_ms()
+async def _cancel_with_starts(state: SavedState, method: str, job_id: str | None) -> None:
     try:
-        work = await _find_work(state, job_id, now_ms)
-        if work is not None and work.job_name and _is_of_method(state.fields.cls, work.job_name, method):
-            await cancel_unstarted(writer.row_store, work.letter, work.job_name, now_ms, work.is_duplicate)
-            send(state.pid, MailHint())
-        elif not await state.is_current():  # a later instance may have started the job
+        has_found = await _cancel_starts(state, method, job_id)
+        if job_id is None:
+            cancel(state, method)
+        elif not has_found and not await state.is_current():  # a later instance may have started the job
             raise Refusal(NotSaved(*state.store_key))
     except OSError:
         raise Refusal(NotSaved(*state.store_key)) from None
 
 
-async def _find_work(state: SavedState, job_id: str, now_ms: int) -> Unstarted | None:
-    """Return the letter that would start a job, or its cancellation. Raises OSError."""
+async def _cancel_starts(state: SavedState, method: str, job_id: str | None) -> bool:
+    """Replace the letter of one job, or those of all; return whether there was one. Raises OSError.
+
+    The server handles no letter meanwhile, so no job can start unnoticed.
+    """
+    writer = state.writer
+    store = writer.row_store
+    # A query follows the commit of the earlier handlers. After it, the store has no letter that they have consumed.
+    await writer.queries.ask(store.read_mail, InboxRange(state.store_key, 0, 1))
+    inbox = state.feature(Inbox)
+    now_ms = writer.clock.unix_ms()
     kind, name = state.store_key
-    async for work in unstarted_work(state.writer.row_store, kind, now_ms, name, finds_duplicates=True):
-        if work.job_id == job_id:
-            return work
-    return None
+    has_found = False
+    async for work in unstarted_work(store, kind, now_ms, name, finds_duplicates=True):
+        is_of_method = bool(work.job_name) and _is_of_method(state.fields.cls, work.job_name, method)
+        if not is_of_method or job_id not in (None, work.job_id):
+            continue
+        if job_id is None and inbox.running is not None and is_sent_after(work.letter, inbox.running.letter):
+            continue
+        has_found = True
+        try:
+            await cancel_unstarted(store, work.letter, work.job_name, now_ms, work.is_duplicate)
+        finally:
+            inbox.on_replaced(work.letter)
+        if job_id is not None:
+            break
+    return has_found
 
 
 async def _record_cancellation(server: Any, cancellation: Letter) -> None:

@@ -39,6 +39,7 @@ from zmqcluster.durable.jobs.attempt import (
     Terms,
     held,
 )
+from zmqcluster.durable.jobs.cancel_letters import REST_S
 from zmqcluster.durable.jobs.outcomes import Outcomes, keep_failed, tell_cancelled, warn_of_unreceived
 from zmqcluster.durable.jobs.pool import QUEUED_MAX, node_jobs
 from zmqcluster.durable.jobs.record import (
@@ -70,6 +71,7 @@ from zmqcluster.durable.jobs.suspects import (
 )
 from zmqcluster.durable.jobs.unstarted import is_cancellation, job_id_of
 from zmqcluster.durable.mail.inbox import Inbox
+from zmqcluster.durable.mail.letter import time_of
 from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.feature import Feature
 from zmqcluster.durable.state.saved_state import ASLEEP, SavedState, own_server
@@ -296,6 +298,8 @@ class ServerJobs(Feature):
             if unusable is not None and self._node_jobs.drain.has_workers(state.store_key.kind):
                 self.permits(job).acquire(WHOLE_JOB, unusable)  # so it has its place when the limit is back
             self._begin_attempt(function, job, arguments)
+            if letter is not None and now_ms - time_of(letter) >= REST_S * 1000:
+                self._attempts[job_id].on_rest()
         else:
             recheck_ms = self.permits(job).acquire(WHOLE_JOB, terms)
             job.ask_again_at(recheck_ms)
@@ -349,10 +353,16 @@ class ServerJobs(Feature):
             self._observer._on_job_resumed(job)
         mark_attempt(job, cls, self._state.writer.calm_ms())
         self._begin_attempt(function, job, job.snapshot())
+        if now_ms - job.started_ms >= REST_S * 1000 or self._has_unhandled_letters():
+            self._attempts[job.id].on_rest()
         self._node_jobs.suspects.on_resumed(job, self._attempts[job.id], now_ms)
         self._state.agenda.on_mark()
         if job.has_permits:
             self.permits(job).on_resume()
+
+    def _has_unhandled_letters(self) -> bool:
+        inbox = self._state.find(Inbox)
+        return inbox is not None and inbox.is_busy
 
     def _begin_attempt(self, function: JobFunction, job: Job, origin: bytes | JobRecord) -> None:
         """Make the attempt, which runs after this commit. ``origin`` is the arguments of a new job, or the record."""

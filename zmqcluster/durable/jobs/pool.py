@@ -116,6 +116,7 @@ class NodeJobs:
         if attempt.is_draining or (self.drain.is_closed(attempt.kind) and attempt.id not in self.drain.awaited):
             attempt.drain()
         elif len(self.running_attempts) >= RUNNING_MAX:
+            attempt.on_rest()
             self._queue(attempt)
         else:
             self._give_slot(attempt, ())
@@ -124,6 +125,7 @@ class NodeJobs:
         """Return a future of a slot, for an attempt that has freed its slot and now has a step to run."""
         has_slot: asyncio.Future[None] = self._scheduler.loop.create_future()
         if len(self.running_attempts) >= RUNNING_MAX:
+            attempt.on_rest()
             self._queue(attempt).append(has_slot)
         else:
             self._give_slot(attempt, [has_slot])

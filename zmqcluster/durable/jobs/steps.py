@@ -31,6 +31,7 @@ from zmqcluster.core import decode, encode
 from zmqcluster.durable.jobs.attempt import Attempt, OpenSteps, Pause, Permits, Step, held
 from zmqcluster.durable.jobs.awaited_tasks import errors_around, gathering_of, timers_around
 from zmqcluster.durable.jobs.backoff import chosen_delay_ms, retry_after_ms
+from zmqcluster.durable.jobs.cancel_letters import REST_S, end_if_cancelled
 from zmqcluster.durable.jobs.record import (
     SLEEP,
     WAIT,
@@ -246,13 +247,19 @@ class Steps:
             await self.waits.wait(step, "retry", retry_ms)
         else:
             await self._permits.on_pause(step, call.terms, retry_ms)
+        if not has_resumed_for_it:
+            self._note_rest(step)
+
+    def _note_rest(self, step: Step) -> None:
+        if self.attempt.loop.time() - step.asked_s >= REST_S:
+            self.attempt.on_rest()
 
     def _may_begin_at_once(self, step: Step) -> bool:
         """Return whether ``_wait_to_begin`` would have nothing to do, as for most steps."""
         attempt = self.attempt
         if not step.is_alone or self.order.turns.replayed or self.history.unsaved or attempt.closing is not None:
             return False
-        return attempt in attempt.pool.running_attempts and not attempt.may_be_stale()
+        return attempt in attempt.pool.running_attempts and not attempt.has_rested and not attempt.may_be_stale()
 
     async def _wait_to_begin(self, step: Step) -> None:
         """Wait until a step may have an effect."""
@@ -265,6 +272,8 @@ class Steps:
             await self.history.save({})
         if attempt not in attempt.pool.running_attempts:
             await attempt.pool.take_slot(attempt)
+        if attempt.has_rested:
+            await end_if_cancelled(attempt)
         if attempt.may_be_stale():
             await attempt.confirm()
         if attempt.closing is not None:
@@ -360,6 +369,7 @@ class Steps:
                 deadline = step.saved.value
             due_ms: Any = decode(deadline)
             await self.waits.wait(step, "sleep" if status == "sleep" else "signal", due_ms)
+            self._note_rest(step)
             await self._end_wait(step, status, deadline)
         except asyncio.CancelledError as error:
             await self._on_cancelled(step, error)

@@ -29,8 +29,8 @@ from zmqcluster.stores.store import Key
 
 __all__ = [
     "REPAIR", "Unstarted",
-    "cancel_unstarted", "cancelled_letter", "find_letter", "is_cancellation", "is_of_duplicate", "job_id_of",
-    "may_be_letter", "unstarted_work", "with_limit",
+    "cancel_unstarted", "cancelled_letter", "find_letter", "is_cancellation", "is_of_duplicate", "is_sent_after",
+    "job_id_of", "may_be_letter", "unstarted_work", "with_limit",
 ]
 
 REPAIR = "@job repair"  # the typed method for an operator's commands
@@ -191,6 +191,14 @@ async def cancel_unstarted(
         # Its worker may only have held it, or planned a retry.
         found = await find_letter(store, letter.to, job_id, letter.id)
     return found is not None
+
+
+def is_sent_after(start: Letter, command: Letter) -> bool:
+    """Return whether a start is known to be later than a command. The id of a delayed letter has only its due time."""
+    is_same_sender = start.sender == command.sender and start.id[16:] == command.id[16:]
+    if is_same_sender and not command.due_ms:
+        return start.id[8:16] > command.id[8:16]  # the sequence numbers
+    return not start.due_ms and start.id > command.id
 
 
 def is_cancellation(letter: Letter) -> bool:

@@ -42,7 +42,7 @@ cdef class Inbox(Feature):
     cdef object _state, _writer, _paused_until_s, _read_until_id
     cdef list _letters
     cdef dict _held, _misfits
-    cdef bint _is_yielding, _is_hinted, _is_waiting, _was_full, _expects_carried, _has_had_delayed
+    cdef bint _is_yielding, _is_hinted, _is_waiting, _was_full, _expects_carried, _has_had_delayed, _is_read_outdated
     cdef double _asked_s
     cdef readonly double complete_s
     cdef Py_ssize_t _turns_count, _suspects_count

@@ -334,6 +334,7 @@ class Inbox(Feature):
         self._is_yielding = False  # at the last mark that it has found
         self._is_hinted = False  # the store may have letters that were not read
         self._is_waiting = False  # for a page, or for the commit that precedes an attempt
+        self._is_read_outdated = False  # the read under way may return a letter that is gone
         self._paused_until_s: float | None = None
         self._turns_count = 0  # of TURN in the mailbox
         self._suspects_count = PAGE_LETTERS_MAX if DELIVERING in state.extra_fields else 0
@@ -398,6 +399,19 @@ class Inbox(Feature):
         """Begin no further letter for PAUSE_S."""
         self._paused_until_s = self._writer.now_s() + PAUSE_S
         self._letters.clear()
+
+    def on_replaced(self, letter: Letter) -> None:
+        """Read again, because the store may no longer have this letter. It would refuse a commit that consumes it."""
+        self._letters.clear()
+        self._held.pop(letter.sender, None)
+        if not letter.due_ms and letter.id > self._read_until_id:  # a hint may yet carry it
+            self._read_until_id = letter.id
+        if self._prepared is None:
+            self._is_read_outdated = self._is_waiting
+        elif self._prepared.letter.id == letter.id:
+            self._prepared = None
+        self._is_hinted = True
+        self._ask_for_turns()
 
     def next_due_ms(self) -> int | None:
         return min(self._held.values()) if self._held and not self.is_busy else None
@@ -465,6 +479,11 @@ class Inbox(Feature):
         return not self._state.is_awake
 
     def set_result(self, page: Page[Letter]) -> None:
+        if self._is_read_outdated:
+            self._is_read_outdated = False
+            self._is_hinted = True
+            self._resume()
+            return
         letters = page.items
         if self._asked_s > -math.inf:
             letters = self._without_delayed(letters)
