@@ -143,7 +143,7 @@ def test_a_database_that_becomes_read_only_delays_changes_and_can_be_read(url: s
     asyncio.run(main())
 
 
-def test_a_table_that_was_dropped_is_created_again_and_the_loss_is_reported(url: str) -> None:
+def test_a_table_that_was_dropped_is_created_again_only_when_the_loss_is_accepted(url: str) -> None:
     change = [Change(Key("donors", "dropped"), "a", 0, 1, b"1")]
 
     async def main() -> None:
@@ -153,6 +153,10 @@ def test_a_table_that_was_dropped_is_created_again_and_the_loss_is_reported(url:
             connection.execute("DROP TABLE zmqcluster_state")
         with pytest.raises(OSError, match="does not exist"):
             await store.save(change)
+        with pytest.raises(ConfigError, match="has been dropped"):
+            await store.save(change)
+        with psycopg.connect(url, autocommit=True) as connection:
+            connection.execute("DROP FUNCTION zmqcluster_index_rows CASCADE")
         with pytest.raises(RevisionsWentBack, match="is gone"):
             await store.save(change)
         assert await store.save(change) == [True]

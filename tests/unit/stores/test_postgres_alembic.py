@@ -14,6 +14,7 @@ from alembic.operations import Operations
 from sqlalchemy import Column, Integer, MetaData, NullPool, Table, create_engine
 
 from tests.support.postgres_server import new_database, sql
+from zmqcluster.errors import ConfigError
 from zmqcluster.stores.postgres.store import PostgresStore
 from zmqcluster.stores.store import Change, Key
 
@@ -70,15 +71,17 @@ def test_a_store_that_is_hidden_by_name_survives() -> None:
     assert replace_state(url) == b"500"
 
 
-def test_dropped_tables_are_reported_and_a_new_store_is_not(caplog: pytest.LogCaptureFixture) -> None:
+def test_dropped_tables_are_refused_and_a_new_store_is_not(caplog: pytest.LogCaptureFixture) -> None:
     url = new_database()
     replace_state(url)
     sql(url, "CREATE SCHEMA second")
     replace_state(f"{url}&options=-csearch_path%3Dsecond")
     assert not caplog.records
     migrate(url)
+    command = from_guide("`(DROP FUNCTION .*?)`")
+    for _ in range(2):
+        with pytest.raises(ConfigError, match=f"has been dropped.*{command}"):
+            replace_state(url)
+    sql(url, command)
     assert replace_state(url) is None
     assert replace_state(url) == b"500"
-    [record] = caplog.records
-    assert record.levelname == "ERROR"
-    assert "has been dropped" in record.message

@@ -37,9 +37,10 @@ SELECT EXISTS (SELECT FROM pg_proc WHERE proname = 'zmqcluster_index_rows' AND p
     AND NOT EXISTS (SELECT FROM pg_class WHERE relname = 'zmqcluster_state' AND pg_table_is_visible(oid))
 """)
 DROPPED = (
-    "this database has had a store, but its table zmqcluster_state has been dropped, so all workers start empty. If "
-    "that was not intended, stop the nodes and restore a backup. Alembic's autogenerate drops tables that have no "
-    "model: see docs/guides/postgresql.md"
+    "this database has had a store, but its table zmqcluster_state has been dropped, so all workers would start empty. "
+    "Restore a backup of the database. To accept an empty store instead, run the SQL command 'DROP FUNCTION "
+    "zmqcluster_index_rows CASCADE'. Alembic's autogenerate drops tables that have no model: see "
+    "docs/guides/postgresql.md"
 )
 ADVICE = (
     "'python -m zmqcluster upgrade --sql' prints the SQL for a role that may; see docs/guides/postgresql.md, and check "
@@ -90,7 +91,7 @@ async def _create_tables(connection: Connection, *, only_reads: bool) -> None:
     if not count and only_reads:
         raise Rejected(f"it {NO_TABLES}", "")
     if count is None and await connection.fetch(WAS_DROPPED) == [(True,)]:
-        log.error(DROPPED)
+        raise Rejected(DROPPED, "")
     if not count:
         creation = migration_sql.create_store() if count is None else migration_sql.create_base(count)
         try:
