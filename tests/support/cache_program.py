@@ -203,6 +203,16 @@ async def cache_is_what_a_view_has() -> None:
         other.key_prefix = "tenant"
         return [other.make_key("1"), cache.make_key("1")]
 
+    def iter_keys(client: Any) -> Any:
+        yield client.make_key("*")
+
+    def iterate() -> list[Any]:
+        cache.key_prefix = "tenant"
+        keys = cache.iter_keys()
+        return list(keys)
+
+    with mock.patch.object(PyMemcacheCache, "iter_keys", iter_keys, create=True):
+        assert await in_two_steps(iterate) == [["tenant:1:*"]] * 2
     assert await in_two_steps(spy) == [["1", "1", 2]] * 2
     assert await in_two_steps(change_copy) == [["tenant:1:1", ":1:1"]] * 2
     assert await in_handler(use) == [2, 2, {"1": "1"}, True, True]

@@ -105,7 +105,12 @@ def _call(alias: str, method: str, arguments: tuple[Any, ...], keywords: dict[st
     replaced = {name: attributes[name] for name in changes if name in attributes}
     attributes.update(changes)
     try:
-        return original(*arguments, **keywords)
+        result = original(*arguments, **keywords)
+        if changes and inspect.isgenerator(result):
+            # Such as django-redis's ``iter_keys``. Later the client has other attributes, and perhaps another thread.
+            items = list(result)
+            return (item for item in items)
+        return result
     finally:
         for name in changes:
             attributes.pop(name, None)
