@@ -14,7 +14,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from contextvars import Context, ContextVar, copy_context
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from sentry_sdk import Scope
@@ -27,6 +27,7 @@ __all__ = [
     "name_work",
     "report_failure",
     "report_job_failure",
+    "report_server_crash",
     "scope_of_caller",
 ]
 
@@ -141,6 +142,37 @@ def report_job_failure(error: BaseException, step_names: list[str], log: Callabl
         report_failure(error)
 
     copy_context().run(report)
+
+
+def report_server_crash(error: BaseException | None, summary: str, log: Callable[[], None]) -> None:
+    """Call ``log``, but give Sentry only ``error``, or ``summary`` if there is none.
+
+    The log has the server's state and last message as text, in which Sentry cannot find the secrets.
+    """
+    if not _is_initialised():
+        log()
+        return
+    sdk = sys.modules["sentry_sdk"]
+    with sdk.isolation_scope() as scope:  # the line also becomes a breadcrumb, which ends with this scope
+        scope.add_event_processor(lambda *_: None)
+        log()
+    with sdk.new_scope() as scope:
+        scope.add_event_processor(_as_crash_event)
+        if error is None:
+            sdk.capture_message(summary, level="error")
+        else:
+            sdk.capture_exception(error)
+
+
+def _as_crash_event(event: Any, _: object) -> Any:
+    """Remove the variables of this package's frames. They have a handler's arguments without their names."""
+    event["logger"] = "zmqcluster.gen_server"
+    event.pop("threads", None)  # the stack of the report itself, with the state among its variables
+    for exception in event.get("exception", {}).get("values", ()):
+        for frame in exception.get("stacktrace", {}).get("frames", ()):
+            if (frame.get("module") or "").startswith("zmqcluster."):
+                frame.pop("vars", None)
+    return event
 
 
 def _log_without_duplicate(log: Callable[[], None]) -> None:

@@ -11,12 +11,13 @@ from typing import Any
 
 from zmqcluster import core, telemetry
 from zmqcluster.core import Call
-from zmqcluster.exits import is_expected
+from zmqcluster.exits import Crashed, is_expected
 from zmqcluster.ids import Pid
 from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.node_local import NodeKey
 from zmqcluster.node_log import RateLimit
+from zmqcluster.runtime.sentry import report_server_crash
 
 __all__ = ["formatted_status", "report_crash"]
 
@@ -61,8 +62,14 @@ def report_crash(server: Any, message: Any, reason: Any, *, cause: str | None = 
     trace = getattr(reason, "trace", "")
     text = {"child_text": child, "message_text": _text_of(message), "state_text": _text_of(state), "trace": trace}
     now_ms = int(core.current_scheduler().loop.time() * 1000)
-    if not isinstance(reason, TimerFailed) and (cause is None or _logged_causes().allows(cause, now_ms)):
-        _log.error(REPORT, {**fields, **text}, extra={"zmqcluster": fields})
+
+    def log() -> None:
+        if not isinstance(reason, TimerFailed):  # the alarm or the letter has a line of its own
+            _log.error(REPORT, {**fields, **text}, extra={"zmqcluster": fields})
+
+    if cause is None or _logged_causes().allows(cause, now_ms):
+        error = reason.exception if isinstance(reason, Crashed) else None
+        report_server_crash(error, f"{fields['server']} terminates: {_text_of(reason)}", log)
     telemetry.emit("zmqcluster.gen_server.terminated", **fields)
 
 
