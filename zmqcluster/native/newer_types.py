@@ -6,8 +6,8 @@ msgspec, and those with an ``encode`` function, always count as such. Release 0.
 
 - An attribute that may be left out is encoded without buffers, so that a program does not begin to save its caches.
 - The arguments of a step are encoded without both, so that a job finds the same fingerprints after an upgrade or a
-  rollback.
-- The arguments of a call with ``once`` are hashed without field classes, for the same reason.
+  rollback. A second fingerprint includes them.
+- The arguments of a call with ``once`` are hashed without field classes, for the same reason, and again with them.
 """
 
 from __future__ import annotations

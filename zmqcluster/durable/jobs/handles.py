@@ -250,7 +250,11 @@ class BoundJob(Generic[P, R_co]):
             except JobFailed:
                 if steps.attempt.is_over:
                     raise
-        ask = StepFunction(partial(self._result, job_id, timeout_s), (), 0, Exception, None, None)
+
+        async def wait_for_result() -> Any:  # the timeout in a ``partial`` would be compared with the saved one
+            return await self._result(job_id, timeout_s)
+
+        ask = StepFunction(wait_for_result, (), 0, Exception, None, None)
         result: R_co = await steps.run(steps.name_of_failure(job_id), ask)
         return result
 

@@ -785,6 +785,7 @@ class StepRecord(NamedTuple):
     seen: int = -1  # the number of the last end that the job had seen when it asked
     expired: tuple[bool, ...] = ()  # of a cancelled one: which of the asyncio timeouts around it had expired
     trace: str = ""  # of the sender of a signal
+    full_fingerprint: int = 0  # also of the arguments that ``fingerprint`` leaves out; 0 if there is none
 
     @property
     def has_ended(self) -> bool:

@@ -14,6 +14,8 @@ stored format, with these rules:
 - It leaves out fields that have their default, so a deploy may add a field to a class.
 - It leaves out what cannot be encoded, such as a client or a handle.
 - It leaves out what release 0.3.0 cannot encode, such as an array: a job that began there must find it unchanged.
+- A step with such arguments, or with a ``partial``, also has a *full fingerprint*, which includes them. It is a further
+  field of the row, which release 0.4.0 ignores. In memory it is the bits of the fingerprint above FINGERPRINT_BITS.
 
 A resumed job gets the ends of its steps in the order in which its first attempt got them:
 
@@ -36,10 +38,11 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import math
+import sys
 from asyncio import current_task
 from bisect import bisect_left
 from collections.abc import Awaitable, Container
-from functools import lru_cache
+from functools import lru_cache, partial
 from heapq import heappop, heappush
 from itertools import accumulate, compress
 from typing import Any
@@ -49,10 +52,15 @@ from zmqcluster.durable.jobs.attempt import SAVE, SAVE_ALL, Attempt, OpenSteps, 
 from zmqcluster.durable.jobs.awaited_tasks import Timer, awaits_only, gathering_of, timers_around
 from zmqcluster.durable.jobs.record import StepRecord, Tries, encode_name, row_name, step_name
 from zmqcluster.errors import EncodeError, ProcessExit
-from zmqcluster.native.newer_types import without_newer_types
+from zmqcluster.native.message_types import MESSAGE_TYPES
+from zmqcluster.native.newer_types import refuses_field_classes, without_newer_types
+from zmqcluster.native.shapes.custom_shape import CustomShape
 from zmqcluster.runtime.introspection import is_handling
 
-__all__ = ["DeliveryOrder", "History", "Turn", "awaits_only_steps", "fingerprint", "full_fingerprint"]
+__all__ = [
+    "DeliveryOrder", "History", "Turn",
+    "awaits_only_steps", "fingerprint", "full_fingerprint", "has_same_arguments", "step_fingerprint",
+]
 
 # --- the history, and fingerprints
 
@@ -63,6 +71,9 @@ DEPTH_MAX = 16  # what is nested more deeply is not compared
 CLASSES_MAX = 256  # whose defaults are cached
 EMPTY: dict[object, object] = {list: [], dict: {}, set: set(), tuple: ()}  # the defaults that common factories make
 NO_DEFAULT = object()
+LEFT_OUT = b"?"  # stands for a value that cannot be encoded
+FINGERPRINT_BITS = 63
+FINGERPRINT_MAX = 2**FINGERPRINT_BITS - 1
 
 
 class History:
@@ -142,6 +153,8 @@ class History:
         self.number += 1
         self.size_bytes += len(value)
         first = (status, self.number, fingerprint, self._attempt.writer.clock.unix_ms(), value)
+        if fingerprint > FINGERPRINT_MAX:
+            return _row_with_both_fingerprints(first + others)
         return encode(first + others)
 
     def save_result(self, name: str, row: bytes) -> Awaitable[None]:
@@ -207,16 +220,51 @@ def _int_in(record: StepRecord) -> int:
 
 def fingerprint(arguments: tuple[Any, ...]) -> int:
     """Return the fingerprint of a step's arguments. It is never negative: such numbers mark sleeps and waits."""
+    return step_fingerprint(None, arguments) & FINGERPRINT_MAX
+
+
+def step_fingerprint(function: Any, arguments: tuple[Any, ...]) -> int:
+    """As ``fingerprint``, with the full fingerprint in the higher bits if the step needs one."""
+    if type(function) is partial and _binds_arguments(function):
+        return _with_full(fingerprint(arguments), function.args + arguments, function.keywords)
     if PLAIN.issuperset(map(type, arguments)):
         try:
             return hash64(encode(arguments)) >> 1
         except EncodeError:
             pass  # the other arguments are compared below
-    return hash64(without_newer_types(_canonical, arguments, DEPTH_MAX)) >> 1
+    canonical = without_newer_types(_canonical, arguments, DEPTH_MAX)
+    if LEFT_OUT in canonical:
+        return _with_full(hash64(canonical) >> 1, arguments, {})
+    return hash64(canonical) >> 1
+
+
+def _binds_arguments(function: partial[Any]) -> bool:
+    """The cast of a worker is a ``partial`` too, but what it binds is not the program's."""
+    return not hasattr(function, "enqueue")
+
+
+def _with_full(fingerprint: int, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> int:
+    full = full_fingerprint((*arguments, keywords)) >> 1
+    return full << FINGERPRINT_BITS | fingerprint
+
+
+def _row_with_both_fingerprints(fields: tuple[Any, ...]) -> bytes:
+    record = StepRecord(*fields)
+    both = record.fingerprint
+    return encode(tuple(record._replace(fingerprint=both & FINGERPRINT_MAX, full_fingerprint=both >> FINGERPRINT_BITS)))
+
+
+def has_same_arguments(step: Step, saved: StepRecord) -> bool:
+    """Return whether a step fits its record. Full fingerprints count only if both have one."""
+    if step.fingerprint <= FINGERPRINT_MAX:
+        return step.fingerprint == saved.fingerprint
+    if step.fingerprint & FINGERPRINT_MAX != saved.fingerprint:
+        return False
+    return saved.full_fingerprint in (0, step.fingerprint >> FINGERPRINT_BITS)
 
 
 def full_fingerprint(arguments: tuple[Any, ...]) -> int:
-    """Return a fingerprint that includes arrays and buffers. It must not be stored."""
+    """Return a fingerprint that includes all that this release can encode, and the arguments of a ``partial``."""
     return hash64(_canonical(arguments, DEPTH_MAX))
 
 
@@ -233,7 +281,9 @@ def _canonical(value: Any, depth: int) -> bytes:
     try:
         encoded = encode(value)
     except EncodeError:
-        return b"?"
+        if cls is partial and _binds_arguments(value) and not refuses_field_classes():
+            return _canonical((value.args, value.keywords), depth - 1)
+        return LEFT_OUT
     if cls in PLAIN or (defaults := _defaults(cls)) is None:
         return encoded
     fields = {name: _canonical(getattr(value, name, None), depth - 1) for name in defaults}
@@ -245,7 +295,10 @@ def _canonical(value: Any, depth: int) -> bytes:
 
 @lru_cache(CLASSES_MAX)
 def _defaults(cls: Any) -> dict[str, Any] | None:
-    """Return the default of each field of a dataclass, a NamedTuple or a pydantic model; None for another class."""
+    """Return the default of each field of a class, such as a dataclass; None for a class without fields."""
+    registered = MESSAGE_TYPES.get(cls)
+    if registered is not None and isinstance(registered.shape, CustomShape):  # its ``encode`` says what counts
+        return None
     if dataclasses.is_dataclass(cls):
         return {
             each.name: EMPTY.get(each.default_factory, NO_DEFAULT)
@@ -262,7 +315,25 @@ def _defaults(cls: Any) -> dict[str, Any] | None:
             else each.default
             for name, each in cls.model_fields.items()
         }
+    if registered is None or not registered.is_newer:
+        return None
+    if hasattr(cls, "__attrs_attrs__"):
+        return {each.name: _default_of(each.default, sys.modules["attr"].NOTHING) for each in cls.__attrs_attrs__}
+    if hasattr(cls, "__struct_fields__"):
+        defaults = dict.fromkeys(cls.__struct_fields__, NO_DEFAULT)
+        for name, default in zip(reversed(cls.__struct_fields__), reversed(cls.__struct_defaults__), strict=False):
+            defaults[name] = _default_of(default, sys.modules["msgspec"].NODEFAULT)
+        return defaults
     return None
+
+
+def _default_of(default: Any, missing: object) -> Any:
+    """Return the value of a default of attrs or msgspec."""
+    if default is missing:
+        return NO_DEFAULT
+    if type(default).__name__ == "Factory":
+        return EMPTY.get(default.factory, NO_DEFAULT)
+    return default
 
 
 # --- the order of delivery

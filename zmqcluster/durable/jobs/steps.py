@@ -18,13 +18,16 @@ Rules:
 from __future__ import annotations
 
 import asyncio
+import inspect
 import itertools
 import logging
 from collections.abc import Callable, Generator, Iterable
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
 from sys import exception
+from traceback import walk_tb
+from types import TracebackType
 from typing import Any, Literal, NoReturn
 
 from zmqcluster.core import decode, encode
@@ -42,7 +45,7 @@ from zmqcluster.durable.jobs.record import (
     encode_name,
     encode_result,
 )
-from zmqcluster.durable.jobs.replay import DeliveryOrder, History, fingerprint
+from zmqcluster.durable.jobs.replay import DeliveryOrder, History, has_same_arguments, step_fingerprint
 from zmqcluster.durable.jobs.saved_errors import decode_error, encode_error, text_of
 from zmqcluster.durable.jobs.signals import NAME_LENGTH_MAX, wait_name
 from zmqcluster.durable.jobs.timeout_check import TimeoutCheck
@@ -141,7 +144,7 @@ class Steps:
 
     async def run(self, name: str, call: StepFunction) -> Any:
         """Return the result of a step, or raise its error: the saved one, or else that of its last try."""
-        step = self._open_step(_checked(name), fingerprint(call.arguments))
+        step = self._open_step(_checked(name), step_fingerprint(call.function, call.arguments))
         if call.terms is not None and self._permits is None:
             self._permits = self.attempt.writer.limits.permits_of_attempt(self.attempt, self._record)
         if step.saved is None and self.attempt.pool.is_new_step(self.attempt, name):
@@ -165,6 +168,9 @@ class Steps:
                 if not self.order.deliver_if_alone(step):
                     await self.order.take_turn(step)
             if status == "failed":
+                step.task = self.open.process  # its own task keeps the error, whose traceback refers to the step
+                if WORK_SCOPE.get() is None:  # else Sentry may report the locals
+                    _clear_plain_frames(traceback)
                 raise self._noted(step, decode_error(value)).with_traceback(traceback)
         except asyncio.CancelledError as error:
             if call.terms is not None and self._permits is not None and step.phase != "replaying":
@@ -183,7 +189,7 @@ class Steps:
         """As ``run``, for a step after which the job ends without an ``await``. The job's end stands for the step's."""
         if name in self.history.steps:
             return await self.run(name, call)
-        step = self._open_step(name, fingerprint(call.arguments))
+        step = self._open_step(name, step_fingerprint(call.function, call.arguments))
         try:
             return await self._run_tries(step, call)
         finally:
@@ -507,7 +513,7 @@ class Steps:
         was_cancelled = saved.status == "cancelled"
         both_have_functions = saved.fingerprint >= 0 and step.fingerprint >= 0
         may_differ = was_cancelled or (is_accepted and both_have_functions)
-        if saved.fingerprint != step.fingerprint and not may_differ:
+        if saved.fingerprint != step.fingerprint and not may_differ and not has_same_arguments(step, saved):
             await self.hold(OTHER_ARGUMENTS.format(step.name))
         if step.phase != "replaying":
             return False
@@ -658,3 +664,14 @@ def _raised_by(step: str, error: Exception) -> Exception:
     """Mark an exception for ``Steps.failed_steps``."""
     vars(error)[ORIGIN] = step
     return error
+
+
+def _clear_plain_frames(traceback: TracebackType | None) -> None:
+    """Free the locals of the plain functions that have raised. ``wait_for`` and TaskGroup keep errors in cycles.
+
+    ``traceback.clear_frames`` would also close the coroutine of another task that has caught the same error.
+    """
+    for frame, _ in walk_tb(traceback):
+        if not frame.f_code.co_flags & (inspect.CO_COROUTINE | inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR):
+            with suppress(RuntimeError):  # it is still running
+                frame.clear()

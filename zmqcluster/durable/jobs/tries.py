@@ -224,6 +224,7 @@ async def run_in_thread(function: Callable[[], Any], has_permit: bool, timeout: 
         return await result
     finally:
         result.cancel()  # a function that has not begun never does
+        del result  # the traceback of its exception refers to this frame
 
 
 # --- Django's language and time zone
