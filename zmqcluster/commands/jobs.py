@@ -36,9 +36,10 @@ from zmqcluster.durable.indexes.job_search import STATUSES, UNSTARTED_STATUSES, 
 from zmqcluster.durable.jobs.history import EndedJob
 from zmqcluster.durable.jobs.signals import checked_signal
 from zmqcluster.durable.mail.letter import short_id
+from zmqcluster.durable.once.skipped_calls import SKIPPED_CALLS, skipped_calls
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.otp.server.job_info import JobInfo
-from zmqcluster.stores.row_store import row_store_of
+from zmqcluster.stores.row_store import RowStore, row_store_of
 from zmqcluster.stores.sql_rows import now_ms
 from zmqcluster.stores.store import Key, Store
 
@@ -123,7 +124,20 @@ async def _with_store(wanted: JobFilter, any_store: Store, options: Options) -> 
     if changes_all:  # it may be a slip: a variable that is empty and not quoted leaves no trace
         print_remark(f"no key is given, so this applies to all workers of the kind {options.kind!r}")
     selection = JobSelection(store, wanted, options, now_ms())
-    return await (_list(selection, options) if options.repair is None else JobRepairs(store, options).run(selection))
+    if options.repair is not None:
+        return await JobRepairs(store, options).run(selection)
+    exit_code = await _list(selection, options)
+    await _remark_on_skipped_calls(store)
+    return exit_code
+
+
+async def _remark_on_skipped_calls(store: RowStore) -> None:
+    """Their jobs may have succeeded, and are then in no listing."""
+    problems = await skipped_calls(store)
+    if problems:
+        print_remark(f"calls were skipped, of this kind or another. `mail {SKIPPED_CALLS}` lists all, with arguments:")
+    for problem in problems:
+        print_remark(f"    {problem}")
 
 
 async def _list(selection: JobSelection, options: Options) -> int:

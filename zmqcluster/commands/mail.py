@@ -21,6 +21,7 @@ from zmqcluster.commands.command import DONE, FAILED, Command, Options, print_re
 from zmqcluster.commands.readable_letter import readable_letter
 from zmqcluster.commands.selection import check_selection
 from zmqcluster.durable.mail.letter import body_of, describe, is_returnable, retried, returned, short_id
+from zmqcluster.durable.once.skipped_calls import SKIPPED_CALLS
 from zmqcluster.errors import ConfigError, DecodeError
 from zmqcluster.stores.row_store import Letter, RowStore, row_store_of
 from zmqcluster.stores.sql_rows import now_ms
@@ -128,6 +129,8 @@ async def _act(store: RowStore, options: Options, action: str) -> int:
         if describe(letter).status != status if wanted == ALL else short_id(letter) != wanted:
             continue
         try:
+            if letter.to.kind == SKIPPED_CALLS and action in ("retry", "return"):
+                raise Unsuitable("it only reports a skipped call. Make that call yourself if need be, and use --drop")
             if not await store.replace_letter(letter, replacement_of(letter)):
                 raise Unsuitable("its worker has handled or changed it meanwhile")
         except Unsuitable as problem:

@@ -17,6 +17,7 @@ from zmqcluster.dashboard.view import (
     StoreRow,
     WorkRow,
 )
+from zmqcluster.durable.once.skipped_calls import SKIPPED_CALLS
 from zmqcluster.monitoring.text_table import duration, listed
 from zmqcluster.monitoring.worker_counts import shards_setting
 from zmqcluster.runtime.overload import REASONS, describe_overload
@@ -89,7 +90,8 @@ def sentences(
         *_of_cuts(nodes, edges),
         *_of_stores(stores),
         *_of_unhosted(work),
-        *_of_work(work),
+        *_of_work([each for each in work if each.kind != SKIPPED_CALLS]),
+        *_of_skipped_calls(work),
         *_of_limits(work),
         *_of_kinds(kinds),
         *_of_overloads(overloads, clock_ms),
@@ -227,6 +229,13 @@ def _killer(rows: Sequence[WorkRow], status: str) -> str:
         return ""
     job = max(killers, key=lambda each: each["losses"])
     return f" The job {_brief(job['name'])} of {_brief(job['key'])!r} was lost with its node {job['losses']} times."
+
+
+def _of_skipped_calls(work: Sequence[WorkRow]) -> Iterator[Sentence]:
+    count = sum(each.counts.get("parked", 0) for each in work if each.kind == SKIPPED_CALLS)
+    if count:
+        what = "One call was skipped:" if count == 1 else f"{count:,} calls were skipped:"
+        yield Sentence("look", what, "a key came again with other arguments, and got the first reply.", "#jobs")
 
 
 def _of_limits(work: Sequence[WorkRow]) -> Iterator[Sentence]:

@@ -66,6 +66,27 @@ def test_the_headline_names_what_needs_a_person(cluster, monkeypatch, has_index)
     assert headline(cluster)[:4] == expected
 
 
+class Book(zc.GenServer, durable="books of payments"):
+    total: int = 0
+
+    @zc.call
+    def add(self, cents: int) -> None:
+        self.total += cents
+
+
+def test_the_headline_names_a_skipped_call(cluster):
+    async def program():
+        books = zc.Workers(Book)
+        await zc.Supervisor.start_link([books])
+        for cents in (1, 2):
+            await books["a"].add.once("payment")(cents)
+        await zc.forever()
+
+    cluster.spawn("a", program)
+    cluster.run_ms(20_000)
+    assert headline(cluster) == ["One call was skipped:"]
+
+
 def test_a_failure_outdates_a_count_that_has_found_nothing(cluster, monkeypatch):
     monkeypatch.setattr(surveys, "PAUSE_S_MIN", 50)
     assert headline(cluster) == ["All is well:"]

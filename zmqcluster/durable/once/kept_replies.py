@@ -66,8 +66,13 @@ def hash_of_method(name: str) -> int:
 
 
 def hash_of_arguments(arguments: tuple[Any, ...], keywords: dict[str, Any]) -> int:
+    """Return 0 if they cannot be encoded, and a negative hash if only release 0.4.0 cannot encode them."""
     try:
         return crc32(without_field_classes(encode, (arguments, sorted(keywords.items()))))
+    except EncodeError:
+        pass
+    try:
+        return -crc32(encode((arguments, sorted(keywords.items()))))
     except EncodeError:
         return 0
 

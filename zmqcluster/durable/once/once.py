@@ -10,7 +10,8 @@ has changed the state and then refused the call, the retry gets the same refusal
 
 A job's step numbers its calls, and the number is part of their keys. With such a key a refusal is stored too. If the
 key comes again with other arguments, the step may have changed the order of its calls, so that one call would be lost
-and another doubled. The call with the next number is then refused.
+and another doubled. The call with the next number is then refused. With any key, operators see such a call: see
+skipped_calls.py.
 
 Replies are stored as rows (reply_rows.py), or in the state (kept_replies.py) if the store has no rows. They are stored
 in both ways in a store that could not be migrated to format 2: release 0.1.0 can still open it, and reads no rows.
@@ -20,7 +21,7 @@ from __future__ import annotations
 
 import inspect
 import logging
-from collections.abc import Callable, Coroutine
+from collections.abc import Coroutine
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -37,6 +38,7 @@ from zmqcluster.durable.once.kept_replies import (
     hash_of_method,
 )
 from zmqcluster.durable.once.reply_rows import GENERATIONS, Generations, ReplyRows, RowsOfKey
+from zmqcluster.durable.once.skipped_calls import note_skipped_call
 from zmqcluster.durable.state.agenda import is_misfit_error
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.errors import CallTimeout, ConfigError, NoSuchMethod, Refusal, UsageError
@@ -68,7 +70,11 @@ DEFERRED = (
 NO_REPLY_ROWS = RowsOfKey()
 NO_TABLES = "%s %r has stored its replies as rows, and %r has no rows"
 
-Run = Callable[[], Any]
+# Release 0.4.0 must find the hash 0 for arguments that it cannot encode. Their real hash is in a second record of the
+# key, whose method has this suffix.
+FULL_HASH = "\0arguments"
+
+Run = partial[Any]  # of ``_run``
 
 
 class OnceCall(NamedTuple):
@@ -102,7 +108,7 @@ def _answer(state: SavedState, call: OnceCall, is_retry: bool | None, run: Run, 
     if refusal is not None:
         raise refusal
     if has_reply:
-        return _repeat_reply(state, call, found)
+        return _repeat_reply(state, call, found, run, rows)
     if is_retry and KeptReplies(state.extra_fields).may_have_dropped(call.stamp):
         raise Refusal(CallTimeout(TOO_LATE, None))
     return run()
@@ -134,17 +140,31 @@ async def _read_rows(state: SavedState, key: str) -> RowsOfKey:
     return RowsOfKey()
 
 
-def _repeat_reply(state: SavedState, call: OnceCall, found: Found) -> Any:
+def _repeat_reply(state: SavedState, call: OnceCall, found: Found, run: Run, rows: RowsOfKey) -> Any:
     """Return the stored reply of an earlier call with this key."""
     reply, record = found
     is_other = record is not None and record.arguments not in (0, call.arguments)
-    if is_other and state.writer.may_log((state.store_key.kind, call.method)):
-        log.warning(OTHER_ARGUMENTS, *state.store_key, call.method, call.key)
+    if is_other or (record is not None and not record.arguments and _has_other_full_hash(call, rows)):
+        _report_skipped(state, call, *run.args[-2:])
     if is_other and call.key.startswith(STEP_KEY):
         _refuse_next_of_step(state, call)
     if type(reply) is Undecoded and reply.error is not None:  # the call ran, but this release lacks the class
         raise Refusal(reply.error)
     return reply
+
+
+def _has_other_full_hash(call: OnceCall, rows: RowsOfKey) -> bool:
+    _, record = rows.find(call.method + FULL_HASH, call.key)
+    return record is not None and record.arguments not in (0, abs(call.arguments))
+
+
+def _report_skipped(state: SavedState, call: OnceCall, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> None:
+    """A step has few tries. Other callers may repeat a key without end, so their notices have the rate of the log."""
+    may_log = state.writer.may_log((state.store_key.kind, call.method))
+    if may_log:
+        log.warning(OTHER_ARGUMENTS, *state.store_key, call.method, call.key)
+    if may_log or call.key.startswith(STEP_KEY):
+        note_skipped_call(state, call.method, call.key, arguments, keywords)
 
 
 def _run(
@@ -268,6 +288,11 @@ def _keep_refusal(server: Any, call: OnceCall, refusal: Refusal) -> None:
 
 def _keep(state: SavedState, call: OnceCall, reply: Any) -> None:
     """Store a reply as a row, in the state, or in both ways, depending on the stage of the store."""
+    if call.arguments < 0:
+        _keep(state, call._replace(arguments=0), reply)
+        if state.writer.stage is Stage.UPGRADED and not call.key.endswith(REFUSED):
+            _keep(state, call._replace(method=call.method + FULL_HASH, arguments=-call.arguments), None)
+        return
     in_state = KeptReplies(state.extra_fields)
     stage = state.writer.stage
     if stage is Stage.NO_ROWS and GENERATIONS not in state.extra_fields:

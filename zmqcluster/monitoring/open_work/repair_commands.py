@@ -5,6 +5,7 @@ from __future__ import annotations
 from zmqcluster.durable.indexes.job_search import shown_status
 from zmqcluster.durable.jobs.unstarted import Unstarted
 from zmqcluster.durable.mail.letter import short_id
+from zmqcluster.durable.once.skipped_calls import SKIPPED_CALLS
 from zmqcluster.monitoring.open_work.known_starts import known_start
 from zmqcluster.monitoring.open_work.waiting_mail import DELAYED, HELD, OVERDUE, QUEUED
 from zmqcluster.otp.server.job_info import JobInfo
@@ -37,6 +38,8 @@ def letter_commands(work: Unstarted) -> Commands:
     names = _names(work.key)
     if work.status == "cancelled":
         return []
+    if work.key.kind == SKIPPED_CALLS:
+        return [["drop", _command("mail", names, "--drop", short_id(work.letter))]]
     if known_start(work) is not None and work.status != "parked":
         return [["cancel", _command("jobs", names, "--id", work.job_id, "--cancel")]]
     actions = ["retry", "drop"] if work.status == "parked" else ["park"]
@@ -57,6 +60,8 @@ def commands_for_all(kind: str, status: str) -> Commands:
     if status in MAIL_FILTERS:
         return [["list all", _command("mail", [kind], *MAIL_FILTERS[status])]]
     listing = ["list all", _command("mail" if status == "parked" else "jobs", [kind], "--status", status)]
+    if kind == SKIPPED_CALLS:
+        return [listing, ["drop all", _command("mail", [kind], "--drop", "all")]]
     if status == "parked":
         return [listing, ["retry all", _command("mail", [kind], "--retry", "all")]]
     if (repair := REPAIRS.get(status)) is None:
