@@ -28,6 +28,7 @@ from zmqcluster.stores.row_store import IndexedChange
 from zmqcluster.stores.store import Key
 
 LIST = "/admin/zmqcluster/task/"
+RETRY_ALL = {"retry": "all", "confirmed": "yes"}
 MARKUP = '<img src=x onerror="alert(1)">'
 task = import_module(FRAMEWORK).task
 broken = set()
@@ -148,7 +149,7 @@ def test_selection_and_function_are_retried_and_logged(run):
     assert "1 task will be retried" in client.post(LIST, {"retry": "selected", "id": results[0].id}, follow=True).text
     assert statuses(run, *results[:3]) == ["SUCCESSFUL", "FAILED", "FAILED"]
     assert "no failed task" in client.post(LIST, {"retry": "selected", "id": results[0].id}, follow=True).text
-    assert "2 tasks will" in client.post(f"{LIST}?function={charge.module_path}", {"retry": "all"}, follow=True).text
+    assert "2 tasks will" in client.post(f"{LIST}?function={charge.module_path}", RETRY_ALL, follow=True).text
     assert statuses(run, *results[:3]) == ["SUCCESSFUL"] * 3
     assert run(operations.read_task, results[3].id) == other
     assert "Asked to retry it" in client.get(f"{LIST}{results[0].id}/history/").text
@@ -162,8 +163,53 @@ def test_one_task_and_those_of_a_function_in_a_queue_are_cancelled(run):
     client = staff("change")
     client.post(f"{LIST}{results[0].id}/change/", {"cancel": "selected"})
     assert statuses(run, *results) == ["FAILED", "READY", "READY"]
-    client.post(f"{LIST}?function={charge.module_path}&queue=mail", {"cancel": "all"})
+    address = f"{LIST}?function={charge.module_path}&queue=mail"
+    assert "cancel all unfinished tasks" in client.post(address, {"cancel": "all"}).text
+    assert statuses(run, *results) == ["FAILED", "READY", "READY"]
+    client.post(address, {"cancel": "all", "confirmed": "yes"})
     assert statuses(run, *results) == ["FAILED", "FAILED", "READY"]
+
+
+def test_held_task_is_shown_with_its_reason(run, monkeypatch):
+    result = charge.using(run_after=timezone.now() + timedelta(seconds=5)).enqueue("a")
+    monkeypatch.delitem(globals(), "charge")
+    run(asyncio.sleep, 30)
+    client = staff("view")
+    assert "<strong>held" in client.get(LIST).text
+    assert "held</strong>: cannot import" in client.get(f"{LIST}{result.id}/change/").text
+
+
+class Ledger(zc.GenServer, durable="ledgers of tasks"):
+    total: int = 0
+
+    @zc.call
+    def book(self, payment: int) -> None:
+        self.total += payment
+
+
+ledgers = zc.Workers(Ledger)
+
+
+@task
+def book_open_payment():
+    broken.add(zc.step_key())
+
+
+def test_task_with_a_skipped_call_is_marked(run):
+    result = book_open_payment.enqueue()
+    charge.enqueue("a")
+    assert statuses(run, result) == ["SUCCESSFUL"]
+
+    async def call_as_two_tries():
+        await zc.Supervisor.start_link([ledgers])
+        book = ledgers["a"].book.once(f"zc.step/{broken.pop()}/1")
+        await book(1)
+        await book(2)
+
+    run(call_as_two_tries)
+    client = staff("view")
+    assert client.get(LIST).text.count("<strong>skipped call") == 1
+    assert "was skipped: book()" in client.get(f"{LIST}{result.id}/change/").text
 
 
 def test_site_of_the_project_links_only_to_itself(run):
@@ -224,7 +270,7 @@ def test_store_that_does_not_answer_is_reported_within_seconds(run, node, monkey
         began_s = node.scheduler.loop.time()
         for path in (LIST, f"{LIST}{'1' * 32}/change/"):
             assert "unreachable" in client.get(path).text
-        assert "Nothing was changed" in client.post(f"{LIST}?function=shop.f", {"retry": "all"}, follow=True).text
+        assert "Nothing was changed" in client.post(f"{LIST}?function=shop.f", RETRY_ALL, follow=True).text
         assert node.scheduler.loop.time() - began_s < 4 * READ_S + 1
 
 

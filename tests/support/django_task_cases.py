@@ -600,12 +600,43 @@ def test_tasks_past_their_time_free_the_queue_and_leave_few_threads(monkeypatch,
         assert (await ended(third), third.attempts) == ([], 1)
         assert [await ended(each) for each in late] == [[TimeoutError]] * 2
 
+    released.clear()
     monkeypatch.setattr(execution, "ABANDONED_MAX", 2)
     try:
         zc.run(serve, store=MemoryStore())
     finally:
         released.set()
     assert [status for is_start, status, _ in sent if not is_start] == ["FAILED"] * 3 + ["SUCCESSFUL"] * 2
+
+
+@task
+def slow_mail(is_sent):
+    runs.append("begun")
+    released.wait(30)
+    runs.append("ended")
+    assert is_sent or len(runs) > 2
+    return "sent"
+
+
+@pytest.mark.parametrize(("is_sent", "tries_count"), [(True, 1), (False, 2)])
+def test_retry_is_held_until_the_late_thread_has_ended(is_sent, tries_count):
+    async def serve():
+        await zc.Supervisor.start_link(queue_with(running=1, retries=3, timeout_s=0.3))
+        result = await slow_mail.aenqueue(is_sent)
+        async with asyncio.timeout(30):
+            while "still runs" not in (await operations.read_task(result.id)).held_because:
+                await asyncio.sleep(0.01)
+            released.set()
+            while not result.is_finished:
+                await after(0.01, result)
+        assert (result.return_value, result.attempts, len(result.errors)) == ("sent", tries_count, 1)
+
+    released.clear()
+    try:
+        zc.run(serve, store=MemoryStore())
+    finally:
+        released.set()
+    assert runs == ["begun", "ended"] * tries_count
 
 
 # --- the cost of a task

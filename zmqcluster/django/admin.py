@@ -118,6 +118,9 @@ class TaskAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
         is_for_all = any(request.POST[action] == "all" for action in actions)
         if len(actions) != 1 or len(result_ids) > PAGE_TASKS or (is_for_all and "function" not in filters):
             raise BadRequest("either retry or cancel, for at most a page of tasks or for a function")
+        if is_for_all and "confirmed" not in request.POST:
+            question = {"title": "Are you sure?", "action": actions[0], "filters": filters}
+            return self._page(request, "confirmation.html", question)
         try:
             _run(partial(operations.read_task, NO_TASK), READ_S)  # without the store, a change would wait much longer
         except (ClusterError, OSError) as error:
@@ -185,7 +188,8 @@ def _list_context(filters: dict[str, str], after: str | None) -> dict[str, Any]:
     page = _run(partial(operations.list_tasks, workers, after=after, limit=PAGE_TASKS, **filters), READ_S)
     return {
         "rows": [(task, _arguments_of(task), _last_error_of(task)) for task in page.tasks],
-        "columns": ("Id", "Function", "Arguments", "Queue", "Status", "Enqueued", "Attempts", "Last error"),
+        "columns": ("Id", "Function", "Arguments", "Queue", "Status", "Enqueued", "Tries", "Last error"),
+        "has_skipped_calls": _run(operations.has_skipped_calls, READ_S),
         "queues": sorted(backend.queues),
         "first_page": f"?{urlencode(filters)}" if after else None,
         "next_page": page.cursor and f"?{urlencode(filters | {'after': page.cursor})}",
@@ -205,8 +209,8 @@ def _task_context(result_id: str) -> dict[str, Any]:
         "times": {
             "Enqueued": task.enqueued_at,
             "Not before": task.run_after,
-            "First attempt": task.started_at,
-            "Last attempt": task.last_attempted_at,
+            "First try": task.started_at,
+            "Last try": task.last_attempted_at,
             "Finished": task.finished_at,
         },
     }

@@ -3,7 +3,8 @@
 It runs in a thread, like a view. An async task gets an event loop of its own, so no task can block the node.
 
 A try *ends* once: when its function returns or raises, or when its time is up. Python cannot stop a thread, so the
-thread of a try whose time is up is *abandoned*: it runs on, and nothing that it returns or raises is used.
+thread of a try whose time is up is *abandoned*: it runs on. No other try of that task begins in this process until it
+has ended. If it returns and the task has a retry left, that *late success* takes the place of the retry.
 """
 
 from __future__ import annotations
@@ -22,23 +23,27 @@ from asgiref.sync import async_to_sync, iscoroutinefunction
 from django.utils.module_loading import import_string
 
 from zmqcluster.django.framework import TaskContext, TaskResult, signals, task_backends
-from zmqcluster.django.records import Record, now_s, result_of, to_json
+from zmqcluster.django.records import Record, awaiting_retry, now_s, result_of, to_json
 from zmqcluster.durable.jobs.tries import STEP
 from zmqcluster.runtime.forked_child import call_or_end_child
 from zmqcluster.runtime.sentry import name_work, report_failure
 
-__all__ = ["ABANDONED_MAX", "Ending", "Execution", "failure", "why_no_thread"]
+__all__ = ["ABANDONED_MAX", "Ending", "Execution", "failure", "has_late_success", "take_late_success", "why_no_thread"]
 
 log = logging.getLogger("zmqcluster.durable")
 
 TRACEBACK_LENGTH_MAX = 50_000
 ABANDONED_MAX = 30  # each may have a connection to the database
+LATE_SUCCESSES_MAX = 1_000  # the task of one that is dropped runs again
+OWN_THREAD = "an earlier try of this task still runs in a thread of this node. The task continues when that has ended"
 FAILED = "the task %s (%s) has failed"
 TOO_LATE = "the task {} has not ended within {:g} s, and may have had its effect"
 NO_THREAD = "{} threads of this node still run after their timeout_s, {} of them in {}. It runs when these have ended"
 
 _lock = threading.Lock()
 _abandoned = Counter[str]()  # the threads of this process, by the path of their task
+_running: set[str] = set()  # the ids of the tasks that have a thread in this process
+_late_successes: dict[str, tuple[Execution, Ending]] = {}  # by the id of their task, the oldest first
 
 
 class Ending(NamedTuple):
@@ -66,10 +71,13 @@ class Execution:
             if self._ending is not None:
                 return self._ending
             self._is_running = True
+            _running.add(self._result.id)
         try:
             ending = self._call(may_time_out)
             with _lock:
                 if self._ending is not None:
+                    if ending.error is None and not is_last:
+                        self._keep_late_success(ending, self._ending)
                     return self._ending
                 self._ending = ending
             self.announce(ending, is_last)
@@ -77,8 +85,15 @@ class Execution:
         finally:
             with _lock:
                 self._is_running = False
+                _running.discard(self._result.id)
                 if self._is_abandoned:
                     _abandoned[self.request["path"]] -= 1
+
+    def _keep_late_success(self, success: Ending, timeout: Ending) -> None:
+        self.progress = awaiting_retry(self.progress, timeout.entries["error"])
+        _late_successes[self._result.id] = (self, success)
+        if len(_late_successes) > LATE_SUCCESSES_MAX:
+            del _late_successes[next(iter(_late_successes))]
 
     def abandon(self, timeout_s: float) -> tuple[Ending, bool]:
         """End a try whose time is up. Return its ending, and whether the caller must ``announce`` that."""
@@ -142,13 +157,28 @@ class Execution:
         loop = running.get_loop()
         self._cancel = lambda: loop.call_soon_threadsafe(running.cancel)
         if self._ending is not None:  # its time was up before it could be cancelled
-            return None
-        return await self._result.task.acall(*arguments, **keywords)
+            raise TimeoutError
+        returned = await self._result.task.acall(*arguments, **keywords)
+        if self._is_abandoned and running.cancelling():  # it has caught the cancellation, so its work may be undone
+            raise TimeoutError
+        return returned
 
 
-def why_no_thread(path: str) -> str:
+def has_late_success(result_id: str) -> bool:
+    return result_id in _late_successes
+
+
+def take_late_success(result_id: str) -> tuple[Execution, Ending] | None:
+    """Return the try of a task that has succeeded after its timeout, and forget it. Ask ``why_no_thread`` first."""
+    with _lock:
+        return _late_successes.pop(result_id, None)
+
+
+def why_no_thread(path: str, result_id: str) -> str:
     """Return why a task must not begin in this process, or "". Tasks that have left no thread behind always may."""
     with _lock:
+        if result_id in _running:
+            return OWN_THREAD
         own_count = _abandoned[path]
         is_refused = own_count > 0 and _abandoned.total() >= ABANDONED_MAX
         return NO_THREAD.format(_abandoned.total(), own_count, path) if is_refused else ""

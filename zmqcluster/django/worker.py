@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from functools import cache, partial
 from typing import Any, ClassVar, NamedTuple
 
-from zmqcluster.django.execution import Ending, Execution, failure, why_no_thread
+from zmqcluster.django.execution import Ending, Execution, failure, has_late_success, take_late_success, why_no_thread
 from zmqcluster.django.framework import InvalidTask, Task, TaskResult
 from zmqcluster.django.records import (
     INDEX_PARTS,
@@ -44,9 +44,10 @@ from zmqcluster.otp.gen_server import GenServer, call, cast
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.runtime.current_node import node
 
-__all__ = ["KIND", "QueueRules", "TaskWorker", "limit_name", "task_workers"]
+__all__ = ["KIND", "STEP_NAME", "QueueRules", "TaskWorker", "limit_name", "task_workers"]
 
 KIND = "django.tasks"
+STEP_NAME = "task"
 SHARDS_COUNT = 64
 SHUTDOWN_S = 86_400.0  # so that the node's own shutdown_s decides
 
@@ -162,7 +163,9 @@ class TaskWorker(GenServer):
         retrying = record.retrying
         is_early = retrying is not None and retrying[1].retry_ms > attempt.writer.clock.unix_ms()
         has_saved_step = "finished_at" in self.progress  # release 0.3 was lost just before the end of the job
-        if task is None or handover.begun is not None or is_early or has_saved_step or why_no_thread(path):
+        if task is None or handover.begun is not None or is_early or has_saved_step:
+            return
+        if why_no_thread(path, attempt.key.name) or (retrying is not None and has_late_success(attempt.key.name)):
             return
         progress = with_attempt(self.progress, str(node().name))
         try:
@@ -216,17 +219,24 @@ class TaskRun:
 
     async def run(self) -> None:
         tries = TaskStep(self._try, (), self._rules.retries, Exception, None)
-        self._handover.progress = await self._steps.run_last("task", tries)
+        self._handover.progress = await self._steps.run_last(STEP_NAME, tries)
         if self._error is not None:
             # An exception would run the task again if the node is stopping, and would be reported a second time.
-            end_as_failed(self._steps, self._error, "task")
+            end_as_failed(self._steps, self._error, STEP_NAME)
 
     async def _try(self) -> Record:
         """Return the final progress of the task. Raise the error of a try that is not the last."""
         running = STEP.get()
         assert running is not None
         is_last = running.retry >= self._rules.retries
-        execution = self._handover.begun or await self._begin()
+        execution = self._handover.begun
+        if execution is None:
+            request = await self._worker.read()
+            result = await self._hold_unless_runnable(request)
+            late = take_late_success(result.id)
+            if late is not None and running.retry:
+                return await self._finish_late(*late)
+            execution = await self._begin(request, result)
         self._handover.begun = None
         entries, error = await self._execute(execution, is_last)
         if error is None or is_last:
@@ -235,18 +245,27 @@ class TaskRun:
         self._worker.await_retry(entries["error"])  # it arrives before the call that saves the failed try
         raise error if isinstance(error, Exception) else RuntimeError(f"the task has raised {error!r}")
 
-    async def _begin(self) -> Execution:
-        """Import the task, and count its try. Hold the job if it cannot run."""
+    async def _hold_unless_runnable(self, request: Record) -> TaskResult[..., Any]:
+        """Import the task. Hold the job if it cannot run."""
         attempt = self._steps.attempt
         alias = self._worker.alias
-        request = await self._worker.read()
-        problem = why_no_thread(request["path"])
         try:
             result = await asyncio.to_thread(_runnable, alias, attempt.key.name, request, {})
         except (InvalidTask, TypeError) as error:
             await self._steps.hold(str(error))
+        problem = why_no_thread(request["path"], result.id)
         if problem:
             await self._steps.hold(problem)
+        return result
+
+    async def _finish_late(self, execution: Execution, success: Ending) -> Record:
+        await run_in_thread(partial(execution.announce, success, True), True, None)
+        return execution.progress | success.entries
+
+    async def _begin(self, request: Record, result: TaskResult[..., Any]) -> Execution:
+        """Count a try."""
+        attempt = self._steps.attempt
+        alias = self._worker.alias
         progress = await attempt.call(CALL, ("begin", None))  # without a key: a plain call in a step counts once
         return Execution(result_of(alias, result.id, request, progress, result.task), request, progress)
 
