@@ -83,6 +83,7 @@ def test_operator_finds_retries_and_cancels(tmp_path: Path, capfd: pytest.Captur
         expect(page.get_by_text("1 task will be retried")).to_be_visible()
         await_rows(page, "SUCCESSFUL", 2)
         page.get_by_role("button", name="Retry all failed").click()
+        page.get_by_role("button", name="Yes, retry them all").click()
         await_rows(page, "SUCCESSFUL", 3)
         await_rows(page, "FAILED", 2)
 
@@ -91,6 +92,7 @@ def test_operator_finds_retries_and_cancels(tmp_path: Path, capfd: pytest.Captur
         assert "shop.tasks.welcome" in project.shell(COMMANDS.format(commands=commands))
         await_rows(page, "SUCCESSFUL", 4)
         page.get_by_role("button", name="Cancel all unfinished").click()
+        page.get_by_role("button", name="Yes, cancel them all").click()
         await_rows(page, "FAILED", 2)
         # There is no icon, and uvicorn serves no static files.
         assert [error for error in opened.errors if "404" not in error and "/static/" not in error] == []

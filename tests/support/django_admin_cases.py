@@ -201,10 +201,11 @@ def test_task_with_a_skipped_call_is_marked(run):
     assert statuses(run, result) == ["SUCCESSFUL"]
 
     async def call_as_two_tries():
-        await zc.Supervisor.start_link([ledgers])
+        supervisor = await zc.Supervisor.start([ledgers])
         book = ledgers["a"].book.once(f"zc.step/{broken.pop()}/1")
         await book(1)
         await book(2)
+        await supervisor.stop()
 
     run(call_as_two_tries)
     client = staff("view")

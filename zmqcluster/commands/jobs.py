@@ -36,7 +36,7 @@ from zmqcluster.durable.indexes.job_search import STATUSES, UNSTARTED_STATUSES, 
 from zmqcluster.durable.jobs.history import EndedJob
 from zmqcluster.durable.jobs.signals import checked_signal
 from zmqcluster.durable.mail.letter import short_id
-from zmqcluster.durable.once.skipped_calls import SKIPPED_CALLS, skipped_calls
+from zmqcluster.durable.mail.skipped_calls import SKIPPED_CALLS, skipped_calls
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.stores.row_store import RowStore, row_store_of

@@ -21,7 +21,7 @@ from zmqcluster.commands.command import DONE, FAILED, Command, Options, print_re
 from zmqcluster.commands.readable_letter import readable_letter
 from zmqcluster.commands.selection import check_selection
 from zmqcluster.durable.mail.letter import body_of, describe, is_returnable, retried, returned, short_id
-from zmqcluster.durable.once.skipped_calls import SKIPPED_CALLS
+from zmqcluster.durable.mail.skipped_calls import SKIPPED_CALLS
 from zmqcluster.errors import ConfigError, DecodeError
 from zmqcluster.stores.row_store import Letter, RowStore, row_store_of
 from zmqcluster.stores.sql_rows import now_ms

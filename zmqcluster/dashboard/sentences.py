@@ -17,7 +17,7 @@ from zmqcluster.dashboard.view import (
     StoreRow,
     WorkRow,
 )
-from zmqcluster.durable.once.skipped_calls import SKIPPED_CALLS
+from zmqcluster.durable.mail.skipped_calls import SKIPPED_CALLS
 from zmqcluster.monitoring.text_table import duration, listed
 from zmqcluster.monitoring.worker_counts import shards_setting
 from zmqcluster.runtime.overload import REASONS, describe_overload

@@ -30,7 +30,7 @@ from zmqcluster.durable.jobs.history import ended_jobs
 from zmqcluster.durable.jobs.listing import jobs_in
 from zmqcluster.durable.jobs.tries import RunningStep
 from zmqcluster.durable.jobs.unstarted import cancel_unstarted
-from zmqcluster.durable.once.skipped_calls import skipped_calls
+from zmqcluster.durable.mail.skipped_calls import skipped_calls
 from zmqcluster.durable.rows.stored_format import AFTER_ALL_KEYS
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.durable.workers.api import Workers

@@ -35,6 +35,7 @@ __all__ = [
     "KeptReplies",
     "ReplyRecord",
     "encoded_text",
+    "full_hash_of_arguments",
     "hash_of_arguments",
     "hash_of_method",
 ]
@@ -66,13 +67,16 @@ def hash_of_method(name: str) -> int:
 
 
 def hash_of_arguments(arguments: tuple[Any, ...], keywords: dict[str, Any]) -> int:
-    """Return 0 if they cannot be encoded, and a negative hash if only release 0.4.0 cannot encode them."""
     try:
         return crc32(without_field_classes(encode, (arguments, sorted(keywords.items()))))
     except EncodeError:
-        pass
+        return 0
+
+
+def full_hash_of_arguments(arguments: tuple[Any, ...], keywords: dict[str, Any]) -> int:
+    """As ``hash_of_arguments``, also for the classes that release 0.4.0 cannot encode."""
     try:
-        return -crc32(encode((arguments, sorted(keywords.items()))))
+        return crc32(encode((arguments, sorted(keywords.items()))))
     except EncodeError:
         return 0
 

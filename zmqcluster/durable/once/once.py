@@ -11,7 +11,7 @@ has changed the state and then refused the call, the retry gets the same refusal
 A job's step numbers its calls, and the number is part of their keys. With such a key a refusal is stored too. If the
 key comes again with other arguments, the step may have changed the order of its calls, so that one call would be lost
 and another doubled. The call with the next number is then refused. With any key, operators see such a call: see
-skipped_calls.py.
+mail/skipped_calls.py.
 
 Replies are stored as rows (reply_rows.py), or in the state (kept_replies.py) if the store has no rows. They are stored
 in both ways in a store that could not be migrated to format 2: release 0.1.0 can still open it, and reads no rows.
@@ -34,11 +34,11 @@ from zmqcluster.durable.once.kept_replies import (
     Found,
     KeptReplies,
     ReplyRecord,
+    full_hash_of_arguments,
     hash_of_arguments,
     hash_of_method,
 )
 from zmqcluster.durable.once.reply_rows import GENERATIONS, Generations, ReplyRows, RowsOfKey
-from zmqcluster.durable.once.skipped_calls import note_skipped_call
 from zmqcluster.durable.state.agenda import is_misfit_error
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.errors import CallTimeout, ConfigError, NoSuchMethod, Refusal, UsageError
@@ -78,7 +78,7 @@ Run = partial[Any]  # of ``_run``
 
 
 class OnceCall(NamedTuple):
-    """What is stored of a call beside its reply. ``arguments`` is their hash."""
+    """What is stored of a call beside its reply. ``arguments`` is their hash, or their negated FULL_HASH."""
 
     method: str
     key: str
@@ -90,7 +90,8 @@ def call_once(calls: dict[str, Any], server: Any, name: str, key: str, /, *argum
     """Call a method, unless it has replied to a call with this key already. The result may be a coroutine."""
     state: SavedState = server._saved
     stamp, is_retry = keywords.pop(TRY, (0, False))
-    call = OnceCall(name, key, hash_of_arguments(arguments, keywords), stamp)
+    hashed = hash_of_arguments(arguments, keywords) or -full_hash_of_arguments(arguments, keywords)
+    call = OnceCall(name, key, hashed, stamp)
     found = KeptReplies(state.extra_fields).find(name, key)
     run = partial(_run, calls, server, call, arguments, keywords)
     if found[0] is MISSING and GENERATIONS in state.extra_fields and not state.feature(ReplyRows).is_new(key):
@@ -164,7 +165,7 @@ def _report_skipped(state: SavedState, call: OnceCall, arguments: tuple[Any, ...
     if may_log:
         log.warning(OTHER_ARGUMENTS, *state.store_key, call.method, call.key)
     if may_log or call.key.startswith(STEP_KEY):
-        note_skipped_call(state, call.method, call.key, arguments, keywords)
+        state.writer.note_skipped_call(state, call.method, call.key, arguments, keywords)
 
 
 def _run(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from zmqcluster.durable.indexes.job_search import shown_status
 from zmqcluster.durable.jobs.unstarted import Unstarted
 from zmqcluster.durable.mail.letter import short_id
-from zmqcluster.durable.once.skipped_calls import SKIPPED_CALLS
+from zmqcluster.durable.mail.skipped_calls import SKIPPED_CALLS
 from zmqcluster.monitoring.open_work.known_starts import known_start
 from zmqcluster.monitoring.open_work.waiting_mail import DELAYED, HELD, OVERDUE, QUEUED
 from zmqcluster.otp.server.job_info import JobInfo

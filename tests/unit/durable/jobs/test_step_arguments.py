@@ -14,7 +14,7 @@ import pytest
 
 import zmqcluster as zc
 from zmqcluster.durable.jobs import replay, steps
-from zmqcluster.durable.once.skipped_calls import skipped_calls
+from zmqcluster.durable.mail.skipped_calls import skipped_calls
 from zmqcluster.stores.memory import MemoryStore
 
 BODIES = []
