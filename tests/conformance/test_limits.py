@@ -248,6 +248,9 @@ def figures() -> dict[str, list[float]]:
         "due messages of one kind": [
             of(f"monitoring.open_work.waiting_mail.{name}") for name in ("SAMPLED_MAX", "INBOXES_MAX")
         ],
+        "jobs of one kind that are read": [
+            of(f"monitoring.open_work.survey.{name}") for name in ("INTERRUPTED_MAX", "SHOWN_MAX")
+        ],
         "workers of one kind that are read": [
             of(f"monitoring.open_work.overdue_work.{name}") for name in ("STATES_MAX", "NAMES_MAX")
         ],
