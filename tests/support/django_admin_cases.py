@@ -205,7 +205,7 @@ def test_task_with_a_skipped_call_is_marked(run):
         book = ledgers["a"].book.once(f"zc.step/{broken.pop()}/1")
         await book(1)
         await book(2)
-        await supervisor.stop()
+        await zc.stop(supervisor)
 
     run(call_as_two_tries)
     client = staff("view")

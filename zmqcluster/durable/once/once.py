@@ -41,6 +41,7 @@ from zmqcluster.durable.once.kept_replies import (
 from zmqcluster.durable.once.reply_rows import GENERATIONS, Generations, ReplyRows, RowsOfKey
 from zmqcluster.durable.state.agenda import is_misfit_error
 from zmqcluster.durable.state.saved_state import SavedState
+from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.errors import CallTimeout, ConfigError, NoSuchMethod, Refusal, UsageError
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.stores.row_store import Stage
@@ -165,7 +166,7 @@ def _report_skipped(state: SavedState, call: OnceCall, arguments: tuple[Any, ...
     if may_log:
         log.warning(OTHER_ARGUMENTS, *state.store_key, call.method, call.key)
     if may_log or call.key.startswith(STEP_KEY):
-        state.writer.note_skipped_call(state, call.method, call.key, arguments, keywords)
+        current_writer().note_skipped_call(state, call.method, call.key, arguments, keywords)
 
 
 def _run(
