@@ -97,9 +97,12 @@ def cluster_of(hosts):
 
 @pytest.mark.parametrize("sleeps", [False, True], ids=["awake", "asleep"])
 @pytest.mark.parametrize("hosts, shards", [("a", None), ("abc", None), ("abc", 6)])
-@pytest.mark.parametrize("on, trips_count", [("step", 3), ("job", 4)])
+@pytest.mark.parametrize("on, trips_count", [("step", 4), ("job", 5)])
 def test_handoff(on, trips_count, hosts, shards, sleeps):
-    """The commits of the release, the grant and the beginning. A whole job first commits its last step."""
+    """The commits of the release, the grant and the beginning, and the read that looks for a cancellation.
+
+    A whole job first commits its last step.
+    """
     with cluster_of(hosts) as cluster:
         queue = Queue(cluster, hosts, on, shards=shards, sleeps=sleeps)
         queue.fill(12)
