@@ -73,7 +73,7 @@ EMPTY: dict[object, object] = {list: [], dict: {}, set: set(), tuple: ()}  # the
 NO_DEFAULT = object()
 LEFT_OUT = b"?"  # stands for a value that cannot be encoded
 FINGERPRINT_BITS = 63
-FINGERPRINT_MAX = 2**FINGERPRINT_BITS - 1
+FINGERPRINT_MAX = (1 << FINGERPRINT_BITS) - 1
 
 
 class History:
