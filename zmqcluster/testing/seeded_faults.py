@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
+from copy import copy
 from dataclasses import dataclass
 
 from zmqcluster.errors import ConfigError
@@ -45,6 +46,8 @@ class SeededFaults:
         self.conditions = conditions
         self.routes_cut: set[tuple[str, str]] = set()  # never iterated
         self._chance = chance
+        # Whether a cut ends a connection shows in NodeDown, so it must not depend on how many frames were sent before.
+        self._chance_of_cuts = random.Random(copy(chance).getrandbits(64))
 
     def passes(self, source: str, target: str) -> bool:
         return (source, target) not in self.routes_cut
@@ -85,9 +88,9 @@ class SeededFaults:
         return self._chance.random() < self.conditions.outlives_cut
 
     def gives_up_ms(self) -> float | None:
-        if self._chance.random() >= self.conditions.gives_up:
+        if self._chance_of_cuts.random() >= self.conditions.gives_up:
             return None
-        return self._draw(self.conditions.gives_up_ms)
+        return self._chance_of_cuts.uniform(*self.conditions.gives_up_ms)
 
     def kept(self, frames: int) -> int:
         return self._chance.randint(0, frames)

@@ -4,7 +4,7 @@
               │ each one is recorded                           │ called by
               └──────────> trace                               └──> MemoryNetwork (delivers the frames)
 
-Invariant: all random choices come from one ``random.Random``, in the order of events, so a seed determines all faults.
+Invariant: all random choices derive from one ``random.Random``, so a seed determines all faults.
 """
 
 from __future__ import annotations
