@@ -28,6 +28,19 @@ def test_operator_with_more_seeds(soak_seeds: Sequence[int]) -> None:
         run_seed(seed)
 
 
+@pytest.mark.xfail(reason="a begun job keeps its permit while its worker waits in a shutdown", raises=AssertionError)
+def test_begun_jobs_of_a_stopping_worker_leave_no_slot_unused() -> None:
+    """About one seed in thirty meets this case: see "The permit of a whole job" in docs/reference/job-rules.md."""
+    run_seed(120)
+
+
+@pytest.mark.parametrize(("seed", "problem"), [(6, "hides stuck jobs"), (14, "miscounts failed jobs")])
+def test_headline_that_leaves_out_jobs_is_found(seed: int, problem: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("zmqcluster.dashboard.sentences._of_work", lambda work: ())
+    with pytest.raises(AssertionError, match=problem):
+        run_seed(seed)
+
+
 def test_seed_is_replayed_exactly(capsys: pytest.CaptureFixture[str]) -> None:
     run_seed(10, prints=True)
     first = capsys.readouterr().out
