@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 from collections import Counter
 from functools import partial
 from pathlib import Path
@@ -80,6 +81,19 @@ def test_each_release_lists_cancels_and_awaits_the_jobs_of_the_other(run: Any, t
         (tmp_path / "failed is down").unlink()
         assert old("command", key, "retry", failed) is True
         assert [old("command", key, "result", each) for each in (moved, failed)] == ["retrying", "failed"]
+
+
+@pytest.mark.parametrize("phases", [["begin"], ["begin", "continue"]])
+def test_the_last_release_finishes_jobs_with_fields_that_it_lacks(phases: list[str], tmp_path: Path) -> None:
+    """They have excused losses, a full fingerprint and declined grants, and then tickets that keep an earlier place."""
+    def effects_of(python: str, phase: str) -> list[str]:
+        program = Path(__file__).parents[1] / "support" / "troubled_jobs.py"
+        return subprocess.check_output([python, program, phase], cwd=tmp_path, text=True, timeout=60).split()
+
+    before = [effect for phase in phases for effect in effects_of(NEW, phase)]
+    after = effects_of(OLD, "finish")
+    assert "after-bound" in after
+    assert sorted(before + after) == ["1", "2", "3", "4", "after-bound", "bound"]
 
 
 def has_statuses(node: Any, key: str, expected: dict[str, str]) -> bool:
