@@ -442,6 +442,7 @@ async def test_a_job_that_is_lost_again_and_again_gets_growing_pauses(desk):
         RAN.append(asyncio.get_running_loop().time())
         zc.exit(zc.self(), zc.Killed())
 
+    await asyncio.sleep(300)  # on a young node, a suspect also waits for a calm
     await begin(body)
     await asyncio.sleep(130)
     pauses = [later - earlier for earlier, later in pairwise(RAN)]
