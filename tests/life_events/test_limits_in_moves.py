@@ -1,11 +1,13 @@
 """A worker that waits for a long step before it moves keeps no slot of a limit unused."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
 import zmqcluster as zc
 from tests.life_events.life import TIMING
+from zmqcluster.cluster.supervisor import departures
 from zmqcluster.testing import Simulation
 
 KEYS = [f"k{number}" for number in range(6)]
@@ -28,6 +30,10 @@ class Tenant(zc.GenServer, durable="moving tenants"):
         await zc.step("work", work, name, duration_s)
 
     @zc.job
+    async def unlimited(tenant, duration_s):
+        await zc.step("work", work, "long", duration_s)
+
+    @zc.job
     async def stepwise(tenant, name, duration_s):
         await zc.step("work", work, name, duration_s, limit=slots)
 
@@ -42,7 +48,7 @@ class Tenant(zc.GenServer, durable="moving tenants"):
     @zc.job
     async def delegate(tenant):
         async def start_and_wait():
-            await work("outer", 8)
+            await work("outer", 20)  # the move begins meanwhile
             await tenant.whole.result(await tenant.whole.start("inner", 3))
 
         await zc.step("delegate", start_and_wait)
@@ -108,6 +114,36 @@ def test_added_node_does_not_interrupt_a_step_that_waits_for_a_job(cluster):
     for key in KEYS:
         cluster.run_on("a", tenants[key].delegate.start)
     start(cluster, "b", 8)
-    cluster.run_ms(30_000)
+    cluster.run_ms(45_000)
     assert ["outer"] * len(KEYS) + ["inner"] * len(KEYS) == BEGUN
     assert "b" in {cluster.run_on("a", tenants[key].where.__call__) for key in KEYS}
+
+
+@pytest.mark.parametrize("shards", [None, 8])
+@pytest.mark.parametrize("event", ["stop", "join"])
+def test_idle_workers_beside_long_steps_keep_no_slots(cluster, event, shards):
+    start(cluster, "ab" if event == "stop" else "a", shards)
+    for key in KEYS:
+        cluster.run_on("a", partial(tenants[key].unlimited.start, 60))
+    for number in range(20):
+        cluster.run_on("a", partial(tenants[f"idle {number}"].whole.start, "short", 3))
+    cluster.run_ms(500)
+    if event == "stop":
+        cluster.stop("b", wait=False)
+    else:
+        start(cluster, "b", shards)
+    cluster.eventually(lambda: BEGUN.count("short") == 20, 35_000)
+    assert BEGUN.count("long") == len(KEYS)
+
+
+@pytest.mark.parametrize("shards", [None, 8])
+def test_a_step_that_holds_up_a_move_for_long_is_logged(cluster, shards, caplog, monkeypatch):
+    monkeypatch.setattr(departures, "FINISH_S", 20)
+    start(cluster, "a", shards)
+    for key in KEYS:
+        cluster.run_on("a", partial(tenants[key].unlimited.start, 1_000))
+    start(cluster, "b", shards)
+    cluster.run_ms(25_000)
+    assert "for the steps of its jobs" not in caplog.text
+    cluster.run_ms(20_000)
+    assert 1 <= caplog.text.count("for the steps of its jobs") <= len(KEYS)

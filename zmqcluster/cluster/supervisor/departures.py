@@ -49,6 +49,10 @@ POLL_S, POLL_EACH_S = 0.1, 0.0002  # for servers that get no message; the pause 
 INTERRUPTED = (
     "%s: %r moves to another node, and has not finished in %d s: this ends its %s. Servers that are affected: %d"
 )
+STAYS = (
+    "%s: %r should move to another node, and has waited %d s for the steps of its jobs. It keeps working here. If a "
+    "step hangs, cancel its job. Servers that are affected: %d"
+)
 
 
 def is_busy(pid: Pid) -> bool:
@@ -65,6 +69,7 @@ def stop_before_next_message(parent: Pid, pid: Pid, reason: object) -> None:
 @dataclass(slots=True)
 class Departure:
     name: str
+    added_s: float
     began_s: float
     queued_count: int  # messages that it handles first
     drained_since_s: float = -math.inf
@@ -84,10 +89,12 @@ class Departures:
         self._scheduler = current_scheduler()
         self._waiting: dict[Pid, Departure] = {}
         self._timer: asyncio.TimerHandle | None = None
+        self._warned_s = -math.inf
 
     def add(self, pid: Pid, name: str) -> None:
         if pid not in self._waiting:
-            self._waiting[pid] = Departure(name, self._scheduler.loop.time(), work_at(pid)[2])
+            now_s = self._scheduler.loop.time()
+            self._waiting[pid] = Departure(name, now_s, now_s, work_at(pid)[2])
             before_each_message(pid, partial(self._before_message, pid))
             self._poll_later()
 
@@ -112,7 +119,17 @@ class Departures:
         self._timer = None
         if self._scheduler.process_count:  # else the node has stopped
             self._stop([pid for pid, departure in self._waiting.items() if self._may_depart(pid, departure)])
+            self._warn_of_long_steps()
             self._poll_later()
+
+    def _warn_of_long_steps(self) -> None:
+        now_s = self._scheduler.loop.time()
+        if now_s - self._warned_s < FINISH_S:
+            return
+        late = [each for pid, each in self._waiting.items() if now_s - each.added_s >= FINISH_S and _runs_jobs(pid)]
+        if late:
+            self._warned_s = now_s
+            log.warning(STAYS, self._owner, late[0].name, now_s - late[0].added_s, len(late))
 
     def _may_depart(self, pid: Pid, departure: Departure) -> bool:
         waited_s = self._scheduler.loop.time() - departure.began_s
