@@ -8,7 +8,8 @@ A letter names the failure or the wait that the command has seen, and does nothi
 repeated while its letters are queued.
 
 A job that is still a letter is "cancelled" in the store, without its worker. If that has just started it, the usual
-repair follows.
+repair follows. But a worker that has read the letter would restart when it finds it gone. So one that runs other jobs
+gets the cancellation as a letter, which the job finds before its first step.
 """
 
 from __future__ import annotations
@@ -25,7 +26,8 @@ from zmqcluster.durable.indexes.job_search import SavedJob
 from zmqcluster.durable.jobs.host import JOBS_MAX
 from zmqcluster.durable.jobs.record import records_in
 from zmqcluster.durable.jobs.retry import plan_retry
-from zmqcluster.durable.jobs.unstarted import cancel_unstarted
+from zmqcluster.durable.jobs.unstarted import Unstarted, cancel_unstarted
+from zmqcluster.durable.mail.inbox import PAGE_LETTERS_MAX
 from zmqcluster.durable.mail.letter import describe
 from zmqcluster.durable.once.reply_rows import WINDOW_S
 from zmqcluster.errors import ConfigError, DecodeError, UsageError
@@ -52,6 +54,7 @@ class Repair(NamedTuple):
     command: str
     job_id: str
     keywords: dict[str, Any]
+    unstarted_method: str = ""  # of a job that is still a letter
 
 
 class JobRepairs:
@@ -89,13 +92,25 @@ class JobRepairs:
             repair = Repair(work.key, "cancel", job.id, {})
             if job.status == "cancelled" and (self._options.id is None or self._counts):
                 continue
-            if await cancel_unstarted(self._store, work.letter, method, now_ms(), work.is_duplicate):
+            if await self._may_interrupt_others(work):
+                self._seen.add((work.key, job.id))
+                self._unsent.setdefault(work.key, []).append(repair._replace(unstarted_method=method))
+            elif await cancel_unstarted(self._store, work.letter, method, now_ms(), work.is_duplicate):
                 self._report(repair, "cancelled")
             elif job.id in records_in((await self._store.load([work.key]))[0].state):
                 self._seen.add((work.key, job.id))
                 self._unsent.setdefault(work.key, []).append(repair)
             else:
                 self._report(repair, "refused", MOVED_ON)
+
+    async def _may_interrupt_others(self, work: Unstarted) -> bool:
+        """Return whether a start may be in the page that its worker has read, while that worker runs a job."""
+        if not work.job_name or work.status != "pending" or work.problem:
+            return False
+        if len(self._unsent.get(work.key, ())) >= PAGE_LETTERS_MAX:
+            return False
+        (saved,) = await self._store.load([work.key])
+        return any(record.status == "running" for record in records_in(saved.state).values())
 
     async def _add(self, job: SavedJob) -> None:
         options, repair = self._options, self._repair_of(job)
@@ -135,10 +150,15 @@ class JobRepairs:
         for first in range(0, len(keys), BATCH_MAX):
             ready += await self._take(keys[first : first + BATCH_MAX])
         for first in range(0, len(ready), BATCH_MAX):
-            batch = {self._letters.make(*repair): repair for repair in ready[first : first + BATCH_MAX]}
+            batch = {self._letter_of(repair): repair for repair in ready[first : first + BATCH_MAX]}
             await self._letters.commit(list(batch))
             self._sent.update((letter.id, repair) for letter, repair in batch.items())
         return len(ready)
+
+    def _letter_of(self, repair: Repair) -> Letter:
+        if repair.unstarted_method:  # unlike a repair, this also reaches a start that its worker has put off
+            return self._letters.make_call(repair.key, f"{repair.unstarted_method}.cancel", (repair.job_id,), {})
+        return self._letters.make(repair.key, repair.command, repair.job_id, repair.keywords)
 
     async def _take(self, keys: list[Key]) -> list[Repair]:
         """Return the repairs for which these workers have room."""
@@ -182,7 +202,7 @@ class JobRepairs:
         self._counts[outcome] += 1
         problem = problem.replace(" from_step", " --from-step").replace("with force", "with --force")
         problem = problem.replace("with repeat", "with --repeat")
-        (kind, key), command, job_id, _ = repair
+        (kind, key), command, job_id, *_ = repair
         if self._options.json:
             about = {"kind": kind, "key": key, "id": job_id}
             print(to_json({**about, "repair": command, "outcome": outcome, "problem": problem}))

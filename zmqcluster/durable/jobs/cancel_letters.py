@@ -14,7 +14,7 @@ from typing import NamedTuple
 from zmqcluster.durable.jobs.attempt import Attempt
 from zmqcluster.durable.jobs.unstarted import REPAIR, is_cancellation
 from zmqcluster.durable.mail.inbox import PAGE_LETTERS_MAX, MailHint
-from zmqcluster.durable.mail.letter import body_of
+from zmqcluster.durable.mail.letter import body_of, time_of
 from zmqcluster.durable.state.feature import Feature
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.errors import DecodeError
@@ -26,6 +26,7 @@ __all__ = ["REST_S", "end_if_cancelled"]
 REST_S = 1.0  # a job that has waited for less counts as running
 RETRY_S = 0.25
 SKIP_S = 10.0  # how long full pages without a cancellation are not read again; else each job would read a whole backlog
+LATE_MS = 5_000  # a slow commit or clock may yet put a letter among those that are younger, so these are read again
 
 
 class CancelLetter(NamedTuple):
@@ -103,7 +104,8 @@ class CancelLetters(Feature):
         if not page.may_have_more:
             self._end_read(self._found)
             return
-        if not self._found:
+        age_ms = self._state.writer.clock.unix_ms() - time_of(page.items[-1])
+        if not self._found and age_ms >= LATE_MS:
             self._skipped_id = page.items[-1].id
         self._read_page(page.items[-1].id)
 

@@ -1,17 +1,24 @@
 """A stored cancellation stops a job at rest, and a cancellation of starts touches no other job."""
 
+import argparse
 import asyncio
 
 import pytest
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
-from tests.support.running import run
+from tests.support.running import run, until
+from zmqcluster.commands import job_repairs, repair_letters
+from zmqcluster.commands.job_selection import JobSelection
+from zmqcluster.durable.indexes.job_search import JobFilter
 from zmqcluster.durable.jobs import pool
+from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.stores.memory import MemoryStore
+from zmqcluster.stores.store import Key
 
 pytestmark = both_layouts
 
+KIND = "cancelled trials"
 STEPS = []
 gate = zc.Limit("cancel-letters-gate", running=1)
 
@@ -21,7 +28,7 @@ async def work(name, duration_s=0):
     await asyncio.sleep(duration_s)
 
 
-class Trial(zc.GenServer, durable="cancelled trials"):
+class Trial(zc.GenServer, durable=KIND):
     @zc.job
     async def charge(trial, name, delay_s=0):
         if delay_s:
@@ -142,3 +149,38 @@ def test_an_enqueued_cancellation_spares_the_starts_after_it():
 
     serve(act)
     assert STEPS == ["now", "new"]
+
+
+@pytest.mark.parametrize("starts_count", [1, 300])
+def test_the_command_cancels_starts_that_the_worker_has_read_and_repeats_no_step(starts_count, monkeypatch):
+    async def act(trial):
+        writer = current_writer()
+        for module in (job_repairs, repair_letters):
+            monkeypatch.setattr(module, "now_ms", writer.clock.unix_ms)
+        await trial.export.start("running")
+        letters = [trial.dawdle.enqueue() for _ in range(10)]
+        await asyncio.gather(*letters, *(trial.charge.start.enqueue("read") for _ in range(starts_count)))
+        await asyncio.sleep(2)
+        options = argparse.Namespace(kind=KIND, key="a", id=None, repair="cancel", value=None, timeout=20, json=False)
+        selection = JobSelection(writer.row_store, JobFilter.of(None, "charge", None), options, writer.clock.unix_ms())
+        assert await job_repairs.JobRepairs(writer.row_store, options).run(selection) == 0
+
+    serve(act)
+    assert STEPS == ["running"]
+
+
+def test_a_cancellation_that_is_committed_late_is_found_among_letters_that_were_searched(monkeypatch):
+    async def act(trial):
+        writer = current_writer()
+        monkeypatch.setattr(repair_letters, "now_ms", writer.clock.unix_ms)
+        await trial.charge.start("other", 2)
+        job_id = await trial.charge.start("cancelled", 6)
+        letters = repair_letters.RepairLetters(writer.row_store, KIND)
+        cancellation = letters.make(Key(KIND, "a"), "cancel", job_id, {})
+        await asyncio.sleep(0.1)
+        await fill_inbox()
+        await until(lambda: STEPS)
+        await letters.commit([cancellation])
+
+    serve(act)
+    assert STEPS == ["other"]
