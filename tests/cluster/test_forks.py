@@ -104,6 +104,7 @@ def test_child_that_leaves_the_code_of_the_program_ends_there(start: Start, tmp_
     assert program.log.read_text().count("ValueError: invalid literal") == len(places)
     returning = [place for place in ("step", "thread", "handler", "task") if place in places]
     assert [program.ask(f"{place} returns") for place in returning] == ["0"] * len(returning)
+    assert program.ask("task returns_beside_process") == "0"
     assert program.ask("waiting_handler returns") == "1"
     assert "end the child with sys.exit()" in program.log.read_text()
     assert set(tmp_path.rglob("*")) == files

@@ -130,6 +130,13 @@ def returns() -> object:
 
 
 @action
+def returns_beside_process() -> object:
+    """The process is due in the child too, before the loop can end that."""
+    zc.spawn(asyncio.sleep, 0.01)
+    return exit_code_of(lambda: None)
+
+
+@action
 def own_node() -> object:
     """A crash in the child's own node does not end the child."""
 

@@ -31,6 +31,7 @@ T = TypeVar("T")
 BACK_IN_LOOP = "a forked child must not run the event loop of its parent's node: end the child with sys.exit()"
 
 _is_child_of_loop = False  # this process was forked by code that the loop of a node had called
+_forking_task: object = None  # in such a child
 
 
 def call_or_end_child(function: Callable[[], T]) -> T:
@@ -87,22 +88,24 @@ def _replace_selectors(loop_thread: int, fds: set[int]) -> None:
 
 def forbid_loop(loop: asyncio.AbstractEventLoop) -> None:
     """In a child that was forked in a callback of ``loop``: end the child if it ever gets back to the loop."""
-    global _is_child_of_loop
+    global _is_child_of_loop, _forking_task
     _is_child_of_loop = True
-    loop.call_soon(_end_after, asyncio.current_task(loop))
+    _forking_task = asyncio.current_task(loop)
+    loop.call_soon(_end_as_task_or, UsageError(BACK_IN_LOOP))
 
 
 def end_child_of_loop(error: BaseException | None) -> None:
     """The program's code has raised ``error`` to the node, or returned. If that is the parent's node, end the child."""
     if _is_child_of_loop and asyncio._get_running_loop() is None:  # a node of the child's own has a running loop
-        _end(error or SystemExit())
+        _end_as_task_or(error or SystemExit())
 
 
-def _end_after(forking: object) -> NoReturn:
-    """End the child as the task that has forked it, if that has ended."""
+def _end_as_task_or(error: BaseException) -> NoReturn:
+    """End the child as the task that has forked it, if that has ended: ``error`` is then that of other code."""
+    forking = _forking_task
     if isinstance(forking, asyncio.Task) and forking.done() and not forking.cancelled():
         _end(forking.exception() or SystemExit())
-    _end(UsageError(BACK_IN_LOOP))
+    _end(error)
 
 
 def _end(error: BaseException) -> NoReturn:
