@@ -20,8 +20,8 @@ def blocking() -> None:
     with zc.Bus("factory", name="camera") as bus, bus.subscribe("sensor.>", Reading) as readings:
         for message in readings:
             assert_type(message, zc.Message[Reading])
-            print(message.value.kelvin)  # E: has no attribute "kelvin"
-            print(message.subject)  # E: has no attribute "subject"
+            print(message.value.kelvin)  # E: "Reading" has no attribute "kelvin"
+            print(message.subject)  # E: "Message[Reading]" has no attribute "subject"
         assert_type(bus.subscribe("any").get(timeout_s=1), zc.Message[Any])
         assert_type(bus.subscribe("batches", list[Reading]).get().value, list[Reading])
         bus.serve("length", len, concurrency=2).stop()
@@ -32,5 +32,5 @@ async def asynchronous() -> None:
         async for message in readings:
             assert_type(message.value.celsius, float)
         assert_type(await readings.get(), zc.Message[Reading])
-        bus.publish("sensor.oslo", Reading(4.5))  # E: must be used
+        bus.publish("sensor.oslo", Reading(4.5))  # E: Value of type
         bus.unretain("sensor.oslo")
