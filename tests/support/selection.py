@@ -31,7 +31,7 @@ ALWAYS_QUICK = (
     "tests/conformance/test_reference_pages.py",
     "tests/unit/native/process/test_mailbox.py",
 )
-BUDGET_S = 520.0  # of all workers together: about three minutes for four workers on two cores
+BUDGET_S = 380.0  # of all workers together: about three minutes for four workers on two cores
 COLLECTION_S = 0.2  # for each file: every worker imports it, which the recorded durations leave out
 CAMPAIGNS = "tests/simulation/"  # a new file there may take minutes
 
