@@ -1,4 +1,4 @@
-"""What ``bus.subscribe`` returns: a block, during which its reader takes messages from a backlog and decodes them."""
+"""Subscriptions of a Bus: each is a block, during which its reader takes messages from a backlog and decodes them."""
 
 from __future__ import annotations
 

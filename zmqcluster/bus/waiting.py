@@ -1,4 +1,4 @@
-"""How threads and tasks wait for the node's loop, and how a task that never has to wait lets its own loop run.
+"""Waits of threads and tasks for the node's loop, and fairness for a task that never has to wait.
 
 A loop may be closed without notice. So a wait from outside of that loop calls ``check`` every ``CHECK_S``.
 """
