@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from zmqcluster.cluster.paused_writers import PAUSE_S_MAX, PausedWriters
@@ -22,6 +21,7 @@ from zmqcluster.cluster.replica_readers import ReplicaReaders
 from zmqcluster.core import Down, LocalMessage, at_end, current_scheduler, message
 from zmqcluster.errors import ClusterError
 from zmqcluster.exits import is_expected
+from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
 from zmqcluster.node_log import RateLimit
 from zmqcluster.protocol.effects import Effect, ReplicaJoined
@@ -47,7 +47,7 @@ SESSIONS_MAX = 10  # peers that get changes over their sessions; with more, one 
 
 
 @message(tag="writer.behind")
-@dataclass(frozen=True, slots=True)
+@frozen
 class CatchUp:
     """Fetch the entries of ``node``: it has one that this replica does not know yet."""
 

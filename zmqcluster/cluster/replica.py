@@ -16,12 +16,12 @@ from __future__ import annotations
 
 import logging
 import time
-from dataclasses import dataclass
 from typing import Any, ClassVar, Protocol, TypeVar
 
 from zmqcluster.core import Scheduler, at_end, current_scheduler, message, never_pause, parent
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, FrameTooLarge, UsageError
+from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey, ScopedKeys
 from zmqcluster.otp.server.system_server import SystemServer
@@ -55,7 +55,7 @@ SUCCESSOR_S = 2.0  # a supervisor starts the next replica within milliseconds, u
 
 
 @message(tag="replica.parcel")
-@dataclass(frozen=True, slots=True)
+@frozen
 class PeerMessage:
     """``message`` from the core on ``node``."""
 
@@ -64,7 +64,7 @@ class PeerMessage:
 
 
 @message(tag="replica.flush")
-@dataclass(frozen=True, slots=True)
+@frozen
 class Flush:
     """Flush the core: all requests that arrived before this message are done."""
 

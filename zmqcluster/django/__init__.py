@@ -4,6 +4,26 @@
     get_result <── the letter, or the worker's state; it needs no node
 
 The worker's key is the id of the result.
+
+    backend.py       ``TaskBackend``, the class that ``TASKS`` names
+    options.py       its settings, and the workers and limits that follow from them
+    framework.py     imports ``django.tasks``, or its backport
+    records.py       the stored format of a task
+    submission.py    a new task on its way to the store
+    lookup.py        finds a task in the store
+    worker.py        the worker of one task
+    execution.py     one try of a task, with its signals
+
+    admin.py         the pages of the admin
+    templates/       their templates
+    operations.py    lists, retries and cancels tasks for them
+    models.py        the model under which the admin knows tasks
+    apps.py          the configuration of the application
+    management/      the two commands
+    command_line.py  their options
+    unhosted.py      warns of workers and limits that no node runs
+
+What any node does for Django's ORM and caches is in integrations/django.
 """
 
 from zmqcluster.django.backend import TaskBackend

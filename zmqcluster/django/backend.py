@@ -37,8 +37,8 @@ from zmqcluster.django.submission import Submission, find_uncommitted
 from zmqcluster.durable.jobs.tries import STEP
 from zmqcluster.durable.mail.transactional.node_lookup import is_on_node
 from zmqcluster.errors import ConfigError, UsageError
+from zmqcluster.integrations.django.private_names import is_django_test
 from zmqcluster.runtime.current_test import current_test
-from zmqcluster.runtime.django_private import is_django_test
 
 __all__ = ["TaskBackend", "the_backend"]
 

@@ -25,8 +25,8 @@ from django.utils.module_loading import import_string
 from zmqcluster.django.framework import TaskContext, TaskResult, signals, task_backends
 from zmqcluster.django.records import Record, awaiting_retry, now_s, result_of, to_json
 from zmqcluster.durable.jobs.tries import STEP
+from zmqcluster.integrations.sentry import name_work, report_failure
 from zmqcluster.runtime.forked_child import call_or_end_child
-from zmqcluster.runtime.sentry import name_work, report_failure
 
 __all__ = ["ABANDONED_MAX", "Ending", "Execution", "failure", "has_late_success", "take_late_success", "why_no_thread"]
 
@@ -72,6 +72,7 @@ class Execution:
                 return self._ending
             self._is_running = True
             _running.add(self._result.id)
+            _late_successes.pop(self._result.id, None)  # from before the task was cancelled and retried
         try:
             ending = self._call(may_time_out)
             with _lock:

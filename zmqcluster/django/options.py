@@ -13,11 +13,11 @@ from zmqcluster.django.worker import QueueRules, limit_name, task_workers
 from zmqcluster.durable.jobs.api import check_tries
 from zmqcluster.durable.limits.limit import Limit
 from zmqcluster.errors import ConfigError
+from zmqcluster.integrations.django.private_names import is_django_test
 from zmqcluster.program.background import HOSTS, Background
 from zmqcluster.program.client import Client, Part
 from zmqcluster.program.settings import complete
 from zmqcluster.runtime.current_test import BACKGROUNDS, current_test
-from zmqcluster.runtime.django_private import is_django_test
 from zmqcluster.runtime.node_options import NodeOptions
 from zmqcluster.stores.open_store import COPIES, open_store
 from zmqcluster.stores.row_store import RowStore

@@ -24,7 +24,7 @@ from django.utils.module_loading import import_string
 
 from zmqcluster.django.framework import InvalidTask, Task, TaskError, TaskResult, TaskResultStatus, normalize_json
 from zmqcluster.errors import EncodeError
-from zmqcluster.runtime.django_private import set_return_value
+from zmqcluster.integrations.django.private_names import set_return_value
 
 __all__ = [
     "ID", "INDEX_PARTS", "Record",

@@ -19,7 +19,7 @@ from zmqcluster.django.records import Record, delay_s_of
 from zmqcluster.durable.jobs.tries import STEP
 from zmqcluster.durable.mail.transactional.django_adapter import after_commit, has_writes, waiting_callbacks
 from zmqcluster.durable.mail.transactional.send import OtherDatabase
-from zmqcluster.runtime.django_private import has_committed_manually, is_in_atomic, is_manual
+from zmqcluster.integrations.django.private_names import has_committed_manually, is_in_atomic, is_manual
 
 __all__ = ["Submission", "find_uncommitted"]
 

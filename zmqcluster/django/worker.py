@@ -157,7 +157,7 @@ class TaskWorker(GenServer):
 
     def _on_job_permitted(self, record: JobRecord, attempt: Attempt) -> None:
         """Count a try with this commit, if it is sure to be next. Otherwise the job finds out, and calls ``begin``."""
-        handover = _handover_of(attempt)
+        handover = attempt.handover(Handover)
         path = self.request["path"]
         task = imported_task(path)
         retrying = record.retrying
@@ -176,20 +176,13 @@ class TaskWorker(GenServer):
         handover.begun = Execution(result, self.request, progress)
 
     def _on_job_ended(self, ending: Outcome | Failure, attempt: Attempt | None) -> None:
-        progress = None if attempt is None or ending is not attempt.ending else _handover_of(attempt).progress
+        progress = None if attempt is None or ending is not attempt.ending else attempt.handover(Handover).progress
         if progress is not None:
             self.progress = progress
         elif isinstance(ending, Failure):
             self._fail_with_job("failed", ending.error_type, ending.text)
         else:
             self._fail_with_job(ending.status)
-
-
-def _handover_of(attempt: Attempt) -> Handover:
-    if attempt.handover is None:
-        attempt.handover = Handover()
-    handover: Handover = attempt.handover
-    return handover
 
 
 def _runnable(
@@ -214,7 +207,7 @@ class TaskRun:
         self._worker = worker
         self._steps = steps
         self._rules = rules
-        self._handover = _handover_of(steps.attempt)
+        self._handover = steps.attempt.handover(Handover)
         self._error: BaseException | None = None  # of the last try
 
     async def run(self) -> None:

@@ -34,7 +34,7 @@ from zmqcluster.cluster.replica import PeerMessage, notify_replica, replica_core
 from zmqcluster.cluster.replica_keys import GROUPS
 from zmqcluster.core import Call, NoReply, current_scheduler, get_node_local
 from zmqcluster.core import self as current_pid
-from zmqcluster.errors import AlreadyStarted, ConfigError, NoMember
+from zmqcluster.errors import AlreadyStarted, ConfigError, LinkBusy, NoMember
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.server.start import start_server
@@ -44,6 +44,7 @@ from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.phase import phase_of
 from zmqcluster.runtime.lifecycle.shutdown import DRAINS
+from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import alias, is_alive, receive, unalias
 from zmqcluster.runtime.subscribers import Lagged, publish_locally
 
@@ -274,7 +275,11 @@ class Groups:
         core, name = self._core(), group if type(group) is str else encode_key(group)
         nodes = core.view.get(name, {})
         count = sum([members.total for members in nodes.values()])
-        current_scheduler().routes[self._name].broadcast(name, message)
+        try:
+            current_scheduler().routes[self._name].broadcast(name, message)
+        except LinkBusy as busy:
+            report_overload(current_scheduler(), "send_refused", busy.node)
+            raise
         return count
 
     def local_broadcast(self, group: Any, message: Any) -> int:
@@ -358,7 +363,8 @@ async def start_for_node(groups: Groups) -> None:
 
 def pickable_members(groups: Groups, group: str) -> list[Pid]:
     """Return the members among which ``pick`` chooses, for a caller that chooses itself. They are drained alike."""
-    candidates = groups._core().picker.candidates
+    core = get_node_local(groups._key) or groups._core()
+    candidates = core.picker.candidates
     if None not in candidates.get(group, ()):
         try:
             groups.pick(group)

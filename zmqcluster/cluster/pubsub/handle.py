@@ -30,7 +30,7 @@ from zmqcluster.cluster.pubsub.topics import Topics, topics_of
 from zmqcluster.cluster.replica import replica_name
 from zmqcluster.core import current_scheduler
 from zmqcluster.core import self as current_pid
-from zmqcluster.errors import ConfigError, NotInProcess, UsageError
+from zmqcluster.errors import ConfigError, LinkBusy, NotInProcess, UsageError
 from zmqcluster.ids import NodeName, Pid
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.registry import Registry
@@ -156,11 +156,19 @@ class PubSub:
             LinkBusy: all receivers are too far behind, and this code cannot be paused; nobody gets it.
         """
         topics = current_scheduler().routes.get(self._name) or self._topics()  # saves a call for each message
-        topics.broadcast(topic, message)
+        try:
+            topics.broadcast(topic, message)
+        except LinkBusy as busy:
+            report_overload(current_scheduler(), "send_refused", busy.node)
+            raise
 
     def broadcast_from(self, topic: str, message: Any, sender: Pid | None = None) -> None:
         """Like ``broadcast``, but not to ``sender``, by default the running process."""
-        self._topics().broadcast(topic, message, current_pid() if sender is None else sender)
+        try:
+            self._topics().broadcast(topic, message, current_pid() if sender is None else sender)
+        except LinkBusy as busy:
+            report_overload(current_scheduler(), "send_refused", busy.node)
+            raise
 
     def local_broadcast(self, topic: str, message: Any) -> None:
         """Send ``message`` to the subscribers on this node."""

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Protocol
 
+from zmqcluster.native.long_payload import Payload
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
 
 __all__ = ["Delivery", "Sink", "Sinks"]
 
-Delivery = tuple[str, bytes, str, bool]  # the topic, the payload, the publisher's node, and whether it is retained
+Delivery = tuple[str, Payload, str, bool]  # the topic, the payload, the publisher's node, and whether it is retained
 
 
 class Sink(Protocol):

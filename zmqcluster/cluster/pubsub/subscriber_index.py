@@ -7,8 +7,10 @@ here is derived from those entries.
 from __future__ import annotations
 
 import logging
+from itertools import islice
 
 from zmqcluster.cluster.pubsub.subscription import Subscription, text_of
+from zmqcluster.ids import Pid
 from zmqcluster.otp.registry_table import PartitionTable
 from zmqcluster.protocol.replication.keys import Key, decode_key, encode_key
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
@@ -57,6 +59,18 @@ class SubscriberIndex:
 
     def filters(self) -> list[Filter]:
         return [next(iter(bag.values())).value.filter for bag in self._table.bags.values()]
+
+    def oldest(self, count: int) -> list[tuple[Subscription, list[Pid]]]:
+        """Return at most ``count`` topics and patterns, each with at most as many subscribers. For any thread."""
+        found = []
+        for bag in list(islice(self._table.bags.values(), count)):
+            entries = list(islice(bag.values(), count))
+            if entries:
+                found.append((entries[0].value, [pid for pid, _ in entries]))
+        return found
+
+    def topics_count(self) -> int:
+        return len(self._table.bags)
 
     def has(self, wanted: Filter) -> bool:
         return bool(self._keys_of(wanted))

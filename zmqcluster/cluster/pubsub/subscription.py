@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from enum import Enum
 from typing import Any
 
 from zmqcluster.errors import ConfigError
+from zmqcluster.frozen import frozen
 from zmqcluster.runtime.broadcasts.protocol.patterns import check_pattern
 
 __all__ = ["Subscription", "check_topic", "text_of"]
@@ -28,7 +28,7 @@ def check_topic(topic: Any) -> str:
     return text_of(topic)
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Subscription:
     """A subscription to ``topic``, which is the text of a pattern if ``is_pattern``."""
 

@@ -16,7 +16,7 @@ from typing import Any
 from zmqcluster.cluster.pubsub.sinks import Sink, Sinks
 from zmqcluster.cluster.pubsub.subscriber_index import SubscriberIndex
 from zmqcluster.cluster.pubsub.subscription import check_topic, text_of
-from zmqcluster.core import Encoded, Route, Scheduler, running_sender
+from zmqcluster.core import Encoded, Route, Scheduler, Tallies, running_sender
 from zmqcluster.errors import DecodeError, EncodeError, FrameTooLarge
 from zmqcluster.ids import Pid
 from zmqcluster.protocol.replication.keys import Key
@@ -47,6 +47,8 @@ class Topics(ScopeRoutes):
     def __init__(self, scheduler: Scheduler, name: str) -> None:
         super().__init__(scheduler, name)
         self.subscribers: SubscriberIndex | None = None
+        self.published = Tallies(scheduler)
+        self.received = Tallies(scheduler)
         self._scheduler = scheduler
         self._addressing = addressing_of(scheduler)
         self._sinks = Sinks()

@@ -140,7 +140,10 @@ class HostOptions:
 
 
 class SupervisorServer(Replica):
-    """The replica of one cluster supervisor on one node, and the parent of the children on that node."""
+    """The replica of one cluster supervisor on one node, and the parent of the children on that node.
+
+    A subclass may override ``start_process``, ``belongs_elsewhere`` and ``stop_to_move``, as that of ``Workers`` does.
+    """
 
     BATCH_S = 0.003  # under load; about 50 children start in this time
 
@@ -280,7 +283,7 @@ class SupervisorServer(Replica):
 
     def on_event(self, event: Any) -> None:
         if type(event) is StartProcess:  # faster than a case
-            self._start(event)
+            self.start_process(event)
             return
         match event:
             case StopProcess():
@@ -319,7 +322,8 @@ class SupervisorServer(Replica):
         """The first fields of an event about this replica."""
         return {"node": self._me.node, "scope": self._name.removeprefix(PREFIX)}
 
-    def _start(self, order: StartProcess) -> None:
+    def start_process(self, order: StartProcess) -> None:
+        """Start the process of a child on this node. The core learns of a failure through ``SpawnFailed``."""
         is_repeated = self._supervisor.reconciler.take_repetition(order.run)
         if self._max_children is not None and len(self._processes) >= self._max_children:
             send(self._me, SpawnFailed(order.run, (MAX_CHILDREN, self._max_children)))
@@ -335,12 +339,14 @@ class SupervisorServer(Replica):
         return run is not None and run.phase is RunPhase.RUNNING
 
     def _is_to_move(self, number: int) -> bool:
-        return self._is_running(number) and self._belongs_elsewhere(self._supervisor.reconciler.runs.by_number[number])
+        return self._is_running(number) and self.belongs_elsewhere(self._supervisor.reconciler.runs.by_number[number])
 
-    def _belongs_elsewhere(self, run: ChildRun) -> bool:
+    def belongs_elsewhere(self, run: ChildRun) -> bool:
+        """Whether a child that runs here must move once it is idle."""
         return self._supervisor.moves.belongs_elsewhere(run)
 
-    def _move(self, run: ChildRun) -> list[Effect]:
+    def stop_to_move(self, run: ChildRun) -> list[Effect]:
+        """Stop an idle child that belongs elsewhere."""
         return self._supervisor.moves.stop(run)
 
     def on_info(self, message: Any) -> None:
@@ -360,7 +366,7 @@ class SupervisorServer(Replica):
             case ShutdownTimeout(run):
                 self._processes.on_timeout(run)
             case Departing(run) if self._is_running(run):
-                self.perform(self._move(self._supervisor.reconciler.runs.by_number[run]))
+                self.perform(self.stop_to_move(self._supervisor.reconciler.runs.by_number[run]))
             case Leave():
                 self.perform(self._supervisor.leave(self.now_ms()))
             case Vacate(has_successor=has_successor):

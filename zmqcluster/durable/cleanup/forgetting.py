@@ -24,6 +24,7 @@ from uuid import uuid4
 from zmqcluster.core import STATE_WRITER, current_scheduler, dictionary
 from zmqcluster.core import self as current_pid
 from zmqcluster.durable.cleanup.row_sweep import names_a_life, remove_ended_lives
+from zmqcluster.durable.jobs.cancelled_starts import CUTOFFS, sweep_forgotten
 from zmqcluster.durable.jobs.record import records_in, records_of
 from zmqcluster.durable.jobs.steps import STEPS
 from zmqcluster.durable.mail.inbox import Inbox, pause_inbox
@@ -31,6 +32,7 @@ from zmqcluster.durable.mail.inbox_removal import InboxRemoval
 from zmqcluster.durable.state.after_commit import start_after_deletion
 from zmqcluster.durable.state.peer_requests import ask_all
 from zmqcluster.durable.state.saved_state import OWN_KEY, SavedState
+from zmqcluster.durable.state.state_format import entry_of
 from zmqcluster.durable.state.state_writer import END_S_MAX, LISTENER, StateWriter, current_writer
 from zmqcluster.durable.state.workers_interface import SENT_CASTS
 from zmqcluster.errors import CallTimeout, ClusterError, DecodeError, NotInProcess, ProcessExit, UsageError
@@ -106,6 +108,10 @@ async def forget(kind: str, name: str, *, mail: bool = False) -> bool:
             spawn(_finish_removal, writer, key, removal)
         else:
             await _finish_removal(writer, key, removal)
+    elif caller.is_beside:
+        spawn(_apply_cutoffs, writer, key, deleted, None)
+    elif caller.is_outside:
+        await _apply_cutoffs(writer, key, deleted, None)
     if caller.is_beside or (own is not None and _may_have_rows(deleted)):
         spawn(remove_rows, writer.store, key, deleted, writer.clock.unix_ms())
 
@@ -114,6 +120,8 @@ async def forget(kind: str, name: str, *, mail: bool = False) -> bool:
             own.end_after_handler()
             start_after_deletion(own)
             await _end_on_other_nodes(key)
+            if removal is None:
+                await _apply_cutoffs(writer, key, deleted, own)
         return had_state
     has_removed_mail = removal is not None and removal.has_removed
     if had_state or has_removed_mail:
@@ -148,6 +156,19 @@ async def _may_be_woken(writer: StateWriter, key: Key) -> bool:
         except DecodeError:
             return False  # it cannot start
     return any(job.has_permits for job in jobs.values())
+
+
+async def _apply_cutoffs(writer: StateWriter, key: Key, deleted: Saved, own: SavedState | None) -> None:
+    """Cancel the starts of jobs that only the deleted state has kept from running. Raises OSError."""
+    if own is not None:
+        cutoffs = own.extra_fields.get(CUTOFFS)
+    else:
+        try:
+            cutoffs = entry_of(deleted.state, CUTOFFS)
+        except DecodeError:
+            return  # a damaged state can be forgotten too
+    if cutoffs:
+        await sweep_forgotten(writer.row_store, key, cutoffs, writer.clock.unix_ms())
 
 
 async def _announce_on_all_nodes(key: Key) -> None:

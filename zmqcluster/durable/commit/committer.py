@@ -13,22 +13,11 @@ refused if the backlog is too large (native/process/durable_backlog.pxi).
 
 If the store refuses a change because another instance of the server has committed one, this instance is *stale*, and
 stops. A *revision check* asks the store the same question without saving anything. It runs before each reply while the
-instance may be stale.
+instance may be stale: see staleness.py.
 
-A node trusts its instances only after it has been in touch for SETTLE_S with all nodes that it knows of. It knows of
-the nodes that its topologies list, and of former peers that have not said goodbye. Why a node is missing does not
-matter: a closed connection may be a killed process or a firewall. After MISSING_S_MAX the node counts as gone.
-
-Until the node trusts its instances, each reply waits for the store: for the commit of its change, or else for a
-revision check. The first reply of each server after that period waits too. The core holds the replies:
-native/process/commit_tracker.pxi.
-
-    Committer      the queue of changes and loads, and one pass over it
-    StoreQueries   the queue of queries
+    Committer      the queue of changes and loads, and one pass over it; store_queries.py has the queue of queries
     FirstPage      the letters that are read together with the state of a server that starts for them
-    StoreStage     how far the store is migrated, as this node knows it
     LoadBatches    how many states one request loads
-    Staleness      the periods in which a server of this node may have a second instance elsewhere
 """
 
 from __future__ import annotations
@@ -36,13 +25,12 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Generator, Hashable, Sequence
 from contextlib import contextmanager
 from functools import partial
 from itertools import islice
-from typing import Any, Protocol, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 from zmqcluster.core import (
     ChangeQueue,
@@ -53,40 +41,27 @@ from zmqcluster.core import (
     on_saved_all,
     on_store_late,
 )
-from zmqcluster.durable.commit.store_requests import ChangeBatch, Lease, LockedChanges, Request, StoreRequests, key_of
+from zmqcluster.durable.commit.staleness import Staleness
+from zmqcluster.durable.commit.store_queries import Read, Receiver, StoreQueries
+from zmqcluster.durable.commit.store_requests import ChangeBatch, Lease, LockedChanges, Request, StoreRequests
+from zmqcluster.durable.commit.store_stage import StoreStage
 from zmqcluster.ids import Pid
 from zmqcluster.node_log import RateLimit
-from zmqcluster.protocol.aligned_timers import until_multiple
-from zmqcluster.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.runtime.current_node import node
-from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.process import send
 from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowChange, RowStore, Stage
 from zmqcluster.stores.sql_store import RowLocked
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack, Saved, Store
 
-__all__ = [
-    "MISSING_S_MAX",
-    "POLL_S",
-    "ROWS_MAX",
-    "SETTLE_S",
-    "Committer",
-    "FirstPage",
-    "LoadBatches",
-    "Receiver",
-    "Staleness",
-    "StoreQueries",
-    "StoreStage",
-    "Wake",
-]
+__all__ = ["ROWS_MAX", "Committer", "FirstPage", "LoadBatches", "Wake"]
 
 log = logging.getLogger("zmqcluster.durable")
 
 S = TypeVar("S", bound=CommitTracker)
-R = TypeVar("R")
 T = TypeVar("T")
-T_contra = TypeVar("T_contra", contravariant=True)
+
+Load = tuple[Key, Receiver[Saved]]
 
 COMMITS_MAX = 200  # the latest commits, which the dashboard sums up
 DEFER_TURNS_MAX = 8  # turns of the event loop for which ``defer_commit`` can delay a commit
@@ -105,8 +80,6 @@ WENT_BACK = (
     "%r has gone back in time: %s. A backup was restored, rows were deleted, or a failover has lost commits. The %d "
     "durable servers of this node end, and restart from the current contents of the store"
 )
-
-POLL_S = 30.0  # between two reads of the stage of a store that is not fully migrated
 
 COUNT_MIN = 16  # states in the smallest batch of loads
 ROWS_S = 0.1  # what the rows of a batch of loads may take beyond the latency
@@ -587,174 +560,6 @@ class FirstPage:
         self.asked_s = asked_s
 
 
-class Receiver(Protocol[T_contra]):
-    """Waits for one answer of the store: an ``asyncio.Future``, or a cheaper equivalent."""
-
-    def done(self) -> bool: ...
-
-    def set_result(self, result: T_contra, /) -> None: ...
-
-    def set_exception(self, error: BaseException, /) -> None: ...
-
-
-Load = tuple[Key, Receiver[Saved]]
-Read = tuple[Request[Any, Any], list[Any]]  # a request that changes nothing, and its rows
-Waiting = dict[Request[Any, Any], list[tuple[Any, Receiver[Any]]]]
-
-
-class StoreQueries:
-    """The waiting queries of a node. All queries for one function of the store go out in one request.
-
-    The committer sends them between its commits. A query therefore sees each change that was settled before it was
-    asked, and no commit of this node is in flight while it runs.
-
-    Args:
-        wake: tells the committer that a query waits.
-        count_max: the most queries in one request.
-        shared_reads: the requests that are sent at the same moment, because they then share a round trip.
-    """
-
-    def __init__(
-        self,
-        requests: StoreRequests,
-        locked: LockedChanges,
-        wake: Callable[[], None],
-        count_max: int,
-        shared_reads: Sequence[Request[Any, Any]] = (),
-    ) -> None:
-        self.shared_reads = shared_reads
-        self._requests = requests
-        self._locked = locked
-        self._wake = wake
-        self._count_max = count_max
-        self._waiting: Waiting = {}
-        self._taken: Waiting = {}
-        self.is_answering = False  # if not, each unanswered query will see all that is committed now
-
-    @property
-    def has_waiting(self) -> bool:
-        return bool(self._waiting or self._taken)
-
-    def ask(self, request: Request[R, T], query: R) -> asyncio.Future[T]:
-        """Return a future of what ``request``, a method of the store, answers to ``query``. It waits out an outage."""
-        answer: asyncio.Future[T] = asyncio.get_running_loop().create_future()
-        self.add(request, query, answer)
-        return answer
-
-    def add(self, request: Request[R, T], query: R, answer: Receiver[T]) -> None:
-        """As ``ask``, with a receiver in place of the future."""
-        if not answer.done():
-            self._waiting.setdefault(request, []).append((query, answer))
-            self._wake()
-
-    def take(self) -> None:
-        """Select the queries that ``answer`` sends. Those that are asked later wait for the commit after that."""
-        waiting = self._waiting
-        self._waiting = {}
-        for request, queries in waiting.items():
-            self._taken.setdefault(request, []).extend(queries)
-
-    async def answer(self) -> None:
-        """Send the selected queries. If this is interrupted, the next call sends those that have no answer."""
-        if self.shared_reads and len(self._taken) > 1:
-            await self.answer_together([])
-        self.is_answering = True
-        for request, queries in self._taken.items():
-            if self._locked:
-                queries[:] = [each for each in queries if not self._defers(request, *each)]
-            for first in range(0, len(queries), self._count_max):
-                part = [each for each in queries[first : first + self._count_max] if not each[1].done()]
-                if part:
-                    await self._send(request, part)
-        self._taken = {}
-        self.is_answering = False
-
-    async def answer_together(self, reads: list[Read]) -> list[list[Any] | None]:
-        """Try ``reads`` in one round trip with the selected queries that can share it. See ``try_together``.
-
-        Return the answers to ``reads``. The queries that get none are left to ``answer``.
-        """
-        parts: Waiting = {}
-        for request in filter(self._taken.__contains__, self.shared_reads):
-            queries = self._taken[request]
-            queries[:] = [each for each in queries if not each[1].done() and not self._defers(request, *each)]
-            if queries:
-                parts[request] = queries[: self._count_max]
-        if len(reads) + len(parts) < 2:
-            return [None] * len(reads)
-        own_reads = [(request, [query for query, _ in part]) for request, part in parts.items()]
-        self.is_answering = bool(parts)
-        answers = await self._requests.try_together(reads + own_reads)
-        for (request, part), results in zip(parts.items(), answers[len(reads) :], strict=True):
-            if results is not None:
-                del self._taken[request][: len(part)]
-                _hand_out(part, results)
-        self.is_answering = False
-        return answers[: len(reads)]
-
-    def _defers(self, request: Request[R, T], query: R, answer: Receiver[T]) -> bool:
-        """Return whether a query must wait for a locked change of its server. If so, it is added again later."""
-        return self._locked.defers(key_of(query), partial(self.add, request, query, answer))
-
-    async def _send(self, request: Request[R, T], queries: list[tuple[R, Receiver[T]]]) -> None:
-        _hand_out(queries, await self._requests.ask(request, [query for query, _ in queries]))
-
-
-def _hand_out(queries: list[tuple[R, Receiver[T]]], results: list[T | Exception]) -> None:
-    for (_, answer), result in zip(queries, results, strict=True):
-        if answer.done():
-            continue  # its process was cancelled
-        if isinstance(result, Exception):
-            answer.set_exception(result)
-        else:
-            answer.set_result(result)
-
-
-class StoreStage:
-    """How far the node's store is migrated, as the node has last read it.
-
-    The node may know an earlier stage than the store has. That is safe: it then writes the replies of ``once`` twice.
-
-    Attributes:
-        may_have_rows: the store is of a kind that has rows, even if its tables are missing.
-    """
-
-    def __init__(self, store: Store, queries: StoreQueries, now_s: Callable[[], float]) -> None:
-        self.present = Stage.NO_ROWS
-        self._store = store if isinstance(store, RowStore) else None
-        self.may_have_rows = self._store is not None
-        self._queries = queries
-        self._now_s = now_s
-        self._polled_s = now_s()
-
-    async def update(self, requests: list[None]) -> list[Stage]:
-        """Read the stage. This is a request to the store, for the state writer."""
-        if self._store is not None:
-            self.present = await self._store.stage()
-        return [self.present] * len(requests)
-
-    async def has_rows(self) -> bool:
-        """Whether the store has the tables of rows and mail. If that is not known yet, wait until it has been read."""
-        if self.present is Stage.NO_ROWS:
-            await self._queries.ask(self._update_if_no_rows, None)
-        return self.present is not Stage.NO_ROWS
-
-    async def _update_if_no_rows(self, requests: list[None]) -> list[Stage]:
-        return await self.update(requests) if self.present is Stage.NO_ROWS else [self.present] * len(requests)
-
-    def refresh(self) -> asyncio.Future[Stage]:
-        """Run ``update`` with the node's next requests."""
-        self._polled_s = self._now_s()
-        stage = self._queries.ask(self.update, None)
-        stage.add_done_callback(lambda done: done.cancelled() or done.exception())  # it is logged; ``poll`` retries
-        return stage
-
-    def poll(self) -> None:
-        """Read the stage again if that is due, to notice a migration by another node or by an administrator."""
-        if self.may_have_rows and self.present is not Stage.UPGRADED and self._now_s() - self._polled_s >= POLL_S:
-            self.refresh()
-
-
 class LoadBatches:
     """Chooses ``count``, the number of states that the next request loads.
 
@@ -777,79 +582,3 @@ class LoadBatches:
         was_slow = took_s > 2 * self._quickest_s
         at_least = COUNT_MIN if was_slow else self.count
         self.count = int(min(max(fitting_count, at_least), self._count_max))
-
-
-# --- staleness
-
-SETTLE_S = 10.0  # enough for reconnected nodes to stop their duplicates, and for a paused node to rejoin
-MISSING_S_MAX = 600.0  # a machine that is missing for longer is probably gone; the periodic check remains
-
-
-class Staleness:
-    """Watches the peers of a node that has a name, and sets two times in the node's queue of changes.
-
-    ``trusted_from_s`` is the end of the present period. ``awake_until_s`` moves ahead with each tick, so if the clock
-    passes it, the node was paused, and its peers may have started its servers elsewhere.
-    """
-
-    def __init__(self, queue: ChangeQueue, node: Node) -> None:
-        self._queue = queue
-        self._node = node
-        self._loop = node.scheduler.loop
-        self._pause_s = node.timing.suspect_ms / 1000  # half the time after which peers declare this node down
-        self._peers: list[str] = []  # clients run no workers, and do not count
-        self._lost: list[str] = []
-        self._joined_s = -SETTLE_S  # when the last peer came
-        self.peer_lost_s = -math.inf  # when the last peer went without a goodbye
-        self._missing_since_s: dict[str, float] = {}
-        self._unwatch = node.watch(self._on_node)
-        self._on_node(None)
-        self._timer = self._tick_later()
-
-    def is_cut_off_since(self, since_s: float) -> bool:
-        """Whether a node is missing, and no node has joined since shortly before ``since_s``."""
-        return bool(self._missing_since_s) and self._joined_s + SETTLE_S < since_s
-
-    def close(self) -> None:
-        self._unwatch()
-        self._timer.cancel()
-
-    def doubt(self) -> None:
-        """Start or extend a period in which any server may be stale."""
-        now_s = self._loop.time()
-        gone_s = (since_s + MISSING_S_MAX for since_s in self._missing_since_s.values())
-        self._queue.trusted_from_s = max([now_s + SETTLE_S, *gone_s])
-        self._queue.awake_until_s = now_s + self._pause_s
-
-    def _on_node(self, event: NodeUp | NodeDown | None) -> None:
-        assert self._node.links is not None
-        before = self._peers
-        self._peers = self._node.nodes_without_clients()
-        if len(self._peers) > len(before):
-            self._joined_s = self._loop.time()
-        self._lost = self._node.links.lost_nodes()
-        if isinstance(event, NodeDown) and event.node in before and event.reason != "left":
-            self.peer_lost_s = self._loop.time()
-        if self._update_missing() or self._peers != before:
-            self.doubt()
-
-    def _update_missing(self) -> bool:
-        """Record which nodes are missing, and return whether that has changed."""
-        before = self._missing_since_s
-        missing = {*self._lost, *self._node.unreached_nodes()}
-        if missing == before.keys():
-            return False
-        self._missing_since_s = {name: before.get(name, self._loop.time()) for name in missing}
-        return True
-
-    def _tick_later(self) -> asyncio.TimerHandle:
-        self._queue.awake_until_s = self._loop.time() + self._pause_s
-        scheduler = self._node.scheduler
-        interval_s = self._pause_s / 2
-        delay_s = interval_s if scheduler.virtual else until_multiple(time.time(), interval_s)
-        return self._loop.call_later(delay_s, self._tick, context=scheduler.context)
-
-    def _tick(self) -> None:
-        if self._update_missing() or self._loop.time() > self._queue.awake_until_s or self._node.has_suspects():
-            self.doubt()
-        self._timer = self._tick_later()

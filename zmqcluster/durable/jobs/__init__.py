@@ -11,31 +11,33 @@ An *attempt* is one run of a job's function from its beginning. A *step* is a pa
 *try* is one call of a step's function. A job's *record* is its status in the server's state, and its *outcome* is what
 remains after its end. A *signal* is a value that is sent to a job by name.
 
-    api.py             ``@job``, ``step``, ``sleep`` and ``wait``
-    handles.py         the objects through which a program reaches jobs, and a job reaches its server
-    command_types.pyi  the types of their commands
-    listing.py         descriptions of jobs and their steps, for programs and people
-    unstarted.py       the starts that are still letters, and other work that no worker has taken up
-    history.py         descriptions of the jobs that have ended
-    record.py          the stored form of a job, and its transitions
+    api.py               ``@job``, ``step``, ``sleep`` and ``wait``
+    handles.py           the objects through which a program reaches jobs, and a job reaches its server
+    command_types.pyi    the types of their commands
+    listing.py           descriptions of jobs and their steps, for programs and people
+    unstarted.py         the starts that are still letters, and other work that no worker has taken up
+    history.py           descriptions of the jobs that have ended
+    record.py            the stored form of a job, and its transitions
 
-    host.py            the side of the server: begins attempts, saves steps, and commits how an attempt has ended
-    commands.py        cancel, signal, accept, retry and discard
-    cancel_letters.py  how a job at rest finds a cancellation that its server has not handled yet
-    own_calls.py       the calls and casts of a job to its own server
-    signals.py         which wait gets a signal
-    retry.py           which saved steps the retry of a failed job removes
-    outcomes.py        what remains of a job that has ended
+    host.py              the side of the server: begins attempts, saves steps, and commits how an attempt has ended
+    commands.py          cancel, signal, accept, retry and discard
+    cancel_letters.py    how a job at rest finds a cancellation that its server has not handled yet
+    cancelled_starts.py  lets a handler cancel the starts that are still letters
+    own_calls.py         the calls and casts of a job to its own server
+    signals.py           which wait gets a signal
+    retry.py             which saved steps the retry of a failed job removes
+    outcomes.py          what remains of a job that has ended
 
-    pool.py            which attempts of a node may run, and how they drain before a stop
-    suspects.py        when a job that may kill its node is given up, and how it is told from its neighbours
-    attempt.py         the process of an attempt, and its messages to its server
-    steps.py           the life of a step
-    tries.py           one try of a step
-    backoff.py         the delay before the next try, and ``Retry-After``
-    waits.py           the waits of an attempt, and the suspension of a job that only waits
-    replay.py          the saved steps, and the order in which a resumed job gets their results
-    awaited_tasks.py   finds out what the tasks of a job await
-    timeout_check.py   warns of an asyncio timeout around several steps
-    saved_errors/      the stored form of a step's exception
+    pool.py              which attempts of a node may run, and how they drain before a stop
+    suspects.py          when a job that may kill its node is given up, and how it is told from its neighbours
+    release.py           tells the running code from that of another deploy
+    attempt.py           the process of an attempt, and its messages to its server
+    steps.py             the life of a step
+    tries.py             one try of a step
+    backoff.py           the delay before the next try, and ``Retry-After``
+    waits.py             the waits of an attempt, and the suspension of a job that only waits
+    replay.py            the saved steps, and the order in which a resumed job gets their results
+    awaited_tasks.py     finds out what the tasks of a job await
+    timeout_check.py     warns of an asyncio timeout around several steps
+    saved_errors/        the stored form of a step's exception
 """

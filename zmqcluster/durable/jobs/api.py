@@ -36,6 +36,7 @@ from zmqcluster.durable.jobs.attempt import (
 )
 from zmqcluster.durable.jobs.backoff import Backoff
 from zmqcluster.durable.jobs.cancel_letters import end_if_cancelled
+from zmqcluster.durable.jobs.cancelled_starts import CUTOFFS
 from zmqcluster.durable.jobs.commands import OWN_METHODS, REFUSED
 from zmqcluster.durable.jobs.handles import BoundJob, JobHandle, check_all_awaited
 from zmqcluster.durable.jobs.host import ServerJobs, named
@@ -55,10 +56,10 @@ from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.errors import ConfigError, DecodeError, UsageError, find_process_exit
 from zmqcluster.exits import Crashed
 from zmqcluster.ids import Pid
+from zmqcluster.integrations.sentry import report_job_failure
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.runtime.forked_child import end_child_of_loop
 from zmqcluster.runtime.process import is_duration
-from zmqcluster.runtime.sentry import report_job_failure
 
 __all__ = [
     "CurrentJob", "JobMethod",
@@ -327,6 +328,10 @@ def _calls_of(job: JobMethod[..., Any], name: str) -> list[CallMethod[..., Any]]
 
     @wraps(job.function)  # for its signature, and so that the classes in its annotations are declared
     def start_call(server: Any, /, *arguments: Any, **keywords: Any) -> str:
+        if CUTOFFS in server._saved.extra_fields:
+            cancelled_id = commands.end_cancelled_start(server._saved, job.name)
+            if cancelled_id is not None:
+                return cancelled_id
         return str(server._saved.feature(ServerJobs).start(job, job.encode_arguments(arguments, keywords)))
 
     def signal_call(server: Any, name: str, value: Any = None, *, job_id: str | None = None) -> bool:

@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 import math
 from dataclasses import dataclass
-from typing import Any, Literal, NamedTuple, NoReturn, Protocol, cast
+from typing import Any, Literal, NamedTuple, NoReturn, Protocol, TypeVar, cast
 
 from zmqcluster.core import UndroppableMessage, at_end, copy_arguments, copy_keywords, current_scheduler
 from zmqcluster.durable.jobs.record import JobRecord, Outcome, Status, StepRecord
@@ -35,6 +35,8 @@ __all__ = [
     "Attempt", "AttemptEnded", "Failure", "Grant", "HasTerms", "JobFunction", "JobObserver", "OpenSteps", "Pause",
     "Permits", "Step", "Terms", "held", "terms_of",
 ]
+
+H = TypeVar("H")
 
 # Typed methods that ``@job`` adds to its class. Their first arguments are the job's id and the attempt's number.
 CALL = "@job call"
@@ -360,7 +362,6 @@ class Attempt:
     Attributes:
         state: that of its server; None while the server restarts.
         name: that under which people see its job.
-        handover: what it and a JobObserver give each other.
         trace: that of its job, if the program traces.
         steps: runs its steps, while the job's code runs.
         signals: the committed signals that the job has not taken, by the name of the step that waits for each.
@@ -371,16 +372,17 @@ class Attempt:
             Meanwhile no step begins.
         ending: how it has ended. ``last_rows`` are rows of steps, which the server commits with the ending.
         has_rested: its job has waited, and must look for a stored cancellation: see cancel_letters.py.
+        tries_count: how many tries of steps it has begun.
         is_launched: its number is committed, so it may run.
         is_draining: its node stops, or its server moves.
         is_over: it was stopped, or has set its ending. It runs no further step, and sends nothing.
     """
 
     __slots__ = (
-        "__weakref__", "_held_casts", "_origin", "_pid", "answered_s", "closing", "closing_by_s", "cls", "ending",
-        "function", "grants", "handover", "has_exited", "has_rested", "id", "is_draining", "is_launched", "is_over",
+        "__weakref__", "_handover", "_held_casts", "_origin", "_pid", "answered_s", "closing", "closing_by_s", "cls",
+        "ending", "function", "grants", "has_exited", "has_rested", "id", "is_draining", "is_launched", "is_over",
         "key", "kind", "last_rows", "life", "loop", "name", "number", "pool", "received", "signals", "state", "steps",
-        "trace", "writer",
+        "trace", "tries_count", "writer",
     )
 
     def __init__(
@@ -399,7 +401,7 @@ class Attempt:
         self.pool = pool
         self.function = function
         self.name = name
-        self.handover: Any = None
+        self._handover: object = None
         self.id = job_id
         self.number = number
         self._origin = origin
@@ -420,6 +422,7 @@ class Attempt:
         self.ending: Outcome | Failure | Pause | None = None
         self.last_rows: dict[str, bytes] | None = None
         self.has_rested = number > 1
+        self.tries_count = 0
         self.is_launched = False
         self.is_draining = is_draining
         self.is_over = False
@@ -435,6 +438,12 @@ class Attempt:
         if self.steps is None:
             return False
         return any(step.function is not None and not step.is_alone for step in self.steps.open.values())
+
+    def handover(self, cls: type[H]) -> H:
+        """Return the object through which its job's code and a JobObserver exchange values. The first call makes it."""
+        if self._handover is None:
+            self._handover = cls()
+        return cast(H, self._handover)
 
     def launch(self) -> None:
         self.is_launched = True
@@ -536,6 +545,9 @@ class Attempt:
     def on_code_begins(self, steps: Runner) -> None:
         self.steps = steps
         self.answered_s = self.loop.time()
+
+    def on_try_begins(self) -> None:
+        self.tries_count += 1
 
     def on_code_ended(self) -> None:
         self.is_over = True

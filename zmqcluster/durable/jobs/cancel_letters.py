@@ -4,6 +4,9 @@
 earlier letters first. So a job that has been at rest looks for such a letter itself, before it goes on.
 
 Jobs that ask at the same time share one read. The letters stay in the inbox, and later find their jobs ended.
+
+While a worker runs no job, ``jobs --cancel`` replaces its starts in the store. The worker would restart at one that it
+has read already, and so repeat the steps that have begun since. The same read therefore reports them to the inbox.
 """
 
 from __future__ import annotations
@@ -13,7 +16,7 @@ from typing import NamedTuple
 
 from zmqcluster.durable.jobs.attempt import Attempt
 from zmqcluster.durable.jobs.unstarted import REPAIR, is_cancellation
-from zmqcluster.durable.mail.inbox import PAGE_LETTERS_MAX, MailHint
+from zmqcluster.durable.mail.inbox import PAGE_LETTERS_MAX, Inbox, MailHint
 from zmqcluster.durable.mail.letter import body_of, time_of
 from zmqcluster.durable.state.feature import Feature
 from zmqcluster.durable.state.saved_state import SavedState
@@ -21,9 +24,8 @@ from zmqcluster.errors import DecodeError
 from zmqcluster.runtime.process import send
 from zmqcluster.stores.row_store import InboxRange, Letter, Page
 
-__all__ = ["REST_S", "end_if_cancelled"]
+__all__ = ["end_if_cancelled"]
 
-REST_S = 1.0  # a job that has waited for less counts as running
 RETRY_S = 0.25
 SKIP_S = 10.0  # how long full pages without a cancellation are not read again; else each job would read a whole backlog
 LATE_MS = 5_000  # a slow commit or clock may yet put a letter among those that are younger, so these are read again
@@ -72,6 +74,8 @@ class CancelLetters(Feature):
         self._found: list[CancelLetter] = []
         self._skipped_id = b""
         self._skips_until_s = 0.0
+        self._replaced_ids: set[bytes] = set()  # of the cancelled starts that the read under way has found
+        self._reported_ids: set[bytes] = set()  # the same, of the read before
 
     def read(self) -> asyncio.Future[list[CancelLetter] | None]:
         """Return a future of the cancellations that are due. Its result is None if the read has failed."""
@@ -85,6 +89,8 @@ class CancelLetters(Feature):
         self._readers = self._next_readers
         self._next_readers = []
         self._found = []
+        self._reported_ids = self._replaced_ids
+        self._replaced_ids = set()
         now_s = self._state.writer.now_s()
         if now_s >= self._skips_until_s:
             self._skipped_id = b""
@@ -101,6 +107,8 @@ class CancelLetters(Feature):
 
     def set_result(self, page: Page[Letter]) -> None:
         self._found.extend(filter(None, map(_as_cancel_letter, page.items)))
+        for cancellation in filter(is_cancellation, page.items):
+            self._report_replaced(cancellation)
         if not page.may_have_more:
             self._end_read(self._found)
             return
@@ -108,6 +116,12 @@ class CancelLetters(Feature):
         if not self._found and age_ms >= LATE_MS:
             self._skipped_id = page.items[-1].id
         self._read_page(page.items[-1].id)
+
+    def _report_replaced(self, cancellation: Letter) -> None:
+        self._replaced_ids.add(cancellation.id)
+        inbox = self._state.find(Inbox)
+        if inbox is not None and inbox.is_mid_page and cancellation.id not in self._reported_ids:
+            inbox.on_replaced(cancellation)
 
     def set_exception(self, _: BaseException) -> None:
         self._end_read(None)  # the committer has logged it

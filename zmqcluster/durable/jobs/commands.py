@@ -19,6 +19,7 @@ from functools import partial
 from typing import Any
 
 from zmqcluster.core import CallMethod, CastMethod, encode
+from zmqcluster.durable.jobs.cancelled_starts import CUTOFFS, CancelledStarts, Cutoff
 from zmqcluster.durable.jobs.host import HOST_METHODS, ServerJobs, named
 from zmqcluster.durable.jobs.listing import infos_of
 from zmqcluster.durable.jobs.outcomes import TELL_END, discard_failed, find_failed
@@ -52,14 +53,15 @@ from zmqcluster.durable.mail.inbox import MISFITS, Delivery, Inbox
 from zmqcluster.durable.mail.letter import body_of
 from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.saved_state import SavedState
+from zmqcluster.durable.state.state_writer import awake_servers
 from zmqcluster.errors import ConfigError, DecodeError, EncodeError, NotSaved, Refusal, TooManyJobs, UsageError
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.stores.row_store import InboxRange, Letter
 
 __all__ = [
     "CANCEL", "LIST", "OWN_METHODS", "REFUSED", "REPAIR",
-    "accept", "add_durable_methods", "cancel", "cancel_for_caller", "check_job_id", "check_signal", "discard",
-    "is_repair", "retry", "signal",
+    "accept", "add_durable_methods", "cancel_for_caller", "cancel_in_handler", "check_job_id", "check_signal",
+    "discard", "end_cancelled_start", "is_repair", "retry", "signal", "sweep_starts",
 ]
 
 log = logging.getLogger("zmqcluster.durable")
@@ -69,6 +71,8 @@ CANCEL = "@job cancel"
 LIST = "@job list"
 
 REFUSED = (ConfigError, DecodeError, EncodeError, TooManyJobs, UsageError)  # these have changed nothing
+SWEPT_MAX = 128  # starts, after which a sweep lets the server handle its other messages
+NOT_SWEPT = "%s %r: cancelled starts stay in the inbox until the store answers. They will not run: %r"
 SIGNAL_VALUE = "the value of the signal {!r}"
 TOO_EARLY = "%s %r: the job %s (%s) keeps %d signals for which it has not waited yet, and does not take %r"
 
@@ -99,6 +103,61 @@ def cancel(state: SavedState, method: str | None, job_id: str | None = None) -> 
     return bool(jobs)
 
 
+def cancel_in_handler(state: SavedState, method: str, job_id: str | None) -> None:
+    """As ``cancel``, but it also reaches the starts that are still letters: see cancelled_starts.py."""
+    has_found = cancel(state, method, job_id)
+    if job_id is not None and (has_found or not may_be_letter(job_id)):
+        return
+    if awake_servers(state.store_key.kind).has_workers:  # no other server gets such letters
+        state.feature(CancelledStarts).add(method, job_id)
+
+
+def _is_cut_off(state: SavedState, job_name: str, start: Letter) -> bool:
+    """Return whether a handler has cancelled a start."""
+    now_ms = state.writer.clock.unix_ms()
+    for cutoff in map(Cutoff._make, state.extra_fields.get(CUTOFFS, ())):
+        if _is_of_method(state.fields.cls, job_name, cutoff.method) and cutoff.covers(start, now_ms):
+            return True
+    return False
+
+
+def end_cancelled_start(state: SavedState, job_name: str) -> str | None:
+    """If the running letter is a start that a handler has cancelled, give its job an outcome, and return its id."""
+    inbox = state.find(Inbox)
+    if inbox is None or inbox.running is None or not _is_cut_off(state, job_name, inbox.running.letter):
+        return None
+    job_id = job_id_of(inbox.running.letter)
+    host = state.feature(ServerJobs)
+    host.end_unstarted(job_name, job_id, is_duplicate=False)
+    host.on_change()
+    return job_id
+
+
+def sweep_starts(state: SavedState) -> Coroutine[Any, Any, None] | None:
+    """Replace the starts that handlers have cancelled. A server that is ending leaves that to its next instance."""
+    if CUTOFFS not in state.extra_fields or state.is_leaving or state.has_forgotten_itself:
+        return None
+    cancelled = state.feature(CancelledStarts)
+    if cancelled.is_paused:
+        cancelled.retry_later()
+        return None
+    return _sweep_starts(state)
+
+
+async def _sweep_starts(state: SavedState) -> None:
+    try:
+        count = await _cancel_starts(state, partial(_is_cut_off, state), SWEPT_MAX)
+    except OSError as error:
+        if state.writer.may_log((state.store_key.kind, NOT_SWEPT)):
+            log.warning(NOT_SWEPT, *state.store_key, error)
+        state.feature(CancelledStarts).retry_later()
+        return
+    if count == SWEPT_MAX:
+        state.feature(CancelledStarts).ask_for_sweep()
+    else:
+        state.feature(CancelledStarts).on_swept()
+
+
 def cancel_for_caller(server: Any, method: str, job_id: str | None) -> Coroutine[Any, Any, None] | None:
     """As ``cancel``, but it also reaches the starts that are still letters. Only for those, return a coroutine."""
     state = server._saved
@@ -108,18 +167,29 @@ def cancel_for_caller(server: Any, method: str, job_id: str | None) -> Coroutine
 
 
 async def _cancel_with_starts(state: SavedState, method: str, job_id: str | None) -> None:
+    command = state.feature(Inbox).running
+
+    def is_meant(job_name: str, start: Letter) -> bool:
+        if not _is_of_method(state.fields.cls, job_name, method):
+            return False
+        if job_id is not None:
+            return job_id == job_id_of(start)
+        return command is None or not is_sent_after(start, command.letter)
+
     try:
-        has_found = await _cancel_starts(state, method, job_id)
         if job_id is None:
+            await _cancel_starts(state, is_meant, None)
             cancel(state, method)
-        elif not has_found and not await state.is_current():  # a later instance may have started the job
+            return
+        count = await _cancel_starts(state, is_meant, 1)
+        if count == 0 and not await state.is_current():  # a later instance may have started the job
             raise Refusal(NotSaved(*state.store_key))
     except OSError:
         raise Refusal(NotSaved(*state.store_key)) from None
 
 
-async def _cancel_starts(state: SavedState, method: str, job_id: str | None) -> bool:
-    """Replace the letter of one job, or those of all; return whether there was one. Raises OSError.
+async def _cancel_starts(state: SavedState, is_meant: Callable[[str, Letter], bool], count_max: int | None) -> int:
+    """Replace the starts that are meant by cancellations; return how many. Raises OSError.
 
     The server handles no letter meanwhile, so no job can start unnoticed.
     """
@@ -130,21 +200,18 @@ async def _cancel_starts(state: SavedState, method: str, job_id: str | None) -> 
     inbox = state.feature(Inbox)
     now_ms = writer.clock.unix_ms()
     kind, name = state.store_key
-    has_found = False
+    count = 0
     async for work in unstarted_work(store, kind, now_ms, name, finds_duplicates=True):
-        is_of_method = bool(work.job_name) and _is_of_method(state.fields.cls, work.job_name, method)
-        if not is_of_method or job_id not in (None, work.job_id):
+        if not work.job_name or not is_meant(work.job_name, work.letter):
             continue
-        if job_id is None and inbox.running is not None and is_sent_after(work.letter, inbox.running.letter):
-            continue
-        has_found = True
+        count += 1
         try:
             await cancel_unstarted(store, work.letter, work.job_name, now_ms, work.is_duplicate)
         finally:
             inbox.on_replaced(work.letter)
-        if job_id is not None:
+        if count == count_max:
             break
-    return has_found
+    return count
 
 
 async def _record_cancellation(server: Any, cancellation: Letter) -> None:

@@ -170,9 +170,9 @@ class BoundJob(Generic[P, R_co]):
     def cancel(self, job_id: str | None = None) -> Awaitable[None]:
         """End an unfinished job, or all of this method. It runs no further step or call.
 
-        On a handle, an id also reaches a job whose start is still a stored message.
+        It also reaches a job whose start is still a stored message.
         """
-        commands.cancel(self._own_state("cancel", ON_HANDLE), self._method.name, job_id)
+        commands.cancel_in_handler(self._own_state("cancel", ON_HANDLE), self._method.name, job_id)
         return Done()
 
     @command

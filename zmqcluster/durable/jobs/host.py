@@ -39,7 +39,6 @@ from zmqcluster.durable.jobs.attempt import (
     Terms,
     held,
 )
-from zmqcluster.durable.jobs.cancel_letters import REST_S
 from zmqcluster.durable.jobs.outcomes import Outcomes, keep_failed, tell_cancelled, warn_of_unreceived
 from zmqcluster.durable.jobs.pool import QUEUED_MAX, node_jobs
 from zmqcluster.durable.jobs.record import (
@@ -68,10 +67,10 @@ from zmqcluster.durable.jobs.suspects import (
     is_killer,
     is_suspicious,
     mark_attempt,
+    sleep_ms,
 )
 from zmqcluster.durable.jobs.unstarted import is_cancellation, job_id_of
 from zmqcluster.durable.mail.inbox import Inbox
-from zmqcluster.durable.mail.letter import time_of
 from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.feature import Feature
 from zmqcluster.durable.state.saved_state import ASLEEP, SavedState, own_server
@@ -131,6 +130,9 @@ class JobPermits(Protocol):
         """Release what the job does not need until its next attempt. Return whether it would wait in vain."""
         ...
 
+    def on_drained(self) -> None:
+        """Give back the permit of a whole job that has begun no step, if its slot would be unused for long."""
+
     def on_repeated_loss(self) -> None:
         """Give back what other jobs can use during a long pause. The job keeps its order in ordered limits."""
 
@@ -182,6 +184,12 @@ class ServerJobs(Feature):
     def waits_for_steps(self) -> bool:
         """Whether it resumes no job, and cannot leave before its running steps have ended."""
         return self._is_closed and any(not each.is_over for each in self._attempts.values())
+
+    @property
+    def waits_for_node(self) -> bool:
+        """Whether it resumes no job, while its node waits for running steps. It may have no node to move to."""
+        drain = self._node_jobs.drain
+        return drain.is_closed(self._state.store_key.kind) and drain.attempts_count > 0
 
     def _now_ms(self) -> int:
         return self._state.writer.clock.unix_ms()
@@ -298,7 +306,7 @@ class ServerJobs(Feature):
             if unusable is not None and self._node_jobs.drain.has_workers(state.store_key.kind):
                 self.permits(job).acquire(WHOLE_JOB, unusable)  # so it has its place when the limit is back
             self._begin_attempt(function, job, arguments)
-            if letter is not None and now_ms - time_of(letter) >= REST_S * 1000:
+            if letter is not None or self._is_first_amid_letters():
                 self._attempts[job_id].on_rest()
         else:
             recheck_ms = self.permits(job).acquire(WHOLE_JOB, terms)
@@ -306,6 +314,11 @@ class ServerJobs(Feature):
             state.agenda.plan(recheck_ms)
         self.on_change(job_id)
         return job_id
+
+    def _is_first_amid_letters(self) -> bool:
+        """Return whether ``jobs --cancel`` may have replaced a start that the inbox has read: see cancel_letters.py."""
+        inbox = self._state.find(Inbox)
+        return inbox is not None and inbox.is_mid_page and len(self._attempts) == 1
 
     def _starting_letter(self) -> Letter | None:
         """Return the letter whose handler is running, unless that has started a job already."""
@@ -335,6 +348,7 @@ class ServerJobs(Feature):
     def _resume_in_turn(self, job: Job, now_ms: int) -> None:
         """Resume a job, unless it is a suspect that must wait for others, or for a calm."""
         state = self._state
+        self._node_jobs.suspects.check_release(job)
         delay_ms = self._node_jobs.suspects.delay_ms(job, state.fields.cls, now_ms, state.writer.calm_ms())
         if delay_ms == 0:
             self._resume(job, now_ms)
@@ -353,16 +367,11 @@ class ServerJobs(Feature):
             self._observer._on_job_resumed(job)
         mark_attempt(job, cls, self._state.writer.calm_ms())
         self._begin_attempt(function, job, job.snapshot())
-        if now_ms - job.started_ms >= REST_S * 1000 or self._has_unhandled_letters():
-            self._attempts[job.id].on_rest()
+        self._attempts[job.id].on_rest()
         self._node_jobs.suspects.on_resumed(job, self._attempts[job.id], now_ms)
         self._state.agenda.on_mark()
         if job.has_permits:
             self.permits(job).on_resume()
-
-    def _has_unhandled_letters(self) -> bool:
-        inbox = self._state.find(Inbox)
-        return inbox is not None and inbox.is_busy
 
     def _begin_attempt(self, function: JobFunction, job: Job, origin: bytes | JobRecord) -> None:
         """Make the attempt, which runs after this commit. ``origin`` is the arguments of a new job, or the record."""
@@ -545,6 +554,8 @@ class ServerJobs(Feature):
             self._lose(job, self._now_ms(), may_count=True)
         else:
             self._pause(job, pause)
+            if attempt.is_draining and pause.status == "interrupted" and job.has_permits:
+                self._permits_with(job, attempt).on_drained()
         if attempt.is_draining and job.id in self._node_jobs.drain.awaited:
             self._resume_for_cleanup(job.id)
         self._state.agenda.plan()
@@ -572,6 +583,7 @@ class ServerJobs(Feature):
     def _lose(self, job: Job, now_ms: int, *, may_count: bool) -> None:
         """Plan the next attempt of a job whose attempt has vanished, or give the job up."""
         state = self._state
+        self._node_jobs.suspects.check_release(job)
         is_counted = may_count and is_suspicious(job, now_ms)
         is_given_up = is_counted and is_killer(job, state.fields.cls, now_ms, state.writer.calm_ms())
         job.lose(now_ms, is_counted=is_counted)
@@ -585,6 +597,7 @@ class ServerJobs(Feature):
         if may_count and job.losses >= LENDING_LOSSES and job.has_permits:
             self._permits_with(job, None).on_repeated_loss()
         if delay_ms:
+            job.interrupt(now_ms + sleep_ms(job, now_ms, delay_ms))
             self._warn(LOST, job, job.losses, round(delay_ms / 1000))
 
     def _warn(self, text: str, job: Job, *arguments: object) -> None:

@@ -20,6 +20,12 @@ Only these methods of ``Job`` change the status. "-" is a job without a record i
 "running" says that an attempt was begun; "sleeping" is ``zc.sleep``; "suspended" is a wait for a signal, a permit or
 another job; "interrupted" only needs its next attempt; and a "waiting" job is called held.
 
+The record also counts the *losses* of a job: attempts that have vanished, usually with their node, since it last made
+progress. A *suspect* is a job with so many losses that it may be what kills its nodes. Its *trial* is the attempt
+whose loss gives it up, and an *excused* attempt is one whose loss does not count. suspects.py decides all this.
+
+A *permit* lets a step, or the whole job, run under a ``Limit``. A *signal* is a value that is sent to a job by name.
+
 Where everything is stored:
 
     in the state      "zc.jobs": {id: record}                          the unfinished jobs, the oldest first
@@ -41,6 +47,9 @@ A record may end before its optional fields, and may have further ones from a la
 
 The entry in "zc.timeouts" is no timeout, and never fires. It caches the time of the first job, so that a commit
 need not read all records for the time to start a sleeping server.
+
+The file has four parts: ``JobRecord`` and ``Job``; the functions that read the records of a state; the tuples that are
+stored in records and rows; and the names, keys and values of rows.
 """
 
 from __future__ import annotations
@@ -100,10 +109,12 @@ _ERRORS = "errors"  # [[Unix time in ms, class, text]] of its failures before a 
 _LOST = "lost"  # its RepeatedLosses
 _TRIAL = "trial"  # the number of the attempt whose loss gives it up
 _EXCUSED = "excused"  # the number of an attempt whose loss does not count
+_RELEASES = "releases"  # the digests of the releases that it has met during repeated losses
 _TITLE = "title"  # the name under which people see it, if that is not the one of its method
 _TRACE = "trace"  # of the handler that has started it
 
 _PERMIT_LIMIT = 4  # the position of ``limit`` in a saved Permit
+RELEASES_MAX = 8  # further ones keep the count of losses, so a killer fails even if each start has other code
 
 Status = Literal["running", "sleeping", "suspended", "interrupted", "waiting"]
 
@@ -460,6 +471,15 @@ class Job(JobRecord):
         if has_got_signal or misses_permit:
             self._set_status("interrupted", now_ms)
 
+    def note_release(self, digest: str) -> None:
+        """Forget the repeated losses if they all happened under other releases than this one."""
+        known = self._details.get(_RELEASES, [])
+        if digest in known or len(known) >= RELEASES_MAX:
+            return
+        self._own_details()[_RELEASES] = [*known, digest]
+        if known:
+            self._fields[_LOSSES] = ORDINARY_LOSSES
+
     def put_on_trial(self) -> None:
         """Note that the loss of the attempt that has just begun gives the job up."""
         self._own_details()[_TRIAL] = self.attempt
@@ -474,6 +494,8 @@ class Job(JobRecord):
 
     def lose(self, now_ms: int, *, is_counted: bool = True) -> None:
         """End an attempt that has vanished. The job may be the cause, so repeated losses have growing delays."""
+        if self.losses == 0 and _RELEASES in self._details:
+            del self._own_details()[_RELEASES]
         earlier = self.repeated_losses
         if earlier is None:  # release 0.3 also counts the losses that another job has caused
             self._fields[_LOSSES] = min(self.losses, ORDINARY_LOSSES)
@@ -665,6 +687,9 @@ class Job(JobRecord):
         self._own_details()[_REVOCATIONS] = self.revocations + 1
 
 
+# --- the records of a state
+
+
 def record_of(entries: Mapping[str, Any], job_id: str) -> JobRecord | None:
     """Return an unfinished job of a state that has these decoded entries."""
     fields = entries.get(JOBS, {}).get(job_id)
@@ -736,6 +761,9 @@ def all_just_run(entries: Mapping[str, Any]) -> bool:
         if len(fields) > _DETAILS or fields[_STATUS] != "running":
             return False
     return True
+
+
+# --- the tuples in records and rows
 
 
 class Permit(NamedTuple):
@@ -884,6 +912,9 @@ class Outcome(NamedTuple):
         """Decode a row. Raises DecodeError."""
         fields: Any = decode(row)
         return cls(*fields[: len(cls._fields)])
+
+
+# --- the names, keys and values of rows
 
 
 def encode_name(step: str) -> bytes:

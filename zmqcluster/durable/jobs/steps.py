@@ -34,7 +34,7 @@ from zmqcluster.core import decode, encode
 from zmqcluster.durable.jobs.attempt import Attempt, OpenSteps, Pause, Permits, Step, held
 from zmqcluster.durable.jobs.awaited_tasks import errors_around, gathering_of, timers_around
 from zmqcluster.durable.jobs.backoff import chosen_delay_ms, retry_after_ms
-from zmqcluster.durable.jobs.cancel_letters import REST_S, end_if_cancelled
+from zmqcluster.durable.jobs.cancel_letters import end_if_cancelled
 from zmqcluster.durable.jobs.record import (
     SLEEP,
     WAIT,
@@ -55,8 +55,8 @@ from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.agenda import backoff_ms
 from zmqcluster.durable.state.state_format import NEVER_MS
 from zmqcluster.errors import ConfigError, DecodeError, ProcessExit, UsageError, find_process_exit
+from zmqcluster.integrations.sentry import WORK_SCOPE, StepScope
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
-from zmqcluster.runtime.sentry import WORK_SCOPE, StepScope
 
 __all__ = ["STEPS", "Steps"]
 
@@ -253,12 +253,6 @@ class Steps:
             await self.waits.wait(step, "retry", retry_ms)
         else:
             await self._permits.on_pause(step, call.terms, retry_ms)
-        if not has_resumed_for_it:
-            self._note_rest(step)
-
-    def _note_rest(self, step: Step) -> None:
-        if self.attempt.loop.time() - step.asked_s >= REST_S:
-            self.attempt.on_rest()
 
     def _may_begin_at_once(self, step: Step) -> bool:
         """Return whether ``_wait_to_begin`` would have nothing to do, as for most steps."""
@@ -287,6 +281,7 @@ class Steps:
 
     def _begin_try(self, step: Step, tries: Tries | None) -> RunningStep:
         self.open.start_work(step)
+        self.attempt.on_try_begins()
         retry = 0 if tries is None else tries.failed_count
         repeat = 0 if self._record is None else self._record.repeats.get(encode_name(step.name), 0)
         return RunningStep(self.attempt.key, self.attempt.id, step.name, retry, repeat)
@@ -375,7 +370,6 @@ class Steps:
                 deadline = step.saved.value
             due_ms: Any = decode(deadline)
             await self.waits.wait(step, "sleep" if status == "sleep" else "signal", due_ms)
-            self._note_rest(step)
             await self._end_wait(step, status, deadline)
         except asyncio.CancelledError as error:
             await self._on_cancelled(step, error)
@@ -428,6 +422,7 @@ class Steps:
                 with self.waits.inside_function():
                     yield
         finally:
+            self.attempt.on_rest()
             if step is not None and step.name in self.open:
                 self.open.start_work(step)
 

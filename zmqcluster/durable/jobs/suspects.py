@@ -23,6 +23,9 @@ cluster is *calm*: it has lost no node without the job for longer than it lasted
 thus stand still, and after it all jobs resume together. Each loss asks for a longer calm, and the last attempt, the
 *trial*, for the longest. While no calm comes, the job makes *excused* attempts, whose loss does not count. Their pauses
 double, because several killers would otherwise keep each other from their trials.
+
+Losses under another release say nothing about this one. After a deploy or a rollback a job therefore forgets its
+repeated losses, and resumes without a calm or a turn. To notice that, it wakes now and then during a long pause.
 """
 
 from __future__ import annotations
@@ -31,9 +34,10 @@ from typing import NamedTuple
 
 from zmqcluster.durable.jobs.attempt import Attempt
 from zmqcluster.durable.jobs.record import Job, JobRecord, RepeatedLosses, record_of
+from zmqcluster.durable.jobs.release import running_release
 from zmqcluster.durable.state.agenda import BACKOFF_MS_MAX, SKEW_MS, spread_backoff_ms
 
-__all__ = ["LENDING_LOSSES", "Suspects", "is_killer", "is_suspicious", "mark_attempt"]
+__all__ = ["LENDING_LOSSES", "Suspects", "is_killer", "is_suspicious", "mark_attempt", "sleep_ms"]
 
 LOSSES_MIN = 12  # with fewer, some failovers in a row would make all jobs of a class resume one by one
 LENDING_LOSSES = 5  # from so many on, a job gives its permits back during its pauses, which are then long
@@ -44,7 +48,7 @@ ROOM_MAX = 512  # a suspect with more room takes no turn, so any number of them 
 # A machine that is lost now and then interrupts long attempts, so of their losses only each fourth counts.
 LONG_MS = 45 * 60_000
 LONG_COUNTS_EVERY = 4
-QUEUE_BACKOFF = 6  # a suspect without room asks again after 16 to 32 s
+CHECK_BACKOFF = 5  # a job that waits asks again after 8 to 16 s, or later if its attempts are long
 MARGIN_MS_MIN = 16_000  # of a calm: a node also lives during its start, and during the first pauses of a job
 TRIAL_MARGIN_MS = 2 * BACKOFF_MS_MAX  # well above the pauses of an alarm that kills its node
 CALM_MS_MAX = 3_600_000
@@ -82,6 +86,23 @@ def is_killer(job: JobRecord, cls: type, now_ms: int, calm_ms: int) -> bool:
     """Return whether a suspicious loss, which is not counted yet, gives the job up."""
     has_lost_node = calm_ms <= now_ms - job.wake_ms + SKEW_MS  # else only its worker was lost
     return job.is_on_trial and _left_count(job, cls) <= 1 and has_lost_node
+
+
+def sleep_ms(job: Job, now_ms: int, delay_ms: int) -> int:
+    """Return how much of a delay a job sleeps before it asks again. By then the release may be another."""
+    check_ms = spread_backoff_ms(CHECK_BACKOFF, (job.id, now_ms))
+    losses = job.repeated_losses
+    if losses is not None:
+        check_ms = max(check_ms, losses.second_longest_ms // 8)
+    return min(delay_ms, check_ms, BACKOFF_MS_MAX)
+
+
+def _pause_left_ms(job: Job, now_ms: int) -> int:
+    """Return the rest of the pause after a loss, if that is too long for one sleep."""
+    losses = job.repeated_losses
+    if losses is None or job.losses < CHECK_BACKOFF:
+        return 0
+    return losses.last_ms + spread_backoff_ms(job.losses, job.id) - now_ms
 
 
 def _losses_of_suspect(job: JobRecord, cls: type) -> RepeatedLosses | None:
@@ -140,19 +161,28 @@ class Suspects:
         self._turns: dict[Attempt, Turn] = {}
         self._harmless_count = 0  # the turns that have ended since the last loss of a node
         self._checked_ms = 0
+        self._release = running_release()  # before any step has imported further modules
+
+    def check_release(self, job: Job) -> None:
+        """Clear a job of the repeated losses that it had under other releases."""
+        if job.repeated_losses is not None:
+            job.note_release(self._release.digest)
 
     def delay_ms(self, job: Job, cls: type, now_ms: int, calm_ms: int) -> int:
         """Return 0 if a job may resume now, or else the time after which it asks again."""
+        pause_ms = _pause_left_ms(job, now_ms)
+        if pause_ms > 0:
+            return sleep_ms(job, now_ms, pause_ms)
         losses = _losses_of_suspect(job, cls)
         if losses is None:
             return 0
         delay_ms = _calm_delay_ms(job, cls, losses, now_ms, calm_ms)
         if delay_ms > 0:
-            return min(delay_ms, BACKOFF_MS_MAX)
+            return sleep_ms(job, now_ms, delay_ms)
         self._end_turns(now_ms, calm_ms)
         if self._has_room_for(_turn_of(job, cls, losses, now_ms)):
             return 0
-        return spread_backoff_ms(QUEUE_BACKOFF, (job.id, now_ms))
+        return sleep_ms(job, now_ms, BACKOFF_MS_MAX)
 
     def _end_turns(self, now_ms: int, calm_ms: int) -> None:
         turns = {each: turn for each, turn in self._turns.items() if now_ms < turn.until_ms and _is_suspect(each)}

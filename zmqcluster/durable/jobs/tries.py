@@ -16,11 +16,9 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import sys
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextvars import ContextVar, copy_context
-from datetime import tzinfo
 from functools import partial
 from hashlib import blake2b
 from types import FunctionType
@@ -34,6 +32,7 @@ from zmqcluster.durable.once.kept_replies import STEP_KEY
 from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.agenda import spread_backoff_ms
 from zmqcluster.errors import UsageError
+from zmqcluster.integrations.django.detection import ready_django
 from zmqcluster.runtime.computing import NamedWork
 from zmqcluster.stores.store import Key
 
@@ -133,7 +132,7 @@ class StepFunction(NamedTuple):
     backoff: Backoff | None = None
 
     def may_change_locale(self) -> bool:
-        return _is_django_ready()
+        return True
 
     def try_once(self, running: RunningStep, has_permit: bool) -> Awaitable[Any]:
         """Begin a try. ``has_permit`` says whether a limit bounds it, so that the pool of threads need not."""
@@ -142,8 +141,9 @@ class StepFunction(NamedTuple):
         else:
             begin = partial(self._begin, running.name, has_permit)
             result = tracing.tracer.step(running.name, running.retry + 1, begin)
-        if "django.apps" in sys.modules and self.may_change_locale():
-            return _keeping_locale(result)
+        django = ready_django()
+        if django is not None and self.may_change_locale():
+            return django.keeping_locale(result)
         return result
 
     def _begin(self, name: str, has_permit: bool) -> Awaitable[Any]:
@@ -225,39 +225,3 @@ async def run_in_thread(function: Callable[[], Any], has_permit: bool, timeout: 
     finally:
         result.cancel()  # a function that has not begun never does
         del result  # the traceback of its exception refers to this frame
-
-
-# --- Django's language and time zone
-
-
-async def _keeping_locale(step: Awaitable[Any]) -> Any:
-    """Await a try, and undo what it has activated."""
-    before = _active_locale()
-    try:
-        return await step
-    finally:
-        _activate_locale(*before)
-
-
-def _is_django_ready() -> bool:
-    apps = getattr(sys.modules.get("django.apps"), "apps", None)
-    return apps is not None and apps.ready
-
-
-def _active_locale() -> tuple[str | None, tzinfo]:
-    from django.utils import timezone, translation
-
-    return translation.get_language(), timezone.get_current_timezone()
-
-
-def _activate_locale(language: str | None, zone: tzinfo) -> None:
-    from django.utils import timezone, translation
-
-    if timezone.get_current_timezone() is not zone:
-        timezone.activate(zone)
-    if language is None:
-        translation.deactivate_all()
-    elif translation.get_language() != language:
-        translation.deactivate()  # usually enough, and the default language stays the one of the settings
-        if translation.get_language() != language:
-            translation.activate(language)

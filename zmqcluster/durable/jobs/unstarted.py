@@ -21,6 +21,7 @@ from typing import Any, NamedTuple
 
 from zmqcluster.core import hash64
 from zmqcluster.durable.mail.letter import Body, body_of, describe, letter_id, new_body, short_id, time_of
+from zmqcluster.durable.state.state_format import SENT
 from zmqcluster.errors import DecodeError
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.shown_text import masked_text
@@ -198,6 +199,9 @@ def is_sent_after(start: Letter, command: Letter) -> bool:
     is_same_sender = start.sender == command.sender and start.id[16:] == command.id[16:]
     if is_same_sender and not command.due_ms:
         return start.id[8:16] > command.id[8:16]  # the sequence numbers
+    sent_ms = dict(body_of(start).unknown).get(SENT)
+    if isinstance(sent_ms, int):
+        return sent_ms > time_of(command)
     return not start.due_ms and start.id > command.id
 
 

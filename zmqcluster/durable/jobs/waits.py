@@ -134,6 +134,7 @@ class Waits:
 
     async def wait(self, step: Step, reason: Reason, due_ms: int) -> None:
         """Wait until a Unix time, the step's signal or ``wake``. The job may be suspended meanwhile."""
+        is_rest = due_ms > self._attempt.writer.clock.unix_ms() and step.name not in self._attempt.signals
         self._open.stop_work(step)
         self._order.schedule()
         woken: asyncio.Future[None] = self._attempt.loop.create_future()
@@ -146,6 +147,8 @@ class Waits:
         finally:
             del self._of_steps[step.name]
             self._count(wait, -1)
+            if is_rest:
+                self._attempt.on_rest()
         if reason == "signal":
             self._signalled_s = self._attempt.loop.time()
 

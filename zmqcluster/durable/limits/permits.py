@@ -318,6 +318,33 @@ class ServerPermits:
         permits = job.permits
         return any(step not in permits or permits[step].status == JobSide.TAKEN for step in needed)
 
+    def on_drained(self) -> None:
+        """Give back the permit of a whole job that has begun no step, if its slot would be unused for long."""
+        job = self._job
+        whole = job.permit(WHOLE_JOB)
+        if whole is None or whole.is_requested or self._may_have_begun(whole):
+            return
+        if not _is_kept_waiting(self._state.feature(ServerJobs), whole):
+            return
+        for step in (*job.permits, *job.reservations):
+            if step != WHOLE_JOB:  # a step has a turn only while its job has a slot
+                self.release(step)
+        self.decline(WHOLE_JOB, whole)
+
+    def _may_have_begun(self, whole: Permit) -> bool:
+        """Return False if it is certain that no step has begun under the permit of the whole job."""
+        if whole.number:  # an earlier attempt was interrupted or lost
+            return True
+        if self._attempt is not None:
+            grant = self._attempt.grants.get(WHOLE_JOB)
+            if grant is not None and not grant.kept_ticket:  # it is new, and unspent
+                return False
+            if self._attempt.tries_count:
+                return True
+        elif whole.status != JobSide.KEPT:
+            return True
+        return self._job.has_stored_rows or any(self._job.inline)  # the row of the arguments has an empty name
+
     def on_repeated_loss(self) -> None:
         """Give back what other jobs can use during a long pause. The job keeps its order in ordered limits."""
         job = self._job
@@ -397,6 +424,8 @@ def take_grant(state: SavedState, request: Request, pace: Pace, revision_max: in
         answer: str = Answer.TAKEN
     elif _should_decline(jobs, job, step, permit):
         ServerPermits(state, job, attempt).decline(step, permit)
+        if attempt is None:
+            ServerPermits(state, job, None).on_drained()
         answer = Answer.RELEASED
     else:
         answer = Answer.OFFERED
@@ -411,7 +440,17 @@ def _should_decline(jobs: ServerJobs, job: Job, step: str, permit: Permit) -> bo
     attempt = jobs.attempts.get(job.id)
     if attempt is not None and not attempt.is_over:  # it drains, and another of its steps still works
         return True
-    return job.status in ("waiting", "sleeping") or jobs.waits_for_steps
+    return job.status in ("waiting", "sleeping") or _is_kept_waiting(jobs, permit)
+
+
+def _is_kept_waiting(jobs: ServerJobs, permit: Permit) -> bool:
+    """Return whether the steps of other jobs keep a job from using its slot.
+
+    A limit stays on a stopping node only if no other node has it. Then no job could use the slot of an idle worker.
+    """
+    if jobs.waits_for_steps:
+        return True
+    return jobs.waits_for_node and current_writer().instance_of(key_of_limit(permit.limit)) is None
 
 
 def _drop_if_unwanted(jobs: ServerJobs, job: Job, attempt: Attempt, step: str) -> None:

@@ -19,7 +19,7 @@ from typing import NamedTuple
 from zmqcluster.core import Call, current_scheduler, encode, hash64
 from zmqcluster.core import self as current_pid
 from zmqcluster.durable.commit.pending_rows import ROW_BYTES
-from zmqcluster.durable.mail.letter import Body, new_letter
+from zmqcluster.durable.mail.letter import Body, letter_id, new_letter
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.durable.state.workers_interface import Wakers
 from zmqcluster.errors import CallTimeout, ConfigError, Overloaded
@@ -30,7 +30,7 @@ from zmqcluster.runtime.process import register
 from zmqcluster.stores.row_store import Letter, RowChange, RowWrites, Stage
 from zmqcluster.stores.store import Change, Key
 
-__all__ = ["KIND", "Enqueuer", "current_enqueuer"]
+__all__ = ["ENQUEUER", "KIND", "Enqueuer", "current_enqueuer"]
 
 KIND = "zc.enqueuers"  # of the rows
 SENDER_KIND = "zc.node"  # of the sender of the letters, whose name is that of the node
@@ -79,6 +79,11 @@ class Enqueuer:
         self._number = 0
         self._used_ms = 0
         finish_before_stop(self._finish)
+
+    @property
+    def last_id(self) -> bytes:
+        """The id of its last letter, as if that had no delay."""
+        return letter_id(self._clock[0], self._clock[1], self._life)
 
     async def commit(self, to: Key, body: Body, delay_s: float, timeout_s: float | None) -> None:
         """Wait until a new letter is committed. Raises as ``Enqueue.__call__``."""

@@ -31,6 +31,7 @@ from zmqcluster.constants import STATE_BYTES_MAX
 from zmqcluster.core import decode, encode, failure_code, new_tuple
 from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.saved_state import SavedState
+from zmqcluster.durable.state.state_format import SENT
 from zmqcluster.errors import CallRefused, ConfigError, DecodeError, EncodeError
 from zmqcluster.native.brief_text import brief_call
 from zmqcluster.native.codec import encode_noted
@@ -259,7 +260,11 @@ def new_letter(sender: Key, life: int, clock: list[int], to: Key, body: Body, no
     if now_ms > clock[0]:
         clock[0] = now_ms
     clock[1] += 1
-    time_ms = max(clock[0], due_ms) if due_ms else clock[0]
+    time_ms = clock[0]
+    if due_ms:
+        time_ms = max(time_ms, due_ms)
+        if body.method.endswith(".start"):
+            body = body.replace(unknown=(*body.unknown, (SENT, now_ms)))
     return new_tuple(Letter, to, letter_id(time_ms, clock[1], life), sender, due_ms, body.encoded())
 
 

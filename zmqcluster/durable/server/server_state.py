@@ -49,6 +49,8 @@ from zmqcluster.durable.indexes.server_entries import (
     update_entries,
 )
 from zmqcluster.durable.jobs.attempt import AttemptEnded
+from zmqcluster.durable.jobs.cancelled_starts import CUTOFFS, CancelledStarts, SweepDue
+from zmqcluster.durable.jobs.commands import sweep_starts
 from zmqcluster.durable.jobs.host import ServerJobs, check_store
 from zmqcluster.durable.jobs.outcomes import hint_own_inbox
 from zmqcluster.durable.jobs.record import ENDED, FAILED, JOBS
@@ -103,11 +105,12 @@ log = logging.getLogger("zmqcluster.durable")
 FEATURES: dict[str, Callable[[SavedState], Feature]] = {
     **dict.fromkeys((ALARMS, REPEATS, RETRIES[ALARMS], MARKS[ALARMS], TRACES), Alarms),
     **dict.fromkeys((JOBS, FAILED), ServerJobs),
+    CUTOFFS: CancelledStarts,
     DEADLINE: Retention,
 }
 
 # What a handler cannot receive. The prefixes are those of the library's methods, such as a job's, and of system calls.
-RESERVED_MESSAGES = (AgendaDue, AttemptEnded, Forgotten, InboxTurn, MailHint, TimeoutFired)
+RESERVED_MESSAGES = (AgendaDue, AttemptEnded, Forgotten, InboxTurn, MailHint, SweepDue, TimeoutFired)
 RESERVED_METHODS = ("@", "$")
 
 # Exit reasons with which a cluster supervisor stops an instance that has, or may have, a duplicate. It must not drain.
@@ -554,6 +557,8 @@ def handle_info(server: Any, message: Any) -> Any:
         return state.agenda.on_due(server, message)
     if isinstance(message, MailHint):
         return state.feature(Inbox).on_hint()
+    if isinstance(message, SweepDue):
+        return sweep_starts(state)
     if isinstance(message, Exit) and message.pid == state.writer.pid:
         # The server is idle, or its state was refused. It must stop even though it traps exits.
         return Stop(message.reason)

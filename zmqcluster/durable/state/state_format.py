@@ -51,6 +51,7 @@ __all__ = [
     "REPLIES",
     "RETRIES",
     "ROLLBACK_ALARM",
+    "SENT",
     "TIMEOUTS",
     "attempts_of",
     "decode_entries",
@@ -82,6 +83,7 @@ RETRIES = {ALARMS: "zc.alarms.retries", TIMEOUTS: "zc.timeouts.retries"}
 MARKS = {ALARMS: "zc.alarms.marks", TIMEOUTS: "zc.timeouts.marks"}
 EXPIRY = "zc.expiry"  # the marks from which the sweep measures the age of what expires
 JOBS = "zc.jobs"
+SENT = "sent_ms"  # entry of the body of a delayed start of a job: a cancellation spares the starts sent after it
 NEVER_MS = 1 << 49  # the time of a job that waits without a timeout
 _JOB_DUE_MS = 4  # the only position in the record of a job that is known outside jobs/record.py
 

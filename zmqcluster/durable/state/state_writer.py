@@ -25,7 +25,8 @@ from contextlib import contextmanager
 from typing import Any, Protocol
 
 from zmqcluster.core import STATE_WRITER, UseEntry, UseOrder, current_scheduler, hide_from_collector
-from zmqcluster.durable.commit.committer import Committer, Receiver
+from zmqcluster.durable.commit.committer import Committer
+from zmqcluster.durable.commit.store_queries import Receiver
 from zmqcluster.durable.commit.store_requests import Lease
 from zmqcluster.durable.state.lost_casts import report_lost_casts
 from zmqcluster.durable.state.orphans import Orphans

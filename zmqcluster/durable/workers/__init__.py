@@ -20,6 +20,9 @@ a *hint* tells a worker to read its letters.
     switch/             changes the number of shards in a running cluster
 
     waker.py            starts sleeping workers for their alarms, letters and jobs, and passes on hints
+    waker_server.py     its process, which takes the hints of other nodes
+    due_scan.py         the periodic search of the store for due work
+    inbox_scan.py       finds the inboxes that have due letters, or are full
     stuck_handlers.py   warns of a handler that keeps such work waiting
     other_clusters.py   notices nodes that use the same store, but are not connected
 """

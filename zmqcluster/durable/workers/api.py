@@ -29,7 +29,8 @@ from zmqcluster.durable.workers.follow.publisher import PUBLISHER, Publisher, na
 from zmqcluster.durable.workers.starter import WorkerNames, WorkerStarter
 from zmqcluster.durable.workers.supervisor import WorkersSupervisor
 from zmqcluster.durable.workers.switch.server import LayoutServer
-from zmqcluster.durable.workers.waker import PREFIX, WakerServer
+from zmqcluster.durable.workers.waker import PREFIX
+from zmqcluster.durable.workers.waker_server import WakerServer
 from zmqcluster.errors import ConfigError
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.gen_server import GenServer

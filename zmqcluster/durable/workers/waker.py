@@ -10,18 +10,10 @@ every scan. Where its order is certain, a letter goes along with its first hint 
        ├──> it sleeps ──> it is started; on this node its first letters are read together with its state
        └──> this node cannot start it ──> a peer that can
 
-Each node has a ``Waker`` for each kind that it runs or sends letters to. Its parts are ``InboxScan``, which finds the
-inboxes with due letters; ``StartBackoff``, for workers that fail to start; and ``Relay``, which finds that peer.
+Each node has a ``Waker`` for each kind that it runs or sends letters to. Its parts are ``StartBackoff``, for workers
+that fail to start; ``Relay``, which finds that peer; and inbox_scan.py, which finds the inboxes with due letters.
 
-Two processes drive the waker while its ``Workers`` run on this node. ``WakerServer`` takes the hints of other nodes,
-and reacts to nodes that come and go. ``DueScan`` finds the workers that have due work in the store.
-
-The scan runs every 5 s, because any node may have written to the store. All kinds of a node scan at the same moments,
-so that their queries can share a round trip. The store of tests reports its commits, so in virtual time the scans that
-would find nothing are skipped, and a year passes quickly.
-
-A shard starts without its workers. Its node therefore scans at once, one time for all shards that start together, and
-also starts the workers that are due before the next scan: their timers have ended with them.
+Two processes drive the waker while its ``Workers`` run on this node: see waker_server.py and due_scan.py.
 """
 
 from __future__ import annotations
@@ -32,37 +24,28 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any
 
-from zmqcluster.core import LocalMessage, at_end, current_scheduler, hash64
-from zmqcluster.core import self as current_pid
-from zmqcluster.durable.cleanup.retention import DeadlineBackfill
+from zmqcluster.core import at_end, current_scheduler, hash64
 from zmqcluster.durable.commit.committer import FirstPage
 from zmqcluster.durable.jobs.pool import node_jobs
 from zmqcluster.durable.mail.inbox import AT_EXIT, CONFIRMED_S, PAGE_LETTERS_MAX, CarriedLetter, Inbox, MailHint
 from zmqcluster.durable.state.agenda import BACKOFF_MS_MAX, backoff_ms
 from zmqcluster.durable.state.peer_requests import ask_hosts
 from zmqcluster.durable.state.state_writer import StateWriter, awake_servers, current_writer
-from zmqcluster.durable.workers.directory import directory_of
-from zmqcluster.durable.workers.other_clusters import OtherClusters
+from zmqcluster.durable.workers.inbox_scan import InboxScan
 from zmqcluster.durable.workers.send_queue import MAYBE_DONE, NOT_DONE, PAUSES_S
 from zmqcluster.durable.workers.starter import WorkerStarter
-from zmqcluster.durable.workers.stuck_handlers import StuckHandlers
-from zmqcluster.errors import InboxFull, NoQuorum, Overloaded, StartFailed, UsageError
+from zmqcluster.errors import NoQuorum, Overloaded, StartFailed, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
-from zmqcluster.otp.gen_server import GenServer
-from zmqcluster.protocol.aligned_timers import until_multiple
-from zmqcluster.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.runtime.current_node import is_connected, node
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
-from zmqcluster.runtime.overload import report_overload
-from zmqcluster.runtime.process import monitor, receive, register, send, send_after, spawn_link
+from zmqcluster.runtime.process import register, send
 from zmqcluster.runtime.wall_clock import wall_clock
-from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowChange, RowStore
+from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowChange
 from zmqcluster.stores.store import Key
 
-__all__ = ["PREFIX", "SCAN_S", "WAKERS", "InboxScan", "NodeWakers", "Waker", "WakerServer", "on_mail", "waker_of"]
+__all__ = ["PREFIX", "WAKERS", "NodeWakers", "Waker", "on_mail", "waker_of"]
 
 log = logging.getLogger("zmqcluster.cluster")
 
@@ -483,84 +466,6 @@ def _add(hints: dict[str, int], name: str, due_ms: int) -> None:
         hints[name] = max(due_ms, hints.get(name, NO_HINT))
 
 
-INBOX_MAX = 100_000  # letters that are due
-SCANS_PER_INBOX = 10  # while a node sends INBOX_MAX letters
-STALE_S = 10.0  # a send starts a scan if the last one is older
-REPEAT_S = 1.0  # interval of scans while an inbox is full, or the store is unreachable
-
-
-class InboxScan:
-    """Scan of the inboxes of one kind: one query that makes up for lost hints, and finds the inboxes that are full.
-
-    It is part of each periodic scan. A node that sends letters also starts it, even without the workers, so an inbox
-    exceeds its bound by about INBOX_MAX / SCANS_PER_INBOX letters for each sending node. Only due letters count.
-
-    ``on_scanned`` gets the names that have due letters; ``waiting_count`` is the number of these letters.
-    """
-
-    def __init__(self, kind: str, on_scanned: Callable[[list[str]], None]) -> None:
-        self.waiting_count = 0
-        self._kind = kind
-        self._on_scanned = on_scanned
-        self._scheduler = current_scheduler()
-        self._full: frozenset[str] = frozenset()
-        self._started_s = -math.inf
-        self._admitted_count = 0  # since then
-        self._is_wanted = False
-        self._is_running = False
-        self._has_failed = False
-
-    def admit(self, name: str) -> None:
-        """Count a letter that is about to be sent. Raises InboxFull."""
-        if name in self._full:
-            report_overload(self._scheduler, "inbox_full", self._kind)
-            raise InboxFull(self._kind, name, INBOX_MAX)
-        self._admitted_count += 1
-        is_stale = self._scheduler.loop.time() - self._started_s > STALE_S
-        if is_stale or self._admitted_count * SCANS_PER_INBOX >= INBOX_MAX:
-            self.start()
-
-    def start(self) -> None:
-        """Scan now, or after the scan that is running."""
-        self._started_s = self._scheduler.loop.time()
-        self._admitted_count = 0
-        self._is_wanted = True
-        if not self._is_running and node().store is not None and current_writer().stages.may_have_rows:
-            self._is_running = True
-            self._scheduler.spawn(self._run(current_writer().row_store))
-
-    async def _run(self, store: RowStore) -> None:
-        register(f"zmqcluster.inbox_scan:{self._kind}")
-        try:
-            while self._is_wanted:
-                self._is_wanted = False
-                if not await self._scan(store) or self._full:
-                    self._is_wanted = True
-                    await asyncio.sleep(REPEAT_S)
-        finally:
-            self._is_running = False
-
-    async def _scan(self, store: RowStore) -> bool:
-        """Run the query once. Return False if the store is unreachable, which others report."""
-        writer = current_writer()
-        try:
-            if not await writer.stages.has_rows():
-                return True
-            counts = {name: count async for name, count in store.inboxes(self._kind, writer.clock.unix_ms())}
-        except (OSError, TimeoutError):
-            return False
-        except Exception as problem:
-            if not self._has_failed:
-                log.warning("Workers of %r: letters may be handled late: %s", self._kind, problem)
-            self._has_failed = True
-            return True
-        self._has_failed = False
-        self.waiting_count = sum(counts.values())
-        self._full = frozenset(name for name, count in counts.items() if count >= INBOX_MAX)
-        self._on_scanned(list(counts))
-        return True
-
-
 FAILING_MAX = 100_000  # further workers are tried at each scan
 
 
@@ -629,251 +534,3 @@ class Relay:
                 self._peer, _ = await ask_hosts(PREFIX + self._kind, peers, self._peer, hints, ANSWER_S_MAX)
         finally:
             self._is_running = False
-
-
-# --- the processes that drive a waker
-
-JOIN_S = 0.5  # from the first peer of a node until it knows where the workers of the cluster run
-SETTLE_S = 10.0  # from the start of a node, or the loss of one, to the search for removed limits
-
-
-class Joined(LocalMessage):
-    """Time for the first scan."""
-
-
-class Settled(LocalMessage):
-    """Time for the search for removed limits."""
-
-
-class WakerServer(GenServer):
-    """Has the waker scan at its start and after each NodeDown, because a node takes its hints with it.
-
-    A node that expects peers joins them first: alone, it would start a second instance of each worker that is busy with
-    a letter. If it finds none, the periodic scan is its first.
-    """
-
-    def init(self, starter: WorkerStarter, starts_max: int) -> None:
-        waker = self._waker = waker_of(starter.kind)
-        waker.attach(starter, starts_max)
-        awake_servers(starter.kind).keep_awake(frozenset(starter.start_keys))
-        at_end(current_pid(), WakerServer, lambda _: waker.detach())
-        if node().store is not None:
-            writer = current_writer()  # which compares the stores of the nodes, before any worker saves something
-            writer.kinds_with_rows.add(starter.kind)
-            awake_servers(starter.kind).add_class(starter.server._durable)  # the sweep needs it while all sleep
-            writer.indexes.host(starter.server._durable)
-            writer.subscribe_to_mail(on_mail)
-            spawn_link(DueScan(waker).run)
-        node().monitor_nodes(current_pid(), node_type="all")
-        self._is_joining = any(getattr(each, "expects_peers", False) for each in node().topologies)
-        if not self._is_joining:
-            waker.begin_scan(is_periodic=False)
-        self._scan_if_joined()
-        self._starter = starter
-        self._is_settling = False
-        self._search: Pid | None = None
-        self._plan_search()
-
-    def _plan_search(self) -> None:
-        if self._starter.server._durable.has_jobs and node().store is not None and not self._is_settling:
-            self._is_settling = True
-            send_after(SETTLE_S, current_pid(), Settled())
-
-    def _begin_search(self) -> None:
-        self._is_settling = False
-        if self._search is not None and current_scheduler().is_alive(self._search):
-            self._plan_search()
-        elif not is_stopping():
-            search = current_writer().limits.wake_stranded_jobs
-            self._search = spawn_link(search, self._starter.kind, self._starter.supervisor.members)
-
-    def _scan_if_joined(self) -> None:
-        if self._is_joining and node().nodes():
-            self._is_joining = False
-            send_after(JOIN_S, current_pid(), Joined())
-
-    def handle_call(self, request: dict[str, int], caller: Any) -> bool:
-        """Return whether this node accepts the hints of a relay."""
-        if is_stopping():
-            return False
-        for name, due_ms in request.items():
-            self._waker.hint(name, due_ms)
-        return True
-
-    def handle_info(self, message: Any) -> None:
-        match message:
-            case dict():
-                self._waker.on_forwarded(message)
-            case (str() as name, list() as fields):
-                self._waker.on_carried(name, fields)
-            case NodeDown() | Joined():
-                self._waker.begin_scan(is_periodic=False)
-                self._plan_search()
-            case Settled():
-                self._begin_search()
-            case NodeUp():
-                self._scan_if_joined()
-            case _:
-                super().handle_info(message)
-
-
-SCAN_S = 5.0  # the longest delay of a sleeping worker's alarm
-PROBE_S = 1.0  # the interval while probing for another cluster
-EARLY_S_MAX = 0.002  # by which a timer may fire before its time
-GATHER_S = 0.02  # from the start of a shard to the scan, which covers the shards that start meanwhile
-
-
-class NewKeys(LocalMessage):
-    """Workers that were running elsewhere are now this node's to start."""
-
-
-class StoreChanged(LocalMessage):
-    """The store of a test has committed a transaction, or a worker of ``start=`` has ended there."""
-
-
-class DueScan:
-    """The periodic scan for due work of one kind. ``run`` is its process.
-
-    Each node has one, because any of them may be lost.
-    """
-
-    def __init__(self, waker: Waker) -> None:
-        self._waker = waker
-        self._scheduler, self._writer = current_scheduler(), current_writer()
-        self._directory = directory_of(waker.kind)
-        self._clusters = OtherClusters(waker.kind)
-        self._is_store_lost = False
-        self._is_watching = False  # whether a StoreChanged will come
-        self._draining: set[Pid] = set()  # due workers of this node's shards that still run on their former node
-        self._awake: list[str] = []  # the workers in this node's shards that were awake and due at the last scan
-        self._stuck = StuckHandlers(self._waker.kind, self._writer)
-        self._start_keys = () if waker.starter is None else waker.starter.start_keys
-        self._deadlines: DeadlineBackfill | None = None
-        fields = None if waker.starter is None else waker.starter.server._durable
-        if fields is not None and fields.forget_after_s is not None:
-            self._deadlines = DeadlineBackfill(fields, self._own_sleepers)
-
-    async def run(self) -> None:
-        register(f"zmqcluster.due_scan:{self._waker.kind}")
-        scheduler = self._scheduler
-        me = current_pid()
-        now_s = self._writer.now_s
-
-        def on_new_keys() -> None:
-            if scheduler.is_alive(me):
-                scheduler.deliver(me, NewKeys())
-
-        self._directory.subscribe_to_new_keys(on_new_keys)
-        scanned_s = now_s()
-        next_s = self._next_shared_s(scanned_s)
-        soon_s = scanned_s + GATHER_S if self._directory.shards_count else math.inf
-        while True:
-            left_s = max(0.0, min(next_s, soon_s) - now_s())
-            with suppress(TimeoutError):
-                message = await receive(timeout_s=None if left_s == math.inf else left_s)
-                next_s = min(next_s, _on_schedule(scanned_s, now_s()))
-                if isinstance(message, StoreChanged):
-                    self._is_watching = False
-                else:  # NewKeys, or the Down of a worker that was draining
-                    self._draining.discard(getattr(message, "object", me))
-                    soon_s = min(soon_s, now_s() + GATHER_S)
-                continue
-            if soon_s < next_s:
-                soon_s = math.inf
-                await self._scan(is_periodic=False)
-            else:
-                self._watch_store(me)
-                await self._scan(is_periodic=True)
-                scanned_s = now_s()
-                next_s = self._next_s(scanned_s)
-
-    def _watch_store(self, me: Pid) -> None:
-        next_commit = getattr(self._writer.store, "next_commit", None)
-        if next_commit is not None and self._scheduler.virtual and not self._is_watching:
-            self._is_watching = True
-            next_commit().add_done_callback(lambda _: self._scheduler.deliver(me, StoreChanged()))
-
-    def _watch_listed(self) -> bool:
-        """Return whether all workers of ``start=`` run on this node. The end of one then causes a scan."""
-        scheduler = self._scheduler
-        me = current_pid()
-
-        def on_end(_: Pid) -> None:
-            if scheduler.is_alive(me):
-                scheduler.deliver(me, StoreChanged())
-
-        states = map(awake_servers(self._waker.kind).find, self._start_keys)
-        return all(state is not None and at_end(state.pid, DueScan, on_end) for state in states)
-
-    def _next_s(self, now_s: float) -> float:
-        """Return the time of the next periodic scan. In a test, that skips the scans that would find nothing."""
-        if self._clusters.is_busy and not self._is_store_lost:
-            return now_s + PROBE_S
-        first_due_ms = getattr(self._writer.store, "first_due_ms", None)
-        if self._is_store_lost or not self._is_watching or first_due_ms is None or not self._watch_listed():
-            return self._next_shared_s(now_s)
-        due_ms = first_due_ms(self._waker.kind)
-        if due_ms is None:
-            return math.inf
-        if node().links is not None:  # a simulation may set the clock
-            return self._next_shared_s(now_s)
-        return _on_schedule(now_s, now_s + (due_ms - self._writer.clock.unix_ms()) / 1000)
-
-    def _next_shared_s(self, now_s: float) -> float:
-        """Return when all kinds of this node scan next. If that is more than SCAN_S away, scan halfway there too."""
-        left_s = until_multiple(now_s - self._writer.started_s, SCAN_S)
-        return now_s + (left_s if left_s <= SCAN_S + EARLY_S_MAX else left_s / 2)
-
-    async def _scan(self, *, is_periodic: bool) -> None:
-        self._waker.begin_scan(is_periodic=is_periodic)
-        try:
-            await self._wake_due(self._writer.clock.unix_ms_after(0.0 if is_periodic else SCAN_S))
-            if is_periodic and self._deadlines is not None:
-                await self._deadlines.on_scan()
-            if is_periodic and not getattr(self._writer.store, "is_in_cluster", False):
-                await self._clusters.look()
-            self._is_store_lost = False
-        except Exception as problem:
-            if not self._is_store_lost:
-                log.warning("Workers of %r: alarms may ring late: %s", self._waker.kind, problem)
-            self._is_store_lost = True
-
-    def _own_sleepers(self) -> Callable[[str], bool]:
-        is_own = self._waker.ownership()
-        return lambda key: is_own(key) and self._directory.layout.find(key) is None
-
-    async def _wake_due(self, until_ms: int) -> None:
-        """Start this node's sleeping workers that are due by ``until_ms``, and check the awake ones that should be
-        busy.
-        """
-        waker = self._waker
-        servers = awake_servers(self._waker.kind)
-        me = self._scheduler.node
-        is_own = waker.ownership()
-        awake = [] if servers.is_checked_periodically else list(self._start_keys)
-        running: list[tuple[str, Pid]] = []
-        async for key in self._writer.store.due(waker.kind, until_ms):
-            pid = self._directory.layout.find(key)
-            if pid is None and is_own(key):
-                self._clusters.on_woken()
-                if not await waker.start(key):
-                    break  # the work stays in the store, and the next scan finds it
-            elif pid is not None and pid.node == me:
-                running.append((key, pid))
-                if not servers.is_checked_periodically:
-                    awake.append(key)
-            elif pid is not None and pid not in self._draining and self._directory.layout.node_of(key) in (None, me):
-                self._draining.add(pid)
-                monitor(pid)
-        self._stuck.on_scan(running)
-        # A stale instance knows neither the work of a later one, nor that its job has ended. The check stops it.
-        checked = dict.fromkeys([*self._awake, *awake])
-        self._awake = awake
-        for state in filter(None, map(servers.find, checked)):
-            if self._writer.now_s() - state.used_s >= SCAN_S:
-                state.check_now()
-
-
-def _on_schedule(scanned_s: float, at_s: float) -> float:
-    """Return the time of the first periodic scan from ``at_s`` on."""
-    return scanned_s + max(1, math.ceil((at_s - scanned_s) / SCAN_S)) * SCAN_S

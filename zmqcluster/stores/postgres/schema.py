@@ -10,7 +10,7 @@ from zmqcluster.stores.postgres import leftover_mail, migration_sql
 from zmqcluster.stores.postgres.connection import Connection, Statement
 from zmqcluster.stores.postgres.failures import Rejected
 from zmqcluster.stores.postgres.values import Row
-from zmqcluster.stores.sql_store import NO_TABLES
+from zmqcluster.stores.sql_store import DROPPED, NO_TABLES
 
 __all__ = ["ADVICE", "HAS_ROWS", "IDENTITY", "LOCK", "NEW_IDENTITY", "STAGE", "applied_count", "prepare_tables"]
 
@@ -32,16 +32,13 @@ FROM pg_class WHERE oid = 'zmqcluster_state'::regclass
 PRESENT_FORMAT = Statement("SELECT coalesce(max(format), 0) FROM zmqcluster_store")
 FORMAT_AND_COUNT = Statement(f"SELECT ({PRESENT_FORMAT.text}), ({migration_sql.APPLIED_COUNT})")
 # A tool that drops the tables it does not know leaves our function. One snapshot shows both or neither of a new store.
-WAS_DROPPED = Statement("""
-SELECT EXISTS (SELECT FROM pg_proc WHERE proname = 'zmqcluster_index_rows' AND pg_function_is_visible(oid))
-    AND NOT EXISTS (SELECT FROM pg_class WHERE relname = 'zmqcluster_state' AND pg_table_is_visible(oid))
+DROPPED_TABLES = Statement("""
+SELECT name FROM unnest(ARRAY['zmqcluster_state', 'zmqcluster_rows', 'zmqcluster_mail']) name
+WHERE EXISTS (SELECT FROM pg_proc WHERE proname = 'zmqcluster_index_rows' AND pg_function_is_visible(oid))
+    AND NOT EXISTS (SELECT FROM pg_class WHERE relname = name AND pg_table_is_visible(oid))
+ORDER BY name DESC
 """)
-DROPPED = (
-    "this database has had a store, but its table zmqcluster_state has been dropped, so all workers would start empty. "
-    "Restore a backup of the database. To accept an empty store instead, run the SQL command 'DROP FUNCTION "
-    "zmqcluster_index_rows CASCADE'. Alembic's autogenerate drops tables that have no model: see "
-    "docs/guides/postgresql.md"
-)
+ACCEPT_LOSS = "DROP FUNCTION zmqcluster_index_rows CASCADE"
 ADVICE = (
     "'python -m zmqcluster upgrade --sql' prints the SQL for a role that may; see docs/guides/postgresql.md, and check "
     "search_path"
@@ -55,6 +52,10 @@ async def applied_count(fetch: Callable[[Statement], Awaitable[list[Row]]], *, h
         has_tables: all tables are known to exist, which saves a round trip.
     """
     has_states, has_store, has_rows = (True, True, True) if has_tables else (await fetch(TABLES))[0]
+    if not has_states or not has_rows:
+        dropped = await fetch(DROPPED_TABLES)
+        if dropped:
+            raise Rejected(DROPPED.format(table=dropped[0][0], command=ACCEPT_LOSS), "")
     if not has_store:
         return 0 if has_states else None
     [(found, count)] = await fetch(FORMAT_AND_COUNT)
@@ -90,8 +91,6 @@ async def _create_tables(connection: Connection, *, only_reads: bool) -> None:
     count = await applied_count(connection.fetch)
     if not count and only_reads:
         raise Rejected(f"it {NO_TABLES}", "")
-    if count is None and await connection.fetch(WAS_DROPPED) == [(True,)]:
-        raise Rejected(DROPPED, "")
     if not count:
         creation = migration_sql.create_store() if count is None else migration_sql.create_base(count)
         try:

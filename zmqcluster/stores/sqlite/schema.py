@@ -9,7 +9,7 @@ from pathlib import Path
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.migrations import BASE, COUNTED, FENCE_COLLATION, FORMAT, MIGRATIONS, SQLITE_FORMAT_2
 from zmqcluster.stores.row_store import Stage
-from zmqcluster.stores.sql_store import NO_TABLES, NotMigrated, Schema
+from zmqcluster.stores.sql_store import DROPPED, NO_TABLES, NotMigrated, Schema
 
 __all__ = [
     "allow_writes",
@@ -25,6 +25,7 @@ __all__ = [
 
 OLDEST_VERSION = (3, 24, 0)  # which has INSERT ... ON CONFLICT DO UPDATE
 ROW_TABLES = {"zmqcluster_rows", "zmqcluster_mail", "zmqcluster_numbers", "zmqcluster_stage"}
+ACCEPT_LOSS = "DROP VIEW zmqcluster_index"
 STAGE = "SELECT format, (SELECT max(is_new) FROM zmqcluster_stage) FROM zmqcluster_store"
 
 
@@ -57,6 +58,7 @@ def allow_writes(database: sqlite3.Connection) -> None:
 def check_tables(database: sqlite3.Connection, path: Path) -> None:
     """Raise ConfigError unless this release can read the store as it is."""
     check_format(path, _store_row(database).get("format", 0))
+    _check_not_dropped(database, path)
     if not read_schema(database).applied_count:
         raise ConfigError(f"{path} {NO_TABLES}")
 
@@ -66,9 +68,20 @@ def create_tables(database: sqlite3.Connection, path: Path) -> None:
     with database:
         database.execute("BEGIN IMMEDIATE")
         check_format(path, _store_row(database).get("format", 0))
+        _check_not_dropped(database, path)
         last = BASE if "zmqcluster_state" in _tables(database) else len(MIGRATIONS)
         for number in range(read_schema(database).applied_count + 1, last + 1):
             _apply(database, number)
+
+
+def _check_not_dropped(database: sqlite3.Connection, path: Path) -> None:
+    """A tool that drops the tables it does not know leaves our view."""
+    names = {name for (name,) in database.execute("SELECT name FROM sqlite_master")}
+    if "zmqcluster_index" not in names:
+        return
+    for table in ("zmqcluster_state", "zmqcluster_rows", "zmqcluster_mail"):
+        if table not in names:
+            raise ConfigError(f"{path}: {DROPPED.format(table=table, command=ACCEPT_LOSS)}")
 
 
 def apply_next(database: sqlite3.Connection) -> None:

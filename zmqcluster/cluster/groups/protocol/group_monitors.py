@@ -11,10 +11,10 @@ each event once for each. Source: pg:monitor/2 and pg:monitor_scope/1.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 from typing import Any, Literal, TypeVar
 
 from zmqcluster.core import message
+from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.protocol.effects import Effect, Emit
 from zmqcluster.protocol.replication.keys import Key, decode_key
@@ -27,7 +27,7 @@ MembershipChange = tuple[Key, Pid, int]  # a group, a process, and by how much i
 
 
 @message(tag="groups.joined")
-@dataclass(frozen=True, slots=True)
+@frozen
 class Joined:
     """Event for the monitor ``ref``: ``pids`` have joined ``group``. A process that joined n times is in it n times.
 
@@ -41,7 +41,7 @@ class Joined:
 
 
 @message(tag="groups.left")
-@dataclass(frozen=True, slots=True)
+@frozen
 class Left:
     """Event for the monitor ``ref``: ``pids`` have left ``group``. A process that left n times is in it n times.
 

@@ -10,12 +10,12 @@ Source: the queue groups of NATS. There the server chooses; here the sender does
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from itertools import cycle
 from typing import Any
 
 from zmqcluster.core import HashRing, hash64, message
 from zmqcluster.errors import ConfigError
+from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
 from zmqcluster.protocol.replication.keys import Key, encode_key
 
@@ -25,7 +25,7 @@ POINTS_PER_JOIN = 128  # shares differ by about 9 %. The same in all releases, o
 
 
 @message(tag="groups.profile")
-@dataclass(frozen=True, slots=True)
+@frozen
 class NodeProfile:
     """What ``pick`` needs to know of a node. A replica sends it before its snapshot, and when it changes."""
 

@@ -16,11 +16,12 @@ the presences of a lost node leave with it and come back with it; those of an ea
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any, cast
 
 from zmqcluster.core import decode, encode, message
 from zmqcluster.errors import AlreadyTracked, DecodeError, NotTracked
+from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
 from zmqcluster.protocol.effects import Effect, Emit
 from zmqcluster.protocol.replication.checksummed_entries import gc_untrack
@@ -34,7 +35,7 @@ __all__ = ["PresenceDiff", "Presences", "Tracked"]
 
 
 @message(tag="presence.tracked")
-@dataclass(frozen=True, slots=True)
+@frozen
 class Tracked:
     """A process that is present, with its metadata. Each update gives it another ``ref``."""
 
@@ -44,7 +45,7 @@ class Tracked:
 
 
 @message(tag="presence.diff")
-@dataclass(frozen=True, slots=True)
+@frozen
 class PresenceDiff:
     """The changes at ``topic``, by key. An update is in both: apply the leaves first."""
 

@@ -17,7 +17,6 @@ Source: Syn. Horde (PR #291) deletes the names of a lost node on all nodes, the 
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Any
 
 from zmqcluster.cluster.registry.protocol.bulk_merge import are_plain, show_unshared
@@ -31,6 +30,7 @@ from zmqcluster.cluster.registry.protocol.precedence import (
 )
 from zmqcluster.cluster.registry.protocol.registrar import Registrar
 from zmqcluster.errors import AlreadyRegistered, NotHeld, NotRegistered
+from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
 from zmqcluster.protocol.effects import Effect, Emit, Send
 from zmqcluster.protocol.replication.entries import KEY, PID, RANK, TIME, VALUE, Change, Entry
@@ -48,7 +48,7 @@ ENDED_LIVES_MAX = 4  # per name
 ENDED_NAMES_MAX = 10_000  # the most recent are kept; older ones matter only to a node that was absent for that many
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Conflict:
     """Event: ``loser``, a process of this node, has lost ``key`` to ``winner``."""
 
@@ -58,7 +58,7 @@ class Conflict:
     winner: Pid
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class NameFreed:
     """Event: nobody was chosen for ``key``. This node's process has lost it, and ``other`` must lose it too."""
 

@@ -3,6 +3,12 @@
     start_first(id, spec, ref) ──> StartProcess(number) ──> on_started(number, pid): its record, and the reply
     write(record) ──> the table of this replica, and in the next flush the tables of all others
 
+A *replica* is the cluster supervisor on one node. A *record* is what all replicas know of one child: its state, and its
+*owner*, the replica that is to run it. A *life* of a child lasts from the request for it until it is terminated or
+finishes, on however many nodes. A *run* is the part of a life on this node. It lasts across restarts here, and each of
+its processes has a new ``number``. A record *revokes* a run if it ends that life or supersedes the run's own record, as
+after a takeover; the process must then stop. child_record.py has these rules.
+
 ChildRestarts, ChildMoves and ChildReconciler decide what else happens to a run.
 """
 

@@ -25,7 +25,8 @@ from zmqcluster.transport.run_directory import RunDirectories
 __all__ = ["Command"]
 
 SHARED = (PARSERS.keys() | {"cookie"}) - {"name", "listen", "hidden"}  # those three describe a single node
-DEFAULT_TO_THIS_HOST = ("ls", "call", "tap", "upgrade")  # the commands that ask its nodes unless one is named
+# These ask the nodes of this host unless one is named.
+DEFAULT_TO_THIS_HOST = ("ls", "call", "tap", "topics", "upgrade", "dashboard")
 
 
 class Command(BaseCommand):

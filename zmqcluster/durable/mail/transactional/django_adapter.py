@@ -23,7 +23,7 @@ from django.utils.connection import ConnectionProxy
 
 from zmqcluster.durable.mail.transactional.transaction import SyncTransaction
 from zmqcluster.errors import ConfigError
-from zmqcluster.runtime.django_private import is_in_atomic, is_manual, move_hooks_first
+from zmqcluster.integrations.django.private_names import is_in_atomic, is_manual, move_hooks_first
 from zmqcluster.stores.mail_insert import SERVER_START_US, Insert
 
 __all__ = ["DjangoTransaction", "after_commit", "has_writes", "waiting_callbacks"]

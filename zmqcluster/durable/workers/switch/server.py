@@ -72,7 +72,20 @@ class LayoutCheck(UndroppableMessage):
 class LayoutServer(SupervisorServer):
     """A member of the cluster supervisor that also agrees on the layout.
 
-    Its reports travel in order with the supervisor's records, and its members are the supervisor's.
+    Its reports travel in order with the supervisor's records, and its members are the supervisor's. It overrides these
+    methods of ``SupervisorServer``, whose protocol core it has in ``_supervisor``:
+
+        method               the base class                              this class also
+        handle_call          answers requests, such as ``Ensure``        refuses or delays those for another layout
+        start_process        starts the process of a child here          ends a child of a former layout instead
+        belongs_elsewhere    says whether a child must move              says so of each child of a former layout
+        stop_to_move         stops it once it is idle                    terminates one of a former layout
+        _send                sends a message to another member           sends its report before a hello
+        _take_message        passes a member's message to the core       passes reports to the agreement
+        on_event             acts on an event of the core                notices a member that is back
+        on_session_ended     drops what waits for a lost member          tells the agreement
+
+    A *run* is a child as the node that hosts it sees it, from its start to its end there.
 
     Attributes:
         differing: the number that each member wants, if it differs from this one's. Other threads may read it.
@@ -137,14 +150,14 @@ class LayoutServer(SupervisorServer):
         is_child = self._supervisor.members.exists(self._supervisor.table.children.get(key))
         return self.holder_of(key) == 0 and (is_child or self._directory.starter.named.find(key) is None)
 
-    def _start(self, order: StartProcess) -> None:
+    def start_process(self, order: StartProcess) -> None:
         """Start a child of the layout in use. One of a former layout, which has crashed or lost its node, ends here."""
         run = self._supervisor.reconciler.runs.by_number.get(order.run)
         shards = self._layout_of(order.id, order.spec)
         if shards in (None, self.agreement.shards):
             if shards and run is not None and is_first_start(run) and self._max_children is None:
                 self._directory.sharded(shards).warm_up.on_first_start()
-            super()._start(order)
+            super().start_process(order)
             table = self._supervisor.table
             if len(table.children) - len(table.tombstones) >= OUTGROWN_COUNT and not self._has_outgrown:
                 self._warn_of_size()
@@ -157,11 +170,13 @@ class LayoutServer(SupervisorServer):
     def _is_former(self, run: ChildRun) -> bool:
         return self._layout_of(run.record.id, spec_of(run.record)) not in (None, self.agreement.shards)
 
-    def _belongs_elsewhere(self, run: ChildRun) -> bool:
-        return self._is_former(run) or super()._belongs_elsewhere(run)
+    def belongs_elsewhere(self, run: ChildRun) -> bool:
+        return self._is_former(run) or super().belongs_elsewhere(run)
 
-    def _move(self, run: ChildRun) -> list[Effect]:
-        return self._children.terminate(run, self.now_ms()) if self._is_former(run) else super()._move(run)
+    def stop_to_move(self, run: ChildRun) -> list[Effect]:
+        if self._is_former(run):
+            return self._children.terminate(run, self.now_ms())
+        return super().stop_to_move(run)
 
     def on_event(self, event: Any) -> None:
         """After a partition, stop the workers that finish here: the other side may run them too."""

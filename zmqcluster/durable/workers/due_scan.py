@@ -1,0 +1,197 @@
+"""DueScan: the process that searches the store for the workers of one kind with due work, and has them started.
+
+*Due work* is an alarm, a timeout or a job whose time has come. A *shard* is a group of workers that is placed as one.
+The ``Waker`` starts the workers, and at each scan also looks for due letters.
+
+The scan runs every 5 s, because any node may have written to the store. All kinds of a node scan at the same moments,
+so that their queries can share a round trip. The store of tests reports its commits, so in virtual time the scans that
+would find nothing are skipped, and a year passes quickly.
+
+A shard starts without its workers. Its node therefore scans at once, one time for all shards that start together, and
+also starts the workers that are due before the next scan: their timers have ended with them.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Callable
+from contextlib import suppress
+
+from zmqcluster.core import LocalMessage, at_end, current_scheduler
+from zmqcluster.core import self as current_pid
+from zmqcluster.durable.cleanup.retention import DeadlineBackfill
+from zmqcluster.durable.state.state_writer import awake_servers, current_writer
+from zmqcluster.durable.workers.directory import directory_of
+from zmqcluster.durable.workers.other_clusters import OtherClusters
+from zmqcluster.durable.workers.stuck_handlers import StuckHandlers
+from zmqcluster.durable.workers.waker import Waker
+from zmqcluster.ids import Pid
+from zmqcluster.protocol.aligned_timers import until_multiple
+from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.process import monitor, receive, register
+
+__all__ = ["SCAN_S", "DueScan"]
+
+log = logging.getLogger("zmqcluster.cluster")
+
+SCAN_S = 5.0  # the longest delay of a sleeping worker's alarm
+PROBE_S = 1.0  # the interval while probing for another cluster
+EARLY_S_MAX = 0.002  # by which a timer may fire before its time
+GATHER_S = 0.02  # from the start of a shard to the scan, which covers the shards that start meanwhile
+
+
+class NewKeys(LocalMessage):
+    """Workers that were running elsewhere are now this node's to start."""
+
+
+class StoreChanged(LocalMessage):
+    """The store of a test has committed a transaction, or a worker of ``start=`` has ended there."""
+
+
+class DueScan:
+    """The periodic scan for due work of one kind. ``run`` is its process.
+
+    Each node has one, because any of them may be lost.
+    """
+
+    def __init__(self, waker: Waker) -> None:
+        self._waker = waker
+        self._scheduler, self._writer = current_scheduler(), current_writer()
+        self._directory = directory_of(waker.kind)
+        self._clusters = OtherClusters(waker.kind)
+        self._is_store_lost = False
+        self._is_watching = False  # whether a StoreChanged will come
+        self._draining: set[Pid] = set()  # due workers of this node's shards that still run on their former node
+        self._awake: list[str] = []  # the workers in this node's shards that were awake and due at the last scan
+        self._stuck = StuckHandlers(self._waker.kind, self._writer)
+        self._start_keys = () if waker.starter is None else waker.starter.start_keys
+        self._deadlines: DeadlineBackfill | None = None
+        fields = None if waker.starter is None else waker.starter.server._durable
+        if fields is not None and fields.forget_after_s is not None:
+            self._deadlines = DeadlineBackfill(fields, self._own_sleepers)
+
+    async def run(self) -> None:
+        register(f"zmqcluster.due_scan:{self._waker.kind}")
+        scheduler = self._scheduler
+        me = current_pid()
+        now_s = self._writer.now_s
+
+        def on_new_keys() -> None:
+            if scheduler.is_alive(me):
+                scheduler.deliver(me, NewKeys())
+
+        self._directory.subscribe_to_new_keys(on_new_keys)
+        scanned_s = now_s()
+        next_s = self._next_shared_s(scanned_s)
+        soon_s = scanned_s + GATHER_S if self._directory.shards_count else math.inf
+        while True:
+            left_s = max(0.0, min(next_s, soon_s) - now_s())
+            with suppress(TimeoutError):
+                message = await receive(timeout_s=None if left_s == math.inf else left_s)
+                next_s = min(next_s, _on_schedule(scanned_s, now_s()))
+                if isinstance(message, StoreChanged):
+                    self._is_watching = False
+                else:  # NewKeys, or the Down of a worker that was draining
+                    self._draining.discard(getattr(message, "object", me))
+                    soon_s = min(soon_s, now_s() + GATHER_S)
+                continue
+            if soon_s < next_s:
+                soon_s = math.inf
+                await self._scan(is_periodic=False)
+            else:
+                self._watch_store(me)
+                await self._scan(is_periodic=True)
+                scanned_s = now_s()
+                next_s = self._next_s(scanned_s)
+
+    def _watch_store(self, me: Pid) -> None:
+        next_commit = getattr(self._writer.store, "next_commit", None)
+        if next_commit is not None and self._scheduler.virtual and not self._is_watching:
+            self._is_watching = True
+            next_commit().add_done_callback(lambda _: self._scheduler.deliver(me, StoreChanged()))
+
+    def _watch_listed(self) -> bool:
+        """Return whether all workers of ``start=`` run on this node. The end of one then causes a scan."""
+        scheduler = self._scheduler
+        me = current_pid()
+
+        def on_end(_: Pid) -> None:
+            if scheduler.is_alive(me):
+                scheduler.deliver(me, StoreChanged())
+
+        states = map(awake_servers(self._waker.kind).find, self._start_keys)
+        return all(state is not None and at_end(state.pid, DueScan, on_end) for state in states)
+
+    def _next_s(self, now_s: float) -> float:
+        """Return the time of the next periodic scan. In a test, that skips the scans that would find nothing."""
+        if self._clusters.is_busy and not self._is_store_lost:
+            return now_s + PROBE_S
+        first_due_ms = getattr(self._writer.store, "first_due_ms", None)
+        if self._is_store_lost or not self._is_watching or first_due_ms is None or not self._watch_listed():
+            return self._next_shared_s(now_s)
+        due_ms = first_due_ms(self._waker.kind)
+        if due_ms is None:
+            return math.inf
+        if node().links is not None:  # a simulation may set the clock
+            return self._next_shared_s(now_s)
+        return _on_schedule(now_s, now_s + (due_ms - self._writer.clock.unix_ms()) / 1000)
+
+    def _next_shared_s(self, now_s: float) -> float:
+        """Return when all kinds of this node scan next. If that is more than SCAN_S away, scan halfway there too."""
+        left_s = until_multiple(now_s - self._writer.started_s, SCAN_S)
+        return now_s + (left_s if left_s <= SCAN_S + EARLY_S_MAX else left_s / 2)
+
+    async def _scan(self, *, is_periodic: bool) -> None:
+        self._waker.begin_scan(is_periodic=is_periodic)
+        try:
+            await self._wake_due(self._writer.clock.unix_ms_after(0.0 if is_periodic else SCAN_S))
+            if is_periodic and self._deadlines is not None:
+                await self._deadlines.on_scan()
+            if is_periodic and not getattr(self._writer.store, "is_in_cluster", False):
+                await self._clusters.look()
+            self._is_store_lost = False
+        except Exception as problem:
+            if not self._is_store_lost:
+                log.warning("Workers of %r: alarms may ring late: %s", self._waker.kind, problem)
+            self._is_store_lost = True
+
+    def _own_sleepers(self) -> Callable[[str], bool]:
+        is_own = self._waker.ownership()
+        return lambda key: is_own(key) and self._directory.layout.find(key) is None
+
+    async def _wake_due(self, until_ms: int) -> None:
+        """Start this node's sleeping workers that are due by ``until_ms``, and check the awake ones that should be
+        busy.
+        """
+        waker = self._waker
+        servers = awake_servers(self._waker.kind)
+        me = self._scheduler.node
+        is_own = waker.ownership()
+        awake = [] if servers.is_checked_periodically else list(self._start_keys)
+        running: list[tuple[str, Pid]] = []
+        async for key in self._writer.store.due(waker.kind, until_ms):
+            pid = self._directory.layout.find(key)
+            if pid is None and is_own(key):
+                self._clusters.on_woken()
+                if not await waker.start(key):
+                    break  # the work stays in the store, and the next scan finds it
+            elif pid is not None and pid.node == me:
+                running.append((key, pid))
+                if not servers.is_checked_periodically:
+                    awake.append(key)
+            elif pid is not None and pid not in self._draining and self._directory.layout.node_of(key) in (None, me):
+                self._draining.add(pid)
+                monitor(pid)
+        self._stuck.on_scan(running)
+        # A stale instance knows neither the work of a later one, nor that its job has ended. The check stops it.
+        checked = dict.fromkeys([*self._awake, *awake])
+        self._awake = awake
+        for state in filter(None, map(servers.find, checked)):
+            if self._writer.now_s() - state.used_s >= SCAN_S:
+                state.check_now()
+
+
+def _on_schedule(scanned_s: float, at_s: float) -> float:
+    """Return the time of the first periodic scan from ``at_s`` on."""
+    return scanned_s + max(1, math.ceil((at_s - scanned_s) / SCAN_S)) * SCAN_S

@@ -1,0 +1,107 @@
+"""WakerServer: the process of a waker, while the ``Workers`` of its kind run on this node.
+
+It takes the *hints* of other nodes, which tell a worker to read its letters, and reacts to nodes that come and go. It
+also starts the periodic scan of the store, and the search for jobs that wait for a limit which no node runs any more.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from zmqcluster.core import LocalMessage, at_end, current_scheduler
+from zmqcluster.core import self as current_pid
+from zmqcluster.durable.state.state_writer import awake_servers, current_writer
+from zmqcluster.durable.workers.due_scan import DueScan
+from zmqcluster.durable.workers.starter import WorkerStarter
+from zmqcluster.durable.workers.waker import on_mail, waker_of
+from zmqcluster.ids import Pid
+from zmqcluster.otp.gen_server import GenServer
+from zmqcluster.protocol.node_events import NodeDown, NodeUp
+from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.lifecycle.first_process import is_stopping
+from zmqcluster.runtime.process import send_after, spawn_link
+
+__all__ = ["WakerServer"]
+
+JOIN_S = 0.5  # from the first peer of a node until it knows where the workers of the cluster run
+SETTLE_S = 10.0  # from the start of a node, or the loss of one, to the search for removed limits
+
+
+class Joined(LocalMessage):
+    """Time for the first scan."""
+
+
+class Settled(LocalMessage):
+    """Time for the search for removed limits."""
+
+
+class WakerServer(GenServer):
+    """Has the waker scan at its start and after each NodeDown, because a node takes its hints with it.
+
+    A node that expects peers joins them first: alone, it would start a second instance of each worker that is busy with
+    a letter. If it finds none, the periodic scan is its first.
+    """
+
+    def init(self, starter: WorkerStarter, starts_max: int) -> None:
+        waker = self._waker = waker_of(starter.kind)
+        waker.attach(starter, starts_max)
+        awake_servers(starter.kind).keep_awake(frozenset(starter.start_keys))
+        at_end(current_pid(), WakerServer, lambda _: waker.detach())
+        if node().store is not None:
+            writer = current_writer()  # which compares the stores of the nodes, before any worker saves something
+            writer.kinds_with_rows.add(starter.kind)
+            awake_servers(starter.kind).add_class(starter.server._durable)  # the sweep needs it while all sleep
+            writer.indexes.host(starter.server._durable)
+            writer.subscribe_to_mail(on_mail)
+            spawn_link(DueScan(waker).run)
+        node().monitor_nodes(current_pid(), node_type="all")
+        self._is_joining = any(getattr(each, "expects_peers", False) for each in node().topologies)
+        if not self._is_joining:
+            waker.begin_scan(is_periodic=False)
+        self._scan_if_joined()
+        self._starter = starter
+        self._is_settling = False
+        self._search: Pid | None = None
+        self._plan_search()
+
+    def _plan_search(self) -> None:
+        if self._starter.server._durable.has_jobs and node().store is not None and not self._is_settling:
+            self._is_settling = True
+            send_after(SETTLE_S, current_pid(), Settled())
+
+    def _begin_search(self) -> None:
+        self._is_settling = False
+        if self._search is not None and current_scheduler().is_alive(self._search):
+            self._plan_search()
+        elif not is_stopping():
+            search = current_writer().limits.wake_stranded_jobs
+            self._search = spawn_link(search, self._starter.kind, self._starter.supervisor.members)
+
+    def _scan_if_joined(self) -> None:
+        if self._is_joining and node().nodes():
+            self._is_joining = False
+            send_after(JOIN_S, current_pid(), Joined())
+
+    def handle_call(self, request: dict[str, int], caller: Any) -> bool:
+        """Return whether this node accepts the hints of a relay."""
+        if is_stopping():
+            return False
+        for name, due_ms in request.items():
+            self._waker.hint(name, due_ms)
+        return True
+
+    def handle_info(self, message: Any) -> None:
+        match message:
+            case dict():
+                self._waker.on_forwarded(message)
+            case (str() as name, list() as fields):
+                self._waker.on_carried(name, fields)
+            case NodeDown() | Joined():
+                self._waker.begin_scan(is_periodic=False)
+                self._plan_search()
+            case Settled():
+                self._begin_search()
+            case NodeUp():
+                self._scan_if_joined()
+            case _:
+                super().handle_info(message)
