@@ -2,6 +2,11 @@
 
 After `import zmqcluster as zc`, most applications need only these names.
 
+Send messages between programs:
+
+- `zc.Bus` and `zc.AsyncBus` publish, subscribe, request and serve, from any program.
+- `zc.Message` is what a subscription yields: a `topic` and a `value`.
+
 Run nodes:
 
 - `zc.run(main)` runs a node; `zc.running` does so in an `async with` block.
@@ -10,13 +15,12 @@ Run nodes:
 - `zc.client(...)` connects a web server or a script to the nodes.
 - `zc.ClusterError` is the base class of errors such as a timeout.
 
-Send messages:
+Send messages inside supervised processes:
 
-- `zc.Bus` and `zc.AsyncBus` publish, subscribe, request and serve, from any program.
-- `zc.PubSub` broadcasts to the subscribers of a topic, on all nodes.
-- `@zc.message` lets a class of your own travel between nodes.
 - `zc.GenServer` is the base class of a server, which handles one message at a time.
 - `@zc.call` marks a method of a server that replies, and `@zc.cast` one that does not.
+- `zc.PubSub` broadcasts to the processes that subscribe to a topic, on all nodes.
+- `@zc.message` declares a class of your own for such broadcasts.
 - `zc.ClusterRegistry` finds a server by its name, on any node.
 - `zc.Groups` keeps sets of servers. Its `pick` chooses one member, so that they share the work.
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import io
+import logging
 import os
 import sys
 import tempfile
@@ -49,7 +50,7 @@ def main(
         sys.stdout.reconfigure(errors="backslashreplace")
     options.command_line = arguments  # for a command that runs itself again, and for selection.py
     try:
-        with run_dir_of(options), around(options):
+        with run_dir_of(options), around(options), _without_own_stalls(options.command):
             return commands[options.command].perform(options) or DONE
     except ClusterError as error:
         print_remark(f"zmqcluster: {error}")
@@ -80,6 +81,21 @@ def run_dir_of(options: Options) -> Iterator[None]:
             os.environ.pop(RUN_DIR, None)
             if before is not None:
                 os.environ[RUN_DIR] = before
+
+
+@contextlib.contextmanager
+def _without_own_stalls(command: str) -> Iterator[None]:
+    """Hide the reports of a blocked loop. Only ``node`` runs the user's code: in the others, the host is just busy."""
+
+    def is_shown(record: logging.LogRecord) -> bool:
+        return command == "node" or record.module != "loop_watchdog"
+
+    log = logging.getLogger("zmqcluster.node")
+    log.addFilter(is_shown)
+    try:
+        yield
+    finally:
+        log.removeFilter(is_shown)
 
 
 def _commands(first_word: str | None) -> Mapping[str, Command]:

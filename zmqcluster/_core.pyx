@@ -74,6 +74,7 @@ functions, one topic per file. Read the files in this order, which is also that 
         backlogs.pxi            the bytes in the mailboxes, and their limits
         back_pressure.pxi       pauses or refuses the senders to a full mailbox
         broadcast_routes.pxi    finds the receivers of a broadcast
+        tallies.pxi             counts the messages of each topic and service
         broadcast_receivers.pxi delivers it to those on this node
         broadcast_copies.pxi    decides which of them get a copy
         links_monitors.pxi      links, monitors and exit signals
@@ -96,6 +97,7 @@ functions, one topic per file. Read the files in this order, which is also that 
         broadcast_links.pxi     encodes a broadcast once for all nodes, and decodes it there
         broadcast_queues.pxi    lets other messages pass the broadcasts that wait
         deferred_encoding.pxi   saves memory when many long messages wait
+        shared_memory.pxi       long messages between the nodes of one host
         incoming_frames.pxi     reads the frames of peers
         busy_polling.pxi        keeps the event loop awake while calls follow each other
 
@@ -132,6 +134,7 @@ from zmqcluster.native.codec cimport (
 from zmqcluster.native.ids cimport Pid, Ref, new_pid, new_ref
 from zmqcluster.native.frame_io cimport Frame, FrameReceiver, FrameSender
 from zmqcluster.native.hash_ring cimport key_hash
+from zmqcluster.native.long_payload cimport LongPayload, adopt_memory
 from zmqcluster.native.timer_wheel cimport (
     LEVELS, SLOTS, TimerEntry, Wheel, entry_due, wheel_add, wheel_next, wheel_pop, wheel_remove, wheel_reset,
     wheel_take_slot,
@@ -285,6 +288,7 @@ include "native/scheduler/send.pxi"
 include "native/scheduler/backlogs.pxi"
 include "native/scheduler/back_pressure.pxi"
 include "native/scheduler/broadcast_receivers.pxi"
+include "native/scheduler/tallies.pxi"
 include "native/scheduler/broadcast_routes.pxi"
 include "native/scheduler/broadcast_copies.pxi"
 include "native/scheduler/links_monitors.pxi"
@@ -306,6 +310,7 @@ include "native/connection/broadcast_links.pxi"
 include "native/connection/broadcast_queues.pxi"
 include "native/connection/deferred_encoding.pxi"
 include "native/connection/incoming_frames.pxi"
+include "native/connection/shared_memory.pxi"
 include "native/connection/busy_polling.pxi"
 include "native/process/garbage_collection.pxi"
 include "native/scheduler/other_threads.pxi"

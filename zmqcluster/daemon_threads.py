@@ -22,7 +22,7 @@ __all__ = ["DaemonThreads", "in_own_thread", "is_late_thread", "perform"]
 
 T = TypeVar("T")
 
-Work = tuple[Future[Any], Callable[[], Any]]
+Work = Callable[[], None]
 
 
 async def in_own_thread(name: str, function: Callable[..., T], *arguments: Any) -> T:
@@ -54,15 +54,18 @@ class DaemonThreads(Executor):
 
     def submit(self, function: Callable[..., T], /, *arguments: Any, **keywords: Any) -> Future[T]:
         future: Future[T] = Future()
-        work = partial(function, *arguments, **keywords)
+        self.start(partial(perform, future, partial(function, *arguments, **keywords)))
+        return future
+
+    def start(self, work: Work) -> None:
+        """``submit`` without the cost of a future, for ``work`` that raises nothing."""
         with self._lock:
             if self._is_shut_down:
                 raise RuntimeError("cannot schedule new futures after shutdown")
             if self._has_thread():
-                self._work.put((future, work))
-                return future
-        perform(future, work)
-        return future
+                self._work.put(work)
+                return
+        work()
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Accept no more functions. This never waits for those that it has."""
@@ -87,7 +90,7 @@ class DaemonThreads(Executor):
 
 def _serve(queued: queue.SimpleQueue[Work | None], idle: queue.SimpleQueue[None]) -> None:
     while (work := queued.get()) is not None:
-        perform(*work)
+        work()
         del work
         idle.put(None)
     queued.put(None)  # for the next thread

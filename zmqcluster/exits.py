@@ -6,8 +6,10 @@ is no crash report, and a transient child is not restarted. Source: OTP "Process
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any
+
+from zmqcluster.frozen import frozen
 
 __all__ = [
     "BadReturn",
@@ -33,48 +35,48 @@ class ExitReason:
     __slots__ = ()
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Normal(ExitReason):
     """The process returned, or was stopped normally."""
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Shutdown(ExitReason):
     """The supervisor or the application stopped the process; ``detail`` says why."""
 
     detail: Any = None
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Kill(ExitReason):
     """Sent with ``exit(pid, Kill())``: ends the process even if it traps exits; links and monitors get ``Killed``."""
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Killed(ExitReason):
     """``Kill`` ended the process."""
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class NoProcess(ExitReason):
     """The process did not exist when it was linked, monitored or called. OTP: ``noproc``."""
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class NoConnection(ExitReason):
     """The connection to the node was lost; the process may still be alive. OTP: ``noconnection``."""
 
     node: str = ""
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class TimedOut(ExitReason):
     """The process timed out; ``detail`` says what it waited for."""
 
     detail: Any = None
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class NameConflict(ExitReason):
     """Two processes had the same unique name, and ``winner`` keeps it. Counts as an expected exit."""
 
@@ -84,7 +86,7 @@ class NameConflict(ExitReason):
     winner: Any
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class NameLost(ExitReason):
     """The node lost the majority by which the process held the strong name ``key``. It is killed a moment later.
 
@@ -96,7 +98,7 @@ class NameLost(ExitReason):
     token: int
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Superseded(ExitReason):
     """Another instance of a durable server has committed a newer state, so this stale one stops. It is not a crash."""
 
@@ -104,7 +106,7 @@ class Superseded(ExitReason):
     name: str
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class BadReturn(ExitReason):
     """A callback returned a value that is not allowed."""
 
@@ -122,7 +124,7 @@ class BadReturn(ExitReason):
         return f"{self.callback} returned {self.value}"
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Crashed(ExitReason):
     """An exception crashed the process. ``exception`` is not sent to other nodes."""
 

@@ -18,11 +18,12 @@ WORDS = (
 )
 NAME = re.compile(rf"(?:{WORDS})(?![a-z])", re.IGNORECASE)
 WORD_START = re.compile(r"(?<=[a-z])(?=[A-Z])")  # in camelCase
-IN_TEXT = (
-    re.compile(r"(://[^/\s:@]{0,200}:)[^\s/]{1,500}(?=@)"),
-    re.compile(r"(\bBearer )[\w.~+/=-]{8,}"),
-    re.compile(rf"""((?:{WORDS})["']?(?:=|(?<=["']): ?))(?:"[^"]*"|'[^']*'|[^\s&,;)]+)""", re.IGNORECASE),
-)
+URL_PASSWORD = re.compile(r"(://[^/\s:@]{0,200}:)[^\s/]{1,500}(?=@)")
+BEARER = re.compile(r"(\bBearer )[\w.~+/=-]{8,}")
+NAMED = re.compile(rf"""((?:{WORDS})["']?(?:=|(?<=["']): ?))(?:"[^"]*"|'[^']*'|[^\s&,;)]+)""", re.IGNORECASE)
+# A search for NAMED tries all WORDS at each character. But its matches have one of these signs, which are found fast.
+SIGN = re.compile(r"""[=:](?<=[^\W\d]{3}=|[^\W\d]{2}["'][=:])""")
+NAME_CHARS_MAX = 32  # more than any of WORDS has
 
 
 def is_secret_name(name: object) -> bool:
@@ -32,9 +33,21 @@ def is_secret_name(name: object) -> bool:
 
 def masked_text(text: str) -> str:
     """Return ``text`` without the passwords of URLs, bearer tokens, and values such as ``password=...``."""
-    for pattern in IN_TEXT:
-        text = pattern.sub(rf"\1{MASK}", text)
+    text = URL_PASSWORD.sub(rf"\1{MASK}", text)
+    if "Bearer " in text:
+        text = BEARER.sub(rf"\1{MASK}", text)
+    if _may_name_a_secret(text):
+        text = NAMED.sub(rf"\1{MASK}", text)
     return text
+
+
+def _may_name_a_secret(text: str) -> bool:
+    searched = 0
+    for sign in SIGN.finditer(text):
+        if NAME.search(text, max(searched, sign.start() - NAME_CHARS_MAX), sign.start()):
+            return True
+        searched = sign.end()
+    return False
 
 
 def printable(text: str) -> str:

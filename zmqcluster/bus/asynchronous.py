@@ -14,20 +14,21 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
 from zmqcluster.bus.awaits import Done, MustAwait, mark_async, require_await
 from zmqcluster.bus.backlog import BACKLOG_MAX
-from zmqcluster.bus.checks import check_flag, checked_service, checked_topic
+from zmqcluster.bus.checks import checked_service, checked_topic
 from zmqcluster.bus.lifetime import Lifetime
+from zmqcluster.bus.own_node import BusOptions
 from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, PendingRequest
+from zmqcluster.bus.publisher import Publisher
+from zmqcluster.bus.reader import OnLagged
 from zmqcluster.bus.reruns import origin_of
 from zmqcluster.bus.services import Server
 from zmqcluster.bus.session import Session
 from zmqcluster.bus.signals import calling_at_signal
-from zmqcluster.bus.subscriptions import AsyncSubscription, OnLagged
-from zmqcluster.bus.values import encode_value
+from zmqcluster.bus.subscriptions import AsyncSubscription
 from zmqcluster.bus.waiting import TaskWaiter
 from zmqcluster.errors import UsageError
-from zmqcluster.runtime.node_options import NodeOptions
 
-__all__ = ["AsyncBus", "AsyncService"]
+__all__ = ["AsyncBus", "AsyncService", "session_of"]
 
 T = TypeVar("T")
 
@@ -57,8 +58,9 @@ class AsyncBus:
     It has the arguments and methods of ``Bus``.
     """
 
-    def __init__(self, scope: str, *, shutdown_s: float | None = None, **node: Unpack[NodeOptions]) -> None:
+    def __init__(self, scope: str, *, shutdown_s: float | None = None, **node: Unpack[BusOptions]) -> None:
         self._lifetime = Lifetime(scope, node, shutdown_s, is_blocking=False)
+        self._publisher = Publisher(self._lifetime)
         self.scope = self._lifetime.scope
 
     def __repr__(self) -> str:
@@ -102,16 +104,7 @@ class AsyncBus:
     def publish(self, topic: str, value: object, *, retain: bool = False) -> Coroutine[Any, Any, None]:
         """As ``Bus.publish``."""
         require_await("bus.publish(topic, value)")
-        check_flag(retain, "retain")
-        return self._publish(checked_topic(topic), encode_value(value), retain)
-
-    async def _publish(self, topic: str, payload: bytes, retain: bool) -> None:
-        session = await self._lifetime.async_session()
-        sent = session.publish(topic, payload, retain)
-        if sent is not None:
-            await session.outcome(sent)
-        elif session.turns.is_over():
-            await session.turns.pass_on()
+        return self._publisher.prepare(topic, value, retain)
 
     def unretain(self, topic: str) -> Done:
         """As ``Bus.unretain``. It never waits, and needs no ``await``."""
@@ -184,7 +177,8 @@ class AsyncBus:
         return MustAwait(requesting, "bus.request(name, ...)")
 
     async def _request(self, request: PendingRequest) -> Any:
-        return await request.outcome(await self._lifetime.async_session())
+        """Often the coroutine of a task. ``Task.print_stack`` fails for a compiled one, which has no line number."""
+        return await request.outcome(self._lifetime)
 
     @mark_async
     def wait(self) -> Coroutine[Any, Any, None]:
@@ -206,3 +200,8 @@ class AsyncBus:
             raise UsageError(f"write `async with zc.AsyncBus({scope}) as bus:`, or `with zc.Bus({scope}) as bus:`")
 
         __enter__ = __exit__ = _refuse
+
+
+async def session_of(bus: AsyncBus) -> Session:
+    """Return the open session of ``bus``, for the gateway."""
+    return await bus._lifetime.async_session()

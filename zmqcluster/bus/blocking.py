@@ -10,19 +10,19 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
 from zmqcluster.bus.awaits import refuse_await
 from zmqcluster.bus.backlog import BACKLOG_MAX
-from zmqcluster.bus.checks import check_flag, checked_service, checked_topic
+from zmqcluster.bus.checks import checked_service, checked_topic
 from zmqcluster.bus.lifetime import Lifetime
+from zmqcluster.bus.own_node import BusOptions
 from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, PendingRequest
-from zmqcluster.bus.placement import OWN_NODES
+from zmqcluster.bus.publisher import Publisher
+from zmqcluster.bus.reader import OnLagged
 from zmqcluster.bus.reruns import origin_of
 from zmqcluster.bus.services import Server
 from zmqcluster.bus.session import Session
 from zmqcluster.bus.signals import calling_at_signal
-from zmqcluster.bus.subscriptions import OnLagged, Subscription
-from zmqcluster.bus.values import encode_value
+from zmqcluster.bus.subscriptions import Subscription
 from zmqcluster.bus.waiting import ThreadWaiter
-from zmqcluster.errors import ConfigError, NoConnectionError, UsageError
-from zmqcluster.runtime.node_options import NodeOptions
+from zmqcluster.errors import ConfigError, UsageError
 
 __all__ = ["Bus", "Service"]
 
@@ -55,15 +55,16 @@ class Bus:
         scope: the name of the bus. It shares its topics with a ``PubSub`` of that scope.
         shutdown_s, node: as for ``zc.client``. Without ``node``, it uses the caller's node if there is one. Buses with
             equal arguments share a node. ``name="camera"`` is what tools show. With ``name="camera@10.0.0.5"`` it
-            listens, so that other hosts can connect to it.
+            listens, so that other hosts can connect to it. ``health="127.0.0.1:9180"`` serves probes and metrics.
     Raises:
         ConfigError: an argument is malformed.
         UsageError: it is used on its node's event loop, which needs ``AsyncBus``, or after it was closed.
     """
 
-    def __init__(self, scope: str, *, shutdown_s: float | None = None, **node: Unpack[NodeOptions]) -> None:
+    def __init__(self, scope: str, *, shutdown_s: float | None = None, **node: Unpack[BusOptions]) -> None:
         refuse_await("with zc.Bus(...) as bus:")
         self._lifetime = Lifetime(scope, node, shutdown_s, is_blocking=True)
+        self._publisher = Publisher(self._lifetime)
         self.scope = self._lifetime.scope
 
     def __repr__(self) -> str:
@@ -108,19 +109,7 @@ class Bus:
             ConfigError, EncodeError, FrameTooLarge: nothing was sent. UsageError: too much is retained.
         """
         refuse_await("bus.publish(topic, value)")
-        topic = checked_topic(topic)
-        check_flag(retain, "retain")
-        payload = encode_value(value)
-        session = self._lifetime.session()
-        try:
-            sent = session.publish(topic, payload, retain)
-            if sent is not None:
-                session.result(sent)
-        except (UsageError, NoConnectionError):
-            OWN_NODES.end_daemon_thread()
-            raise
-        if OWN_NODES.has_exited and not self._lifetime.has_block:  # in a late handler of ``atexit``
-            OWN_NODES.stop()
+        self._publisher.publish(topic, value, retain)
 
     def unretain(self, topic: str) -> None:
         """Drop the value that this bus retains for ``topic``, if any."""

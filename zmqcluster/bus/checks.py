@@ -19,11 +19,14 @@ __all__ = [
     "checked_filter",
     "checked_name",
     "checked_service",
+    "checked_service_name",
+    "checked_text",
     "checked_timeout",
     "checked_topic",
 ]
 
 TOPIC_LENGTH_MAX = 256  # characters; also of a pattern, and of the name of a queue or a service
+NUMBERS = (float, int)
 MQTT_WILDCARDS = {"+": ONE, "#": REST}
 
 
@@ -64,6 +67,12 @@ def checked_service(name: object, function: object, concurrency: object) -> str:
     return text
 
 
+@lru_cache(maxsize=4096)
+def checked_service_name(name: str) -> str:
+    """``checked_name`` for a plain ``str``."""
+    return checked_name(name, "the name of a service")
+
+
 def check_on_lagged(on_lagged: object) -> None:
     """A wrong function would otherwise end its reader only at the first gap."""
     if on_lagged is None:
@@ -83,11 +92,12 @@ def checked_topic(topic: object) -> str:
     """Return a topic to publish to, as a plain ``str``."""
     if type(topic) is not str:
         topic = checked_name(topic, "a topic")
-    return _checked_text(topic)
+    return checked_text(topic)
 
 
 @lru_cache(maxsize=4096)
-def _checked_text(topic: str) -> str:
+def checked_text(topic: str) -> str:
+    """``checked_topic`` for a plain ``str``."""
     checked_name(topic, "a topic")
     if _has_wildcard(topic) or _translated_from_mqtt(topic) is not None:
         raise ConfigError(
@@ -133,6 +143,6 @@ def checked_timeout(timeout_s: object, name: str = "timeout_s") -> float:
     """Return the seconds, which are infinite for None."""
     if timeout_s is None:
         return inf
-    if isinstance(timeout_s, bool) or not isinstance(timeout_s, int | float) or not timeout_s >= 0:
+    if isinstance(timeout_s, bool) or not isinstance(timeout_s, NUMBERS) or not timeout_s >= 0:
         raise ConfigError(f"{name} is a number of seconds, at least 0, or None, not {timeout_s!r:.100}")
     return timeout_s

@@ -87,6 +87,12 @@ class Converter:
         """Raises Mismatch, or DecodeError for an Undecoded."""
         return plain(value)
 
+    def exact_class(self) -> Any:
+        """Return the class of the annotation if all its values fit, and otherwise None."""
+        if self.cls in self.exact:
+            return self.cls
+        return None
+
     def part(self, value: Any, step: str, name: object) -> Any:
         """Convert a part of another value. ``step`` is the format of its place in that value."""
         if type(value) in self.exact:

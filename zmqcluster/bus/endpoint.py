@@ -12,10 +12,12 @@ from typing import Any, Self, cast
 from zmqcluster.bus.backlog import Backlog, Delivery
 from zmqcluster.bus.queue_member import QueueReceiver
 from zmqcluster.bus.retained import Retained, RetainedValues, TopicReceiver
+from zmqcluster.bus.services import Services
 from zmqcluster.cluster.pubsub.handle import KIND
 from zmqcluster.cluster.pubsub.topics import topics_of
 from zmqcluster.cluster.replica import replica_name
 from zmqcluster.core import Encoded, Scheduler, current_scheduler, running_sender
+from zmqcluster.native.long_payload import Payload
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.broadcasts.link import ALL_LATEST, Link
 from zmqcluster.runtime.broadcasts.protocol.notices import RetainedWanted, Retaining
@@ -62,13 +64,21 @@ class BusScope:
         drained.set_result(None)
         return drained
 
-    def publish_retained(self, topic: str, payload: bytes, owner: Endpoint) -> None:
+    def publish_retained(self, topic: str, payload: Payload, owner: Endpoint) -> None:
         self.retained.check_room(topic, payload)
         if not self.retained.is_used:
             self.retained.is_used = True
             self._addressing.tell_all(Retaining(self._name))
         self.topics.broadcast(topic, Encoded(payload))
-        self.retained.put(topic, Retained(payload, running_sender(), owner))
+        self.retained.put(topic, Retained(bytes(payload), running_sender(), owner))  # in no shared slot
+
+    # --- for monitoring/traffic, in any thread
+
+    def backlogs(self) -> dict[int, Backlog]:
+        return {number: receiver.backlog for number, receiver in self.receivers.copy().items()}
+
+    def services(self) -> list[Services]:
+        return [endpoint.services for endpoint in self._endpoints.copy()]
 
     # --- as an Addressee
 
@@ -80,7 +90,7 @@ class BusScope:
     def is_retaining(self) -> bool:
         return self.retained.is_used
 
-    def on_addressed(self, publisher: str, address: int, topic: str, payload: bytes) -> None:
+    def on_addressed(self, publisher: str, address: int, topic: str, payload: Payload) -> None:
         if address == ALL_LATEST:
             self._on_latest((topic, payload, publisher, False))
             return
@@ -116,7 +126,9 @@ class BusScope:
 class Endpoint:
     """What one Bus has on its node."""
 
-    def __init__(self, scope: BusScope) -> None:
+    def __init__(self, scope: BusScope, services: Services) -> None:
+        self.services = services
+        self.topics = scope.topics
         self._scope = scope
         self._receivers: dict[Backlog, TopicReceiver | QueueReceiver] = {}
         self._drains: dict[Backlog, asyncio.Task[None]] = {}
@@ -127,21 +139,13 @@ class Endpoint:
         scheduler = current_scheduler()
         name = replica_name(f"{KIND}:", scope, "a Bus")
         shared = cast(BusScope | None, addressing_of(scheduler).addressees.get(name)) or BusScope(scheduler, name)
-        endpoint = cls(shared)
+        endpoint = cls(shared, Services(scope))
         shared.add(endpoint)
         return endpoint
 
-    def publish(self, topic: str, payload: bytes, *, retain: bool = False) -> None:
-        """Publish an encoded value.
-
-        Raises:
-            LinkBusy, FrameTooLarge: nobody has got it.
-            UsageError: too much is retained; nobody has got it.
-        """
-        if retain:
-            self._scope.publish_retained(topic, payload, self)
-        else:
-            self._scope.topics.broadcast(topic, Encoded(payload))
+    def publish_retained(self, topic: str, payload: Payload) -> None:
+        """Raises as ``topics.broadcast``, or UsageError if too much is retained. Then nobody has got it."""
+        self._scope.publish_retained(topic, payload, self)
 
     def unretain(self, topic: str) -> None:
         self._scope.retained.remove(topic)

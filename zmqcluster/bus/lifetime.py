@@ -13,11 +13,11 @@ from typing import NoReturn
 from weakref import WeakSet
 
 from zmqcluster.bus.checks import check_scope, checked_timeout
+from zmqcluster.bus.own_node import BusOptions
 from zmqcluster.bus.placement import OWN_NODES, Placement
 from zmqcluster.bus.session import CLOSED, Session
 from zmqcluster.errors import NoConnectionError, UsageError
 from zmqcluster.runtime.current_test import current_test
-from zmqcluster.runtime.node_options import NodeOptions
 
 __all__ = ["Lifetime"]
 
@@ -30,24 +30,20 @@ REOPENED = (
 
 
 class Lifetime:
-    def __init__(self, scope: str, options: NodeOptions, shutdown_s: float | None, *, is_blocking: bool) -> None:
+    def __init__(self, scope: str, options: BusOptions, shutdown_s: float | None, *, is_blocking: bool) -> None:
         check_scope(scope)
         checked_timeout(shutdown_s, "shutdown_s")
         self.scope = str.__str__(scope)
         self.current: Session | None = None
         self._placement = Placement(self.scope, options, shutdown_s, is_blocking=is_blocking)
         self._lock = threading.RLock()
-        self._blocks_count = 0
+        self.blocks_count = 0
         self._is_closed = False
         self._test = current_test()  # in which it was closed
         _lifetimes.add(self)
 
     def __reduce__(self) -> NoReturn:
         raise TypeError(f"a Bus cannot be pickled: write zc.Bus({self.scope!r}) in the other process, or in a module")
-
-    @property
-    def has_block(self) -> bool:
-        return self._blocks_count > 0
 
     def session(self) -> Session:
         """Return the open session, after its start if necessary."""
@@ -77,11 +73,11 @@ class Lifetime:
                 self.current.check()
                 if self.current.error is None:
                     return self.current
-                if self._blocks_count:
+                if self.blocks_count:
                     raise copy(self.current.error)
                 self._forget(self.current)
             self._is_closed = False
-            self.current = self._placement.open(has_block=self.has_block)
+            self.current = self._placement.open(has_block=self.blocks_count > 0)
             return self.current
 
     def _forget(self, ended: Session) -> None:
@@ -102,18 +98,18 @@ class Lifetime:
 
     def begin_block(self) -> None:
         with self._lock:
-            if self.current is not None and not self._blocks_count:
+            if self.current is not None and not self.blocks_count:
                 self.current.check()
                 if self._is_closed or self.current.error is not None:
                     self._forget(self.current)
             self._is_closed = False
-            self._blocks_count += 1
+            self.blocks_count += 1
 
     def end_block(self) -> Session | None:
         """As ``begin_close``, if this was the last block."""
         with self._lock:
-            self._blocks_count -= 1
-            if self._blocks_count:
+            self.blocks_count -= 1
+            if self.blocks_count:
                 return None
             return self.begin_close()
 

@@ -18,21 +18,30 @@ from zmqcluster.runtime.node_identity import of_client
 from zmqcluster.runtime.node_options import OPTIONS, NodeOptions
 from zmqcluster.transport.addresses import is_loopback
 
-__all__ = ["check_options", "comparable", "has_addresses", "own_node"]
+__all__ = ["BusOptions", "check_options", "comparable", "has_addresses", "own_node"]
 
 LABEL = re.compile(r"[A-Za-z0-9_.-]{1,40}")
 DEPTH_MAX = 8
 
 
-def check_options(options: NodeOptions) -> None:
+class BusOptions(NodeOptions, total=False):
+    """A client takes ``health`` only as an argument, because it may share its settings with other programs."""
+
+    health: str | None
+
+
+def check_options(options: BusOptions) -> None:
     """Raise ConfigError for what is wrong even if no node is started."""
-    for unknown in sorted(options.keys() - OPTIONS.keys()):
-        similar = get_close_matches(unknown, OPTIONS, 1)
+    for unknown in sorted(options.keys() - {*OPTIONS, "health"}):
+        similar = get_close_matches(unknown, [*OPTIONS, "health"], 1)
         if similar:
             raise ConfigError(f"a Bus has no argument {unknown!r}: did you mean {similar[0]}?")
         raise ConfigError(
             f"a Bus has no argument {unknown!r}. To reach another host, write topologies=[zc.Static(['name@10.0.0.5'])]"
         )
+    health = options.get("health")
+    if not isinstance(health, str | None):
+        raise ConfigError(f"health={health!r:.100} is not an address such as '0.0.0.0:9180'")
     name = options.get("name")
     if name is None:
         return
@@ -42,25 +51,35 @@ def check_options(options: NodeOptions) -> None:
         raise ConfigError(f"name is 1 to 40 letters, digits, '_', '-' or '.', or 'camera@10.0.0.5', not {name!r:.100}")
 
 
-def own_node(given: NodeOptions) -> Node:
+def own_node(given: BusOptions) -> Node:
     """Return the node, which is not started yet. Raises ConfigError."""
     options = given.copy()
+    health = options.pop("health", None)
     if "@" in (options.get("name") or ""):
-        node = _listening_node(options)
+        node = _listening_node(options, health)
     else:
-        label = options.pop("name", None)
-        node = Node(**client_options(options, label)[0])
+        node = _client_node(options, health)
         node.capabilities = of_client(node.capabilities)
     node.is_of_bus = True
     return node
 
 
-def _listening_node(options: NodeOptions) -> Node:
+def _client_node(given: NodeOptions, health: str | None) -> Node:
+    label = given.pop("name", None)
+    options = client_options(given, label)[0]
+    if health:
+        from zmqcluster.monitoring.health import health_service  # its HTTP server is slow to import
+
+        options["services"] = (*options.get("services", ()), health_service(health))
+    return Node(**options)
+
+
+def _listening_node(options: NodeOptions, health: str | None) -> Node:
     if not complete(options)[0].get("topologies"):
         local = Local()
         local.any_port = is_loopback(NodeName.parse(str(options.get("name"))).host)  # other hosts know only its name
         options["topologies"] = [local]
-    return Node(**completed_options(options, None, None)[0])
+    return Node(**completed_options(options, health, None)[0])
 
 
 def has_addresses(node: Node) -> bool:

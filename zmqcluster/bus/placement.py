@@ -16,15 +16,15 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from contextvars import Context, copy_context
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 from zmqcluster.bus.outbox import settle
-from zmqcluster.bus.own_node import check_options, comparable, has_addresses, own_node
+from zmqcluster.bus.own_node import BusOptions, check_options, comparable, has_addresses, own_node
 from zmqcluster.bus.session import OWN_LOOP, Session
 from zmqcluster.core import Scheduler, current_scheduler
 from zmqcluster.errors import SeveralNodes, UsageError
 from zmqcluster.program.background import HOSTS, Background
-from zmqcluster.program.client import JOIN_S_MAX
+from zmqcluster.program.client_options import JOIN_S_MAX
 from zmqcluster.program.node_arguments import NodeArguments
 from zmqcluster.program.run import running_node
 from zmqcluster.program.settings import complete
@@ -34,7 +34,6 @@ from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lazy_nodes import LAZY_NODES
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_loop import loop_of_nodes, nodes_on
-from zmqcluster.runtime.node_options import NodeOptions
 
 __all__ = ["OWN_NODES", "Placement"]
 
@@ -53,7 +52,7 @@ NO_NETWORK = (
 class SharedNode:
     """A node that Buses have started. A task on ``loop`` runs it while it has sessions."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, options: NodeOptions, key: object, shutdown_s: float) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, options: BusOptions, key: object, shutdown_s: float) -> None:
         self.loop = loop
         self.options = options
         self.key = key
@@ -230,7 +229,7 @@ OWN_NODES = OwnNodes()
 class Placement:
     """The arguments of one Bus for its node. Raises ConfigError."""
 
-    def __init__(self, scope: str, options: NodeOptions, shutdown_s: float | None, *, is_blocking: bool) -> None:
+    def __init__(self, scope: str, options: BusOptions, shutdown_s: float | None, *, is_blocking: bool) -> None:
         check_options(options)
         OWN_NODES.expect_use()
         self._scope = scope
@@ -265,7 +264,7 @@ class Placement:
 
     def _open_on_own_node(self) -> Session:
         self._given.check_client()
-        options = self._given.options
+        options = cast(BusOptions, self._given.options)
         shutdown_s = self._time_to_stop_s()
         session = self._new_session(OWN_NODES.choose_loop(self._is_blocking))
         on_loop = [each for each in OWN_NODES.shared if each.loop is session.loop]

@@ -16,7 +16,7 @@ from zmqcluster.native.notes import Undecoded
 from zmqcluster.native.shapes.custom_shape import ENCODED
 from zmqcluster.native.shapes.numpy_shapes import NUMPY_PREFIX
 
-__all__ = ["SentMember", "SentObject", "opened", "plain", "plain_by_parts"]
+__all__ = ["SentMember", "SentObject", "opened", "plain", "plain_by_parts", "unknown_record"]
 
 COLLECTIONS: dict[int, Any] = {types.EXT_TUPLE: tuple, types.EXT_SET: set, types.EXT_FROZENSET: frozenset}
 SENT_AS_TEXT = ("pathlib", "ipaddress:", "pydantic.networks:")  # beginnings of tags
@@ -59,10 +59,14 @@ def opened(value: Any) -> Any:
         return dict(zip(elements[::2], elements[1::2], strict=True))
     if first not in HEADER_BYTES:
         return decode(content)
-    header_bytes = HEADER_BYTES[first]
+    _check_length(content)
+    return _opened_extension(content)
+
+
+def _check_length(content: bytes) -> None:
+    header_bytes = HEADER_BYTES[content[0]]
     if int.from_bytes(content[1 : header_bytes - 1]) != len(content) - header_bytes:
         raise DecodeError(0, "the length of an extension is wrong")
-    return _opened_extension(content)
 
 
 def _elements(content: bytes) -> list[Undecoded]:
@@ -128,6 +132,34 @@ def plain_by_parts(value: Any, depth: int = 0) -> Any:
         if len(collection) == len(elements):
             return collection
     return elements
+
+
+def unknown_record(content: bytes) -> dict[str, Any] | None:
+    """Fast path of ``plain`` for an object that has only fields, of a class that this program lacks.
+
+    Returns None for any other value. Raises DecodeError if the codec refuses a field: ``plain_by_parts`` then decides.
+    """
+    if not content or content[0] not in HEADER_BYTES:
+        return None
+    _check_length(content)
+    code, payload = open_extension(content)
+    if code != types.EXT_NOTED:
+        return None
+    _, inner, note = split_parts(b"\x93" + payload)
+    code, payload = open_extension(inner)
+    if code != types.EXT_MESSAGE:
+        return None
+    elements = split_parts(payload)
+    tag = _text(elements[0])
+    if tag.startswith((NUMPY_PREFIX, *SENT_AS_TEXT)) or find_by_tag(tag) is not None:
+        return None
+    names = decode(note)
+    if type(names) is not list or len(names) != len(elements) - 1 or ENCODED in names:
+        return None
+    for name in names:
+        if type(name) is not str or not name.isidentifier():
+            return None
+    return dict(zip(names, map(decode, elements[1:]), strict=True))
 
 
 def _plain_dict(value: dict[Any, Any], depth: int) -> Any:

@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter, deque
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 
@@ -43,8 +44,9 @@ class QueueReceiver(Receiver):
         self._unread: deque[Delivery | int] = deque()  # once it is leaving; a number is a gap
         self._lost_count = 0
         self._has_warned = False
+        self._read = backlog  # that of the readers, also after ``stop_reading``
+        self._is_telling = False  # whether ``_tell_publishers`` is scheduled
         # These are guarded by the lock of the backlog.
-        self._in_hand: deque[str] = deque()  # the publishers of the messages that readers are handling
         self._dropped: Counter[str] = Counter()  # by publisher, since the last gap that was read
         self._handled: Counter[str] = Counter()  # by publisher, those of which it has not been told
 
@@ -96,33 +98,37 @@ class QueueReceiver(Receiver):
 
     # --- outstanding work
 
-    def on_taken(self, delivery: Delivery) -> None:
-        self._in_hand.append(delivery[2])
-
     def on_reader_ready(self) -> None:
-        if self._in_hand:
-            self._count_handled(self._in_hand.popleft())
+        if self._read.finish():
+            self._tell_soon()
 
-    def on_dropped(self, dropped: list[Delivery]) -> None:
+    def on_dropped(self, dropped: Sequence[Delivery]) -> None:
         super().on_dropped(dropped)
         with self.backlog.lock:
             self._dropped.update(publisher for _, _, publisher, _ in dropped)
 
     def on_gap_read(self) -> None:
         """Dropped messages stay outstanding until now, or a stuck member with a short backlog would seem fast."""
-        for publisher, count in self._dropped.items():
-            self._count_handled(publisher, count)
+        self._handled.update(self._dropped)
         self._dropped.clear()
+        self._tell_soon()
 
-    def _count_handled(self, publisher: str, count: int = 1) -> None:
-        if not self._handled:
+    def _tell_soon(self) -> None:
+        if self._is_telling:
+            return
+        try:
+            self._is_telling = True
             self._call_on_loop(self._tell_publishers)
-        self._handled[publisher] += count
+        except BaseException:  # such as Ctrl-C: the next read tries again
+            self._is_telling = False
+            raise
 
     def _tell_publishers(self) -> None:
+        self._is_telling = False
         with self.backlog.lock:
             handled = self._handled
             self._handled = Counter()
+        handled.update(self._read.take_finished())
         for publisher, count in handled.items():
             self._addressing.tell_handled(publisher, self.number, count)
 
@@ -131,7 +137,7 @@ class QueueReceiver(Receiver):
     def stop_reading(self) -> None:
         """Close the backlog of the readers, and collect all further messages in one without a reader."""
         self._addressing.announce(replace(self._notice, state=LEAVING))
-        read = self.backlog
+        read = self._read
         self.backlog = Backlog(read.scope, read.topic, is_pattern=read.is_pattern, queue=self.queue)
         self.backlog.lock = read.lock  # a reader may still finish its message
         with read.lock:
@@ -140,7 +146,7 @@ class QueueReceiver(Receiver):
 
     def on_block_ended(self) -> None:
         with self.backlog.lock:
-            while self._in_hand:
+            while self._read.in_hand:
                 self.on_reader_ready()
 
     async def drain(self, limit_s: float) -> None:
@@ -153,11 +159,11 @@ class QueueReceiver(Receiver):
                 await barrier.wait(min(step_s, CONFIRMATION_S_MAX))
                 if self._has_late_publisher(marks):
                     await barrier.wait(max(0.0, step_s - CONFIRMATION_S_MAX))
-            await wait_until(lambda: self._hand_over() and not self._in_hand, step_s)
+            await wait_until(lambda: self._hand_over() and not self._read.in_hand, step_s)
         finally:
-            if not self._hand_over() or self._in_hand:
+            if not self._hand_over() or self._read.in_hand:
                 self._tell_of_gap()
-            if self._in_hand:
+            if self._read.in_hand:
                 log.warning("the node stops while a member of the queue %r may still handle a message", self.queue)
             self.on_block_ended()
             self._tell_publishers()  # a publisher reports what is still outstanding after the next notice

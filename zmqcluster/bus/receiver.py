@@ -1,20 +1,23 @@
+# cython: language_level=3, annotation_typing=False
 """``Receiver``: the node's side of one subscription, and the budget of memory that all of them share.
 
 Subscriptions with the same filter hold the same messages, so only the longest of their backlogs counts. Above the
 budget, the largest backlogs lose their oldest messages. A reader that keeps up has a small one, and loses nothing.
+
+Compiled as a part of the path of a published message: see docs/internals/decisions/compiled-code.md.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Sequence
 from contextlib import suppress
 
-from zmqcluster.bus.backlog import ENTRY_BYTES, Backlog, Delivery
+from zmqcluster.bus.backlog import Backlog, Delivery
 from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.core import Scheduler, current_scheduler
 from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
-from zmqcluster.runtime.overload import report_overload
+from zmqcluster.runtime.overload import count_missed, report_overload
 
 __all__ = ["Receiver"]
 
@@ -47,15 +50,27 @@ class Receiver:
         self._topics.remove_sink(self)
 
     def put(self, delivery: Delivery) -> None:
-        dropped = self.backlog.put(delivery)
+        is_retained = delivery[3]
+        self.backlog.lock.acquire()
+        try:
+            if (self.backlog.is_observed or is_retained) and not self.admits(delivery):
+                return
+            dropped = self.backlog.put(delivery)
+        finally:
+            self.backlog.lock.release()
         if dropped:
             self.on_dropped(dropped)
-        self._budget.count(delivery)
+        self._budget.count(delivery, self.backlog.bytes_of(delivery))
+
+    def admits(self, delivery: Delivery) -> bool:
+        """For subclasses. The backlog is locked."""
+        return True
 
     def report_gap(self, count: int) -> None:
+        count_missed(self._scheduler, count)
         self.backlog.put_gap(count)
 
-    def on_dropped(self, dropped: list[Delivery]) -> None:
+    def on_dropped(self, dropped: Sequence[Delivery]) -> None:
         report_overload(self._scheduler, "subscriber_lagged", self.backlog.scope, len(dropped))
 
     # --- in the reader's thread: see BacklogObserver
@@ -79,17 +94,22 @@ class Budget:
 
     def __init__(self) -> None:
         self.receivers: dict[Receiver, None] = {}
-        self._arrived_bytes = 0
+        self._until_check_bytes = BUDGET_BYTES // 8
         self._last_id = 0
 
-    def count(self, delivery: Delivery) -> None:
-        self._arrived_bytes += REFERENCE_BYTES
-        if id(delivery) != self._last_id:  # else it is the same one, for another receiver
-            self._last_id = id(delivery)
-            self._arrived_bytes += ENTRY_BYTES + len(delivery[1])
-        if self._arrived_bytes > BUDGET_BYTES // 8:
-            self._arrived_bytes = 0
+    def count(self, delivery: Delivery, size_bytes: int) -> None:
+        self._until_check_bytes -= REFERENCE_BYTES
+        if len(self.receivers) == 1 or self._is_new(delivery):
+            self._until_check_bytes -= size_bytes
+        if self._until_check_bytes < 0:
+            self._until_check_bytes = BUDGET_BYTES // 8
             self._enforce()
+
+    def _is_new(self, delivery: Delivery) -> bool:
+        """Otherwise it is the last one again, for another receiver."""
+        last_id = self._last_id
+        self._last_id = id(delivery)
+        return self._last_id != last_id
 
     def _enforce(self) -> None:
         while self._used_bytes() > BUDGET_BYTES:

@@ -20,6 +20,7 @@ from zmqcluster.bus.backlog import Backlog, Delivery
 from zmqcluster.bus.receiver import Receiver
 from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.errors import UsageError
+from zmqcluster.native.long_payload import Payload
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.ledger import Account
 from zmqcluster.runtime.broadcasts.protocol.notices import RetainedWanted
@@ -46,7 +47,10 @@ class RetainedValues:
         self._values: dict[str, Retained] = {}
         self._size_bytes = 0
 
-    def check_room(self, topic: str, payload: bytes) -> None:
+    def __contains__(self, topic: object) -> bool:
+        return topic in self._values
+
+    def check_room(self, topic: str, payload: Payload) -> None:
         before = self._values.get(topic)
         is_full = before is None and len(self._values) >= RETAINED_MAX
         freed_bytes = 0 if before is None else len(before.payload)
@@ -101,17 +105,17 @@ class TopicReceiver(Receiver):
         for link in self._addressing.links.values():
             link.questions.pop(self.number, None)
 
-    def put(self, delivery: Delivery) -> None:
+    def admits(self, delivery: Delivery) -> bool:
         if not self._is_in_effect:
-            return
+            return False
+        self.backlog.is_observed = bool(self._arrived) or self._is_asking_again
         topic, _, publisher, is_retained = delivery
-        with self.backlog.lock:
-            arrived = self._arrived.get(publisher)
-            if is_retained and (arrived is None or topic in arrived or self._is_asking_again):
-                return
-            if arrived is not None:
-                arrived.add(topic)
-            super().put(delivery)
+        arrived = self._arrived.get(publisher)
+        if is_retained and (arrived is None or topic in arrived or self._is_asking_again):
+            return False
+        if arrived is not None:
+            arrived.add(topic)
+        return True
 
     def report_gap(self, count: int) -> None:
         if self._is_in_effect:
@@ -126,6 +130,7 @@ class TopicReceiver(Receiver):
         with self.backlog.lock:
             if link.account in self._answered:
                 return
+            self.backlog.is_observed = True
             arrived = self._arrived.setdefault(link.node, self._interrupted.pop(link.account, set()))
             if self._is_asking_again:
                 return
@@ -179,6 +184,7 @@ class TopicReceiver(Receiver):
             publishers.append(self._scheduler.node)
         if not publishers:
             return
+        self.backlog.is_observed = True
         self._arrived = {publisher: set() for publisher in publishers}
         if not self._is_asking_again:
             self._is_asking_again = True

@@ -10,9 +10,9 @@ import concurrent.futures
 import inspect
 import logging
 from collections.abc import Awaitable, Callable
-from contextvars import Context, ContextVar, copy_context
+from contextvars import Context, ContextVar
 from functools import partial
-from types import SimpleNamespace
+from types import CoroutineType, SimpleNamespace
 from typing import Any, get_type_hints
 
 from zmqcluster.bus.values import decoder_for, encode_value
@@ -21,7 +21,7 @@ from zmqcluster.daemon_threads import DaemonThreads
 from zmqcluster.errors import DecodeError, RemoteError
 from zmqcluster.runtime.remote.remote_errors import remote_error
 
-__all__ = ["RUNNING_FUNCTION", "ServiceFunction"]
+__all__ = ["OUTCOMES", "RUNNING_FUNCTION", "Outcome", "ServiceFunction"]
 
 log = logging.getLogger("zmqcluster.bus")
 
@@ -32,6 +32,7 @@ RUNNING_FUNCTION: ContextVar[ServiceFunction | None] = ContextVar("zmqcluster.se
 
 Decoder = Callable[[bytes], Any]
 Outcome = bytes | RemoteError
+OUTCOMES = (bytes, RemoteError)
 
 
 class ServiceFunction:
@@ -43,10 +44,12 @@ class ServiceFunction:
         self.name = name
         self.concurrency = concurrency
         self._function = function
-        self._is_async = inspect.iscoroutinefunction(function)
+        self.is_async = inspect.iscoroutinefunction(function)
         self._scheduler = current_scheduler()
         self._loop = loop or self._scheduler.loop
-        self._threads = DaemonThreads(concurrency, "zmqcluster-service")
+        self.threads = DaemonThreads(concurrency, "zmqcluster-service")
+        self.context = self._scheduler.context.copy()  # each request begins with these variables
+        self.context.run(RUNNING_FUNCTION.set, self)
         self._decoders: list[Decoder] = []
         self._decode_further = decoder_for()
         for parameter in _parameters_of(function):
@@ -55,19 +58,34 @@ class ServiceFunction:
             elif parameter.kind in (parameter.POSITIONAL_ONLY, parameter.POSITIONAL_OR_KEYWORD):
                 self._decoders.append(self._decoder_of(parameter))
 
-    async def run(self, arguments: tuple[bytes, ...]) -> Outcome:
-        """Return the encoded result, or the error for the caller. Each request needs a task of its own."""
-        RUNNING_FUNCTION.set(self)
-        if self._is_async:
+    async def run(self, arguments: tuple[bytes, ...], begun: Awaitable[Any] | None) -> Outcome:
+        """Return the encoded result, or the error for the caller. ``begun`` is a result of ``call_in_thread``."""
+        if self.is_async:
             result = self._call(arguments)
+        elif begun is not None:
+            result = begun
         else:
-            result = await self._call_in_thread(arguments)
-        if isinstance(result, bytes | RemoteError):
+            result = await self._call_in_virtual_time(arguments)
+        if type(result) is not CoroutineType and isinstance(result, OUTCOMES):
             return result
         if self._loop is self._scheduler.loop:
             return await self._finish(result)
-        future = Context().run(asyncio.run_coroutine_threadsafe, self._finish(result), self._loop)
+        context = Context()
+        context.run(RUNNING_FUNCTION.set, self)
+        future = context.run(asyncio.run_coroutine_threadsafe, self._finish(result), self._loop)
         return await asyncio.wrap_future(future)
+
+    def call_in_thread(self, arguments: tuple[bytes, ...]) -> Outcome | Awaitable[Any]:
+        """Call a plain function, in one of ``threads``."""
+        call = partial(self._call, arguments)
+        work: Callable[[], Outcome | Awaitable[Any]] = partial(self.context.copy().run, call)
+        pool = self._scheduler.node_local.get(THREAD_POOL)
+        if pool is not None:
+            work = partial(pool.call_through, work)  # manages Django's connections
+        try:
+            return work()
+        except BaseException as error:
+            return self.failure(error)
 
     def failure(self, error: BaseException) -> RemoteError:
         """Return what the caller gets for ``error``."""
@@ -75,47 +93,43 @@ class ServiceFunction:
 
     def close(self) -> None:
         """Let the threads end after their work."""
-        self._threads.shutdown()
+        self.threads.shutdown()
 
     def _call(self, arguments: tuple[bytes, ...]) -> Outcome | Awaitable[Any]:
         try:
-            values = [self._decode(position, argument) for position, argument in enumerate(arguments)]
-            result = self._function(*values)
-            if inspect.isawaitable(result):
+            result = self._function(*self._decoded(arguments))
+            if type(result) is CoroutineType or inspect.isawaitable(result):
                 return result
             return encode_value(result)
         except BaseException as error:
             return self.failure(error)
 
     async def _finish(self, result: Awaitable[Any]) -> Outcome:
-        RUNNING_FUNCTION.set(self)
         try:
             return encode_value(await result)
         except BaseException as error:
             return self.failure(error)
 
-    async def _call_in_thread(self, arguments: tuple[bytes, ...]) -> Outcome | Awaitable[Any]:
-        work = partial(copy_context().run, self._call, arguments)
-        pool = self._scheduler.node_local.get(THREAD_POOL)
-        if pool is not None:
-            work = partial(pool.call_through, work)  # manages Django's connections
-        future = self._threads.submit(work)
-        if not self._scheduler.virtual:
-            return await asyncio.wrap_future(future)
+    async def _call_in_virtual_time(self, arguments: tuple[bytes, ...]) -> Outcome | Awaitable[Any]:
+        future = self.threads.submit(self.call_in_thread, arguments)
         concurrent.futures.wait([future], QUICK_S)
         while not future.done():
             await asyncio.sleep(STEP_S)
             concurrent.futures.wait([future], STEP_S)
         return future.result()
 
-    def _decode(self, position: int, argument: bytes) -> Any:
-        decode = self._decode_further
-        if position < len(self._decoders):
-            decode = self._decoders[position]
-        try:
-            return decode(argument)
-        except DecodeError as error:
-            raise DecodeError(error.offset, f"argument {position + 1}: {error.problem}") from None
+    def _decoded(self, arguments: tuple[bytes, ...]) -> list[Any]:
+        values: list[Any] = []
+        for argument in arguments:
+            position = len(values)
+            decode = self._decode_further
+            if position < len(self._decoders):
+                decode = self._decoders[position]
+            try:
+                values.append(decode(argument))
+            except DecodeError as error:
+                raise DecodeError(error.offset, f"argument {position + 1}: {error.problem}") from None
+        return values
 
     def _decoder_of(self, parameter: inspect.Parameter) -> Decoder:
         if parameter.annotation is parameter.empty:

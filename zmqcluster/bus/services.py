@@ -11,15 +11,16 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable
-from typing import Any
+from typing import Any, cast
 
 from zmqcluster.bus.service_balancer import Balancer
 from zmqcluster.bus.service_function import RUNNING_FUNCTION, ServiceFunction
 from zmqcluster.bus.service_member import ServiceMember
 from zmqcluster.cluster.groups.handle import Groups, drain_member, pickable_members, start_for_node
-from zmqcluster.core import current_scheduler
+from zmqcluster.core import Call, Tallies, current_scheduler
 from zmqcluster.errors import (
     CallTimeout,
+    ClusterError,
     LinkBusy,
     NoMember,
     NoProcessError,
@@ -61,6 +62,13 @@ class Server:
         """In any thread: return whether the caller is its function, which cannot wait for its own end."""
         return RUNNING_FUNCTION.get() is self._function
 
+    def counts(self) -> tuple[str, int, int]:
+        """In any thread: return its service, and how many requests wait and have failed."""
+        member = self._scheduler.server_of(self._member)
+        if member is None:
+            return self._function.name, 0, 0
+        return self._function.name, member.waiting_count, member.failed_count
+
     async def stop(self) -> None:
         """Take no further requests, and answer those that were sent. A cancellation ends only the wait for that."""
         if self._stopping is None:
@@ -83,6 +91,7 @@ class Services:
     """The servers and requests of one open Bus. It is used only on the node's loop, in the node's context."""
 
     def __init__(self, scope: str) -> None:
+        self.requests = Tallies(current_scheduler())  # by the node of the server; "" counts the searches for one
         self._scope = scope
         self._groups = Groups(f"$services:{scope}")
         self._balancer = Balancer()
@@ -110,19 +119,45 @@ class Services:
         self._groups.join(name, member)
         return server
 
-    async def request(self, name: str, arguments: tuple[bytes, ...], timeout_s: float | None) -> bytes:
+    def call_only_member(self, name: str, arguments: tuple[bytes, ...], timeout_s: float | None) -> Call | None:
+        """Begin a request that needs no choice, and therefore no task. After None, nothing was sent."""
+        if self._is_closed or timeout_s == 0 or timeout_s == math.inf:
+            return None
+        try:
+            members = pickable_members(self._groups, name)
+            if len(members) != 1:
+                return None
+            call = current_scheduler().call(members[0], arguments, timeout_s)
+        except ClusterError:  # ``request`` overcomes it, or raises it
+            return None
+        self.requests.add(members[0].node, name, arguments)
+        return call
+
+    async def request(
+        self,
+        name: str,
+        arguments: tuple[bytes, ...],
+        timeout_s: float | None,
+        began_s: float | None = None,
+        failed: Call | None = None,
+    ) -> bytes:
         """Return the encoded result of one member of the service ``name``.
 
+        Args:
+            began_s: the time of the loop from which the timeout counts, by default now.
+            failed: the call of ``call_only_member``, if that has ended without a result.
         Raises:
             RemoteError: the function has raised, or its arguments or its result do not fit.
             NoMember, Overloaded, FrameTooLarge: the request did not run.
             CallTimeout, NoConnectionError, ServerExited: it may have run.
         """
+        if began_s is None:
+            began_s = asyncio.get_running_loop().time()
         deadline_s = math.inf
         if timeout_s is not None:
-            deadline_s = asyncio.get_running_loop().time() + timeout_s
+            deadline_s = began_s + timeout_s
         try:
-            return await self._request_until(name, arguments, deadline_s)
+            return await self._request_until(name, arguments, deadline_s, failed)
         except Overloaded as error:
             raise Overloaded(f"the service {name!r}", timeout_s, error.queue_length, error.cause) from None
         except CallTimeout:
@@ -132,6 +167,10 @@ class Services:
         """As ``Server.is_calling``, for any of its servers."""
         return any(server.is_calling() for server in list(self._servers))
 
+    def server_counts(self) -> list[tuple[str, int, int]]:
+        """Return ``Server.counts`` of each of its servers."""
+        return [server.counts() for server in list(self._servers)]
+
     async def close(self) -> None:
         """Drain and stop the servers, whose functions may still make requests meanwhile."""
         self._is_closing = True
@@ -140,9 +179,17 @@ class Services:
         finally:
             self._is_closed = True
 
-    async def _request_until(self, name: str, arguments: tuple[bytes, ...], deadline_s: float) -> bytes:
+    async def _request_until(
+        self, name: str, arguments: tuple[bytes, ...], deadline_s: float, failed: Call | None
+    ) -> bytes:
         loop = asyncio.get_running_loop()
         refusals: dict[Pid, Exception] = {}
+        if failed is not None:
+            called = cast(Pid, failed.destination())
+            try:
+                return await _result_of(name, called, failed)
+            except DID_NOT_RUN as error:
+                refusals[called] = error
         pause_s = RETRY_S_MIN
         while not self._is_closed:
             await start_for_node(self._groups)
@@ -170,6 +217,7 @@ class Services:
     def _members_in_turn(self, name: str) -> list[Pid]:
         members = pickable_members(self._groups, name)
         if not members:
+            self.requests.add("", name, ())
             return []
         first = members.index(self._groups.pick(name))
         return members[first:] + members[:first]
@@ -178,11 +226,16 @@ class Services:
         timeout_s = None
         if math.isfinite(left_s):
             timeout_s = left_s
-        try:
-            with self._balancer.counting(member):
-                reply = await current_scheduler().call(member, arguments, timeout_s)
-        except UnsendableReply as error:
-            raise restored(remote_error(member.node, name, error)) from None
-        if isinstance(reply, bytes):
-            return reply
-        raise restored(RemoteError(*reply))
+        self.requests.add(member.node, name, arguments)
+        with self._balancer.counting(member):
+            return await _result_of(name, member, current_scheduler().call(member, arguments, timeout_s))
+
+
+async def _result_of(name: str, member: Pid, call: Call) -> bytes:
+    try:
+        reply = await call
+    except UnsendableReply as error:
+        raise restored(remote_error(member.node, name, error)) from None
+    if isinstance(reply, bytes):
+        return reply
+    raise restored(RemoteError(*reply))

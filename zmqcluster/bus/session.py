@@ -11,20 +11,22 @@ import logging
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from concurrent.futures import Future
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
+from contextvars import Context
 from copy import copy
 from functools import partial
 from math import inf
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from zmqcluster.bus.backlog import Backlog
 from zmqcluster.bus.endpoint import Endpoint
+from zmqcluster.bus.futures import SharedFuture
 from zmqcluster.bus.outbox import Outbox, settle
 from zmqcluster.bus.reruns import Origin, replace_earlier
 from zmqcluster.bus.services import Server, Services
 from zmqcluster.bus.waiting import TaskWaiter, ThreadWaiter, Turns
-from zmqcluster.core import Scheduler, at_end, running_sender
-from zmqcluster.errors import LinkBusy, NoConnectionError, UsageError
+from zmqcluster.core import Scheduler, at_end
+from zmqcluster.errors import NoConnectionError, UsageError
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey
@@ -46,6 +48,10 @@ OWN_LOOP = (
 )
 
 
+class OpenRequest(Protocol):
+    def abandon(self, error: Exception) -> None: ...
+
+
 class Session:
     """The async methods run on ``loop``, unless they say otherwise. The others are for any thread.
 
@@ -55,9 +61,12 @@ class Session:
         error: once it has ended, what a further use raises.
         failure: the same, unless the program has closed it.
         has_state: whether it has served or retained anything, which a later session would lack.
+        outlet: the ``Outlet`` of publisher.py, from the first message on.
+        requests: those whose callers wait.
         release: gives up its node, and returns the nodes that this has not reached.
     """
 
+    context: Context  # of its node
     endpoint: Endpoint
     services: Services
     outbox: Outbox
@@ -65,19 +74,22 @@ class Session:
     def __init__(self, scope: str, loop: asyncio.AbstractEventLoop, shutdown_s: float) -> None:
         self.scope = scope
         self.loop = loop
-        self.opened: Future[None] = Future()
-        self.closed: Future[list[str]] = Future()
+        self.opened: Future[None] = SharedFuture()
+        self.closed: Future[list[str]] = SharedFuture()
         self.is_open = False
         self.is_inherited = False
         self.has_state = False
+        self.outlet: Any = None
         self.error: Exception | None = None
         self.failure: Exception | None = None
         self.release: Callable[[], Awaitable[list[str]]] | None = None
+        self.requests: dict[OpenRequest, None] = {}
         self._waiters: list[Callable[[], None]] = []
         self.turns = Turns(loop)
         self._shutdown_s = shutdown_s
         self._is_virtual = getattr(loop, "is_virtual", False)
         self._thread: threading.Thread | None = None
+        self._thread_id: int | None = None
         self._scheduler: Scheduler | None = None
         self._watcher: Pid | None = None
         self._closing: asyncio.Task[None] | None = None
@@ -90,12 +102,14 @@ class Session:
     def open_on(self, scheduler: Scheduler) -> None:
         """Begin to open, and settle ``opened`` later."""
         self._scheduler = scheduler
-        self._call_soon(self._start_task, partial(self._open, scheduler), self.opened)
+        self.context = scheduler.context
+        self.call_soon(self._start_task, partial(self._open, scheduler), self.opened)
 
     async def _open(self, scheduler: Scheduler) -> None:
         self._thread = threading.current_thread()
+        self._thread_id = threading.get_ident()
         self.endpoint = await Endpoint.open(self.scope)
-        self.services = Services(self.scope)
+        self.services = self.endpoint.services
         self.outbox = Outbox(scheduler)
         if OUTBOXES not in scheduler.node_local:
             outboxes = scheduler.node_local.setdefault(OUTBOXES, set())
@@ -111,7 +125,7 @@ class Session:
         if self.error is not None and self.release is None:
             settle(self.closed, [])
         else:
-            self.opened.add_done_callback(lambda _: self._call_soon(self._begin_close))
+            self.opened.add_done_callback(lambda _: self.call_soon(self._begin_close))
 
     def _begin_close(self) -> None:
         if self._closing is None:
@@ -178,6 +192,8 @@ class Session:
         self._close_backlogs()
         for future in [self.opened, *self._pending]:
             settle(future, error=copy(self.error))
+        for request in list(self.requests):
+            request.abandon(copy(self.error))
         for wake in list(self._waiters):
             wake()
 
@@ -204,28 +220,14 @@ class Session:
 
     # --- work
 
-    def publish(self, topic: str, payload: bytes, retain: bool) -> Future[None] | None:
-        """Return a future if the caller has to wait."""
-        if retain:
-            self.has_state = True
-        step = partial(self.endpoint.publish, topic, payload, retain=retain)
-        if asyncio._get_running_loop() is not self.loop or self._closing is not None:
-            return self.outbox.put(step, len(payload), confirm=retain)
-        is_process = running_sender() != 0  # a link orders messages by their sender, and the outbox is no process
-        if not is_process and not self.outbox.steps and self._scheduler is not None:
-            with suppress(LinkBusy):
-                self._scheduler.context.copy().run(step)
-                return None
-        return self.outbox.put(step, len(payload), confirm=True)
-
     def unretain(self, topic: str) -> Future[None] | None:
-        return self.outbox.put(partial(self.endpoint.unretain, topic), confirm=True)
+        return self.outbox.put(self.endpoint.unretain, (topic,), confirm=True)
 
     def submit(self, work: Callable[[], Coroutine[Any, Any, T]]) -> Future[T]:
         """Run ``work`` on the node, after all that was published before. Cancelling the future cancels it."""
         future: Future[T] = self._new_future()
         try:
-            queued = self.outbox.put(partial(self._start_task, work, future))
+            queued = self.outbox.put(self._start_task, (work, future))
         except BaseException:
             future.cancel()
             raise
@@ -235,7 +237,7 @@ class Session:
 
     def clean_up(self, work: Callable[[], Coroutine[Any, Any, None]]) -> Future[None]:
         """Run ``work`` without waiting for a busy link. It cannot be cancelled, and the session's end replaces it."""
-        done: Future[None] = Future()
+        done: Future[None] = SharedFuture()
 
         def on_done(future: Future[None]) -> None:
             if self.error is None:
@@ -249,7 +251,7 @@ class Session:
         if self.error is None:
             future = self._new_future()
             future.add_done_callback(on_done)
-            self._call_soon(start, future)
+            self.call_soon(start, future)
         if self.error is not None:
             settle(done)
         return done
@@ -278,33 +280,41 @@ class Session:
             self._backlogs.pop(backlog, None)
 
     def _new_future(self) -> Future[Any]:
-        future: Future[Any] = Future()
+        future: Future[Any] = SharedFuture()
         self._pending[future] = None
         future.add_done_callback(self._pending.pop)
         return future
 
-    def _start_task(self, work: Callable[[], Coroutine[Any, Any, T]], future: Future[T]) -> None:
+    def create_task(
+        self, work: Coroutine[Any, Any, T], on_done: Callable[[Any, BaseException | None], None]
+    ) -> asyncio.Task[T]:
+        """On the loop: start a task that ends with the session. ``on_done`` gets its result and its error."""
+
         def on_task_done(task: asyncio.Task[T]) -> None:
             del self._tasks[task]
             if task.cancelled():
-                settle(future, error=self._node_ended())
+                on_done(None, self._node_ended())
             elif task.exception() is not None:
-                settle(future, error=task.exception())
+                on_done(None, task.exception())
             else:
-                settle(future, task.result())
+                on_done(task.result(), None)
 
+        task = self.loop.create_task(work, context=self.context.copy())
+        self._tasks[task] = None
+        task.add_done_callback(on_task_done)
+        return task
+
+    def _start_task(self, work: Callable[[], Coroutine[Any, Any, T]], future: Future[T]) -> None:
         def on_future_done(_: object) -> None:
             if future.cancelled():
-                self._call_soon(task.cancel)
+                self.call_soon(task.cancel)
 
         if future.done():
             return
-        task = self.loop.create_task(work())
-        self._tasks[task] = None
-        task.add_done_callback(on_task_done)
+        task = self.create_task(work(), partial(settle, future))
         future.add_done_callback(on_future_done)
 
-    def _call_soon(self, function: Callable[..., object], *arguments: Any) -> None:
+    def call_soon(self, function: Callable[..., object], *arguments: Any) -> None:
         context = None
         if self._scheduler is not None:
             context = self._scheduler.context.copy()
@@ -347,6 +357,8 @@ class Session:
         """Raise UsageError in the thread of the loop. Only the test kit runs its loop during a wait."""
         if self._is_virtual:
             return
+        if asyncio._get_running_loop() is None and self._thread_id != threading.get_ident():
+            return
         is_paused = self.is_open and not self.loop.is_running() and not self.loop.is_closed()
         if asyncio._get_running_loop() is self.loop or (is_paused and self._thread is threading.current_thread()):
             raise UsageError(OWN_LOOP)
@@ -370,6 +382,7 @@ class Session:
             return future.result()
         finally:
             future.cancel()
+            del future  # its error refers to this frame, and that cycle would keep the caller's message alive
 
     async def outcome(self, future: Future[T]) -> T:
         """``result`` on any loop."""
@@ -378,3 +391,4 @@ class Session:
             return future.result()
         finally:
             future.cancel()
+            del future

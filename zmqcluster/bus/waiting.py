@@ -1,6 +1,9 @@
+# cython: language_level=3, annotation_typing=False
 """Waits of threads and tasks for the node's loop, and fairness for a task that never has to wait.
 
 A loop may be closed without notice. So a wait from outside of that loop calls ``check`` every ``CHECK_S``.
+
+Compiled as a part of the path of a published message: see docs/internals/decisions/compiled-code.md.
 """
 
 from __future__ import annotations
@@ -15,10 +18,11 @@ from math import inf
 __all__ = ["TaskWaiter", "ThreadWaiter", "Turns", "clock_of"]
 
 CHECK_S = 0.25
-TURN_S = 0.001  # a task yields after this time,
-TURN_CALLS_MAX = 256  # or after this many calls
+TURN_S = 0.002  # a task yields after this time,
+TURN_CALLS_MAX = 512  # or after this many calls
 STALE_S = 0.01  # if the loop has not run for so long, newer messages may wait in its sockets
 CATCH_UP_S_MAX = 0.05
+PROBE_S = 0.001
 
 Check = Callable[[], None] | None
 
@@ -34,26 +38,40 @@ class ThreadWaiter:
     """One wait of a thread. Any thread or signal handler may wake it, also in advance."""
 
     def __init__(self) -> None:
-        self._condition = threading.Condition()  # during whose wait the test kit runs its loop
+        self._lock = threading.Lock()  # held until the wake
+        self._lock.acquire()
+        self._condition: threading.Condition | None = None
         self._is_woken = False
 
     def wake(self, _: object = None) -> None:
-        with self._condition:
-            self._is_woken = True
-            self._condition.notify()
+        self._is_woken = True
+        try:
+            self._lock.release()
+        except RuntimeError:  # it was woken before
+            return
+        if self._condition is not None:
+            with self._condition:
+                self._condition.notify()
 
     def wait(self, left_s: float, check: Check) -> bool:
-        """Return whether it was woken in time."""
+        """Return whether it was woken in time. Only a wait for a virtual loop has no ``check``."""
+        if check is None:
+            return self._wait_in_test(left_s)
         while left_s > 0 and not self._is_woken:
-            step_s: float | None = min(left_s, CHECK_S)
-            if check is None and left_s == inf:
-                step_s = None
-            with self._condition:
-                if not self._is_woken:
-                    self._condition.wait(step_s)
-            left_s -= CHECK_S
-            if check is not None and not self._is_woken:
+            if not self._lock.acquire(True, min(left_s, CHECK_S)):
                 check()
+            left_s -= CHECK_S
+        return self._is_woken
+
+    def _wait_in_test(self, left_s: float) -> bool:
+        """The test kit runs its loop during the wait of a Condition, which costs several times as much as a lock."""
+        self._condition = threading.Condition()
+        with self._condition:
+            if left_s == inf and not self._is_woken:
+                self._condition.wait()
+            while left_s > 0 and not self._is_woken:
+                self._condition.wait(min(left_s, CHECK_S))
+                left_s -= CHECK_S
         return self._is_woken
 
 
@@ -123,7 +141,7 @@ class Turns:
             until_s = self.now_s() + CATCH_UP_S_MAX
             while self.now_s() < until_s:
                 self.begin()
-                await asyncio.sleep(TURN_S)
-                if TURN_S / 2 < self.now_s() - self._began_s < 3 * TURN_S:  # on time, so the loop was idle
+                await asyncio.sleep(PROBE_S)
+                if PROBE_S / 2 < self.now_s() - self._began_s < 3 * PROBE_S:  # on time, so the loop was idle
                     break
         self.begin()

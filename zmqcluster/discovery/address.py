@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Protocol
 
+from zmqcluster.frozen import frozen
 from zmqcluster.ids import NodeName
 from zmqcluster.transport.security.keyring import Keyring
 
 __all__ = ["Address", "Host"]
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Address:
     """A node that was found.
 

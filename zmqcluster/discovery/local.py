@@ -18,7 +18,7 @@ from zmqcluster.protocol.node_events import NodeDown, NodeUp
 
 __all__ = ["AnnounceOnly", "Local"]
 
-MANY_NODES = 20  # with more, the directory is read rarely: a node that starts connects to the others itself
+MANY_NODES = 20  # with more, they are dialled one at a time
 RARE_INTERVALS = 20
 DIALS_BEHIND_MAX = 4
 
@@ -51,14 +51,15 @@ class Local(Discovery):
         return known
 
     async def wait(self) -> None:
+        """While all known nodes are connected, read the directory rarely: a node that starts dials the others."""
+        if len(self._known) > 1 and self._known.keys() <= self._up:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(RARE_INTERVALS * self.interval_s):
+                    await self._has_changed.wait()
         await super().wait()
         missing_count = len(self._known.keys() - self._up)
         if missing_count > DIALS_BEHIND_MAX and len(self._known) > MANY_NODES:  # reading their entries would delay them
             await asyncio.sleep(RARE_INTERVALS // 2 * self.interval_s)
-        elif not missing_count and len(self._up) > MANY_NODES:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(RARE_INTERVALS * self.interval_s):
-                    await self._has_changed.wait()
         self._has_changed.clear()
 
     async def _try_connect(self, address: Address) -> bool:

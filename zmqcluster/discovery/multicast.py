@@ -22,7 +22,6 @@ import struct
 import time
 from collections.abc import Collection
 from contextlib import suppress
-from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Any, Unpack
 
@@ -30,6 +29,7 @@ from zmqcluster.discovery.address import Address, Host
 from zmqcluster.discovery.discovery import Discovery, DiscoveryOptions
 from zmqcluster.discovery.host_addresses import is_of_this_host
 from zmqcluster.errors import ConfigError, DatagramRefused
+from zmqcluster.frozen import frozen
 from zmqcluster.ids import NodeName
 from zmqcluster.node_log import RateLimit
 from zmqcluster.transport.security.datagram_crypto import DatagramCrypto
@@ -48,7 +48,7 @@ ANY, LOOPBACK = IPv4Address("0.0.0.0"), IPv4Address("127.0.0.1")
 log = logging.getLogger("zmqcluster.discovery")
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class _Heard:
     address: Address
     at_s: float

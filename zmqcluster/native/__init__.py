@@ -1,0 +1,47 @@
+"""The parts of the compiled core, the other extension modules, and the Python that they call.
+
+Start with _core.pyx, which includes these files and describes each of them:
+
+    process/             a process: its mailbox, its calls, and how it runs
+    scheduler/           the processes of one node
+    connection/          the connection to another node
+    named_tuples.pxi     creates named tuples without calling their class
+    slot_templates.pxi   the same for classes with slots
+    timer_wheel.pxd      the timing wheel
+
+Extension modules of their own:
+
+    codec.pyx            encodes and decodes messages
+    encoding/            the files that it includes
+    ids.pyx              ``Pid`` and ``Ref``
+    hash_ring.pyx        the consistent-hash ring
+    effects.pyx          the effects of protocol cores
+    frame_io.pyx         passes frames between the core and a transport
+    long_payload.pyx     long payloads, which are passed on without a copy
+    heartbeat.pyx        the heartbeat thread, which needs no GIL
+    lease_table.pyx      the leases of strong names, for that thread
+    reentrant_lock.pyx   a lock for compiled code
+
+The Python of the codec:
+
+    message_types.py     the classes that can be sent, each with its tag
+    wire_names.py        the names of classes and functions on the wire
+    shapes/              takes the values of such a class apart, and puts them together again
+    extension_types.py   the types that msgpack lacks
+    newer_types.py       those that an earlier release cannot encode
+    notes.py             additions to an encoded value, such as the names of its fields
+    encode_errors.py     says which part of a value cannot be sent, and why
+    annotations.py       the classes that an annotation names
+    declarations.py      lets such a class be sent without ``@message``
+    declared_classes.py  finds these classes, with their subclasses and fields
+    reachable_code.py    the attributes that a hook such as ``__post_init__`` may use
+
+The Python of the core:
+
+    data_copies.py       copies the messages that cannot be encoded
+    declared_errors.py   the errors with which a method may refuse a call
+    error_copies.py      copies them for callers on other nodes
+    brief_text.py        the short text of a request, for errors
+    plain_function.py    the coroutine of a process whose function is not async
+    timer_failed.py      the exit reason of a durable server whose alarm or letter has raised
+"""

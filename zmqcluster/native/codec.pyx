@@ -16,7 +16,8 @@ so memory stays within a constant times the input. Malformed input raises Decode
 malformed value. ``tests/reference`` implements the same in plain Python, and tests compare the two.
 """
 cimport cython
-from cpython.buffer cimport PyBUF_FULL_RO, PyBuffer_Release, PyBuffer_ToContiguous, PyObject_GetBuffer
+from cpython.buffer cimport PyBUF_FULL_RO, PyBUF_STRIDES, PyBUF_WRITABLE
+from cpython.buffer cimport PyBuffer_IsContiguous, PyBuffer_Release, PyBuffer_ToContiguous, PyObject_GetBuffer
 from cpython.bytearray cimport PyByteArray_FromStringAndSize
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.dict cimport PyDict_Copy, PyDict_Next, PyDict_SetItem
@@ -24,19 +25,20 @@ from cpython.float cimport PyFloat_AS_DOUBLE
 from cpython.list cimport PyList_GET_ITEM, PyList_GET_SIZE, PyList_New, PyList_SET_ITEM
 from cpython.long cimport PyLong_AsLongLongAndOverflow, PyLong_AsUnsignedLongLongMask
 from cpython.object cimport PyObject, PyObject_GenericGetAttr, PyObject_GenericSetAttr, PyTypeObject
-from cpython.ref cimport Py_INCREF
+from cpython.ref cimport Py_INCREF, Py_XDECREF
 from cpython.tuple cimport PyTuple_GET_ITEM, PyTuple_GET_SIZE, PyTuple_New, PyTuple_SET_ITEM
 from libc.stdint cimport INT32_MIN, UINT32_MAX, int8_t, int16_t, int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport free, realloc
 from libc.string cimport memchr, memcpy, memmove
 
 from zmqcluster.native.ids cimport Pid, Ref, new_pid, new_ref
+from zmqcluster.native.long_payload cimport LongPayload, adopt_memory
 
 import decimal
 import sys
 import uuid
 
-from zmqcluster.native import message_types, notes
+from zmqcluster.native import declarations, message_types, newer_types, notes
 from zmqcluster.native.declarations import check_field_class, find_by_class, find_by_tag, unknown_tag
 from zmqcluster.native.encode_errors import describe_problem, path_to_problem
 from zmqcluster.native.extension_types import FROM_PAYLOAD, TO_PAYLOAD
@@ -44,12 +46,13 @@ from zmqcluster.native.message_types import message, register_message, register_
 from zmqcluster.native.newer_types import check_newer_type
 from zmqcluster.native.notes import with_zone, zone_note
 from zmqcluster.native.shapes import model_shape
-from zmqcluster.constants import BUFFER_BYTES_MAX, DEPTH_MAX, MESSAGE_BYTES_MAX
+from zmqcluster.native.shapes.numpy_dtypes import describe_dtype, plain_dtype
+from zmqcluster.constants import BUFFER_BYTES_MAX, DEPTH_MAX, LONG_ENVELOPE_BYTES, MESSAGE_BYTES_MAX
 from zmqcluster.errors import DecodeError, EncodeError, FrameTooLarge
 
 __all__ = [
-    "decode", "decode_varint", "encode", "encode_noted", "encode_varint", "join_notes", "message", "register_message",
-    "register_str", "split_notes", "split_parts", "without_notes",
+    "decode", "decode_varint", "encode", "encode_declaring", "encode_noted", "encode_payload", "encode_varint",
+    "join_notes", "message", "register_message", "register_str", "split_notes", "split_parts", "without_notes",
 ]
 
 
@@ -119,6 +122,7 @@ cdef extern from *:
     object text_or_none "zc_text"(const char* at, Py_ssize_t size_bytes)
     void copy_few "zc_copy_few"(char* to, const char* start, size_t size_bytes) noexcept  # fast up to 16 bytes
     bint equal_bytes "zc_equal_bytes"(const char* one, const char* other, size_t size_bytes) noexcept
+    object PyObject_GenericGetDict(object value, void* context)
     Py_ssize_t PyDict_GET_SIZE(dict) noexcept
     void store_double "zc_store_double"(char* at, double value) noexcept
     double double_of "zc_double"(uint64_t bits) noexcept
@@ -133,12 +137,17 @@ cdef enum:
     KEY_SLOTS = 2048  # the few dozen keys of an application then seldom share a slot
 
 cdef int depth_max = DEPTH_MAX
+cdef size_t long_bytes = LONG_ENVELOPE_BYTES
 cdef size_t message_bytes_max = MESSAGE_BYTES_MAX
 # The send buffer of a connection at its limit, and one more message.
 cdef size_t room_bytes_max = BUFFER_BYTES_MAX + MESSAGE_BYTES_MAX
 cdef dict scalar_writers = TO_PAYLOAD
 cdef dict scalar_readers = FROM_PAYLOAD
 cdef set str_types = message_types.STR_TYPES
+cdef list refusing_calls = newer_types.REFUSING_CALLS
+cdef dict copies_by_tag = declarations.COPIES_BY_TAG
+cdef dict message_types_by_tag = message_types.MESSAGE_TYPES_BY_TAG
+cdef list unread_messages = message_types.UNREAD_MESSAGES
 cdef object Undecoded = notes.Undecoded
 cdef str UNSET = model_shape.UNSET
 cdef str FIELDS_SET = model_shape.FIELDS_SET
@@ -194,6 +203,7 @@ cdef class CompiledType:
     cdef bytes plain_note  # the note that has only them
     cdef uint8_t rank  # of that note
     cdef bint is_plain  # its fields are read and set here, not by its shape
+    cdef bint has_dict_fields  # see Shape
     cdef bint is_tuple
     cdef bint has_hooks
     cdef Py_ssize_t plain_size  # see Shape
@@ -202,7 +212,7 @@ cdef class CompiledType:
     cdef dict fields_sets  # the reverse: by a note, the fields that were set. None also for a root model
     cdef set all_fields
     cdef dict empty_fields  # each is None: to copy a dict is faster than to grow one
-    cdef bint has_buffer  # see Shape
+    cdef object new_array  # see Shape
 
 
 cdef dict compiled_types = message_types.COMPILED_TYPES
@@ -239,11 +249,12 @@ cdef int compile_shape(CompiledType compiled, object shape) except -1:
     compiled.plain_note = encode(list(shape.names))
     compiled.rank = shape.rank
     compiled.is_plain = shape.plain_size is not None
+    compiled.has_dict_fields = shape.has_dict_fields and not FREE_THREADED  # PyDict_Next needs the GIL
     compiled.is_tuple = issubclass(shape.cls, tuple)
     compiled.has_hooks = shape.has_hooks
     compiled.plain_size = shape.plain_size or 0
     compiled.kept = shape.kept
-    compiled.has_buffer = shape.has_buffer
+    compiled.new_array = shape.new_array
     if shape.is_plain_model:
         compiled.model_notes = {}
         compiled.fields_sets = None if shape.is_root else {}
@@ -253,9 +264,11 @@ cdef int compile_shape(CompiledType compiled, object shape) except -1:
 
 
 include "encoding/encode.pxi"
+include "encoding/payloads.pxi"
 include "encoding/dict_templates.pxi"
 include "encoding/decode.pxi"
 include "encoding/library_scalars.pxi"
 include "encoding/notes.pxi"
 include "encoding/models.pxi"
+include "encoding/arrays.pxi"
 include "encoding/strip_notes.pxi"

@@ -15,10 +15,10 @@ from __future__ import annotations
 
 import sys
 import threading
-from collections.abc import Callable, Container, Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from contextlib import suppress
 from datetime import date
-from typing import Any, TypeVar
+from typing import Any
 
 from zmqcluster.errors import EncodeError
 from zmqcluster.lazy_imports import import_all, import_common
@@ -39,29 +39,21 @@ from zmqcluster.native.shapes.numpy_shapes import NUMPY_PREFIX
 from zmqcluster.native.wire_names import wire_name
 
 __all__ = [
+    "COPIES_BY_TAG",
     "check_field_class",
     "declare",
     "declare_received",
-    "declaring_classes",
     "find_by_class",
     "find_by_name",
     "find_by_tag",
     "unknown_tag",
 ]
 
-T = TypeVar("T")
-
 _lock = threading.RLock()
 _of_servers = DeclaredClasses(is_of_field=False)
 _of_messages = DeclaredClasses(is_of_field=True)
 _of_buses = DeclaredClasses(is_of_field=True)
-
-
-class _Mode(threading.local):
-    declares_classes = False
-
-
-_mode = _Mode()
+COPIES_BY_TAG = _of_buses.moved  # this program's copies of the classes of other programs, as far as they were found
 
 
 def declare(defined: Any, local: Scope | None = None, names: Container[str] | None = None) -> None:
@@ -82,18 +74,8 @@ def declare_received(cls: type[Any]) -> None:
         _of_buses.declare_class(cls, local_names(cls))
 
 
-def declaring_classes(encode: Callable[[Any], T], value: object) -> T:
-    """Return ``encode(value)``, which declares each class that it meets."""
-    before = _mode.declares_classes
-    _mode.declares_classes = True
-    try:
-        return encode(value)
-    finally:
-        _mode.declares_classes = before
-
-
-def find_by_class(cls: type[Any]) -> MessageType | None:
-    """Return the type of a class that the encoder has not met yet, if it is declared."""
+def find_by_class(cls: type[Any], *, declares: bool = False) -> MessageType | None:
+    """Return the type of a class that the encoder has not met yet, if it is declared or ``declares``."""
     if cls.__module__ == "freezegun.api" and issubclass(cls, date):
         TO_PAYLOAD[cls] = TO_PAYLOAD[next(each for each in cls.__mro__ if each in TO_PAYLOAD)]
         return None
@@ -103,7 +85,7 @@ def find_by_class(cls: type[Any]) -> MessageType | None:
         for classes in _in_order():
             if cls not in MESSAGE_TYPES:
                 classes.reaches(cls)
-        if _mode.declares_classes:
+        if declares:
             register_declared(cls, is_of_field=True)
     return MESSAGE_TYPES.get(cls)
 
@@ -114,12 +96,14 @@ def find_by_tag(tag: str) -> MessageType | None:
         return MESSAGE_TYPES_BY_TAG[tag]
     with _lock:
         # Another program's copy of a class is found for each message, and the search of the other sets is slow.
-        if _of_buses.has_moved(tag) and not UNREAD_MESSAGES:
+        if tag in COPIES_BY_TAG and not UNREAD_MESSAGES:
             return _of_buses.find_by_tag(tag)
         if tag.startswith(NUMPY_PREFIX):
             with suppress(ImportError):  # ``unknown_tag`` reports it
                 register_numpy()
         for classes in _in_order():
+            if classes.is_empty():
+                continue
             found = classes.find_by_tag(tag)
             if found is not None:
                 return found

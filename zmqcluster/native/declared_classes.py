@@ -42,12 +42,12 @@ class DeclaredClasses:
     def __init__(self, *, is_of_field: bool) -> None:
         self.declared: dict[type[Any], None] = {}
         self.annotated: set[type[Any]] = set()  # also the general ones
+        self.moved: dict[str, type[Any]] = {}  # by an earlier tag
         self._is_of_field = is_of_field
         self._defined: list[tuple[Any, Scope, Container[str] | None]] = []  # the arguments of ``declare``
         self._unread: list[Annotation] = []
         self._undefined: set[str] = set()  # names in annotations that were not defined when these were read
         self._open: list[Annotation] = []  # the annotations with such names
-        self._moved: dict[str, type[Any]] = {}  # by an earlier tag
 
     def declare(self, defined: Any, local: Scope, names: Container[str] | None = None) -> None:
         """Collect the annotations of a function or a class."""
@@ -93,21 +93,21 @@ class DeclaredClasses:
     def find_by_tag(self, tag: str) -> MessageType | None:
         """Return the type with ``tag``, or that of the class that had it before it moved."""
         self.read()
-        if tag not in MESSAGE_TYPES_BY_TAG and tag not in self._moved:
+        if tag not in MESSAGE_TYPES_BY_TAG and tag not in self.moved:
             found = self.candidates(tag)
             if len(found) != 1:
                 return None
-            if len(self._moved) >= MOVED_MAX:
-                self._moved.clear()
-            self._moved[tag] = found[0]
-        return MESSAGE_TYPES_BY_TAG.get(tag) or MESSAGE_TYPES[self._moved[tag]]
+            if len(self.moved) >= MOVED_MAX:
+                self.moved.clear()
+            self.moved[tag] = found[0]
+        return MESSAGE_TYPES_BY_TAG.get(tag) or MESSAGE_TYPES[self.moved[tag]]
 
-    def has_moved(self, tag: str) -> bool:
-        """Whether ``find_by_tag`` remembers a class for this earlier tag."""
-        return tag in self._moved
+    def is_empty(self) -> bool:
+        """Whether the annotations have declared no class, and wait for none."""
+        return not (self.declared or self._defined or self._unread or self._undefined)
 
     def forget_moved(self) -> None:
-        self._moved.clear()
+        self.moved.clear()
 
     def candidates(self, tag: str) -> list[type[Any]]:
         """Return the declared classes that may have had this default tag."""
@@ -146,7 +146,7 @@ class DeclaredClasses:
         if is_general and not cls.__module__.startswith("zmqcluster.demo") and "[" not in cls.__name__:
             return
         self.declared[cls] = None
-        self._moved.clear()
+        self.moved.clear()
         local = local if "<locals>" in cls.__qualname__ else {}
         is_typed_dict = hasattr(cls, "__total__")
         if is_registered and MESSAGE_TYPES[cls].is_newer and not self._is_of_field:

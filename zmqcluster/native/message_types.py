@@ -10,12 +10,13 @@ from __future__ import annotations
 import inspect
 import sys
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, fields, is_dataclass, replace
+from dataclasses import fields, is_dataclass, replace
 from enum import Enum, Flag
 from typing import Any, TypeVar, overload
 
 from zmqcluster import exits
 from zmqcluster.errors import ConfigError
+from zmqcluster.frozen import frozen, has_deferred_init
 from zmqcluster.native.annotations import Scope, local_names
 from zmqcluster.native.extension_types import TO_PAYLOAD
 from zmqcluster.native.notes import DETAIL, LAYOUT
@@ -52,7 +53,7 @@ TAG_BYTES_MAX = 255
 FIXED_ENCODINGS = (*EMPTY_WHEN_CALLED, type(None), bytearray, memoryview)
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class MessageType:
     """A registered class. A value is encoded as ``[tag, *fields]``, an enum member as ``[tag, member name]``."""
 
@@ -335,6 +336,8 @@ def _positional_type(cls: type, tag: str) -> MessageType | None:
     names = _immutable_fields(cls)
     if names is None:
         return None
+    if has_deferred_init(cls) and names == vars(cls)["__match_args__"]:  # ``signature`` would generate the method
+        return MessageType(tag, cls, names)
     parameters = inspect.signature(cls).parameters
     required = {name for name, parameter in parameters.items() if parameter.default is parameter.empty}
     if not required <= set(names) <= parameters.keys():

@@ -20,6 +20,7 @@ from zmqcluster.errors import EncodeError
 
 __all__ = [
     "IS_BUFFER",
+    "REFUSING_CALLS",
     "check_newer_type",
     "refuses_field_classes",
     "without_buffers",
@@ -39,16 +40,21 @@ class _Mode(threading.local):
 
 
 _mode = _Mode()
+# An element for each running call of ``without_x``, in any thread. While it is empty, the encoder skips its checks,
+# because to read the mode of its thread is slow.
+REFUSING_CALLS: list[None] = []
 
 
 def without_buffers(function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
     """Call ``function``. Until it returns, the encoder raises EncodeError for a buffer in this thread."""
     before = _mode.refuses_buffers
     _mode.refuses_buffers = True
+    REFUSING_CALLS.append(None)
     try:
         return function(*arguments)
     finally:
         _mode.refuses_buffers = before
+        REFUSING_CALLS.pop()
 
 
 def without_newer_types(function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
@@ -60,10 +66,12 @@ def without_field_classes(function: Callable[[*Arguments], T], *arguments: *Argu
     """Call ``function``. Until it returns, the encoder raises EncodeError for a field class in this thread."""
     before = _mode.refuses_field_classes
     _mode.refuses_field_classes = True
+    REFUSING_CALLS.append(None)
     try:
         return function(*arguments)
     finally:
         _mode.refuses_field_classes = before
+        REFUSING_CALLS.pop()
 
 
 def refuses_field_classes() -> bool:

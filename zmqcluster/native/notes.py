@@ -14,12 +14,13 @@ from __future__ import annotations
 
 import logging
 import sys
-from dataclasses import dataclass, field
+from dataclasses import field
 from datetime import datetime, time
 from functools import lru_cache
 from typing import Final
 
 from zmqcluster.errors import DecodeError
+from zmqcluster.frozen import frozen
 
 __all__ = ["DETAIL", "ESSENTIAL", "LAYOUT", "Undecoded", "warn_once", "with_zone", "zone_note"]
 
@@ -30,7 +31,7 @@ ESSENTIAL: Final = 2  # version 1 could not send this value
 log = logging.getLogger("zmqcluster.messages")
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Undecoded:
     """The bytes of one value, which the encoder writes as they are. ``error`` is why they could not be decoded."""
 

@@ -12,12 +12,13 @@ A specification is sent to a supervisor on another node with the wire name of it
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any, Literal, Protocol, get_args, runtime_checkable
 
 from zmqcluster.core import message
 from zmqcluster.errors import ConfigError
 from zmqcluster.exits import is_expected
+from zmqcluster.frozen import frozen
 from zmqcluster.ids import is_name
 from zmqcluster.native.message_types import register_stand_in
 from zmqcluster.native.wire_names import wire_name
@@ -34,7 +35,7 @@ RESTART_TYPES, KINDS = get_args(Restart), get_args(Kind)
 SHUTDOWN_S = 5.0  # default for a worker. Source: supervisor, default shutdown
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class ChildSpec:
     """Specifies how a supervisor starts, restarts and stops a child.
 
@@ -98,7 +99,7 @@ class ChildSpec:
 
 
 @message(tag="child_spec")
-@dataclass(frozen=True, slots=True)
+@frozen
 class RemoteChildSpec:
     """A ``ChildSpec`` as another node receives it."""
 

@@ -19,7 +19,6 @@ Source: erpc, which unlike rpc distinguishes a returned value from an error.
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Generator, Iterable
-from dataclasses import dataclass
 from typing import Any, Generic, TypeVar, overload
 
 from zmqcluster.core import DEFAULT_TIMEOUT_S, Call, current_scheduler
@@ -35,6 +34,7 @@ from zmqcluster.errors import (
     ServerExited,
     UnsendableReply,
 )
+from zmqcluster.frozen import frozen
 from zmqcluster.otp.requests import Request
 from zmqcluster.runtime.fairness import let_others_run
 from zmqcluster.runtime.remote.exported_functions import Function, function_name
@@ -48,14 +48,14 @@ T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Returned(Generic[T_co]):
     """The function returned ``value``."""
 
     value: T_co
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Failed:
     """The call failed with ``error``, which ``call`` would have raised."""
 

@@ -14,12 +14,12 @@ Source: Elixir Registry. For names that other nodes can resolve: ``ClusterRegist
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar, get_args
 
 from zmqcluster import core
 from zmqcluster.errors import AlreadyRegistered, ConfigError, NoMeta, NotHeld, UsageError
+from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.key_lock import LockScope
@@ -54,7 +54,7 @@ _get_node_local = core.get_node_local
 _new_pair = core.new_pair
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class LocalRegistryVia:
     """A key of a unique registry, as a destination and as the ``name=`` of a server; see ``Via``."""
 

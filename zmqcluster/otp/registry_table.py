@@ -20,6 +20,7 @@ from typing import Any, Literal, NamedTuple
 
 from zmqcluster.core import current_scheduler, hash64, matches, message
 from zmqcluster.errors import ConfigError
+from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import ScopedKeys
 from zmqcluster.otp.key_lock import KeyLock
@@ -67,7 +68,7 @@ class Row(NamedTuple):
 
 
 @message(tag="registry.Registered")
-@dataclass(frozen=True, slots=True)
+@frozen
 class Registered:
     """Message to the listeners of a registry: ``pid`` has registered ``key``."""
 
@@ -78,7 +79,7 @@ class Registered:
 
 
 @message(tag="registry.Unregistered")
-@dataclass(frozen=True, slots=True)
+@frozen
 class Unregistered:
     """Message to the listeners of a registry: ``pid`` no longer holds ``key``."""
 
@@ -87,7 +88,7 @@ class Unregistered:
     pid: Pid
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class RegistrySettings:
     """The arguments of ``Registry``, checked."""
 

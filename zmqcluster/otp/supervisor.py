@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
 from functools import cache
 from typing import Any, ClassVar, Literal, get_args
 
@@ -31,6 +30,7 @@ from zmqcluster.errors import (
     StartFailed,
 )
 from zmqcluster.exits import Shutdown, is_expected
+from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
 from zmqcluster.otp.backoff import Backoff, check_backoff
 from zmqcluster.otp.child_spec import Child, ChildSpec, RemoteChildSpec, child_spec, child_specs, is_restarted
@@ -63,7 +63,7 @@ AutoShutdown = Literal["never", "any_significant", "all_significant"]
 
 
 @message(tag="supervisor.start_child")
-@dataclass(frozen=True, slots=True)
+@frozen
 class StartChild(LocalMessage):
     """A request to add a child; from another node, with a RemoteChildSpec."""
 

@@ -14,13 +14,13 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Coroutine, Iterable, Sequence
-from dataclasses import dataclass
 from typing import Any, Generic, ParamSpec, TypeVar, TypeVarTuple, overload
 
 from zmqcluster.core import Down, MessageAbout, current_scheduler, monitor, register_message
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import CallTimeout, ConfigError, NotInProcess, ServerExited, UsageError
 from zmqcluster.exits import Kill, Killed, Shutdown
+from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.native.plain_function import qualified_name
 from zmqcluster.runtime.fairness import let_others_run
@@ -36,7 +36,7 @@ T_co = TypeVar("T_co", covariant=True)
 Ts = TypeVarTuple("Ts")
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class TaskResult:
     """The message of a task to its owner; ``ref`` is ``Task.ref``."""
 
@@ -44,14 +44,14 @@ class TaskResult:
     value: Any
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Finished(Generic[T_co]):
     """The function returned ``value``."""
 
     value: T_co
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Exited:
     """The process of the task exited with ``reason`` before the function returned."""
 

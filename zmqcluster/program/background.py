@@ -27,12 +27,14 @@ import threading
 from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Generator, Sequence
 from concurrent.futures import Future
 from contextvars import Context
-from dataclasses import dataclass
 from functools import partial
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 from zmqcluster.daemon_threads import in_own_thread, is_late_thread
 from zmqcluster.errors import ConfigError, UsageError
+from zmqcluster.frozen import frozen
+from zmqcluster.integrations.django.detection import imported_django
+from zmqcluster.integrations.django.private_names import is_django_test
 from zmqcluster.lazy_imports import uses_durable
 from zmqcluster.program.child_exit import call_at_child_exit
 from zmqcluster.program.event_stream.bodies import AsyncEvents, Events
@@ -43,7 +45,6 @@ from zmqcluster.program.run import running_with
 from zmqcluster.program.settings import complete
 from zmqcluster.program.web_server import is_asgi_view, is_preloading, is_uvicorn
 from zmqcluster.runtime.current_test import BACKGROUNDS, CurrentTest, current_test
-from zmqcluster.runtime.django_private import is_django_test
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.forked_child import new_runner
 from zmqcluster.runtime.introspection import call_before_pools_close
@@ -73,7 +74,7 @@ TURN_S = 0.1  # at the shutdown deadline, a loop that does not respond within th
 HOSTS: list[Background] = []
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class _NodeThread:
     thread: threading.Thread
     loop: asyncio.AbstractEventLoop
@@ -439,10 +440,8 @@ def _bound(method: str, function: Any, arguments: tuple[Any, ...], keywords: dic
 
 
 def _outside_of_request(function: Callable[[], T]) -> T:
-    if "django.db" in sys.modules:
-        from zmqcluster.runtime.django_orm.install import leave_request
-
-        leave_request()
+    if (django := imported_django("django.db")) is not None:
+        django.leave_request()
     return function()
 
 

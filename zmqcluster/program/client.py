@@ -23,7 +23,7 @@ from zmqcluster.errors import ConfigError, NoConnectionError, UsageError
 from zmqcluster.lazy_imports import uses_durable
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.program.background import Background
-from zmqcluster.program.client_options import client_options
+from zmqcluster.program.client_options import JOIN_S_MAX, client_options
 from zmqcluster.program.run import running_node
 from zmqcluster.runtime.barrier import catch_up
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
@@ -38,11 +38,10 @@ if TYPE_CHECKING:
     from zmqcluster.durable.limits.limit import Limit
     from zmqcluster.durable.workers.api import Workers
 
-__all__ = ["JOIN_S_MAX", "Client", "client", "meet_peers"]
+__all__ = ["Client", "client", "meet_peers"]
 
 Part: TypeAlias = "Workers[Any] | Limit | PubSub | Presence | Groups | ClusterRegistry | StrongRegistry"
 Application = Callable[[Any, Any, Any], Awaitable[None]]  # of ASGI
-JOIN_S_MAX = 1.0  # the start waits this long for a first peer
 
 
 class Client(Background):

@@ -14,7 +14,6 @@ from zmqcluster.discovery.local import Local
 from zmqcluster.discovery.multicast import Multicast
 from zmqcluster.discovery.static import Static
 from zmqcluster.ids import NodeName
-from zmqcluster.monitoring.hidden_node import own_address
 from zmqcluster.program.run import SERVICES
 from zmqcluster.program.settings import complete
 from zmqcluster.protocol.timing import Timing
@@ -22,11 +21,12 @@ from zmqcluster.runtime.node_identity import unique_name
 from zmqcluster.runtime.node_options import NodeOptions, checked_options
 from zmqcluster.runtime.topologies import Topology
 from zmqcluster.stores.open_store import COPIES
-from zmqcluster.transport.addresses import is_loopback
+from zmqcluster.transport.addresses import is_loopback, own_address
 from zmqcluster.transport.security.cookie import CookieSource, find_keyring
 
-__all__ = ["client_options"]
+__all__ = ["JOIN_S_MAX", "client_options"]
 
+JOIN_S_MAX = 1.0  # the start waits this long for a first peer
 LOOPBACK = "127.0.0.1"
 
 

@@ -9,9 +9,9 @@ from types import CodeType
 from typing import cast
 
 from zmqcluster.errors import UsageError
+from zmqcluster.integrations.django.private_names import is_django_test
 from zmqcluster.program.settings import complete
 from zmqcluster.runtime.current_test import CurrentTest, callers_of, current_test
-from zmqcluster.runtime.django_private import is_django_test
 from zmqcluster.runtime.node_options import NodeOptions
 
 __all__ = ["NodeArguments"]

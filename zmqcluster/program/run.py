@@ -22,11 +22,11 @@ from zmqcluster.core import current_scheduler, set_label
 from zmqcluster.discovery.local import AnnounceOnly, Local
 from zmqcluster.errors import ConfigError
 from zmqcluster.exits import Shutdown
+from zmqcluster.integrations.django.private_names import is_django_test
 from zmqcluster.lazy_imports import import_all, import_common, uses_durable
 from zmqcluster.program.node_arguments import NodeArguments
 from zmqcluster.program.settings import ProgramSettings, complete
 from zmqcluster.runtime.current_test import current_test
-from zmqcluster.runtime.django_private import is_django_test
 from zmqcluster.runtime.forked_child import end_child_of_loop
 from zmqcluster.runtime.lifecycle.first_process import Main, run_tree, start_first_process, stop_remaining
 from zmqcluster.runtime.lifecycle.phase import set_phase

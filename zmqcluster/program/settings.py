@@ -12,7 +12,7 @@ import logging
 import os
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass, fields, replace
+from dataclasses import fields, replace
 from difflib import get_close_matches
 from inspect import signature
 from pathlib import Path
@@ -20,11 +20,12 @@ from typing import Any, cast
 
 from zmqcluster.discovery.discovery import Discovery, DiscoveryOptions
 from zmqcluster.errors import ConfigError
+from zmqcluster.frozen import frozen
+from zmqcluster.integrations.django.private_names import is_django_test
 from zmqcluster.program.load import load
 from zmqcluster.program.typed_options import flag, list_of_texts, with_types
 from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.current_test import current_test
-from zmqcluster.runtime.django_private import is_django_test
 from zmqcluster.runtime.lifecycle.shutdown import SHUTDOWN_S
 from zmqcluster.runtime.node_options import OPTIONS, NodeOptions, SettingForm
 
@@ -44,7 +45,7 @@ TOPOLOGIES = (
 )
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Setting:
     """The value of an argument of ``Node``, and where it was found."""
 
@@ -52,7 +53,7 @@ class Setting:
     source: str
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class ProgramSettings:
     """The settings that are arguments of ``zc.run``, not of ``Node``."""
 

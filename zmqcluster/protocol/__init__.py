@@ -1,0 +1,19 @@
+"""The protocols between nodes, and what all protocol cores share.
+
+A *protocol core* is a state machine without a clock, socket, asyncio or randomness of its own. It is told what has
+happened, and returns *effects*, which its *driver* performs. The cores of a feature are in that feature's folder.
+
+    session/           the handshake, and the life of the connection to one peer
+    failure_detector/  decides that a peer is down
+    replication/       a map that all nodes have, and in which each writes its own entries
+    node_events.py     ``NodeUp``, ``NodeDown`` and ``Gossip``
+    timing.py          ``Timing``: the intervals and timeouts of a node
+    restart_policy.py  when a supervised child in the cluster is restarted
+
+    effects.py         the effects, and the interface of a core
+    core_driver.py     the base class of drivers
+    backlog.py         splits long work into steps, between which the event loop runs
+    transfer.py        a long series of messages for one peer
+    transfer_pacer.py  sends it as fast as the connection takes it
+    aligned_timers.py  makes periodic timers fire together
+"""

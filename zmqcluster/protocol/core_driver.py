@@ -11,11 +11,11 @@ sends a ``Transfer``, whose parts wait for room.
 from __future__ import annotations
 
 import logging
-from dataclasses import dataclass
 from functools import partial
 from typing import Any, ClassVar
 
 from zmqcluster.core import Scheduler, message
+from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.protocol.effects import Broadcast, Effect, Emit, Respond, Send
 from zmqcluster.protocol.transfer import Transfer
@@ -25,13 +25,16 @@ __all__ = ["CoreDriver", "Tick"]
 
 
 @message(tag="replica.tick")
-@dataclass(frozen=True, slots=True)
+@frozen
 class Tick:
     """The core's deadline has come."""
 
 
 class CoreDriver:
-    """A subclass sets the attributes below, and calls ``_on_tick`` when its process ``_me`` receives a ``Tick``."""
+    """A subclass sets the attributes below, and calls ``_on_tick`` when its process ``_me`` receives a ``Tick``.
+
+    To reorder, drop or add messages between the drivers, it overrides ``_send`` and ``_take_message``.
+    """
 
     _log: ClassVar[logging.Logger]
     _envelope: ClassVar[type[Any]]  # the class of the messages between drivers; it takes the sending node and a content
@@ -98,6 +101,7 @@ class CoreDriver:
             self._disconnect(peer)
 
     def _take_message(self, peer: str, inner: Any, now_ms: int) -> None:
+        """Give the core a message of a peer. An exception ends the session with that peer."""
         self.perform(self._core.on_message(peer, inner, now_ms))
 
     def _on_tick(self, now_ms: int) -> None:

@@ -17,9 +17,9 @@ node.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Any, Protocol
 
+from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
 from zmqcluster.native.effects import Broadcast, Emit, Respond, Send
 
@@ -29,7 +29,7 @@ __all__ = ["Broadcast", "Core", "Effect", "Emit", "ReplicaJoined", "Respond", "S
 Effect = Send | Broadcast | Emit | Respond
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class ReplicaJoined:
     """Event of a replicated core: monitor the process ``replica``, and call ``on_replica_down`` when it exits."""
 

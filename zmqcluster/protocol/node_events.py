@@ -6,10 +6,10 @@ Source: net_kernel:monitor_nodes/2, where the type of the node and the reason ar
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Any, Literal
 
 from zmqcluster.core import LocalMessage, message
+from zmqcluster.frozen import frozen
 
 __all__ = ["BlockedHeartbeat", "Gossip", "NodeDown", "NodeType", "NodeUp"]
 
@@ -17,7 +17,7 @@ NodeType = Literal["visible", "hidden"]
 
 
 @message(tag="node.up")
-@dataclass(frozen=True, slots=True)
+@frozen
 class NodeUp:
     """A session with ``node`` began; ``nodes()`` or ``nodes("hidden")`` already lists it."""
 
@@ -26,7 +26,7 @@ class NodeUp:
 
 
 @message(tag="node.down")
-@dataclass(frozen=True, slots=True)
+@frozen
 class NodeDown:
     """The session with ``node`` ended; ``nodes()`` no longer lists it. docs/guides/nodes.md has the reasons."""
 
@@ -36,7 +36,7 @@ class NodeDown:
 
 
 @message(tag="node.gossip")
-@dataclass(frozen=True, slots=True)
+@frozen
 class Gossip:
     """``node`` published ``message`` under ``topic``. Earlier messages may be lost."""
 

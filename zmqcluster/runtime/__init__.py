@@ -1,0 +1,40 @@
+"""The node: the processes of one event loop, and their connections to other nodes.
+
+The compiled core does what each message needs. This folder owns it, and decides all that is rare.
+
+    node.py               ``Node``, which owns all the rest
+    node_options.py       its options
+    node_identity.py      its name, incarnation and capabilities
+    node_loop.py          ties it to its event loop and thread
+    scheduler_hooks.py    what the core reports to it, and asks of it
+    lifecycle/            the run of a node with its program: start, signals and graceful shutdown
+    process.py            the functions of processes: spawn, send, receive, link, monitor, exit
+    current_node.py       the functions of the current node
+    wall_clock.py         its wall clock, which follows virtual time in tests
+
+    connections/          sessions, gossip and failure detection, on a transport
+    broadcasts/           broadcasts between nodes, and the reports of their losses
+    remote/               runs functions for other nodes
+    barrier.py            waits until each peer has answered a request
+    topologies.py         the list of what finds other nodes
+    isolation.py          notices a node that has never found a peer
+    old_nodes.py          notices peers whose release is too old
+
+    subscribers.py        bounds what waits for a subscriber
+    stuck_subscribers.py  chooses those that lose their backlog when the node has no room
+    overload.py           reports what was refused, dropped or paused
+    fairness.py           keeps a loop around an await from blocking the event loop
+    loop_lag.py           measures how late the event loop runs
+    loop_watchdog.py      logs the stack of a callback that blocks it
+
+    thread_pool.py        the threads for the program's blocking code
+    computing.py          notices the functions that compute there
+    thread_stack.py       reads the stack of another thread
+    forked_child.py       keeps a child of ``os.fork`` from running its parent's node
+
+    lazy_nodes.py         lists the nodes that start at their first use
+    current_test.py       the running test, which hosts such nodes
+    extras.py             the error for an extra that is not installed
+    introspection.py      reads bytecode, frames, and the private names of the standard library
+    log_escaping.py       escapes the arguments of log records
+"""

@@ -26,7 +26,8 @@ import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from opcode import opname
-from types import CellType, CoroutineType, FrameType, MethodType
+from operator import attrgetter
+from types import CellType, CodeType, CoroutineType, FrameType, MethodType
 from typing import Any
 
 from zmqcluster.core import Process
@@ -59,6 +60,7 @@ __all__ = [
     "items_of",
     "module_of",
     "package_of",
+    "place_of",
     "tasks_of_group",
     "timer_in",
     "variables_of",
@@ -86,6 +88,8 @@ INSTRUCTION_BYTES = 2
 
 
 # --- bytecode: what the frame ``caller`` will do with the result of the call that it is making
+
+place_of: Callable[[FrameType], tuple[CodeType, int]] = attrgetter("f_code", "f_lasti")
 
 
 def is_awaited(caller: FrameType) -> bool:

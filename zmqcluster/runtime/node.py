@@ -14,7 +14,6 @@ randomness from one seeded ``Random``. A node without a name opens no socket. Th
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections import Counter
 from collections.abc import AsyncGenerator, Callable
 from functools import partial
@@ -27,11 +26,13 @@ from zmqcluster.constants import BUSY_POLL_NS
 from zmqcluster.core import THREAD_POOL, BusyPoll, Scheduler
 from zmqcluster.errors import AlreadyRunning, ConfigError, UsageError
 from zmqcluster.ids import NodeName, Pid
+from zmqcluster.integrations.django.detection import imported_django
 from zmqcluster.protocol.failure_detector.detector_events import NodeState
 from zmqcluster.protocol.session import nodedown_reasons
 from zmqcluster.protocol.session.handshake import (
     CLIENT,
     DIALS,
+    MEMORY,
     VERSION_MAX,
     VERSION_MIN,
     WITH_COPIES,
@@ -65,6 +66,7 @@ from zmqcluster.transport.name_holder import NameHolder
 from zmqcluster.transport.run_directory import RunDirectories, is_of_this_host
 from zmqcluster.transport.security.auth_mechanisms import Encryption
 from zmqcluster.transport.security.cookie import find_keyring
+from zmqcluster.transport.shared_memory import segments
 
 if TYPE_CHECKING:
     from zmqcluster.runtime.connections.network import Network
@@ -99,6 +101,8 @@ class Node:
             it; hidden nodes never do. Source: the ``connect_all`` of kernel(6).
         direct_ipc: the event loop reads and writes the sockets to nodes on this host itself, without libzmq and its
             thread, which makes calls between them faster. The other node need not enable it.
+        shared_memory: on Linux, large messages between nodes of this host pass through shared memory, unless
+            one of the two disables it.
         busy_poll: during a burst of calls between nodes, the event loop polls for up to a millisecond for the next
             reply or batch of calls before it sleeps. This lowers latency and costs CPU time.
         mailbox_bytes_max: the memory limit for the messages in all mailboxes. A mailbox that holds a quarter of it
@@ -153,6 +157,8 @@ class Node:
         self.store: Store | None = self._copies or open_store(options["store"])
         self.encryption: Encryption = options["encryption"]
         on_sockets = name is not None and options["transport"] is None
+        if on_sockets and options["shared_memory"] and segments.IS_SUPPORTED:
+            self.capabilities += (MEMORY,)
         self._run_dirs = RunDirectories() if on_sockets else None
         if self._run_dirs:
             self._run_dirs.open()  # reports a mistake in the settings now, not at the start
@@ -254,12 +260,9 @@ class Node:
         self._scheduler.copy_messages = self._options["copy_messages"]
         if (threads := pool_for_node(loop, self._options["threads_max"])) is not None:
             self._scheduler.node_local[THREAD_POOL] = threads
-        if sys.modules.get("django") is not None:
-            from zmqcluster.runtime.django_orm.handler_threads import uses_database_server
-            from zmqcluster.runtime.django_orm.install import manage_connections
-
-            manage_connections(threads, self._scheduler.context)
-            if threads is not None and CLIENT not in self.capabilities and uses_database_server():
+        if (django := imported_django()) is not None:
+            django.manage_connections(threads, self._scheduler.context)
+            if threads is not None and CLIENT not in self.capabilities and django.uses_database_server():
                 make_default(loop, threads)  # or a handler's ``to_thread`` would keep a broken connection
         if self._copies:
             self.monitor_nodes(self._copies.start(self._scheduler, self, self._may_find_nodes), node_type="all")

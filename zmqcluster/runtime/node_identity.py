@@ -16,6 +16,7 @@ __all__ = [
     "NO_NAME",
     "capabilities_of",
     "is_client_name",
+    "is_command_name",
     "new_incarnation",
     "of_client",
     "start_time_s",
@@ -34,6 +35,11 @@ def unique_name(purpose: str, host: str) -> str:
 def is_client_name(name: str) -> bool:
     """Return whether a client has made up this name. For a connected peer, ask ``Node.is_client``."""
     return re.match(r"([^@]+-)?client-\d+-[0-9a-f]{6}@", name) is not None
+
+
+def is_command_name(name: str) -> bool:
+    """Return whether a command, such as ``top``, has made up this name."""
+    return re.match(r"[a-z]+-\d+-[0-9a-f]{6}@", name) is not None and not is_client_name(name)
 
 
 def new_incarnation() -> int:

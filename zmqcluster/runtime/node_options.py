@@ -50,6 +50,7 @@ class KeywordOptions(TypedDict, total=False):
     hidden: Annotated[bool, Option(False, "flag")]
     connect_all: Annotated[bool, Option(True, "flag")]
     direct_ipc: Annotated[bool, Option(False, "flag")]
+    shared_memory: Annotated[bool, Option(True, "flag")]
     busy_poll: Annotated[bool, Option(True, "flag")]
     mailbox_bytes_max: Annotated[int, Option(MAILBOX_BYTES_MAX, "bytes")]
     threads_max: Annotated[int | None, Option(None, "count")]

@@ -22,7 +22,15 @@ from zmqcluster.core import Scheduler
 from zmqcluster.node_log import log_fields
 from zmqcluster.shown_text import printable
 
-__all__ = ["REASONS", "OverloadReports", "describe_overload", "overload_counts", "report_overload"]
+__all__ = [
+    "REASONS",
+    "OverloadReports",
+    "count_missed",
+    "describe_overload",
+    "lost_broadcasts",
+    "overload_counts",
+    "report_overload",
+]
 
 log = logging.getLogger("zmqcluster.overload")
 
@@ -146,6 +154,18 @@ def overload_counts(scheduler: Scheduler) -> list[tuple[str, str, int]]:
     return reports.counts()
 
 
+def count_missed(scheduler: Scheduler, count: int) -> None:
+    """Count broadcasts that never reached a subscriber of this node. Their cause is reported where it has occurred."""
+    scheduler.hooks.overload.missed_count += count
+
+
+def lost_broadcasts(scheduler: Scheduler) -> int:
+    """Return how many broadcasts the node has dropped for a subscriber or a peer, or its subscribers have missed."""
+    reports: OverloadReports = scheduler.hooks.overload
+    dropped = [count for reason, _, count in reports.counts() if reason in ("subscriber_lagged", "broadcast_dropped")]
+    return reports.missed_count + sum(dropped)
+
+
 def describe_overload(reason: str, count: int) -> str:
     """Return what has happened, such as "3 calls refused, too many were waiting"."""
     noun, what, _ = REASONS[reason]
@@ -174,6 +194,7 @@ class OverloadReports:
     """The reports of one node. They are only counted until ``open``."""
 
     def __init__(self) -> None:
+        self.missed_count = 0
         self._tallies: dict[str, dict[str, Tally]] = {reason: {} for reason in REASONS}
         self._node = ""
         self._loop: asyncio.AbstractEventLoop | None = None

@@ -11,12 +11,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Any, Literal, NoReturn, TypeVarTuple, cast, overload
 
 from zmqcluster import core
 from zmqcluster.core import Scheduler, message
 from zmqcluster.errors import ConfigError, LinkBusy, MailboxOverloaded, ProcessExit
+from zmqcluster.frozen import frozen
 from zmqcluster.ids import Destination, Pid, Ref, Via
 from zmqcluster.runtime.fairness import count_await
 
@@ -239,7 +239,7 @@ def send_after(delay_s: float, dest: Destination, message: Any) -> Ref:
 
 
 @message(tag="timer.TimerFired")
-@dataclass(frozen=True, slots=True)
+@frozen
 class TimerFired:
     """The message of ``start_timer``; ``ref`` is that of the timer."""
 

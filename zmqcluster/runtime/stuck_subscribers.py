@@ -7,8 +7,8 @@ burst for one healthy subscriber would look worse than each of a thousand stuck 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 
+from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
 
 __all__ = ["SubscriberBacklog", "beyond_spared", "is_far_costlier"]
@@ -19,7 +19,7 @@ BEHIND_S_MIN = 0.01  # below it, only the sizes are compared
 STUCK_S = 1.0  # until then, a single message is no backlog
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class SubscriberBacklog:
     pid: Pid
     length: int

@@ -31,9 +31,10 @@ from zmqcluster.core import (
     evictable_backlogs,
     is_never_paused,
 )
+from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.node_local import NodeKey
-from zmqcluster.runtime.overload import report_overload
+from zmqcluster.runtime.overload import count_missed, report_overload
 from zmqcluster.runtime.stuck_subscribers import SubscriberBacklog, beyond_spared, is_far_costlier
 
 __all__ = ["Kind", "Lagged", "Pattern", "Subscribers", "Subscription", "gap_notice", "gaps_of", "publish_locally"]
@@ -48,14 +49,14 @@ Kind = Literal["pubsub", "groups", "group_monitor", "registry", "nodes", "gossip
 Subscription = tuple[Kind, str, Hashable]  # the first three fields of Lagged
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Pattern:
     """The topic of a Subscription to a pattern. It differs from a topic with the same text."""
 
     text: str
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Lagged(UndroppableMessage):
     """Stands in for lost messages of one subscription: a mailbox or a connection was full, or a node was lost.
 
@@ -109,6 +110,7 @@ class Subscribers(Receivers):
         notice = gap_notice(self.subscription, count)
         for pid in self.pids:
             if self.admit(scheduler, pid, None, count):
+                count_missed(scheduler, count)
                 scheduler.deliver_unpaused(pid, notice)
 
     @staticmethod

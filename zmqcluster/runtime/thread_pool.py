@@ -27,14 +27,15 @@ from functools import partial
 from typing import Any, TypeVar
 
 from zmqcluster.daemon_threads import DaemonThreads
+from zmqcluster.integrations.sentry import scope_of_caller
 from zmqcluster.node_log import RateLimit, log_fields
 from zmqcluster.runtime.computing import ComputeWatch, RunningFunction
 from zmqcluster.runtime.forked_child import call_or_end_child
-from zmqcluster.runtime.sentry import scope_of_caller
 
-__all__ = ["ThreadPool", "context_of", "make_default", "pool_for_node", "use_daemon_threads"]
+__all__ = ["ThreadPool", "call_wrapped", "make_default", "pool_for_node", "use_daemon_threads"]
 
 T = TypeVar("T")
+Wrapper = Callable[[Callable[[], Any], Context | None], Any]  # it gets a function, and the context that this runs in
 
 log = logging.getLogger("zmqcluster.node")
 
@@ -90,8 +91,8 @@ class ThreadPool(ThreadPoolExecutor):
         self.threads_max = threads_max
         self.executor = threads
         self.is_default = False  # it was made the default executor of its loop
-        self.call_through: Callable[[Callable[[], Any]], Any] = call_or_end_child  # django_orm/ sets this and the next
-        self.for_django: ThreadPool | None = None
+        self.extension: ThreadPool | None = None  # see ``extend``
+        self._wrapper: Wrapper | None = None
         self._lock = threading.RLock()  # a finalizer may cancel a function while this thread holds it
         self._waiting: OrderedDict[object, float] = OrderedDict()  # since when, the oldest first
         self._running: dict[object, RunningFunction] = {}
@@ -114,8 +115,22 @@ class ThreadPool(ThreadPoolExecutor):
         own = [f"{each.thread_name} ({each.name})" for each in self._running.copy().values()]
         return own + [function for pool in self._other_pools() for function in pool.functions]
 
+    def extend(self, wrapper: Wrapper, threads: Executor) -> None:
+        """Call each function through ``wrapper``, and add a second pool with ``threads``, the ``extension``.
+
+        That one is watched and shut down with this pool. Django's integration runs ``sync_to_async`` in it.
+        """
+        self._wrapper = wrapper
+        self.extension = ThreadPool(threads, self.threads_max)
+
+    def call_through(self, function: Callable[[], T]) -> T:
+        """Call ``function`` in the calling thread, as a thread of the pool would."""
+        if self._wrapper is None:
+            return call_or_end_child(function)
+        return call_wrapped(self._wrapper, function)
+
     def _other_pools(self) -> list[ThreadPool]:
-        return [pool for pool in (self._for_permits, self.for_django) if pool is not None]
+        return [pool for pool in (self._for_permits, self.extension) if pool is not None]
 
     def for_step(self, has_permit: bool) -> ThreadPool | None:
         """Return the executor of a step. None is the loop's default, which the program may have replaced since."""
@@ -128,14 +143,14 @@ class ThreadPool(ThreadPoolExecutor):
         if self._for_permits is None:
             threads_max = max(PERMIT_THREADS_MAX, self.threads_max)
             self._for_permits = ThreadPool(self._new_executor(threads_max, "limited"), threads_max)
-        self._for_permits.call_through = self.call_through
+        self._for_permits._wrapper = self._wrapper
         return self._for_permits
 
     def problem(self) -> str:
         """Return what keeps the threads busy; nothing unless functions wait for one."""
         names = Counter(each.name for each in self._running.copy().values())
         if not self._waiting or names.total() < self.threads_max:
-            return "" if self.for_django is None else self.for_django.problem()
+            return "" if self.extension is None else self.extension.problem()
         shown = ", ".join(f"{name} ({count})" for name, count in names.most_common(NAMES_SHOWN))
         others = " and others" if len(names) > NAMES_SHOWN else ""
         return FULL.format(self.threads_max, shown + others, self.waiting_count)
@@ -174,11 +189,10 @@ class ThreadPool(ThreadPoolExecutor):
             pool.shutdown(wait, cancel_futures=cancel_futures)
 
     def _call(self, ticket: object, work: partial[T]) -> T:
-        self._running[ticket] = RunningFunction(_name_of(work), context_of(work))
+        self._running[ticket] = RunningFunction(_name_of(work), _context_of(work))
         self._end_wait(ticket)
         try:
-            result: T = self.call_through(work)
-            return result
+            return self.call_through(work)
         finally:
             del self._running[ticket]
 
@@ -206,7 +220,13 @@ class ThreadPool(ThreadPoolExecutor):
             log.warning("a function has waited %.0f s for a thread. %s", now_s - since_s, problem, extra=fields)
 
 
-def context_of(function: Any) -> Context | None:
+def call_wrapped(wrapper: Wrapper, function: Callable[[], T]) -> T:
+    """Call ``function`` through ``wrapper``. A child that it forks ends before the wrapper closes anything."""
+    result: T = wrapper(partial(call_or_end_child, function), _context_of(function))
+    return result
+
+
+def _context_of(function: Any) -> Context | None:
     """Return the context of ``partial(context.run, ...)``, in which ``to_thread`` and steps wrap their function."""
     while isinstance(function, partial):
         function = function.func
@@ -220,7 +240,7 @@ def _with_sentry_scope(work: partial[T]) -> partial[T]:
     Otherwise all functions that run in one thread would share the scope of that thread.
     """
     scope = scope_of_caller()
-    if scope is None or context_of(work) is not None:
+    if scope is None or _context_of(work) is not None:
         return work
     context = Context()
     context.run(scope.fork().activate)

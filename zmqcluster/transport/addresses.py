@@ -27,13 +27,16 @@ __all__ = [
     "free_ports",
     "gossip_ports",
     "is_loopback",
+    "own_address",
     "parse_listen_address",
+    "published_ports_advice",
     "resolve",
     "source_address",
     "tcp_address",
     "tcp_endpoint",
 ]
 
+DISCARD_PORT = 9  # any port will do: no datagram is sent
 # Ports that the transport chooses itself. They are below the ephemeral range, where a DEALER that retries a port
 # without a listener could connect to itself.
 FREE_PORT_MIN, FREE_PORT_MAX = 20_000, 32_000
@@ -74,6 +77,18 @@ def _is_address(host: str) -> bool:
 def is_loopback(address: str) -> bool:
     """Return whether only this host can reach the IP address."""
     return ipaddress.ip_address(address).is_loopback
+
+
+def own_address(host: str) -> str:
+    """Return the address of this host from which ``host`` is reached; sends nothing."""
+    own = None
+    with contextlib.suppress(OSError):
+        own = source_address(socket.getaddrinfo(host, DISCARD_PORT, type=socket.SOCK_DGRAM)[0][4])
+    if own is None:
+        return "127.0.0.1"  # unknown host or no route: connecting will fail with the reason
+    if is_loopback(own):
+        own = host if host.startswith("127.") else own
+    return f"[{own}]" if ":" in own else own
 
 
 def source_address(address: tuple[Any, ...]) -> str | None:
@@ -130,6 +145,15 @@ def gossip_ports(name: str, frame_port: int) -> Iterator[int]:
     if frame_port + GOSSIP_PORT_OFFSET <= FREE_PORT_MAX:
         yield frame_port + GOSSIP_PORT_OFFSET
     yield from free_ports(name, "gossip")
+
+
+def published_ports_advice(dialled: str) -> str:
+    """Return how a node in a container can be reached under the name ``dialled``."""
+    port = NodeName.parse(dialled).port or DEFAULT_PORT
+    return (
+        f"behind published ports, as in Docker, start that node with name='{dialled}' and listen='0.0.0.0:{port}', "
+        f"and publish the ports {port} and {next(gossip_ports(dialled, port))} under the same numbers"
+    )
 
 
 def free_ports(name: str, purpose: str) -> Iterator[int]:

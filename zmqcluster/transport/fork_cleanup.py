@@ -23,7 +23,7 @@ from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import Any, Protocol
-from weakref import WeakSet
+from weakref import ref
 
 from zmqcluster.transport.addresses import tcp_address
 from zmqcluster.transport.zeromq.connection_fds import borrowed_socket
@@ -37,7 +37,7 @@ class HasDescriptor(Protocol):
         ...
 
 
-_holders: WeakSet[HasDescriptor] = WeakSet()
+_holders: set[ref[HasDescriptor]] = set()
 _numbers = count()
 _callbacks: dict[int, Callable[[], object]] = {}
 
@@ -51,14 +51,16 @@ def on_fork(callback: Callable[[], object]) -> Callable[[], object]:
 
 def close_on_fork(holder: HasDescriptor) -> None:
     """Have each forked child close the descriptor that ``holder`` has at that moment."""
-    _holders.add(holder)
+    _holders.add(ref(holder, _holders.discard))  # the callback of a WeakSet is Python code, where Ctrl-C would be lost
 
 
 def _close_holders() -> None:
     fds: list[int] = []
-    for holder in _holders:
-        with contextlib.suppress(ValueError):
-            fds.append(holder.fileno())
+    for reference in _holders.copy():
+        holder = reference()
+        if holder is not None:
+            with contextlib.suppress(ValueError):
+                fds.append(holder.fileno())
     _holders.clear()
     _replace_by_null([fd for fd in fds if fd >= 0])
 

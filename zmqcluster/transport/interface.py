@@ -14,11 +14,11 @@ Implementations: ``zeromq`` (sockets) and ``memory`` (the simulator's network). 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Set
-from dataclasses import dataclass
 from enum import Enum
 from typing import Protocol
 
 from zmqcluster.constants import ACCEPTED
+from zmqcluster.frozen import frozen
 from zmqcluster.native.frame_io import FrameReceiver, FrameSender
 from zmqcluster.native.lease_table import LeaseTable
 
@@ -38,7 +38,7 @@ class DialEvent(Enum):
     HANDSHAKE_FAILED = "handshake_failed"  # over: the peer closed the connection or timed out; often another cookie too
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Endpoints:
     """The endpoints at which other nodes reach this one, the preferred one first.
 

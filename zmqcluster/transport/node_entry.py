@@ -5,11 +5,11 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Collection, Iterator
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from zmqcluster.errors import ConfigError, NameInUse
+from zmqcluster.frozen import frozen
 from zmqcluster.ids import NodeName
 from zmqcluster.transport.name_lock import NameLock
 from zmqcluster.transport.run_directory import RunDirectories, run_directory
@@ -20,7 +20,7 @@ ENTRY_BYTES_MAX = 64 * 1024
 SUFFIX = ".json"
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class NodeEntry:
     """The entry of one node. ``joins``: other nodes with ``Local`` connect to it."""
 

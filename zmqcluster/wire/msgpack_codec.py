@@ -7,7 +7,7 @@ too large, too deep or has other types, and lengths are checked before memory is
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, cast
 
 import msgpack  # type: ignore[import-untyped]  # it ships no types
@@ -15,7 +15,7 @@ import msgpack  # type: ignore[import-untyped]  # it ships no types
 from zmqcluster.constants import CONTROL_BYTES_MAX
 from zmqcluster.errors import DecodeError, EncodeError, FrameTooLarge
 
-__all__ = ["pack", "unpack"]
+__all__ = ["pack", "pack_plain", "unpack", "unpack_plain"]
 
 DEPTH_MAX = 8
 SCALARS = (type(None), bool, int, float, str, bytes)
@@ -62,6 +62,26 @@ def unpack(frame: bytes, limit_bytes: int = CONTROL_BYTES_MAX) -> dict[str, Any]
     except TypeError as error:
         raise DecodeError(0, str(error)) from None
     return fields
+
+
+def pack_plain(value: object, substitute: Callable[[Any], Any]) -> bytes:
+    """Return a payload of the gateway. ``substitute`` replaces the values whose types msgpack lacks."""
+    return cast(bytes, msgpack.packb(value, default=substitute))
+
+
+def unpack_plain(payload: bytes) -> Any:
+    """Return the value in a payload of the gateway. Raises ValueError, also for any extension type."""
+    unpacker = _unpacker(max(1, len(payload)))
+    unpacker.feed(payload)
+    try:
+        unpacker.skip()  # finds false lengths before lists are allocated for them
+    except msgpack.OutOfData:
+        raise ValueError("it is incomplete") from None
+    return msgpack.unpackb(payload, max_ext_len=0, ext_hook=_refuse_extension)
+
+
+def _refuse_extension(code: int, content: bytes) -> None:
+    raise ValueError(f"the extension type {code} is not allowed")
 
 
 def _unpacker(size_bytes: int) -> msgpack.Unpacker:

@@ -8,7 +8,8 @@
 #
 # The bytes of waiting broadcasts are counted apart from those of direct messages, so that neither takes the room of the
 # other. This file sets no bound on them, and pauses a publisher only while ``paces_publishers`` is set:
-# runtime/broadcasts decides both.
+# runtime/broadcasts decides both. It also holds the queues until the peer has said what it wants, because the first
+# part of a long broadcast commits the connection to all the others.
 
 # Broadcasts in shared frames count as direct messages. This is little enough never to keep a sender of those paused.
 cdef uint64_t SHARED_BROADCAST_BYTES_MAX = constants.BUSY_BYTES // 2 - constants.LONG_ENVELOPE_BYTES
@@ -21,6 +22,13 @@ cdef enum:
 @cython.final
 cdef class BroadcastFrame(Frame):
     """In a SenderQueue: one broadcast, or a batch of short ones."""
+    cdef LongPayload payload            # if not None, the last bytes of ``size_bytes``: all connections share them
+
+
+cdef inline LongPayload payload_of(Frame frame):
+    if type(frame) is BroadcastFrame:
+        return (<BroadcastFrame>frame).payload
+    return None
 
 
 def running_sender():
@@ -50,10 +58,20 @@ cdef bint send_broadcast(PeerConnection connection, uint64_t sender, const char*
         return False
     mark = write_broadcast(connection, content, content_bytes)
     if not must_queue(connection, sender, mark):
-        connection.end_envelope_of(sender, mark, None)
+        end_shared_broadcast(connection, sender, mark)
         return False
     queue_broadcast(connection, sender, mark)
     return True
+
+
+cdef inline int end_shared_broadcast(PeerConnection connection, uint64_t sender, Py_ssize_t mark) except -1:
+    """Nobody awaits an answer, so short ones cause no early frame: each frame wakes three threads."""
+    if connection.out.used >= FRAME_BYTES_FLUSH or connection.out.used - mark >= FRAME_BYTES_FIRST:
+        return connection.end_envelope_of(sender, mark, None)
+    store32(connection.out.bytes + mark, <uint32_t>(connection.out.used - mark - 4))
+    connection.writing = 0
+    connection.sent_count += 1
+    return connection.mark_dirty()
 
 
 cdef int send_broadcast_notice(PeerConnection connection, bytes head, uint64_t sender) except -1:
@@ -92,6 +110,34 @@ cdef int queue_broadcast(PeerConnection connection, uint64_t sender, Py_ssize_t 
         frame.size_bytes = HEADER_BYTES
         append_envelope(frame, envelope, size_bytes)
         queue = append_to_queue(connection, sender, frame)
+    return count_queued_broadcast(connection, queue, size_bytes)
+
+
+cdef bint queue_long_broadcast(PeerConnection connection, uint64_t sender, const char* head, size_t head_bytes,
+                               LongPayload payload) except -1:
+    """``send_broadcast`` that does not copy the payload."""
+    cdef char start[5]
+    cdef size_t length = 1 + head_bytes + payload.size_bytes
+    if connection.status != UP:
+        return False
+    if connection.writing:
+        raise LinkBusy(connection.node, "a value sent a message while it was encoded")
+    payload.check_process()
+    store32(start, <uint32_t>length)
+    start[4] = BROADCAST
+    cdef BroadcastFrame frame = BroadcastFrame.__new__(BroadcastFrame)
+    frame.size_bytes = HEADER_BYTES
+    append_envelope(frame, start, sizeof(start))
+    append_envelope(frame, head, head_bytes)
+    frame.payload = payload
+    frame.size_bytes += payload.size_bytes
+    count_queued_broadcast(connection, append_to_queue(connection, sender, frame), 4 + length)
+    if payload.segment is not None:     # a reference is short, so it seldom has to wait
+        flush_connection(connection)
+    return queue_of(connection, sender) is not None
+
+
+cdef inline int count_queued_broadcast(PeerConnection connection, SenderQueue queue, size_t size_bytes) except -1:
     note_writer(queue, size_bytes)
     queue.broadcast_bytes += size_bytes
     connection.broadcast_bytes += size_bytes
@@ -127,6 +173,38 @@ cdef inline int subtract_broadcast(PeerConnection connection, SenderQueue queue,
     queue.broadcast_bytes -= size_bytes
     connection.broadcast_bytes -= size_bytes
     return 0
+
+
+cdef int replace_broadcasts(PeerConnection connection, SenderQueue queue, object replacement_for) except -1:
+    """Offer each broadcast for replacement that has a frame of its own, and of which no part is sent."""
+    for index, frame in enumerate(queue.envelopes):
+        if type(frame) is BroadcastFrame and not is_batch(frame) and (index > 0 or queue.first_sent_bytes == 0):
+            replace_broadcast(connection, queue, frame, replacement_for)
+    return 0
+
+
+cdef int replace_broadcast(PeerConnection connection, SenderQueue queue, BroadcastFrame frame,
+                           object replacement_for) except -1:
+    """The notice takes the place of the head and the payload, in the same envelope."""
+    cdef size_t before_bytes = frame.size_bytes
+    cdef size_t apart_bytes = 0 if frame.payload is None else frame.payload.size_bytes
+    cdef const char* head_at = frame.at + HEADER_BYTES + 5
+    cdef Cursor cursor = Cursor(at=head_at, end=frame.at + before_bytes - apart_bytes, origin=head_at)
+    try:
+        head = decode_value(&cursor, 0)
+        if type(head) is int:           # the condition of a kept broadcast holds for the notice too
+            head_at = cursor.at
+            head = decode_value(&cursor, 0)
+    except DecodeError:                 # the peer judges it, and reports it if it cannot decode it either
+        return 0
+    cdef bytes notice = replacement_for(head)
+    if notice is None or len(notice) >= frame.at + before_bytes - head_at:
+        return 0
+    frame.payload = None
+    frame.size_bytes = head_at - frame.at
+    append_envelope(frame, notice, len(notice))
+    store32(frame.at + HEADER_BYTES, <uint32_t>(frame.size_bytes - HEADER_BYTES - 4))
+    return subtract_broadcast(connection, queue, before_bytes - frame.size_bytes)
 
 
 cdef uint64_t broadcast_bytes_of(PeerConnection connection, uint64_t sender) except? 0:

@@ -146,6 +146,7 @@ cdef int connection_down(Scheduler scheduler, PeerConnection connection, object 
         release_out(connection)
     connection.frame_sender = connection.pressures = None
     connection.internal = connection.pacer = None
+    end_sharing(connection)
     resume_senders(connection)
     resume_publishers(connection)
 

@@ -216,7 +216,8 @@ cdef int send_frames(PeerConnection connection) except -1:
     cdef bint is_shared
     while may_send(connection):
         is_shared = connection.out.used > HEADER_BYTES or len(connection.shared_frames) > 0
-        if connection.sender_queues is not None and (not is_shared or is_turn_of_queue(connection)):
+        if connection.sender_queues is not None and not (connection.holds_broadcasts and connection.broadcast_bytes) \
+                and (not is_shared or is_turn_of_queue(connection)):
             send_from_queue(connection)
         elif is_shared:
             send_shared(connection)
@@ -260,13 +261,22 @@ cdef int send_from_queue(PeerConnection connection) except -1:
     cdef Frame first = <Frame>queue.envelopes[0]
     cdef size_t left_bytes = first.size_bytes - HEADER_BYTES - 4 - queue.first_sent_bytes
     cdef size_t part_bytes = min(connection.frame_sender.part_bytes_max, connection.window_bytes // 4)
-    if queue.first_sent_bytes == 0 and (left_bytes + 4 <= part_bytes or is_batch(first)):
+    if connection.sharing is not None and left_bytes > LONG_ENVELOPE_BYTES and send_by_memory(connection, queue, first):
+        return 0
+    cdef LongPayload payload = payload_of(first)
+    cdef const char* part
+    if payload is None and queue.first_sent_bytes == 0 and (left_bytes + 4 <= part_bytes or is_batch(first)):
         return send_whole_envelopes(connection, queue, part_bytes)
     if queue.first_sent_bytes == 0 and connection.begun_bytes + left_bytes > connection.partial_bytes_max:
         return next_queue(connection, queue)        # until one of the others is complete
     part_bytes = min(part_bytes, left_bytes)
-    if not push_part(connection, queue, first.at + HEADER_BYTES + 4 + queue.first_sent_bytes, part_bytes,
-                     part_bytes == left_bytes):
+    if payload is not None and left_bytes <= payload.size_bytes:
+        part = payload.at + payload.size_bytes - left_bytes
+    else:
+        part = first.at + HEADER_BYTES + 4 + queue.first_sent_bytes
+        if payload is not None:                     # the head is a part of its own
+            part_bytes = min(part_bytes, left_bytes - payload.size_bytes)
+    if not push_part(connection, queue, part, part_bytes, part_bytes == left_bytes):
         return 0
     if connection.sender_queues is None:            # push ended the session
         return 0

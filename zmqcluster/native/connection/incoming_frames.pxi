@@ -86,6 +86,8 @@ cdef int receive_data(Scheduler scheduler, PeerConnection connection, const char
         time_ack(connection, bytes_acked)
     connection.acked_bytes = bytes_acked
     connection.acked_count = count_acked
+    if connection.lent_slots is not None:
+        release_acked_slots(connection)
     if not connection.blocked and has_unsent(connection):
         connection.mark_dirty()
     if sequence == 0:
@@ -101,6 +103,8 @@ cdef int receive_data(Scheduler scheduler, PeerConnection connection, const char
             raise FramingError("an envelope longer than its frame")
         if at[4] == PART:
             receive_part(scheduler, connection, at + 4, length)
+        elif at[4] == MEMORY and connection.sharing is not None:
+            receive_by_memory(scheduler, connection, at + 4, length)
         else:
             receive_envelope(scheduler, connection, at + 4, length)
             connection.received_count += 1
@@ -128,6 +132,7 @@ cdef int receive_part(Scheduler scheduler, PeerConnection connection, const char
     cdef Cursor cursor
     cdef uint64_t number = 0
     cdef PartialEnvelope partial
+    cdef LongPayload whole
     cdef size_t part_bytes
     cursor.origin = at
     cursor.at = at + 1
@@ -157,9 +162,22 @@ cdef int receive_part(Scheduler scheduler, PeerConnection connection, const char
     if is_last:
         del connection.partial_envelopes[number]
         connection.partial_bytes -= partial.buffer.used
-        scheduler.until_sample = scheduler.backlogs.sample_interval = 1     # a long message is always measured
-        receive_envelope(scheduler, connection, partial.buffer.bytes, <uint32_t>partial.buffer.used)
-        connection.received_count += 1
+        whole = adopt_memory(partial.buffer.bytes, partial.buffer.used)
+        partial.buffer.bytes = NULL
+        receive_long(scheduler, connection, whole.at, <uint32_t>whole.size_bytes, whole)
+    return 0
+
+
+cdef int receive_long(Scheduler scheduler, PeerConnection connection, const char* at, uint32_t length,
+                      LongPayload memory) except -1:
+    """Handle an envelope that fills ``memory``, or the head of a broadcast whose payload does."""
+    scheduler.until_sample = scheduler.backlogs.sample_interval = 1     # a long message is always measured
+    connection.arriving = memory
+    try:
+        receive_envelope(scheduler, connection, at, length)
+    finally:
+        connection.arriving = None
+    connection.received_count += 1
     return 0
 
 

@@ -48,6 +48,7 @@ cdef enum Kind:
     PART = 15           # number of the sender queue, is last, some bytes of an envelope: no destination
     UNLINKED = 16       # + id of the sender, number: the answer to UNLINK
     BROADCAST = 17      # head, payload: no destination, see broadcast_queues.pxi
+    MEMORY = 18         # no destination, see shared_memory.pxi
     PRESSURE = 24       # key of a mailbox, level, length: no destination, see peer_pressure.pxi
     TRACE = 32
     BY_NAME = 64
@@ -89,6 +90,7 @@ cdef class PeerConnection:
     cdef uint64_t queues_turn_end_bytes     # until sent_bytes reaches it, the sender queues send before shared_frames
     cdef readonly uint64_t broadcast_bytes  # in sender_queues, and not counted in queued_bytes
     cdef readonly bint paces_publishers     # a process is paused while too many of its broadcasts wait
+    cdef public bint holds_broadcasts       # sender_queues send nothing while a broadcast is among them
     cdef public BroadcastSource broadcast_source    # the peer as a publisher; None until the session is up
     cdef dict paused_publishers             # Process -> None
     cdef dict paused_senders                # Process -> None: they have filled the connection, and run when it has room
@@ -119,6 +121,9 @@ cdef class PeerConnection:
     cdef InternalTraffic internal           # None until internal messages have had to wait
     cdef uint64_t internal_end_count        # at this shared_count, the internal messages in shared frames are sent
     cdef public object pacer                # the TransferPacer of this session, if it has had a transfer
+    cdef public object sharing              # the Sharing of this session; None if it cannot use shared memory
+    cdef list lent_slots                    # those of ``sharing``; None while there are none
+    cdef LongPayload arriving               # has the end of the long envelope that is being handled
 
     def __dealloc__(self):
         free(self.out.bytes)
@@ -499,8 +504,12 @@ cdef class PeerConnection:
         call_when_sent(self, senders, callback)
 
     # --- broadcasts, see broadcast_queues.pxi
-    def send_broadcast(self, bytes content not None, uint64_t sender=0):
-        """Send a head and a payload that are encoded already. Nobody is paused for it."""
+    def send_broadcast(self, bytes content not None, uint64_t sender=0, payload=b""):
+        """Send a head and a payload that are encoded already, together or apart. Nobody is paused for it."""
+        if type(payload) is LongPayload:
+            queue_long_broadcast(self, sender, content, len(content), payload)
+            return
+        content += <bytes?>payload
         send_broadcast(self, sender, content, len(content))
 
     def pause_if_ahead(self):
@@ -522,6 +531,14 @@ cdef class PeerConnection:
     def queued_senders(self):
         """The senders that have a queue: an envelope in the name of any other may pass theirs."""
         return [] if self.sender_queues is None else list(self.sender_queues)
+
+    def release_broadcasts(self, replacement_for):
+        """End ``holds_broadcasts``. ``replacement_for(head)`` returns an encoded notice for a long one, or None."""
+        self.holds_broadcasts = False
+        if self.sender_queues is not None:
+            self.mark_dirty()
+            for queue in self.sender_queues.values():
+                replace_broadcasts(self, queue, replacement_for)
 
     def pace_publishers(self, bint paces):
         """Set whether publishers are paused for their waiting broadcasts. False resumes them."""

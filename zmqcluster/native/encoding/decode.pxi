@@ -13,10 +13,16 @@ def decode(data):
     Raises:
         DecodeError: it is not exactly one well-formed value; ``offset`` is where the innermost malformed one begins.
     """
-    cdef bytes held = data if type(data) is bytes else bytes(memoryview(data))
+    cdef bytes held
     cdef Cursor cursor
-    cursor.origin = cursor.at = PyBytes_AS_STRING(held)
-    cursor.end = cursor.origin + PyBytes_GET_SIZE(held)
+    if type(data) is LongPayload:
+        (<LongPayload>data).check_process()
+        cursor.origin = cursor.at = (<LongPayload>data).at
+        cursor.end = cursor.origin + (<LongPayload>data).size_bytes
+    else:
+        held = data if type(data) is bytes else bytes(memoryview(data))
+        cursor.origin = cursor.at = PyBytes_AS_STRING(held)
+        cursor.end = cursor.origin + PyBytes_GET_SIZE(held)
     value = decode_value(&cursor, 0)
     if cursor.at != cursor.end:
         raise_decode_error(&cursor, cursor.at, f"{cursor.end - cursor.at} bytes after the value")
@@ -477,6 +483,8 @@ cdef inline CompiledType get_type(Cursor* payload, int code):
         tag = get_text(payload)
     found = shared_get(compiled_types_by_tag, tag)
     if found is None:
+        found = known_copy(tag)
+    if found is None:
         message_type = find_by_tag(tag)
         if message_type is None:
             raise_decode_error(payload, start, unknown_tag(tag))
@@ -486,6 +494,13 @@ cdef inline CompiledType get_type(Cursor* payload, int code):
     if ((<CompiledType>found).field_names is None) != (code == 10):
         raise_decode_error(payload, start, f"{tag!r} is another kind of tag")
     return <CompiledType>found
+
+
+cdef object known_copy(str tag):
+    """Return the CompiledType that ``find_by_tag`` would give again for another program's class, or None."""
+    if unread_messages or tag in message_types_by_tag:
+        return None
+    return shared_get(compiled_types, shared_get(copies_by_tag, tag))
 
 
 cdef tuple get_fields(Cursor* payload, CompiledType compiled, size_t count, int depth):

@@ -11,7 +11,9 @@ cdef extern from *:
     """
     static ZC_THREAD_LOCAL uint64_t zc_notes_count, zc_layouts_count;
     static ZC_THREAD_LOCAL void *zc_without_layout;
+    static __thread int zc_declares_classes;
     """
+    bint declares_classes "zc_declares_classes"  # this thread is within encode_declaring()
     # Grows with whatever may write a note; bytes without one need not be searched.
     uint64_t notes_count "zc_notes_count"
     uint64_t layouts_count "zc_layouts_count"  # the same for notes of the rank LAYOUT
@@ -36,6 +38,17 @@ def encode_noted(value):
     """Return the bytes of ``value`` with all notes, as a connection sends them, and whether there may be any."""
     cdef uint64_t before = notes_count
     return encoded(value, True), notes_count != before
+
+
+def encode_declaring(value):
+    """Return the bytes of ``value`` with all notes, and declare each class in it that is not declared yet."""
+    global declares_classes
+    cdef bint before = declares_classes
+    declares_classes = True
+    try:
+        return encoded(value, True)
+    finally:
+        declares_classes = before
 
 
 cdef bytes encoded(object value, bint keeps_layout):
@@ -100,6 +113,8 @@ cdef int grow(Buffer* buffer, size_t need) except -1:
     cdef char* grown
     if total > room_bytes_max:
         raise FrameTooLarge(total, room_bytes_max)
+    if buffer.room & 1:
+        return grow_payload(<PayloadBuffer*>buffer, total)
     while room < total:
         room *= 2
     grown = <char*>realloc(buffer.bytes, room)
@@ -181,7 +196,7 @@ cdef int put_other(Buffer* buffer, object value, object cls, int depth) except -
         return put_view(buffer, value)
     if cls is Undecoded:
         return put_undecoded(buffer, value.content)
-    if find_by_class(cls) is not None or cls in scalar_writers:
+    if find_by_class(cls, declares=declares_classes) is not None or cls in scalar_writers:
         return put_other(buffer, value, cls, depth)
     return raise_encode_error(describe_problem(value))
 
@@ -514,9 +529,11 @@ cdef bytes message_header(str tag, int parts):
 
 cdef int put_message(Buffer* buffer, object value, CompiledType compiled, int depth) except -1:
     check_depth(depth)
-    if compiled.is_of_field:
+    if compiled.is_of_field and refusing_calls:
         check_field_class(compiled.cls)
     if compiled.shape is not None:
+        if compiled.new_array is not None:
+            return put_array(buffer, value, compiled, depth)
         return put_shaped(buffer, value, compiled, depth)
     if compiled.field_names is None:
         return put_enum_member(buffer, value, compiled)
@@ -540,6 +557,8 @@ cdef int put_positional(Buffer* buffer, object value, CompiledType compiled, obj
             put_part(buffer, <PyObject*>part, depth + 1)
     elif compiled.has_own_fields and isinstance(value, OwnFields):  # else the class is a stand-in
         (<OwnFields>value).write_fields(buffer, depth + 1)
+    elif compiled.has_dict_fields:
+        put_dict_fields(buffer, value, compiled, depth)
     elif compiled.model_notes is not None:
         put_model_fields(buffer, value, compiled, depth)
     else:
@@ -550,10 +569,30 @@ cdef int put_positional(Buffer* buffer, object value, CompiledType compiled, obj
 
 cdef int put_fields(Buffer* buffer, object value, CompiledType compiled, int depth) except -1:
     for name in compiled.field_names:
-        part = getattr(value, name, NOT_SET)
-        if part is NOT_SET:
-            return raise_encode_error(f"its field {name!r} is not set")
-        put_part(buffer, <PyObject*>part, depth + 1)
+        put_field(buffer, value, name, depth)
+    return 0
+
+
+cdef inline int put_field(Buffer* buffer, object value, object name, int depth) except -1:
+    part = getattr(value, name, NOT_SET)
+    if part is NOT_SET:
+        return raise_encode_error(f"its field {name!r} is not set")
+    return put_part(buffer, <PyObject*>part, depth + 1)
+
+
+cdef int put_dict_fields(Buffer* buffer, object value, CompiledType compiled, int depth) except -1:
+    """``put_fields`` without a lookup for each field: ``__dict__`` nearly always has them in their order."""
+    cdef tuple names = compiled.field_names
+    cdef Py_ssize_t at = 0, i
+    cdef PyObject* key
+    cdef PyObject* part
+    attributes = PyObject_GenericGetDict(value, NULL)
+    for i in range(PyTuple_GET_SIZE(names)):
+        if PyDict_Next(attributes, &at, &key, &part) and key == PyTuple_GET_ITEM(names, i):
+            held = <object>part
+            put_part(buffer, <PyObject*>held, depth + 1)
+        else:
+            put_field(buffer, value, names[i], depth)
     return 0
 
 

@@ -36,7 +36,7 @@ cdef int put_shaped(Buffer* buffer, object value, CompiledType compiled, int dep
     cdef list pairs = None
     parts = None
     if compiled.is_plain and not compiled.kept \
-            and (compiled.plain_size < 0 or len(value.__dict__) == compiled.plain_size):
+            and (compiled.plain_size < 0 or attributes_count(value, compiled) == compiled.plain_size):
         rank = compiled.rank
         note = compiled.plain_note
     elif compiled.model_notes is not None and not compiled.kept:
@@ -61,6 +61,12 @@ cdef int put_shaped(Buffer* buffer, object value, CompiledType compiled, int dep
     if omits_layout:
         without_layout = buffer
     return 0
+
+
+cdef inline Py_ssize_t attributes_count(object value, CompiledType compiled) except -1:
+    if compiled.has_dict_fields:
+        return len(PyObject_GenericGetDict(value, NULL))
+    return len(value.__dict__)
 
 
 def encode_part(value, int depth):
@@ -152,13 +158,20 @@ cdef object get_named(Cursor* fields, Cursor* note, const char* start, int depth
         if fields_set is not None:
             note.at = note.end
             return get_model(fields, start, compiled, fields_set, depth + 1)
+    cdef bint is_array = compiled.new_array is not None
+    if is_array and count == <size_t>len(compiled.field_names) and is_plain_note(note, compiled):
+        array = get_array(fields[0], compiled, depth + 1)
+        if array is not None:
+            fields.at = fields.end
+            note.at = note.end
+            return array
     note_count = get_count(note)
     if note_count < count or (note_count - count) % 2:
         raise_decode_error(fields, start, "malformed note")
     found = {}
     for i in range(count + (note_count - count) // 2):
         name = get_text(note)
-        if compiled.has_buffer and i < count and fields.at < fields.end and 0xc4 <= <uint8_t>fields.at[0] <= 0xc6:
+        if is_array and i < count and fields.at < fields.end and 0xc4 <= <uint8_t>fields.at[0] <= 0xc6:
             found[name] = get_bytearray(fields)
         else:
             found[name] = get_or_skip(fields if i < count else note, depth + 1)
@@ -211,9 +224,12 @@ cdef inline object new_object(object cls):
 
 cdef object new_plain(CompiledType compiled, tuple values):
     cdef Py_ssize_t i
+    cdef tuple names = compiled.field_names
+    cdef PyObject* name
     if compiled.is_tuple:
         return tuple.__new__(compiled.cls, values)
     value = new_object(compiled.cls)
     for i in range(PyTuple_GET_SIZE(values)):
-        PyObject_GenericSetAttr(value, compiled.field_names[i], values[i])
+        name = PyTuple_GET_ITEM(names, i)
+        PyObject_GenericSetAttr(value, <object>name, <object>PyTuple_GET_ITEM(values, i))
     return value

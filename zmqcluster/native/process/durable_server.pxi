@@ -11,7 +11,7 @@
 # The memory that they hold meanwhile is bounded: see durable_backlog.pxi.
 #
 # A server that may be stale waits there even without a change, so that the writer checks its revision before it
-# replies. That check is numbered like a change. See durable/commit/committer.py for when this applies.
+# replies. That check is numbered like a change. See durable/commit/staleness.py for when this applies.
 
 STATE_WRITER = "durable.state_writer"       # its key in ``node_local``
 

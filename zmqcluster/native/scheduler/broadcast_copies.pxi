@@ -77,7 +77,7 @@ cdef int deliver_local(Scheduler scheduler, tuple route, object key, object mess
 cdef int deliver_decoded(Routes routes, tuple route, object key, object message, object skipped, const char* head,
                          const char* payload, const char* end) except -1:
     """Deliver a broadcast of another node. ``message`` was decoded from the bytes between ``payload`` and ``end``."""
-    if has_one_receiver(route) or is_immutable(message) or routes.decoder is not None:
+    if has_one_receiver(route) or is_immutable(message):
         return deliver_shared(routes.scheduler, route, key, message, skipped)
     if <uint8_t>head[0] == EXTENSION_32 or may_have_array(payload, end - payload):
         return deliver_copies(routes.scheduler, route, key, message, partial(decode, payload[:end - payload]), skipped)

@@ -1,4 +1,4 @@
-# The scope of Sentry for each process, ``init`` and handler: see runtime/sentry.py.
+# The scope of Sentry for each process, ``init`` and handler: see integrations/sentry.py.
 #
 # A copy of the context does not isolate Sentry's scopes, because they are mutable. Until the program has imported
 # Sentry, this costs one comparison for each message, and one lookup for each start of a process.

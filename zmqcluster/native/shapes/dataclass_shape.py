@@ -33,6 +33,10 @@ class DataclassShape(Shape):
         is_simple = self.base is object and all(field.init and field.compare for field in self.fields.values())
         if is_simple and not self.other_slots and self.derived_names <= self.all_names:
             self.plain_size = len(self.all_names - slots) if cls.__dictoffset__ else -1
+            members = [vars(each).get(name) for each in classes for name in self.names]
+            has_descriptor = any(map(inspect.isdatadescriptor, members))
+            has_getattribute = any("__getattribute__" in vars(each) for each in classes)
+            self.has_dict_fields = self.plain_size > 0 and not has_descriptor and not has_getattribute
 
     def hooks(self) -> list[Any]:
         """Return the class's own functions that run when a value is made, with None for one that it lacks."""

@@ -21,7 +21,7 @@ from zmqcluster.constants import MESSAGE_BYTES_MAX
 from zmqcluster.errors import EncodeError
 from zmqcluster.native.shapes.shape import FieldError
 
-__all__ = ["build_dtype", "checked_shape", "describe_dtype", "has_padding"]
+__all__ = ["build_dtype", "checked_shape", "describe_dtype", "has_padding", "plain_dtype"]
 
 SIMPLE = r"([<>|](?:[biufcSUV][1-9][0-9]{0,7}|[mM]8(?:\[(?:[1-9][0-9]{0,8})?[A-Za-z]{1,2}\])?))(/[0-9]{1,3})?"
 DIMENSIONS_MAX = 64  # as in numpy 2
@@ -83,6 +83,18 @@ def build_dtype(description: object) -> Any:
             if 0 < itemsize <= MESSAGE_BYTES_MAX:
                 return _structured_dtype(fields, itemsize, is_aligned)
     raise _malformed()
+
+
+@lru_cache(DTYPES_MAX)
+def plain_dtype(text: str) -> Any:
+    """Return the dtype of a received text. Return None if it is malformed, or if not all bytes are valid items."""
+    try:
+        dtype = _simple_dtype(text)
+    except Exception:  # ``build_dtype`` raises it again
+        return None
+    if dtype.kind == "U":
+        return None
+    return dtype
 
 
 @lru_cache(DTYPES_MAX)

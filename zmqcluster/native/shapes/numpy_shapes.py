@@ -3,7 +3,8 @@
     array([[1, 2]], "<i2")     ["numpy.ndarray", "<i2", [1, 2], 01 00 02 00]      dtype, shape, the items in C order
     float32(1)                 ["numpy.float32", "<f4", 00 00 80 3f]
 
-numpy is imported only when one of its values or tags is met. See numpy_dtypes.py for the dtypes.
+numpy is imported only when one of its values or tags is met. See numpy_dtypes.py for the dtypes, and
+encoding/arrays.pxi for the fast path of most arrays.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ def numpy_shape(cls: type[Any]) -> Shape:
     if cls.__name__ != "ndarray":
         return NumpyShape(cls, ("dtype", "bytes"), _scalar_parts, _scalar)
     shape = NumpyShape(cls, ("dtype", "shape", "bytes"), _array_parts, _array)
-    shape.has_buffer = True
+    shape.new_array = sys.modules["numpy"].empty
     return shape
 
 

@@ -62,8 +62,10 @@ class Shape:
     derived_names: frozenset[str] = frozenset()  # attributes which that code may set
     # Not None: the codec reads and sets the fields itself, of a value whose __dict__ has this many entries (-1: none).
     plain_size: int | None = None
+    has_dict_fields = False  # to read a field from __dict__ gives the same as getattr
     is_plain_model = False  # the codec reads the fields from __dict__, and the note depends only on which were set
-    has_buffer = False  # a field of bytes is large and must be writable, so the codec may pass it as a bytearray
+    # ``numpy.empty`` in the shape of arrays. The codec makes most arrays itself, and passes a bytearray for the others.
+    new_array: Callable[..., Any] | None = None
 
     def __init__(self, cls: type[Any], names: tuple[str, ...], all_names: Iterable[str] = ()) -> None:
         self.cls: Any = cls

@@ -6,16 +6,17 @@ code of durable servers. The argument of ``handle_job_ended`` is in job_info.py.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any
 
 from zmqcluster.core import message
+from zmqcluster.frozen import frozen
 
 __all__ = ["Alarm", "Undelivered"]
 
 
 @message(tag="durable.alarm")
-@dataclass(frozen=True, slots=True)
+@frozen
 class Alarm:
     """Message to a server: its alarm ``name`` rings. ``at_ms`` is the Unix time for which it was set.
 
@@ -27,7 +28,7 @@ class Alarm:
     attempt: int = field(default=1, compare=False)
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Undelivered:
     """Argument of ``handle_undelivered``: a message that was sent with ``on_commit`` has had no effect, and never will.
 

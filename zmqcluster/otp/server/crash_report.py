@@ -13,11 +13,11 @@ from zmqcluster import core, telemetry
 from zmqcluster.core import Call
 from zmqcluster.exits import Crashed, is_expected
 from zmqcluster.ids import Pid
+from zmqcluster.integrations.sentry import report_server_crash
 from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.node_local import NodeKey
 from zmqcluster.node_log import RateLimit
-from zmqcluster.runtime.sentry import report_server_crash
 
 __all__ = ["formatted_status", "report_crash"]
 

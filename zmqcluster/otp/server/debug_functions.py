@@ -12,11 +12,11 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Any, Final
 
 from zmqcluster.core import Call, Cast, Continue, Reply, ServerAction, Stop, message, observe
 from zmqcluster.core import self as current_pid
+from zmqcluster.frozen import frozen
 
 __all__ = [
     "DONE",
@@ -34,7 +34,7 @@ _trace = logging.getLogger("zmqcluster.trace")
 
 
 @message(tag="zmqcluster.otp.debug:Event")
-@dataclass(frozen=True, slots=True)
+@frozen
 class Event:
     """``in``: a message is about to be handled. ``out``: its handler has returned ``value``."""
 
@@ -97,7 +97,7 @@ class DebugFunctions:
 
 
 @message(tag="zmqcluster.otp.debug:Statistics")
-@dataclass(frozen=True, slots=True)
+@frozen
 class Statistics:
     """Messages of a server since ``sys.statistics`` turned the counting on; see ``sys.get_statistics``."""
 

@@ -11,12 +11,13 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from contextlib import nullcontext
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any, Final, Literal
 
 from zmqcluster.core import Stop, become, current_scheduler, message, observe, observer, suspend
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import CallbackFailed, ConfigError, Refusal, UsageError
+from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.otp.server.attributes import attributes_of, set_attributes
@@ -37,7 +38,7 @@ __all__ = ["SYSTEM_CALLS", "Status"]
 
 
 @message(tag="zmqcluster.otp.system_calls:Status")
-@dataclass(frozen=True, slots=True)
+@frozen
 class Status:
     """Result of ``sys.get_status``; ``state`` is what ``format_status`` returned."""
 

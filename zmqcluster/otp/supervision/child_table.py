@@ -15,6 +15,7 @@ from zmqcluster import telemetry
 from zmqcluster.core import hide_from_collector, message
 from zmqcluster.core import self as current_pid
 from zmqcluster.exits import Killed, is_expected
+from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.otp.child_spec import ChildSpec
@@ -40,7 +41,7 @@ State = Literal["running", "restarting", "stopped"]
 
 
 @message(tag="supervisor.ChildInfo")
-@dataclass(frozen=True, slots=True)
+@frozen
 class ChildInfo:
     """A child in the result of ``which_children``."""
 

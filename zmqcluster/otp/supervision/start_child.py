@@ -12,7 +12,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Mapping
-from dataclasses import dataclass
 from functools import partial
 from inspect import CORO_CREATED, getcoroutinestate, iscoroutine
 from types import CoroutineType
@@ -29,6 +28,7 @@ from zmqcluster.errors import (
     StartFailed,
 )
 from zmqcluster.exits import Kill, Normal, Shutdown, TimedOut
+from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.gen_server import GenServer
@@ -43,14 +43,14 @@ from zmqcluster.runtime.scheduler_hooks import reason_of
 __all__ = ["NotStarted", "Started", "is_stop_request", "start_child", "start_child_nowait"]
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Started(UndroppableMessage):
     """The init of ``pid`` has returned."""
 
     pid: Pid
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class NotStarted(UndroppableMessage):
     """``pid`` did not start; ``reason`` is ``IGNORED`` if its init returned Ignore."""
 

@@ -7,8 +7,9 @@ heartbeats ─> FailureDetector ──> PeerStalled, PeerResumed      the peer's
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Literal
+
+from zmqcluster.frozen import frozen
 
 __all__ = [
     "DetectorLimits",
@@ -24,7 +25,7 @@ __all__ = [
 NodeState = Literal["up", "stalled", "suspect", "down"]
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class DetectorLimits:
     """The time limits of the detector. ``Timing`` explains them and derives them from each other."""
 
@@ -40,7 +41,7 @@ class DetectorLimits:
     all_to_all_max: int
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class PeerStalled:
     """The peer sends heartbeats, but its event loop has been blocked for ``lag_ms``."""
 
@@ -48,14 +49,14 @@ class PeerStalled:
     lag_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class PeerResumed:
     """The event loop of a stalled peer has resumed."""
 
     peer: str
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class PeerSuspected:
     """Nothing came from the peer for ``silent_ms``. ``helpers`` are asked whether they hear it."""
 
@@ -64,14 +65,14 @@ class PeerSuspected:
     helpers: tuple[str, ...]
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class PeerRefuted:
     """A sign of life came from a suspected peer."""
 
     peer: str
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class PeerSilent:
     """The peer is down: nothing came from it for ``silent_ms``. ``heard_by`` are the ``helpers`` that still hear it."""
 
@@ -81,7 +82,7 @@ class PeerSilent:
     heard_by: tuple[str, ...] = ()
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class PeerHung:
     """The peer is down: it sends heartbeats, but its event loop has been blocked for ``lag_ms``."""
 

@@ -14,26 +14,26 @@ Source: ping, ping-req and ack of SWIM. The helper need not ping C, because it r
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from zmqcluster.frozen import frozen
 
 __all__ = ["Ack", "Alive", "Lost", "Ping", "PingRequest", "Probe", "Suspect", "Watch"]
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Ping:
     """Question to a suspected peer, which answers ``Ack``."""
 
     number: int
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Ack:
     """Answer to the ``Ping`` with the same number."""
 
     number: int
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class PingRequest:
     """Question to a helper. It answers when it hears ``target`` after heartbeat ``number``, or suspects it too."""
 
@@ -42,7 +42,7 @@ class PingRequest:
     number: int
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Alive:
     """Answer of a helper that has received heartbeat ``number`` of ``target``."""
 
@@ -51,7 +51,7 @@ class Alive:
     number: int
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Suspect:
     """Answer of a helper that has received nothing from ``target`` after heartbeat ``number`` either."""
 
@@ -60,7 +60,7 @@ class Suspect:
     number: int
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Lost:
     """The node ``by`` has ended its session ``epoch`` with ``target``. A helper forwards this to ``target``."""
 
@@ -69,7 +69,7 @@ class Lost:
     epoch: int
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Watch:
     """Request that the node ``to`` watches ``target``, which is silent or else stalled. Needs the capability WATCH."""
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from zmqcluster.core import message
+from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
 from zmqcluster.native.message_types import with_entries
 from zmqcluster.protocol.replication.entries import Change
@@ -26,7 +26,7 @@ SharedValue = tuple[Any, ...]  # see shared_values.py
 
 
 @message(tag="stream.hello")
-@dataclass(frozen=True, slots=True)
+@frozen
 class StreamHello:
     """The replica ``stream`` runs on the sending node. The receiver answers with its own hello and a snapshot."""
 
@@ -35,7 +35,7 @@ class StreamHello:
 
 @with_entries
 @message(tag="stream.snapshot")
-@dataclass(frozen=True, slots=True)
+@frozen
 class StreamSnapshot:
     """A part of all entries of ``stream`` at ``sequence``; the last if ``part + 1 == parts``. Never sent by gossip."""
 
@@ -48,7 +48,7 @@ class StreamSnapshot:
 
 @with_entries
 @message(tag="stream.delta")
-@dataclass(frozen=True, slots=True)
+@frozen
 class StreamDelta:
     """Changes of ``stream``, of which the first has the number ``first``."""
 
@@ -58,7 +58,7 @@ class StreamDelta:
 
 
 @message(tag="stream.digest")
-@dataclass(frozen=True, slots=True)
+@frozen
 class StreamDigest:
     """The current sequence and checksum of ``stream``, by which a copy detects that it missed a delta."""
 
@@ -68,7 +68,7 @@ class StreamDigest:
 
 
 @message(tag="stream.fetch")
-@dataclass(frozen=True, slots=True)
+@frozen
 class StreamFetch:
     """Request for the changes of ``stream`` after the number ``after``; for a snapshot if ``after`` is negative."""
 
@@ -94,7 +94,7 @@ class MarkReached(NamedTuple):
 
 @with_entries
 @message(tag="registry.values")
-@dataclass(frozen=True, slots=True)
+@frozen
 class ValuesUpdate:
     """Changed metadata of a registry, or all of its metadata at the start of a session."""
 

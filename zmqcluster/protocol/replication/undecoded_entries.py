@@ -7,12 +7,12 @@ it out. It is tried again with each digest interval, because the program may imp
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from itertools import islice
 from typing import Any
 
 from zmqcluster.core import decode, encode
 from zmqcluster.errors import DecodeError
+from zmqcluster.frozen import frozen
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.protocol.backlog import STEP_ITEMS_MAX
 from zmqcluster.protocol.replication.checksummed_entries import ChecksummedEntries
@@ -26,7 +26,7 @@ FAILURES_MAX = 5  # per copy and retry: the search for an unknown class is slow
 Parse = Callable[[Key], object]
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class EntryUndecoded:
     """Event: ``peer`` has sent an entry that this node cannot decode."""
 

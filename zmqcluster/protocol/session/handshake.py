@@ -20,7 +20,8 @@ Source: erl_dist_protocol. There the handshake proves the cookie; here the conne
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+
+from zmqcluster.frozen import frozen
 
 __all__ = [
     "VERSION_MAX",
@@ -66,6 +67,7 @@ COPIES = "copies"  # has ``store="copies"``: holds replicas of saved states, and
 WITH_COPIES = (COPIES, "views", "spread")  # always announced together: nodes of OLDEST_RELEASE look for each
 WATCH = "watch"  # reads WATCH and expects few digests in a large cluster: see failure_detector/watch_list.py
 GREETS = "greets"  # reads all notices about broadcasts: see runtime/broadcasts/protocol/notices.py
+MEMORY = "memory"  # reads the envelope MEMORY: see native/connection/shared_memory.pxi
 CLIENT = "client"  # runs no workers and no cluster supervisor, see program/client.py. Its peers need not have it
 DIALS = "dials"  # may be unreachable, and dials the nodes that a RELAY frame names: see runtime/connections/relay/
 DUPLEX = "duplex"  # only in the HELLO of such a peer, over tcp
@@ -91,7 +93,7 @@ ENDED = "ended"
 LEAVING = "leaving"
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class NodeDescription:
     """Description of a node in its HELLO and WELCOME.
 
@@ -108,7 +110,7 @@ class NodeDescription:
     gossip: tuple[str, ...] = ()
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Hello:
     """Request of ``node`` for a session with the node named ``to``; ``epoch`` is its half of the session's epoch."""
 
@@ -118,7 +120,7 @@ class Hello:
     attempt: int
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Welcome:
     """Acceptance of the HELLO whose epoch was ``echo``; ``epoch`` is the other half."""
 
@@ -129,7 +131,7 @@ class Welcome:
     echo: int
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Refused:
     """Refusal or end of the session ``epoch``: the half that the receiver sent, or the epoch of the whole session."""
 
@@ -138,7 +140,7 @@ class Refused:
     detail: str = ""
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Ready:
     """The session ``epoch`` is up on the node ``name``. Repeated while it is up: a peer that lost it reconnects."""
 
@@ -146,21 +148,21 @@ class Ready:
     epoch: int
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Goodbye:
     """The sender leaves the cluster; no frame follows in the session ``epoch``."""
 
     epoch: int
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class GoodbyeAck:
     """All frames of ``epoch`` up to the GOODBYE have arrived."""
 
     epoch: int
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Neighbour:
     """A node that the sender is connected to, and the endpoints that accept connections to it."""
 
@@ -169,7 +171,7 @@ class Neighbour:
     endpoints: tuple[str, ...]
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Neighbours:
     """Some of the nodes that the sender is connected to. Sent when the session ``epoch`` is up."""
 
@@ -180,7 +182,7 @@ class Neighbours:
 Control = Hello | Welcome | Refused | Ready | Goodbye | GoodbyeAck | Neighbours
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Terms:
     """Terms of a session: the protocol version, and the capabilities that both nodes have, sorted."""
 

@@ -5,8 +5,7 @@ The driver of the session performs the actions of a list in sequence.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
+from zmqcluster.frozen import frozen
 from zmqcluster.protocol.session.handshake import Control, Neighbour, NodeDescription, Refused
 
 __all__ = [
@@ -31,33 +30,33 @@ __all__ = [
 # --- inputs
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class ConnectRequested:
     """A session is wanted. The peer may listen at ``endpoints``, the preferred first."""
 
     endpoints: tuple[str, ...]
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class DialConnected:
     """The dialled connection is authenticated and ready to send frames."""
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class DialLost:
     """The dialled connection broke, or was never established."""
 
     problem: str
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class EndRequested:
     """The session must end now, for one of ``nodedown_reasons``."""
 
     reason: str
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class LeaveRequested:
     """This node stops: send GOODBYE and wait for its acknowledgement."""
 
@@ -65,28 +64,28 @@ class LeaveRequested:
 # --- actions
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class OpenDial:
     """Dial ``endpoint``. No dialled connection is open."""
 
     endpoint: str
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class CloseDial:
     """Close the dialled connection and drop its inputs. ``lingers``: the last frames sent on it should still arrive."""
 
     lingers: bool = False
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class SendControl:
     """Send ``message`` on the dialled connection, before anything that follows."""
 
     message: Control
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class SendBack:
     """Send ``message`` on the inbound connection ``source``. The peer reads it only while its session is not up."""
 
@@ -94,7 +93,7 @@ class SendBack:
     message: Control
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class SessionUp:
     """The session began: frames of ``epoch`` from the inbound connection ``source`` belong to it."""
 
@@ -104,21 +103,21 @@ class SessionUp:
     version: int
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class SessionDown:
     """The session ended, for one of ``nodedown_reasons``."""
 
     reason: str
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class ConnectFailed:
     """The attempt ended without a session."""
 
     problem: str
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class LogRefusal:
     """Log that this node refused the peer, or ``by_peer``: the peer refused this node."""
 
@@ -126,7 +125,7 @@ class LogRefusal:
     by_peer: bool
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class NeighboursReceived:
     """The peer is connected to ``nodes``."""
 

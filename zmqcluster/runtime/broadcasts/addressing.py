@@ -19,6 +19,7 @@ from typing import Protocol
 
 from zmqcluster.core import Scheduler, running_sender
 from zmqcluster.errors import LinkBusy
+from zmqcluster.native.long_payload import Payload
 from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.ledger import uptime_to_report_s
@@ -46,7 +47,7 @@ class Addressee(Protocol):
     @property
     def is_retaining(self) -> bool: ...
 
-    def on_addressed(self, publisher: str, address: int, topic: str, payload: bytes) -> None: ...
+    def on_addressed(self, publisher: str, address: int, topic: str, payload: Payload) -> None: ...
 
     def on_retaining(self, link: Link) -> None: ...
 
@@ -149,7 +150,7 @@ class Addressing:
             return False
         return link.account.lost_s > -inf or age_s >= uptime_to_report_s(link.up_s - ledger.started_s, 0.0)
 
-    def on_addressed(self, publisher: str, scope: str, address: int, topic: str, payload: bytes) -> None:
+    def on_addressed(self, publisher: str, scope: str, address: int, topic: str, payload: Payload) -> None:
         if scope in self.addressees:
             self.addressees[scope].on_addressed(publisher, address, topic, payload)
 
@@ -171,7 +172,7 @@ class Addressing:
 
     # --- sending
 
-    def _send(self, link: Link, scope: str, address: int, topic: str, payload: bytes, sender: int) -> bool:
+    def _send(self, link: Link, scope: str, address: int, topic: str, payload: Payload, sender: int) -> bool:
         """Return whether it was sent. Otherwise the link is full, and reports a gap."""
         assert self._publishing is not None
         is_sent = link.send_addressed(scope, address, topic, payload, sender)
@@ -180,7 +181,7 @@ class Addressing:
         self._publishing.review_if_behind(link)
         return is_sent
 
-    def send_retained(self, link: Link, scope: str, address: int, topic: str, payload: bytes, sender: int) -> None:
+    def send_retained(self, link: Link, scope: str, address: int, topic: str, payload: Payload, sender: int) -> None:
         assert self._publishing is not None
         link.send_retained(scope, address, topic, payload, sender)
         self._publishing.review_if_behind(link)
@@ -193,7 +194,6 @@ class Addressing:
             connection = self.links[member.node].connection
             if connection.paces_publishers:
                 self.links[member.node].on_refused()
-                report_overload(self._scheduler, "send_refused", member.node)
                 raise LinkBusy(member.node, f"{connection.broadcast_bytes} bytes of broadcasts wait")
 
     def _with_room(self, members: Sequence[Member], sender: int) -> Sequence[Member]:
@@ -201,7 +201,7 @@ class Addressing:
             return members
         return [each for each in members if each.node not in self.links or self.links[each.node].has_room_for(sender)]
 
-    def assign(self, members: Sequence[Member], topic: str, payload: bytes, sender: int) -> None:
+    def assign(self, members: Sequence[Member], topic: str, payload: Payload, sender: int) -> None:
         """Send a broadcast to one of the members of a queue."""
         member = self.table.pick(self._with_room(members, sender) or members)
         notice = member.notice
@@ -216,7 +216,7 @@ class Addressing:
         if not is_sent or payload == GAP:
             self.table.on_handled(member.node, notice.subscription, 1)
 
-    def hand_over(self, scope: str, queue: str, topic: str, payload: bytes) -> bool:
+    def hand_over(self, scope: str, queue: str, topic: str, payload: Payload) -> bool:
         """Assign a message of a member that leaves. Return whether there is another. Raises LinkBusy."""
         members = self.table.queues_of(scope, topic).get(queue)
         if not members:
@@ -236,7 +236,7 @@ class Addressing:
         if self._publishing is not None:
             self._publishing.use_scope(scope)
 
-    def assign_to_queues(self, scope: str, topic: str, payload: bytes) -> None:
+    def assign_to_queues(self, scope: str, topic: str, payload: Payload) -> None:
         """Give each queue of a topic the broadcast that this node has just made."""
         queues = self.table.queues_of(scope, topic)
         if self._publishing is not None and self._publishing.ledger.first.is_complete(scope):

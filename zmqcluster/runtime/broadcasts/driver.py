@@ -14,7 +14,7 @@ from math import ceil, inf
 from typing import Any
 
 from zmqcluster.core import Route, Scheduler, current_scheduler
-from zmqcluster.errors import DecodeError
+from zmqcluster.errors import DecodeError, LinkBusy
 from zmqcluster.node_local import NodeKey
 from zmqcluster.node_log import RateLimit, log_fields
 from zmqcluster.protocol.session import nodedown_reasons
@@ -108,7 +108,11 @@ class BroadcastDriver:
         elif link is not None:
             route.set_links((), must_encode=True)
             link.on_skipped_directly(scope, self.now_s())
-        self.publishing.publish_to(node, scope, route, message)
+        try:
+            self.publishing.publish_to(node, scope, route, message)
+        except LinkBusy as busy:
+            report_overload(self._scheduler, "send_refused", busy.node)
+            raise
         if link is None:
             self._ledger.on_missed(node, scope, self.now_s())
             if not self._ledger.first.is_complete(scope) or node not in self._connections.awaited_nodes():
@@ -148,7 +152,7 @@ class BroadcastDriver:
         self.publishing.add_link(link)
         self.stopping.on_up(node)
         if peer.greets:
-            link.notify(self._greeting_for(link))
+            link.greet(self._greeting_for(link))
             self.addressing.greet(link)
             self.interest.send_updates()
         self.interest.warn_if_unrouted(link)

@@ -175,6 +175,8 @@ class InterestDriver:
     def on_greeting(self, link: Link, greeting: Greeting) -> None:
         link.interest.on_greeting(greeting.scopes)
         self._publishing.on_links_changed()
+        # Its filters follow the greeting, usually in the same frame.
+        self._scheduler.loop.call_soon(link.release, context=self._scheduler.context.copy())
 
     def on_interest(self, link: Link, interest: Interest) -> None:
         """Apply a change of a peer's interest, and confirm it before any broadcast that it asks for."""

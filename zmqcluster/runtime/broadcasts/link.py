@@ -16,6 +16,7 @@ from math import inf
 
 from zmqcluster.constants import BUFFER_BYTES_MAX, MESSAGE_BYTES_MAX
 from zmqcluster.core import BroadcastLink, PeerConnection, encode
+from zmqcluster.native.long_payload import Payload
 from zmqcluster.protocol.replication.keys import Key
 from zmqcluster.runtime.broadcasts.protocol.conflation import Conflation, Held
 from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import KeptBroadcast
@@ -24,6 +25,7 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
     ALL_TOPICS,
     Dropped,
     Filter,
+    Greeting,
     Mark,
     MarkReached,
     Notice,
@@ -171,13 +173,13 @@ class Link(BroadcastLink):
     def drop_unencodable(self, publisher: int, scope: str, key: Key | None) -> None:
         """Report a broadcast that cannot be encoded. These notices have the bounds of the broadcasts themselves."""
         self.totals[scope] += 1
-        self._send_counted(encode(Dropped(scope, key, 1)), publisher, scope, key)
+        self._send_counted(encode(Dropped(scope, key, 1)), b"", publisher, scope, key)
 
-    def _send_counted(self, content: bytes, publisher: int, scope: str, key: Key | None) -> bool:
+    def _send_counted(self, head: bytes, payload: Payload, publisher: int, scope: str, key: Key | None) -> bool:
         """Send what is counted in ``totals``, and return True; or drop it, if the link is full."""
         if self.may_drop() and self.drops(publisher, scope, key):
             return False
-        self.connection.send_broadcast(content, publisher)
+        self.connection.send_broadcast(head, publisher, payload)
         self.last_count = self.connection.sent_count
         return True
 
@@ -199,10 +201,10 @@ class Link(BroadcastLink):
 
     # --- for a Bus
 
-    def send_addressed(self, scope: str, address: int, topic: str, payload: bytes, publisher: int) -> bool:
+    def send_addressed(self, scope: str, address: int, topic: str, payload: Payload, publisher: int) -> bool:
         """Send a broadcast to one subscription. Return False if it was dropped."""
         self.totals[scope] += 1
-        return self._send_counted(encode((scope, topic, None, address)) + payload, publisher, scope, None)
+        return self._send_counted(encode((scope, topic, None, address)), payload, publisher, scope, None)
 
     def ask(self, wanted: RetainedWanted, on_answered: Callable[[], None]) -> None:
         """Ask for retained values after the earlier questions. The end of the session also calls ``on_answered``."""
@@ -221,13 +223,13 @@ class Link(BroadcastLink):
         on_answered()
         self._ask_next()
 
-    def send_retained(self, scope: str, address: int, topic: str, payload: bytes, publisher: int) -> None:
+    def send_retained(self, scope: str, address: int, topic: str, payload: Payload, publisher: int) -> None:
         """An answer may exceed the bound of its publisher, which a burst keeps filled: there is one at a time."""
         if self._is_full_for_all():
             self.send_addressed(scope, address, topic, payload, publisher)
             return
         self.totals[scope] += 1
-        self.connection.send_broadcast(encode((scope, topic, None, address)) + payload, publisher)
+        self.connection.send_broadcast(encode((scope, topic, None, address)), publisher, payload)
         self.last_count = self.connection.sent_count
 
     def send_latest(self, broadcast: Held) -> None:
@@ -256,7 +258,7 @@ class Link(BroadcastLink):
 
     def _send_one_held(self, broadcast: Held) -> None:
         scope, topic, payload, publisher = broadcast
-        self._send_counted(encode((scope, topic, None, ALL_LATEST)) + payload, publisher, scope, topic)
+        self._send_counted(encode((scope, topic, None, ALL_LATEST)), payload, publisher, scope, topic)
 
     def mark(self, on_reached: Callable[[], None], *, after: int | None = None, behind_queues: bool = False) -> None:
         """Call ``on_reached`` when the node has read the earlier notices, or the session has ended.
@@ -297,6 +299,32 @@ class Link(BroadcastLink):
         while self._marks:
             _, on_reached = self._marks.popitem()
             on_reached()
+
+    # --- the start of a session
+
+    def greet(self, greeting: Greeting) -> None:
+        """Send the first notice, and hold the broadcasts that have to wait until ``release``."""
+        self.notify(greeting)
+        is_queued = bool(self.connection.queued_senders())  # two nodes must not hold their greetings for each other
+        self.connection.holds_broadcasts = not is_queued
+
+    def release(self) -> None:
+        """The node has said what it wants. Send the held broadcasts, but only a notice of the long unwanted ones."""
+        self.connection.release_broadcasts(self._notice_if_unwanted)
+
+    def release_if_heard(self) -> None:
+        """The greeting is the node's first data. If that has not ended the hold, it could not be read."""
+        if self.connection.holds_broadcasts and self.connection.received_bytes > 0:
+            self.release()
+
+    def _notice_if_unwanted(self, head: object) -> bytes | None:
+        """The notice is counted as the broadcast was, and is a gap for a subscriber that has begun meanwhile."""
+        match head:
+            case (str(scope), str(key), _):  # an addressed broadcast has a fourth field
+                topic = str.__str__(key)
+                if not self.interest.wants(scope, topic) and not self.interest.wants_latest(scope, topic):
+                    return encode(Dropped(scope, key, 1))  # the member of an enum has subscribers of its own
+        return None
 
     # --- first broadcasts and notices
 

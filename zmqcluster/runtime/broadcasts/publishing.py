@@ -5,7 +5,7 @@
 
 A process is paused while too many of its broadcasts wait for a node that paces: see protocol/pacing.py. Code that
 escapes the pause gets ``LinkBusy`` at the bound, if no receiver keeps up. Otherwise the broadcast is dropped for the
-node that is behind.
+node that is behind. Whoever passes a ``LinkBusy`` on to the program reports it as a refusal: a Bus waits instead.
 """
 
 from __future__ import annotations
@@ -19,11 +19,10 @@ from zmqcluster.core import Publisher, Route, Scheduler, encode, running_sender
 from zmqcluster.errors import LinkBusy
 from zmqcluster.node_log import RateLimit, log_fields
 from zmqcluster.runtime.broadcasts.link import Link
-from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import KeptBroadcast
+from zmqcluster.runtime.broadcasts.protocol import first_broadcasts
 from zmqcluster.runtime.broadcasts.protocol.ledger import Ledger
 from zmqcluster.runtime.broadcasts.protocol.notices import Dropped
 from zmqcluster.runtime.broadcasts.protocol.pacing import REVIEW_MS, Pacing
-from zmqcluster.runtime.overload import report_overload
 
 __all__ = ["RECENT_S", "Publishing"]
 
@@ -37,8 +36,10 @@ class Publishing(Publisher):
 
     def __init__(self, scheduler: Scheduler) -> None:
         super().__init__(scheduler)
+        self.kept_bytes_max = first_broadcasts.SCOPE_BYTES_MAX
         self.ledger = Ledger(scheduler.node, self.now_s())
         self.latest_s = self.ledger.latest_s
+        self.first = self.ledger.first
         self.unkept_scopes = self.ledger.first.incomplete_scopes
         self.links: dict[str, Link] = {}
         self.pacing = Pacing()
@@ -86,12 +87,6 @@ class Publishing(Publisher):
 
     # --- called by the core
 
-    def keep(self, scope: str, key: object, content: bytes, head_bytes: int, only_to: str | None) -> None:
-        self.kept_count += 1
-        sender = running_sender()
-        kept = KeptBroadcast(self.kept_count, self.published_s, sender, scope, key, content, head_bytes, only_to)
-        self.ledger.first.keep(kept)
-
     def on_unencodable(self, scope: str, route: Route, error: Exception, only_to: str | None) -> None:
         """A broadcast cannot be encoded, and need not be: it is delivered on this node, and is a gap elsewhere."""
         if self.ledger.first.is_complete(scope):
@@ -119,7 +114,6 @@ class Publishing(Publisher):
         recent_s = self.published_s - RECENT_S
         receivers = [link for link in links if link.is_receiver(recent_s)]
         if all(link.connection.buffered_bytes > BUSY_BYTES for link in receivers):
-            report_overload(self._scheduler, "send_refused", busy.node)
             raise LinkBusy(busy.node, f"{busy.connection.broadcast_bytes} bytes of broadcasts wait")
 
     # --- back pressure
@@ -155,6 +149,7 @@ class Publishing(Publisher):
             waiting_bytes = link.connection.broadcast_bytes - link.conflation.unmarked_bytes
             if link.connection.paces_publishers and not paces and waiting_bytes > BUSY_BYTES:
                 self._warn_of_slow_node(link)
+            link.release_if_heard()
             link.close_gaps()
             link.connection.pace_publishers(paces and not link.is_bystander(self.now_s()))
 

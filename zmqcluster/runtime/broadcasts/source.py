@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from math import ceil, inf
 from typing import Any
 
 from zmqcluster.core import BroadcastSource, Encoded, current_scheduler, encode, message
+from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
+from zmqcluster.native.long_payload import Payload
 from zmqcluster.protocol.replication.keys import Key
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.broadcasts.link import Link
@@ -53,7 +54,7 @@ class Source(BroadcastSource):
         for subscribers in scheduler.routes[scope].receivers_of(key):
             subscribers.report_gap(1)
 
-    def on_addressed(self, scope: str, topic: str, address: int, payload: bytes) -> None:
+    def on_addressed(self, scope: str, topic: str, address: int, payload: Payload) -> None:
         addressing_of(current_scheduler()).on_addressed(self._link.node, scope, address, topic, payload)
 
     def on_undecodable_head(self, beginning: bytes) -> None:
@@ -64,7 +65,7 @@ class Source(BroadcastSource):
 
 
 @message(tag="fanout")
-@dataclass(frozen=True, slots=True)
+@frozen
 class Fanout(NodeMessage):
     """A broadcast of a client of 0.4 that is still connecting. ``key`` is the name of a scope and a key in it."""
 

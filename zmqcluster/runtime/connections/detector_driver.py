@@ -253,7 +253,10 @@ class DetectorDriver:
             elif log_ms <= now_ms:
                 del self._without_heartbeat[peer]
                 extra = log_fields("node.unheard", node=self._name, peer=peer, endpoint=endpoint)
-                text = "%s: no heartbeats come from %s at %s; does a firewall let that port through?"
+                text = (
+                    "%s: no heartbeats come from %s at %s; does a firewall let that port through? "
+                    "A container must publish it under the same number"
+                )
                 log.warning(text, self._name, peer, endpoint, extra=extra)
 
     # --- effects of the detector

@@ -5,6 +5,17 @@
     DELTA of peers ──> Gossip messages to the subscribers of the topic
     HEARTBEAT of a peer whose loop is blocked ──> BlockedHeartbeat to the voters here ──BEAT_ACK──> that peer
 
+Gossip is the node's own traffic over ZeroMQ's PUB/SUB. The broadcasts of programs use sessions instead.
+
+The channel knows who is connected and what each peer must send. It therefore serves three purposes:
+
+- Topics. A *replica*, such as a registry on one node, publishes to the other replicas under its name, in DELTA frames.
+  A LOST frame reports a node that its sender has lost.
+- Digests. A *digest* is a checksum of a replica's table, by which the others notice that theirs differ. In a large
+  cluster ``pace`` has the replicas publish fewer of them, unless an *eager* peer expects each one.
+- Blocked loops. A *voter* is a node that grants the leases of a strong registry. The heartbeat thread of a holder whose
+  event loop is blocked renews its leases, so a voter receives all heartbeats, and acknowledges those of such a holder.
+
 Any frame may be lost.
 Invariant: only frames of an incarnation with a session are accepted; others are dropped and counted. A Gossip message
 therefore arrives after the NodeUp of its node and before its NodeDown.
@@ -100,6 +111,8 @@ class GossipChannel:
         transport.start_heartbeats(heartbeat_prefix(name, incarnation), beat_ms)
         self._select()
 
+    # --- topics
+
     def subscribe(self, topic: str, pid: Pid) -> None:
         """Send ``pid`` the messages that other nodes publish to ``topic``. Idempotent."""
         subscribers = self._subscribers.setdefault(topic, [])
@@ -121,6 +134,8 @@ class GossipChannel:
         frame = delta_frame(self._name, self._incarnation, topic, encoded)
         for publish in self.publishers:
             publish(frame)
+
+    # --- digests
 
     def pace(self, digests: DigestSchedule) -> None:
         """Slow ``digests`` down in a large cluster, so that an idle replica receives one in two intervals in total."""
@@ -147,10 +162,6 @@ class GossipChannel:
     def acknowledge(self, acks: bytes, number: int) -> None:
         """Tell the heartbeat thread that subscribed to ``acks`` that its heartbeat ``number`` has arrived."""
         self._transport.publish(heartbeat_ack(acks, number))
-
-    def endpoint_of(self, peer: str) -> str | None:
-        """Return the endpoint at which ``peer`` publishes; None: it is not connected."""
-        return self._endpoints.get(peer)
 
     # --- subscriptions
 
@@ -212,6 +223,10 @@ class GossipChannel:
         endpoint = self._endpoints.pop(peer, None)
         if endpoint is not None:
             self._transport.unsubscribe(endpoint)
+
+    def endpoint_of(self, peer: str) -> str | None:
+        """Return the endpoint at which ``peer`` publishes; None: it is not connected."""
+        return self._endpoints.get(peer)
 
     def on_frame(self, frame: bytes) -> None:
         """Handle any frame but the heartbeat of a peer, which ``GossipReader`` handles."""

@@ -104,7 +104,7 @@ class PeerConnections:
         self._counters = counters
         self._transport = transport
         self._driver = SessionDriver(
-            own.name, self.peers, scheduler, transport, observer, counters, is_everywhere=is_everywhere
+            own, self.peers, scheduler, transport, observer, counters, is_everywhere=is_everywhere
         )
         self.now_ms = self._driver.now_ms
         self._loop = asyncio.get_running_loop()

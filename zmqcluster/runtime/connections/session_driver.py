@@ -42,8 +42,10 @@ from zmqcluster.runtime.connections.advertised_endpoints import as_dialled, as_s
 from zmqcluster.runtime.connections.peers import PeerRecord, PeerRecords
 from zmqcluster.runtime.connections.relay.outbox import Outbox
 from zmqcluster.runtime.connections.relay.tunnels import TUNNEL_SOURCE, Tunnels
+from zmqcluster.transport.addresses import published_ports_advice
 from zmqcluster.transport.interface import Dial, DialEvent, Transport
 from zmqcluster.transport.security.authenticated_dial import AuthenticatedDial
+from zmqcluster.transport.shared_memory.sharing import Sharing
 from zmqcluster.wire.control_messages import decode_control, encode_control
 
 __all__ = ["DIAL_SOURCE", "SessionDriver", "SessionObserver"]
@@ -66,6 +68,10 @@ PROBLEMS = {
     DialEvent.AUTH_FAILED: "it does not share our cookie",
     DialEvent.HANDSHAKE_FAILED: "its handshake did not finish: it does not share our cookie, or is stopped",
 }
+DIAL_BACK_ADVICE = (
+    "name this node by an address that its peer can reach, or make it a client, which needs no open port: "
+    "zc.client, or a Bus without an address in its name"
+)
 
 
 class SessionObserver(Protocol):
@@ -102,14 +108,14 @@ class SessionDriver:
     """Performs the actions of all sessions of one node.
 
     Args:
-        name: the name of this node.
+        own: this node.
         counters: the node's counters, for refusals and malformed frames.
         is_everywhere: see ``transport.interface.Endpoints``.
     """
 
     def __init__(
         self,
-        name: str,
+        own: NodeDescription,
         peers: PeerRecords,
         scheduler: Scheduler,
         transport: Transport,
@@ -123,7 +129,8 @@ class SessionDriver:
         self.problems: dict[str, str] = {}
         self._failing_ms: dict[str, int] = {}  # the time of the first failure, for the nodes in ``problems``
         self.all_down = asyncio.Event()
-        self._name = name
+        self._name = own.name
+        self._shares_memory = handshake.MEMORY in own.capabilities
         self._peers = peers
         self._scheduler = scheduler
         self._transport = transport
@@ -211,7 +218,9 @@ class SessionDriver:
         else:
             if event in (DialEvent.AUTH_FAILED, DialEvent.HANDSHAKE_FAILED):
                 peer.refusal = PROBLEMS[event]
-                self._report_refusal(peer, "%s can't connect to %s: %s", WRONG_COOKIE, PROBLEMS[event], by_peer=True)
+                if event is DialEvent.HANDSHAKE_FAILED and _is_over_tcp(peer):  # a proxy accepts without a backend
+                    peer.refusal += f"; {published_ports_advice(peer.name)}"
+                self._report_refusal(peer, "%s can't connect to %s: %s", WRONG_COOKIE, peer.refusal, by_peer=True)
             self.handle(peer, DialLost(PROBLEMS[event]))
 
     # --- actions: connections and frames
@@ -296,6 +305,8 @@ class SessionDriver:
             up = replace(up, node=replace(up.node, endpoints=handshake.local_endpoints(up.node.endpoints), gossip=()))
         if peer.connection is None:
             peer.connection = self._scheduler.open_connection(peer.name)
+        if self._shares_memory and handshake.MEMORY in up.node.capabilities:
+            peer.connection.sharing = Sharing(peer.name, self._loop, is_local=peer.dial.endpoint.startswith("ipc://"))
         on_opening = partial(self._observer.on_opening, peer.name, up.node)
         self._scheduler.connection_up(
             peer.connection, peer.dial.frame_sender, up.epoch, up.source, up.node.incarnation, on_opening
@@ -385,10 +396,12 @@ class SessionDriver:
 
     def _log_refusal(self, peer: PeerRecord, action: session_events.LogRefusal) -> None:
         self._counters["refused"] += 1
+        detail = action.refused.detail
         if action.by_peer:
-            peer.refusal = f"refused: {action.refused.detail or action.refused.reason}"
+            detail = _with_advice(action.refused, peer.name)
+            peer.refusal = f"refused: {detail or action.refused.reason}"
         text = "%s was refused by %s: %s" if action.by_peer else "%s refused %s: %s"
-        self._report_refusal(peer, text, action.refused.reason, action.refused.detail, by_peer=action.by_peer)
+        self._report_refusal(peer, text, action.refused.reason, detail, by_peer=action.by_peer)
 
     def refuse_impostor(self, source: bytes, offer: Hello | Welcome, authenticated: str) -> None:
         """Refuse an offer whose name is not the one that was authenticated on its connection."""
@@ -402,6 +415,20 @@ class SessionDriver:
         extra = log_fields("node.refused", **fields)
         self.warn((peer.name, reason, by_peer), text, self._name, peer.name, detail, extra=extra)
         telemetry.emit("zmqcluster.node.refused", **fields)
+
+
+def _is_over_tcp(peer: PeerRecord) -> bool:
+    return peer.dial is not None and peer.dial.endpoint.startswith("tcp://")
+
+
+def _with_advice(refused: Refused, peer: str) -> str:
+    """Return the detail of a refusal by ``peer``, with the way out if NAT may be the cause."""
+    if refused.reason == handshake.UNREACHABLE:
+        return f"{refused.detail}; {DIAL_BACK_ADVICE}"
+    short_name = peer.partition("@")[0]
+    if refused.reason == handshake.WRONG_NAME and refused.detail.startswith(f"this is {short_name}@"):
+        return f"{refused.detail}; dial its own name, or, {published_ports_advice(peer)}"
+    return refused.detail
 
 
 def _node_type(node: NodeDescription) -> str:

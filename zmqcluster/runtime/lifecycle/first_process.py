@@ -27,6 +27,7 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ProgramExited
 from zmqcluster.exits import Normal, Shutdown, is_expected
 from zmqcluster.ids import Pid
+from zmqcluster.integrations.sentry import WorkScope, scope_of_caller
 from zmqcluster.native.plain_function import qualified_name
 from zmqcluster.node_local import NodeKey
 from zmqcluster.protocol.restart_policy import GAVE_UP
@@ -34,7 +35,6 @@ from zmqcluster.runtime.forked_child import end_child_of_loop
 from zmqcluster.runtime.lifecycle.phase import Phase, phase_of, set_phase
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, drain
 from zmqcluster.runtime.node import Node
-from zmqcluster.runtime.sentry import WorkScope, scope_of_caller
 
 __all__ = [
     "FAILURE",

@@ -11,10 +11,10 @@ Source: Chandy, Misra and Haas, "Distributed Deadlock Detection", 1983.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import Any
 
 from zmqcluster.core import Call, Scheduler, current_scheduler, message
+from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
 from zmqcluster.native.brief_text import brief_call
 from zmqcluster.runtime.introspection import awaited_by, children_of
@@ -32,7 +32,7 @@ Origin = tuple[str, int, int]  # identifies a search: node, incarnation, and its
 
 
 @message(tag="cycle.probe")
-@dataclass(frozen=True, slots=True)
+@frozen
 class CycleProbe(NodeMessage):
     """The last server of ``path`` waits for the reply of ``server`` to ``request``."""
 
@@ -46,7 +46,7 @@ class CycleProbe(NodeMessage):
 
 
 @message(tag="cycle.found")
-@dataclass(frozen=True, slots=True)
+@frozen
 class CycleFound(NodeMessage):
     """The call of the search ``origin`` waits for these requests, which wait for each other."""
 

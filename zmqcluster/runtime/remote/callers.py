@@ -12,11 +12,11 @@ Source: the From of gen_server, which is a pid and an alias, and so can be sent 
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Any
 
 from zmqcluster.core import Call, current_scheduler, failure_code, failure_error, message, note_foreign_caller
 from zmqcluster.errors import AlreadyReplied, Refusal, ServerExited, UsageError
+from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
 from zmqcluster.native.message_types import register_stand_in
 from zmqcluster.runtime.process import send
@@ -62,7 +62,7 @@ class Callers:
 
 
 @message(tag="caller")
-@dataclass(frozen=True, slots=True)
+@frozen
 class Caller:
     """Arrives in place of a ``Call`` that was sent in a message."""
 
@@ -120,7 +120,7 @@ def _open_call(incarnation: int, call_id: int) -> Call | None:
 
 
 @message(tag="caller.answer")
-@dataclass(frozen=True, slots=True)
+@frozen
 class CallerReply(NodeMessage):
     """The reply ``value`` to the call ``id`` of a node with this ``incarnation``."""
 
@@ -139,7 +139,7 @@ class CallerReply(NodeMessage):
 
 
 @message(tag="caller.failure")
-@dataclass(frozen=True, slots=True)
+@frozen
 class Failure(NodeMessage):
     """The error for the caller of the call ``id``: its code and detail, as in a FAIL envelope.
 

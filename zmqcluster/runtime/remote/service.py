@@ -23,7 +23,6 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from typing import Any, Final
 
 from zmqcluster.constants import REMOTE_CALLS_MAX
@@ -43,6 +42,7 @@ from zmqcluster.core import (
 )
 from zmqcluster.errors import ClusterError, NoProcessError, NotExported, ProcessExit, RemoteBusy, RemoteExit
 from zmqcluster.exits import Normal
+from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
 from zmqcluster.native.plain_function import named_after
 from zmqcluster.runtime.forked_child import end_child_of_loop
@@ -81,7 +81,7 @@ class NodeMessage:
 
 
 @message(tag="remote.Go")
-@dataclass(frozen=True, slots=True)
+@frozen
 class Proceed:
     """The owner has linked or monitors the process: the function may run."""
 

@@ -19,6 +19,7 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from zmqcluster.frozen import frozen
 from zmqcluster.transport.listener.refusal_reports import UNKNOWN_ADDRESS
 from zmqcluster.transport.zeromq.connection_fds import ConnectionInfo
 
@@ -28,7 +29,7 @@ CONNECTIONS_PER_ADDRESS_MAX = 512  # limits the nodes of one host, or of a netwo
 EARLY_BYTES_MAX = 4_096  # accepted before a handshake completes; a valid one needs fewer than 1,000
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Rejection:
     """A connection to be shut down, and the reason."""
 

@@ -15,13 +15,13 @@ import contextlib
 import errno
 import os
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
 from zmqcluster.errors import ConfigError, NameInUse
+from zmqcluster.frozen import frozen
 from zmqcluster.ids import NodeName
-from zmqcluster.transport.addresses import tcp_endpoint
+from zmqcluster.transport.addresses import published_ports_advice, tcp_endpoint
 from zmqcluster.transport.listener.tcp_port import TcpPort
 from zmqcluster.transport.run_directory import socket_path
 
@@ -38,7 +38,7 @@ class Bindable(Protocol):
         """Listen at ``endpoint``, with the listening socket ``fd`` unless it is -1. Raises OSError."""
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class ListenAddress:
     """The addresses of a node. ``bound`` and ``advertised`` differ if the node is behind a forwarded port."""
 
@@ -145,7 +145,10 @@ class Listener:
             raise self._unusable(endpoint, error) from error
 
     def _unusable(self, endpoint: str, error: OSError) -> ConfigError:
-        return ConfigError(f"cannot listen at {endpoint}: {error.strerror}; listen= chooses another address")
+        problem = f"cannot listen at {endpoint}: {error.strerror}; listen= chooses another address"
+        if error.errno == errno.EADDRNOTAVAIL:
+            problem += f"; {published_ports_advice(self._address.name)}"
+        return ConfigError(problem)
 
     def hide(self, is_hidden: bool) -> None:
         """Hide the ipc paths or show them again. Peers that do not find one connect over tcp; connections stay open."""

@@ -20,11 +20,11 @@ the bytes per second.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from enum import Enum
 from typing import Literal, get_args
 
 from zmqcluster.errors import ConfigError
+from zmqcluster.frozen import frozen
 from zmqcluster.transport.security.key_derivation import CookieKey
 
 __all__ = ["Credentials", "Encryption", "Mechanism", "check_encryption", "client_credentials", "server_credentials"]
@@ -41,7 +41,7 @@ class Mechanism(Enum):
     CURVE = "curve"
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Credentials:
     """A mechanism and the key it uses."""
 

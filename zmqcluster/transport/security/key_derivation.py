@@ -19,9 +19,10 @@ from __future__ import annotations
 import functools
 import hashlib
 import hmac
-from dataclasses import dataclass, field
+from dataclasses import field
 
 from zmqcluster.errors import ConfigError
+from zmqcluster.frozen import frozen
 
 __all__ = ["ID_BYTES", "STRONG_PREFIX", "CookieKey", "derive_key"]
 
@@ -34,7 +35,7 @@ KEY_BYTES = 32
 ID_BYTES = 4  # size of the id in logs and handshakes; it reveals nothing that a guess at scrypt's cost would not
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class CookieKey:
     """The keys derived from one cookie; equal cookies give equal keys.
 

@@ -10,9 +10,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import partial
 
+from zmqcluster.frozen import frozen
 from zmqcluster.native.heartbeat import HeartbeatThread
 from zmqcluster.transport.addresses import tcp_address, tcp_endpoint
 from zmqcluster.transport.direct_ipc import zmtp_handshake
@@ -54,7 +54,7 @@ from zmqcluster.transport.zeromq.udp_socket import UdpSocket
 __all__ = ["ListeningSocket", "TransportBuilder", "TransportParts"]
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class FrameServer:
     """See ``listener.Bindable``: libzmq accepts tcp connections, ``acceptor`` those of this host."""
 
@@ -66,7 +66,7 @@ class FrameServer:
         server.bind(endpoint, fd)
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class ListeningSocket:
     """A ROUTER or PUB that peers connect to, and its listener."""
 
@@ -81,7 +81,7 @@ class ListeningSocket:
         self.listener.renew()
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class TransportParts:
     """The parts of an open transport. ``resources`` closes them in the reverse order of opening."""
 

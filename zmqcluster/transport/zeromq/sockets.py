@@ -47,9 +47,12 @@ __all__ = [
     "FRAMES_DOMAIN",
     "GOSSIP_DOMAIN",
     "PUB",
+    "PULL",
     "ROUTER",
     "SUB",
     "XSUB",
+    "GatewaySockets",
+    "MultipartSocket",
     "ServerSocket",
     "Socket",
     "Sockets",
@@ -62,10 +65,12 @@ __all__ = [
     "connect_once",
     "limit_unacked",
     "poll_function",
+    "read_certificate",
 ]
 
 Socket = zmq.Socket[bytes]
 DEALER, PUB, ROUTER, SUB, XSUB = zmq.DEALER, zmq.XPUB, zmq.ROUTER, zmq.SUB, zmq.XSUB  # see gossip_uplink.py
+PULL = zmq.PULL
 
 _log = logging.getLogger("zmqcluster.transport")
 
@@ -74,6 +79,9 @@ CONNECTION_FRAMES_MAX = 32
 ANSWER_FRAMES_MAX = 1_024  # of the ROUTER, for each connection: more, because only a timer notices room there
 GOSSIP_FRAMES_MAX = 1_000  # in the queue to the heartbeat thread, or to one subscriber; further frames are lost
 UPLINK_UNACKED_MS_MAX = 10_000  # then an XSUB reconnects, as a SUB does after its keepalive probes
+GATEWAY_QUEUE_MAX = 256  # messages of one connection, in each direction
+GATEWAY_LINGER_MS = 60_000  # longer than a graceful stop
+Z85_KEY_LENGTH = 40
 NEVER_MS = 2**29  # six days
 ZERO_COPY_RECV = 10  # a context option that pyzmq does not name. If it is on, a queued frame of 50 bytes holds 8 KiB
 SOCKETS_MAX = 16_384  # per context; a dial has three, so libzmq's default of 1,023 allows 340 peers
@@ -118,6 +126,9 @@ OPTIONS: dict[int, dict[int, int]] = {
 }
 # As plain numbers: with enums, a look at the events takes twice as long, and there is one for each frame of gossip.
 EVENTS, POLLIN, POLLOUT = int(zmq.EVENTS), int(zmq.POLLIN), int(zmq.POLLOUT)
+NOBLOCK = int(zmq.NOBLOCK)
+SNDMORE = int(zmq.SNDMORE)
+SRCFD = int(zmq.SRCFD)
 EVENT = struct.Struct("=HI")  # number and value of a monitor event, in native order
 QUEUE_ADDRESS = "inproc://gossip"
 ZAP_ADDRESS = "inproc://zeromq.zap.01"  # Source: RFC 27
@@ -417,3 +428,127 @@ def can_call_libzmq() -> bool:
         return True
     _log.warning("libzmq cannot be called directly here; pyzmq's methods are used, which makes calls slower")
     return False
+
+
+# --- the gateway
+
+
+class MultipartSocket:
+    """Sends and receives whole messages, and never blocks."""
+
+    def __init__(self, socket: Socket) -> None:
+        self.fd = descriptor(socket)
+        self.socket = socket
+        self.added_frames_count = int(socket.type == ROUTER)  # the routing id
+
+    def is_readable(self) -> bool:
+        return bool(int(self.socket.get(EVENTS)) & POLLIN)
+
+    def receive(self, count_max: int, bytes_max: int) -> dict[int, list[list[bytes]]]:
+        """Return the waiting messages up to one of the limits, by the descriptor of their connection, or else -1."""
+        messages: dict[int, list[list[bytes]]] = {}
+        count = 0
+        frames = []
+        size_bytes = 0
+        while True:
+            try:
+                frame = self.socket.recv(NOBLOCK, copy=False)  # asking a Frame for ``more`` is faster than RCVMORE
+            except zmq.Again:
+                return messages
+            frames.append(frame.bytes)
+            size_bytes += len(frames[-1])
+            if not frame.more:
+                try:
+                    source: int = frame.get(SRCFD)
+                except zmq.ZMQError:  # libzmq has made the message
+                    source = -1
+                messages.setdefault(source, []).append(frames)
+                count += 1
+                frames = []
+                if count >= count_max or size_bytes >= bytes_max:
+                    return messages
+
+    def send(self, frames: list[bytes]) -> bool:
+        """Return whether there was room. Raises ConnectionError if the peer of a ROUTER has gone."""
+        send = zmq.backend.Socket.send  # without the wrapper in Python
+        try:
+            for frame in frames[:-1]:
+                send(self.socket, frame, NOBLOCK | SNDMORE)
+            send(self.socket, frames[-1], NOBLOCK)
+        except zmq.Again:
+            return False
+        except zmq.ZMQError as error:
+            if error.errno == errno.EHOSTUNREACH:
+                raise ConnectionError from error
+            raise
+        return True
+
+    def close(self) -> None:
+        self.socket.disable_monitor()
+        self.socket.close()
+
+
+class GatewaySockets:
+    """Opens the sockets of a gateway. They can have a receive limit, because only bus/gateway/relay.py connects."""
+
+    def __init__(self) -> None:
+        self._context: zmq.Context[Socket] = zmq.Context()
+
+    def bind(self, kind: int, path: str, frame_bytes_max: int, secret_key: bytes | None) -> MultipartSocket:
+        socket = self._context.socket(kind)
+        socket.set(zmq.MAXMSGSIZE, frame_bytes_max + HANDSHAKE_BYTES_MAX)
+        socket.set(zmq.RCVHWM, GATEWAY_QUEUE_MAX)
+        socket.set(zmq.SNDHWM, GATEWAY_QUEUE_MAX)
+        socket.set(zmq.BACKLOG, BACKLOG)
+        socket.set(zmq.HANDSHAKE_IVL, SETUP_MS_MAX)
+        socket.set(zmq.LINGER, GATEWAY_LINGER_MS)
+        if kind == PUB:
+            socket.set(zmq.XPUB_NODROP, 1)
+            socket.set(zmq.XPUB_VERBOSER, 1)
+            socket.set(zmq.MAXMSGSIZE, HANDSHAKE_BYTES_MAX)
+        elif kind == SUB:
+            socket.set(zmq.SUBSCRIBE, b"")  # so that forbidden topics are counted
+        elif kind == ROUTER:
+            socket.set(zmq.ROUTER_MANDATORY, 1)
+        if secret_key is not None:
+            socket.set(zmq.CURVE_SECRETKEY, secret_key)
+            socket.set(zmq.CURVE_SERVER, 1)
+            socket.set(zmq.ZAP_DOMAIN, b"zmqcluster gateway")
+            socket.set(zmq.ZAP_ENFORCE_DOMAIN, 1)
+        socket.bind(f"ipc://{path}")
+        return MultipartSocket(socket)
+
+    def failed_handshakes(self, watched: MultipartSocket) -> MultipartSocket:
+        """Return a socket that gets a message for each. Close it after ``watched``."""
+        address = f"inproc://monitor-{watched.fd}"
+        refusals = zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL | zmq.EVENT_HANDSHAKE_FAILED_AUTH
+        watched.socket.monitor(address, refusals | zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL)
+        socket = self._context.socket(zmq.PAIR)
+        socket.set(zmq.RCVHWM, 0)
+        socket.connect(address)
+        return MultipartSocket(socket)
+
+    def zap(self) -> MultipartSocket:
+        """Return a ROUTER on which libzmq asks the ZAP handler."""
+        socket = self._context.socket(ROUTER)
+        socket.set(zmq.LINGER, 0)
+        socket.bind(ZAP_ADDRESS)
+        return MultipartSocket(socket)
+
+    def close(self) -> None:
+        self._context.destroy(linger=0)
+
+
+def read_certificate(path: os.PathLike[str]) -> tuple[bytes, bytes | None]:
+    """Return the public key of a certificate, and its secret key if it has one. Raises OSError or ValueError."""
+    from zmq.auth import load_certificate
+
+    try:
+        public, secret = load_certificate(path)
+        if len(public) != Z85_KEY_LENGTH or (secret is not None and len(secret) != Z85_KEY_LENGTH):
+            raise ValueError("a key has the wrong length")
+        if secret is None:
+            return z85.decode(public), None
+        return z85.decode(public), z85.decode(secret)
+    except (LookupError, struct.error):
+        raise ValueError("a key is malformed") from None

@@ -13,6 +13,8 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import NamedTuple
 
+from zmqcluster.native.long_payload import Payload
+
 __all__ = ["Conflation", "Held"]
 
 WINDOW_BYTES = 64 * 1024
@@ -24,7 +26,7 @@ ENTRY_BYTES = 300  # the memory of a held broadcast, without its payload
 class Held(NamedTuple):
     scope: str
     topic: str
-    payload: bytes
+    payload: Payload
     sender: int
 
     @property

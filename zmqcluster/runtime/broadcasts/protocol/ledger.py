@@ -32,6 +32,7 @@ from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Any, NamedTuple
 
+from zmqcluster.frozen import frozen
 from zmqcluster.protocol.replication.keys import Key
 from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import FirstBroadcasts, KeptBroadcast
 from zmqcluster.runtime.broadcasts.protocol.notices import FIRST_USE, Departed, Dropped, Greeting, Notice, Total
@@ -123,7 +124,7 @@ class Account:
         return self.is_listening or not self.peer.is_hidden
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Departure:
     """A publisher that has departed. Subscribers of this node know of all that they have missed until ``noted_s``."""
 

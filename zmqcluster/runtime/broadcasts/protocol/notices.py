@@ -6,9 +6,8 @@ A node without the capability ``greets``, such as one of 0.4, reads only ``Liste
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from zmqcluster.core import message
+from zmqcluster.frozen import frozen
 from zmqcluster.protocol.replication.keys import Key
 
 __all__ = [
@@ -34,13 +33,13 @@ FIRST_USE = 2**62  # the ``uptime_ms`` of a Total that only names its scope: no 
 
 
 @message(tag="broadcast.listening")
-@dataclass(frozen=True, slots=True)
+@frozen
 class Listening:
     """The sender has a receiver for broadcasts. Repeated while they arrive. A hidden node asks for them with it."""
 
 
 @message(tag="broadcast.dropped")
-@dataclass(frozen=True, slots=True)
+@frozen
 class Dropped:
     """The sender has dropped ``count`` broadcasts at this place. The ``key`` None stands for any in the scope."""
 
@@ -50,7 +49,7 @@ class Dropped:
 
 
 @message(tag="broadcast.total")
-@dataclass(frozen=True, slots=True)
+@frozen
 class Total:
     """The sender publishes in ``scope``. The receiver has missed broadcasts, unless it has counted as many.
 
@@ -64,7 +63,7 @@ class Total:
 
 
 @message(tag="broadcast.greeting")
-@dataclass(frozen=True, slots=True)
+@frozen
 class Greeting:
     """The first envelope of a session. The sender has run for ``uptime_ms``.
 
@@ -81,7 +80,7 @@ class Greeting:
 
 
 @message(tag="broadcast.departed")
-@dataclass(frozen=True, slots=True)
+@frozen
 class Departed:
     """A third node that published in ``scopes`` is gone. Unless that ``is_final``, it may only be cut off."""
 
@@ -94,7 +93,7 @@ class Departed:
 
 
 @message(tag="broadcast.interest")
-@dataclass(frozen=True, slots=True)
+@frozen
 class Interest:
     """What the sender wants of ``scope`` from now on. The receiver answers with ``Confirmed``."""
 
@@ -105,7 +104,7 @@ class Interest:
 
 
 @message(tag="broadcast.confirmed")
-@dataclass(frozen=True, slots=True)
+@frozen
 class Confirmed:
     """An Interest is in effect.
 
@@ -118,13 +117,13 @@ class Confirmed:
 
 
 @message(tag="broadcast.discarding")
-@dataclass(frozen=True, slots=True)
+@frozen
 class Discarding:
     """The sender has discarded many broadcasts, and has no subscriber at all, so publishers need not wait for it."""
 
 
 @message(tag="broadcast.mark")
-@dataclass(frozen=True, slots=True)
+@frozen
 class Mark:
     """Asks for ``MarkReached``. With ``behind_queues``, that follows all broadcasts that wait at the receiver."""
 
@@ -133,7 +132,7 @@ class Mark:
 
 
 @message(tag="broadcast.mark_reached")
-@dataclass(frozen=True, slots=True)
+@frozen
 class MarkReached:
     """One of the ``parts_count`` answers to a Mark: each queue of a publisher carries one."""
 
@@ -142,7 +141,7 @@ class MarkReached:
 
 
 @message(tag="broadcast.member")
-@dataclass(frozen=True, slots=True)
+@frozen
 class QueueMember:
     """A subscription of the sender is a member of ``queue``. ``age_ms`` is given if it is older than the session."""
 
@@ -156,7 +155,7 @@ class QueueMember:
 
 
 @message(tag="broadcast.handled")
-@dataclass(frozen=True, slots=True)
+@frozen
 class Handled:
     """A member of a queue has finished ``count`` more of the broadcasts that the receiver has assigned to it."""
 
@@ -165,7 +164,7 @@ class Handled:
 
 
 @message(tag="broadcast.retaining")
-@dataclass(frozen=True, slots=True)
+@frozen
 class Retaining:
     """The sender has retained values in ``scope``."""
 
@@ -173,7 +172,7 @@ class Retaining:
 
 
 @message(tag="broadcast.retained_wanted")
-@dataclass(frozen=True, slots=True)
+@frozen
 class RetainedWanted:
     """Asks for the retained values of a topic or pattern, addressed to one subscription."""
 

@@ -12,7 +12,7 @@ Rule: Sentry is never imported first, and nothing happens until the program has 
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextvars import Context, ContextVar, copy_context
 from typing import TYPE_CHECKING, Any
 
@@ -64,6 +64,10 @@ class WorkScope:
         """Take a new trace id. Sentry shows events with the same one as related."""
         self._isolation.set_new_propagation_context()
 
+    def hide_own_variables(self) -> None:
+        """Keep the variables of this package's frames out of its events, and those of its forks."""
+        self._isolation.add_event_processor(_without_own_variables)
+
     def enter(self) -> None:
         """Make it the scope of a unit of work that begins or continues in the current context."""
         self.activate()
@@ -110,6 +114,7 @@ class NodeScope:
             self._start = Context().run(WorkScope.of_caller)
         scope = self._start.fork()
         scope.begin_trace()
+        scope.hide_own_variables()
         return scope
 
 
@@ -153,8 +158,8 @@ def report_server_crash(error: BaseException | None, summary: str, log: Callable
         log()
         return
     sdk = sys.modules["sentry_sdk"]
-    with sdk.isolation_scope() as scope:  # the line also becomes a breadcrumb, which ends with this scope
-        scope.add_event_processor(lambda *_: None)
+    with sdk.isolation_scope():  # the line may also become a breadcrumb, which ends with this scope
+        sdk.Scope.get_current_scope().client = _discarding_client()
         log()
     with sdk.new_scope() as scope:
         scope.add_event_processor(_as_crash_event)
@@ -164,15 +169,42 @@ def report_server_crash(error: BaseException | None, summary: str, log: Callable
             sdk.capture_exception(error)
 
 
+def _discarding_client() -> Any:
+    """Return a client that sends nothing. An event processor would not see what goes to Sentry's logs."""
+    client = sys.modules["sentry_sdk.client"].NonRecordingClient()
+    client.is_active = lambda: True  # else Sentry uses the client of an outer scope
+    return client
+
+
 def _as_crash_event(event: Any, _: object) -> Any:
-    """Remove the variables of this package's frames. They have a handler's arguments without their names."""
+    """Remove all variables, because they have the state and the message. Version 3 of the SDK scrubs none of them."""
     event["logger"] = "zmqcluster.gen_server"
-    event.pop("threads", None)  # the stack of the report itself, with the state among its variables
-    for exception in event.get("exception", {}).get("values", ()):
-        for frame in exception.get("stacktrace", {}).get("frames", ()):
-            if (frame.get("module") or "").startswith("zmqcluster."):
-                frame.pop("vars", None)
+    _omit_current_stack(event)
+    for frame in _frames_of(event):
+        frame.pop("vars", None)
     return event
+
+
+def _without_own_variables(event: Any, _: object) -> Any:
+    """Remove the variables of this package's frames. They have the program's arguments without their names."""
+    if (event.get("logger") or "").startswith("zmqcluster."):
+        _omit_current_stack(event)
+    for frame in _frames_of(event):
+        if (frame.get("module") or "").startswith("zmqcluster."):
+            frame.pop("vars", None)
+    return event
+
+
+def _omit_current_stack(event: Any) -> None:
+    """After its processors, Sentry adds the stack and its variables to an event without an exception or threads."""
+    if "exception" not in event:
+        event["threads"] = {"values": []}
+
+
+def _frames_of(event: Any) -> Iterator[dict[str, Any]]:
+    for section in ("exception", "threads"):
+        for entry in event.get(section, {}).get("values", ()):
+            yield from entry.get("stacktrace", {}).get("frames", ())
 
 
 def _log_without_duplicate(log: Callable[[], None]) -> None:

@@ -15,7 +15,7 @@ from typing import Any, cast
 from django.conf import settings
 from django.core.cache import BaseCache, caches
 
-from zmqcluster.runtime.django_orm.cache_pool import client_of_thread
+from zmqcluster.integrations.django.cache_pool import client_of_thread
 
 __all__ = ["use_cache_proxies"]
 
@@ -50,6 +50,9 @@ class CacheProxy:
             return changes[name]
         client = client_of_thread(self.__alias)
         method = getattr(type(client), name, None)
+        if changes and isinstance(method, property):
+            # Such as django-redis's ``client``, which keeps its backend and reads the prefix from it later.
+            return getattr(self.__copy__(), name)
         if not inspect.isfunction(method):
             return getattr(client, name)
         if inspect.iscoroutinefunction(method) and name not in vars(client):

@@ -24,9 +24,9 @@ from django.apps import apps
 from django.db import connections
 
 from zmqcluster.daemon_threads import DaemonThreads, perform
+from zmqcluster.integrations.django.cache_pool import call_with_caches, holds_caches, release_all_caches, release_caches
+from zmqcluster.integrations.django.lender import ConnectionLender
 from zmqcluster.private_names import changed_in
-from zmqcluster.runtime.django_orm.cache_pool import call_with_caches, holds_caches, release_all_caches, release_caches
-from zmqcluster.runtime.django_orm.lender import ConnectionLender
 
 __all__ = ["HandlerThreads", "uses_database_server"]
 

@@ -15,7 +15,7 @@ from django.db import Error, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.signals import connection_created
 
-from zmqcluster.runtime.django_private import ConnectionInternals, is_in_atomic
+from zmqcluster.integrations.django.private_names import ConnectionInternals, is_in_atomic
 
 __all__ = ["ConnectionSet"]
 

@@ -18,7 +18,7 @@ from typing import TypeVar
 
 from django.apps import apps
 
-from zmqcluster.runtime.django_orm.connection_set import ConnectionSet
+from zmqcluster.integrations.django.connection_set import ConnectionSet
 
 __all__ = ["ConnectionLender"]
 

@@ -1,0 +1,24 @@
+"""Django on a node: its database connections, its caches and its active language.
+
+    plain step, to_thread ──> the node's thread pool ──┐
+                                                       ├──> ConnectionLender ──> a ConnectionSet for each function
+    async ORM, sync_to_async ──> HandlerThreads ───────┘
+
+Other folders import only these two modules, which do not import Django:
+
+    detection.py        returns the ``DjangoIntegration``, if the program uses Django
+    private_names.py    the private names of Django that the package relies on
+
+Only a program that has imported Django imports the rest:
+
+    integration.py      ``DjangoIntegration``: all that nodes, jobs and the test kit do for Django
+    node_context.py     makes ``sync_to_async`` use the node's threads
+    handler_threads.py  those threads
+    lender.py           lends database connections to each function in a thread
+    connection_set.py   the connections that one function borrows
+    cache_pool.py       lends the clients of caches in the same way
+    cache_proxy.py      ``caches[alias]`` on a node, which forwards to the borrowed client
+    active_locale.py    keeps a step from changing the language and the time zone of its job
+
+The backend for ``django.tasks`` is zmqcluster/django, whose import loads durable workers.
+"""

@@ -1,0 +1,110 @@
+"""DjangoIntegration: all that nodes, jobs and the test kit do for a program that uses Django.
+
+They get the one instance from detection.py.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Executor
+from contextlib import suppress
+from contextvars import Context
+from functools import cache, partial
+from typing import Any, Protocol, TypeVar, cast
+
+import asgiref
+from asgiref.local import Local
+from django.apps import apps
+
+from zmqcluster.core import current_scheduler
+from zmqcluster.errors import UsageError
+from zmqcluster.integrations.django.active_locale import keeping_locale
+from zmqcluster.integrations.django.cache_pool import call_with_caches
+from zmqcluster.integrations.django.cache_proxy import use_cache_proxies
+from zmqcluster.integrations.django.handler_threads import HandlerThreads, uses_database_server
+from zmqcluster.integrations.django.lender import ConnectionLender
+from zmqcluster.integrations.django.node_context import NodeContext, adopt_node_context
+
+__all__ = ["DjangoIntegration"]
+
+T = TypeVar("T")
+
+log = logging.getLogger("zmqcluster.node")
+
+SHARED_LOCALS = (
+    "asgiref %s shares Django's active language and time zone between asyncio tasks, so one that a handler, step or "
+    "task activates can reach the others. Install asgiref 3.9 or later"
+)
+
+
+class Pool(Protocol):
+    """A ``ThreadPool``, which is in a higher layer."""
+
+    threads_max: int
+    executor: Executor
+
+    @property
+    def extension(self) -> Pool | None: ...
+
+    def extend(self, wrapper: Callable[[Callable[[], Any], Context | None], Any], threads: Executor) -> None: ...
+
+
+class DjangoIntegration:
+    """It has no state: connections and threads belong to the thread pool of each event loop."""
+
+    def manage_connections(self, pool: Pool | None, context: Context) -> None:
+        """Look after the connections of the functions in ``pool``, and of ``sync_to_async`` in copies of ``context``.
+
+        A node calls this when it starts. In virtual time it has no pool.
+        """
+        context.run(use_cache_proxies)
+        if pool is None:
+            return
+        if apps.ready:
+            _warn_of_shared_locals()
+        if pool.extension is None:  # the nodes of a loop share it
+            lender = ConnectionLender(2 * pool.threads_max)  # so many functions run at a time in the two pools
+            pool.extend(partial(self._call_with_connections, lender), HandlerThreads(lender, pool.threads_max))
+        extension = pool.extension
+        assert extension is not None
+        NodeContext(cast(Executor, extension), cast(HandlerThreads, extension.executor)).install(context)
+
+    def uses_database_server(self) -> bool:
+        """Whether Django is set up with a database other than SQLite."""
+        return uses_database_server()
+
+    def call_like_request(self, function: Callable[[], T], context: Context | None) -> T:
+        """Call a function of the thread pool, which runs in ``context``, with caches that are closed afterwards.
+
+        One that brings no context gets a new one: that of the thread would keep its language for the next function.
+        """
+        if context is None:
+            context = Context()
+            function = partial(context.run, function)
+        context.run(use_cache_proxies)  # asgiref hides those that another thread has put there
+        return call_with_caches(function)
+
+    def leave_request(self) -> None:
+        """Make the calling task use the node's threads and caches. It has the context of a request."""
+        with suppress(UsageError):  # the loop has no node, or several
+            adopt_node_context(current_scheduler().context)
+            use_cache_proxies()
+
+    def keeping_locale(self, step: Awaitable[T]) -> Awaitable[T]:
+        """Return ``step`` in a form that restores the active language and time zone when it ends."""
+        return keeping_locale(step)
+
+    def _call_with_connections(self, lender: ConnectionLender, function: Callable[[], T], context: Context | None) -> T:
+        return lender.call(partial(self.call_like_request, function, context))
+
+
+@cache
+def _warn_of_shared_locals() -> None:
+    """Warn once if a copy of a context changes the ``Local`` of the original, as with asgiref 3.8."""
+    local = Local()
+    original = Context()
+    original.run(setattr, local, "owner", "original")
+    original.copy().run(setattr, local, "owner", "copy")
+    if original.run(getattr, local, "owner") != "original":
+        log.warning(SHARED_LOCALS, asgiref.__version__)

@@ -1,0 +1,153 @@
+"""Fast path for an array of numpy whose dtype has no fields: it does what shapes/numpy_shapes.py does.
+
+It uses only the buffer protocol, so the build needs no numpy. Other arrays, and malformed ones, are left to the shape.
+"""
+
+cdef enum:
+    ARRAY_SLOTS = 61  # a prime, because addresses and sizes are multiples of 16
+    DTYPE_TEXT_LENGTH_MAX = 31
+    ARRAY_DIMENSIONS_MAX = 32  # as in numpy 1
+
+# Successive arrays are alike. Each slot holds the last entry that hashed to it, and entries never change.
+cdef list dtype_texts = [None] * ARRAY_SLOTS  # (dtype, text) by identity: equal dtypes may differ in their metadata
+cdef list array_headers = [None] * ARRAY_SLOTS  # by the size of the fields
+
+
+@cython.final
+cdef class ArrayHeader:
+    """The bytes between the tag and the items of a well-formed array, and what they say."""
+
+    cdef bytes content
+    cdef object dtype
+    cdef tuple lengths
+    cdef size_t items_bytes
+
+
+cdef str text_of_dtype(object dtype):
+    """Return the description of ``dtype``; None if it has fields, whose names can change. Raises EncodeError."""
+    cdef size_t slot = <size_t><PyObject*>dtype % ARRAY_SLOTS
+    cdef tuple found = shared_item(dtype_texts, slot)
+    if found is None or found[0] is not dtype:
+        if dtype.names is not None:
+            return None
+        found = (dtype, describe_dtype(dtype))
+        dtype_texts[slot] = found
+    return found[1]
+
+
+cdef int put_array(Buffer* buffer, object array, CompiledType compiled, int depth) except -1:
+    cdef Py_buffer view
+    if refusing_calls:
+        check_newer_type(array)
+    if FREE_THREADED:  # numpy records an export in the array, which other threads may be encoding too
+        array = array.view()
+    dtype_text = text_of_dtype(array.dtype)
+    if dtype_text is None or compiled.kept:
+        return put_shaped(buffer, array, compiled, depth)
+    PyObject_GetBuffer(array, &view, PyBUF_STRIDES)
+    try:
+        if <size_t>view.len > message_bytes_max:  # before it is copied: a view may be far larger than its memory
+            raise FrameTooLarge(view.len, message_bytes_max)
+        check_depth(depth + 1)  # of the list of lengths
+        if PyBuffer_IsContiguous(&view, c"C"):
+            return put_contiguous(buffer, &view, dtype_text, compiled)
+        return put_array(buffer, array.copy(), compiled, depth)
+    finally:
+        PyBuffer_Release(&view)
+
+
+cdef int put_contiguous(Buffer* buffer, Py_buffer* view, str dtype_text, CompiledType compiled) except -1:
+    cdef bint wide = view.len > 0xff
+    cdef size_t noted = open_noted(buffer, compiled.rank, wide)
+    cdef size_t start = open_extension(buffer, wide)
+    cdef char* at
+    cdef int i
+    put_encoded(buffer, compiled.header)
+    put_str(buffer, dtype_text)
+    put_count(buffer, view.ndim, 0x90, 0xdc)
+    for i in range(view.ndim):
+        put_unsigned(buffer, view.shape[i])
+    at = put_length(reserve(buffer, view.len + 5), view.len, 0, -1, 0xc4, 0xc5)
+    memcpy(at, view.buf, view.len)
+    buffer.used = at + view.len - buffer.bytes
+    close_extension(buffer, 11, start, wide)
+    put_encoded(buffer, compiled.plain_note)
+    close_extension(buffer, 15, noted, wide)
+    return 0
+
+
+cdef object get_array(Cursor fields, CompiledType compiled, int depth):
+    """Return the array whose three fields are all of ``fields``, or None if the shape must read them."""
+    cdef Py_buffer view
+    cdef size_t slot = <size_t>(fields.end - fields.at) % ARRAY_SLOTS
+    cdef ArrayHeader header = <ArrayHeader>shared_item(array_headers, slot)
+    if depth >= depth_max:
+        return None
+    if header is None or not has_header(&fields, header):
+        header = get_array_header(fields)
+        if header is None:
+            return None
+        array_headers[slot] = header
+    array = compiled.new_array(header.lengths, header.dtype)
+    PyObject_GetBuffer(array, &view, PyBUF_WRITABLE)
+    memcpy(view.buf, fields.end - header.items_bytes, header.items_bytes)
+    PyBuffer_Release(&view)
+    return array
+
+
+cdef inline bint has_header(Cursor* fields, ArrayHeader header) noexcept:
+    cdef size_t header_bytes = PyBytes_GET_SIZE(header.content)
+    if <size_t>(fields.end - fields.at) != header_bytes + header.items_bytes:
+        return False
+    return equal_bytes(fields.at, PyBytes_AS_STRING(header.content), header_bytes)
+
+
+cdef ArrayHeader get_array_header(Cursor fields):
+    cdef const char* header_start = fields.at
+    cdef const char* start
+    cdef size_t size_bytes
+    try:
+        dtype_text = get_text(&fields)
+        lengths = get_lengths(&fields)
+        start = fields.at
+        if lengths is None or start == fields.end or not 0xc4 <= <uint8_t>start[0] <= 0xc6:
+            return None
+        fields.at += 1
+        size_bytes = take_fixed(&fields, start, <uint8_t>start[0])
+    except DecodeError:  # the shape's error names the field
+        return None
+    if size_bytes != <size_t>(fields.end - fields.at) or len(dtype_text) > DTYPE_TEXT_LENGTH_MAX:
+        return None
+    dtype = plain_dtype(dtype_text)
+    if dtype is None or not fills(lengths, dtype.itemsize, size_bytes):
+        return None
+    cdef ArrayHeader header = ArrayHeader.__new__(ArrayHeader)
+    header.content = header_start[:fields.at - header_start]
+    header.dtype = dtype
+    header.lengths = lengths
+    header.items_bytes = size_bytes
+    return header
+
+
+cdef tuple get_lengths(Cursor* cursor):
+    """Read a list of unsigned numbers. Return None if they are too many."""
+    cdef size_t count = get_count(cursor), i
+    if count > ARRAY_DIMENSIONS_MAX:
+        return None
+    cdef tuple lengths = PyTuple_New(count)
+    for i in range(count):
+        length = <object>get_unsigned(cursor)
+        Py_INCREF(length)
+        PyTuple_SET_ITEM(lengths, i, length)
+    return lengths
+
+
+cdef bint fills(tuple lengths, uint64_t item_bytes, uint64_t size_bytes) except -1:
+    """Whether an array with these lengths is not empty, and has exactly ``size_bytes``, a number of 32 bits."""
+    cdef uint64_t total = item_bytes
+    cdef uint64_t length
+    for length in lengths:
+        if length > size_bytes or total > size_bytes:  # so the product cannot overflow
+            return False
+        total *= length
+    return 0 < total == size_bytes

@@ -1,0 +1,87 @@
+"""Encodes the payload of a broadcast. A long one stays where it was written, if possible in shared memory."""
+
+cdef extern from "Python.h":
+    enum: PY_VERSION_HEX
+    int PyGC_Disable()
+    int PyGC_Enable()
+
+# A Buffer whose room is odd is the first field of a PayloadBuffer. ``grow`` gives all others a power of two.
+cdef struct PayloadBuffer:
+    Buffer buffer
+    PyObject* allocate
+    PyObject* slot  # a reference to the LongPayload that has the bytes; NULL while they are from ``malloc``
+
+
+def encode_payload(value, allocate):
+    """``encode_declaring`` that returns a LongPayload above LONG_ENVELOPE_BYTES.
+
+    ``allocate(size_bytes)`` returns an unused LongPayload of an even length that is at least this, or None.
+    It must let no code of the program run, because the encoder holds borrowed references while its buffer grows.
+    """
+    global declares_classes, kept_buffer
+    cdef bint declared_before = declares_classes
+    cdef PayloadBuffer target = PayloadBuffer(kept_buffer, <PyObject*>allocate, NULL)
+    cdef Buffer* buffer = &target.buffer
+    if not FREE_THREADED:
+        kept_buffer = Buffer(NULL, 0, 0)
+    reserve(buffer, 1)
+    buffer.room -= 1
+    declares_classes = True
+    try:
+        encode_value(buffer, value, 0)
+        if buffer.used <= long_bytes:
+            return PyBytes_FromStringAndSize(buffer.bytes, buffer.used)
+        return take_payload(&target)
+    finally:
+        declares_classes = declared_before
+        if not FREE_THREADED and kept_buffer.room == 0 and buffer.room < KEPT_BYTES_MAX:
+            kept_buffer = Buffer(buffer.bytes, 0, buffer.room + 1)
+        else:
+            release_memory(&target)
+
+
+cdef LongPayload take_payload(PayloadBuffer* target):
+    cdef LongPayload payload
+    if target.slot == NULL:
+        payload = adopt_memory(target.buffer.bytes, target.buffer.used)
+        target.buffer.bytes = NULL
+    else:
+        payload = <LongPayload>target.slot
+        payload.size_bytes = target.buffer.used
+    return payload
+
+
+cdef void release_memory(PayloadBuffer* target) noexcept:
+    if target.slot == NULL:
+        free(target.buffer.bytes)
+    Py_XDECREF(target.slot)
+    target.slot = NULL
+
+
+cdef LongPayload allocate_slot(PayloadBuffer* target, size_t size_bytes):
+    """Before Python 3.12, any new object may start a garbage collection, which runs finalizers and other threads."""
+    cdef bint was_collecting = PY_VERSION_HEX < 0x030c0000 and PyGC_Disable()
+    try:
+        return (<object>target.allocate)(size_bytes)
+    finally:
+        if was_collecting:
+            PyGC_Enable()
+
+
+cdef int grow_payload(PayloadBuffer* target, size_t total) except -1:
+    cdef Buffer grown = Buffer(NULL, 0, 0)
+    cdef LongPayload slot = None
+    if total > long_bytes:
+        slot = allocate_slot(target, total + 1)
+    if slot is None:
+        grow(&grown, total + 1)
+    else:
+        grown = Buffer(slot.at, 0, slot.size_bytes)
+    memcpy(grown.bytes, target.buffer.bytes, target.buffer.used)
+    release_memory(target)
+    if slot is not None:
+        Py_INCREF(slot)
+        target.slot = <PyObject*>slot
+    target.buffer.bytes = grown.bytes
+    target.buffer.room = grown.room - 1
+    return 0

@@ -1,0 +1,3 @@
+"""C types of arena.py."""
+
+cpdef first_lock_of(offset)
