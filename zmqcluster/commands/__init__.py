@@ -1,0 +1,74 @@
+"""The commands of ``python -m zmqcluster``. The file of a command is followed here by those that only help it.
+
+    command.py            the base of a command: exit codes, common options and output
+    all_commands.py       the list of all commands
+
+Commands that run something:
+
+    node.py               runs a node
+    node_processes.py     its option ``--processes``
+    node_reload.py        its option ``--reload``
+    gateway.py            connects plain ZeroMQ sockets with a Bus
+    config.py             prints the settings of a node
+    cookie.py             generates a cookie
+    demo.py               three nodes that survive a kill
+    lab.py                faults in a simulated cluster, in the browser
+    chaos.py              faults in a real cluster
+
+Commands that look at a running cluster:
+
+    ls.py                 lists nodes
+    ping.py               measures the round trip to a node
+    top.py                shows the processes of a node
+    topics.py             lists scopes, topics, queues and services
+    dashboard.py          shows the cluster in the browser
+    doctor.py             finds out why nodes do not connect, or messages do not arrive
+
+Commands that send and receive:
+
+    tap.py                prints broadcasts
+    tap_backlog.py        those that it has yet to print
+    tap_lines.py          the forms of its lines
+    tapped_nodes.py       keeps it connected to every node
+    pub.py                publishes a value, or replays a recording
+    recording.py          reads what ``tap`` has written
+    request.py            calls a service
+    command_bus.py        the Bus of ``pub`` and ``request``
+    shell_values.py       their values, as people type them
+    running_scopes.py     whether any node runs the scope that a command names
+    brief_arrays.py       prints the values of numpy without numpy
+    call.py               calls a server or a worker
+    spawn.py              starts a process on a node
+    arguments.py          the arguments of ``call`` and ``spawn``
+
+Commands for a store:
+
+    states.py             lists, exports and imports saved states
+    state_export.py       writes an export
+    state_import.py       saves one
+    export_file.py        the format of an export, and its reader
+    export_edits.py       finds what a person has edited in it
+    import_withdrawal.py  withdraws the indexes that an import cannot write
+    backups.py            ``backup`` and ``restore``
+    restored_catalogs.py  the indexes of a restored store
+    upgrade.py            migrates a store
+    forget.py             deletes a saved state
+    jobs.py               lists and repairs jobs
+    job_selection.py      finds the jobs that it is meant for
+    job_repairs.py        applies a repair to them
+    mail.py               lists and resolves stored messages
+    repair_letters.py     commits the stored messages of a repair
+    limits.py             lists and changes limits
+    indexes.py            shows and rebuilds indexes
+    find.py               prints the states that an index finds
+    index_values.py       converts the values that it is given
+    printed_values.py     resolves those whose type is ambiguous
+
+What the commands for a store share:
+
+    chosen_store.py       opens the store that the options or the settings name
+    selection.py          keeps a slip of the shell from selecting too much
+    readable_jobs.py      shows jobs without the classes of the program
+    readable_letter.py    the same for a stored message
+    readable_rows.py      the same for Logs and Tables
+"""

@@ -15,6 +15,7 @@ from zmqcluster.commands.demo import DEMO
 from zmqcluster.commands.doctor import DOCTOR
 from zmqcluster.commands.find import FIND
 from zmqcluster.commands.forget import FORGET
+from zmqcluster.commands.gateway import GATEWAY
 from zmqcluster.commands.indexes import INDEXES
 from zmqcluster.commands.jobs import JOBS
 from zmqcluster.commands.lab import LAB
@@ -23,10 +24,13 @@ from zmqcluster.commands.ls import LS
 from zmqcluster.commands.mail import MAIL
 from zmqcluster.commands.node import NODE
 from zmqcluster.commands.ping import PING
+from zmqcluster.commands.pub import PUB
+from zmqcluster.commands.request import REQUEST
 from zmqcluster.commands.spawn import SPAWN
 from zmqcluster.commands.states import STATES
 from zmqcluster.commands.tap import TAP
 from zmqcluster.commands.top import TOP
+from zmqcluster.commands.topics import TOPICS
 from zmqcluster.commands.upgrade import UPGRADE
 
 __all__ = ["COMMANDS"]
@@ -36,8 +40,11 @@ COMMANDS: Mapping[str, Command] = {
     "ls": LS,
     "ping": PING,
     "call": CALL,
+    "pub": PUB,
+    "request": REQUEST,
     "spawn": SPAWN,
     "top": TOP,
+    "topics": TOPICS,
     "tap": TAP,
     "states": STATES,
     "find": FIND,
@@ -49,6 +56,7 @@ COMMANDS: Mapping[str, Command] = {
     "backup": BACKUP,
     "restore": RESTORE,
     "upgrade": UPGRADE,
+    "gateway": GATEWAY,
     "cookie": COOKIE,
     "config": CONFIG,
     "doctor": DOCTOR,

@@ -13,16 +13,21 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from zmqcluster.commands.command import Command, Options, add_security, print_text, security_of
-from zmqcluster.errors import NoProcessError
+from zmqcluster.discovery.node_entries import list_entries
+from zmqcluster.errors import ConfigError, NoProcessError
 from zmqcluster.monitoring import inspect
 from zmqcluster.monitoring.hidden_node import connect_to, full_name_of, run_hidden_node
 from zmqcluster.runtime.extras import needs_extra
+from zmqcluster.runtime.node_identity import is_command_name
+from zmqcluster.transport.run_directory import RunDirectories
 
 __all__ = ["DASHBOARD"]
 
 
 def _configure(options: argparse.ArgumentParser) -> None:
-    options.add_argument("node", help="full node name, or the part before its @ for a node of this host")
+    options.add_argument(
+        "node", nargs="?", help="full node name, or the part before its @ for a node of this host; default: any here"
+    )
     options.add_argument("--port", type=int, help="default: 8571, or a free port if that is in use")
     add_security(options)
 
@@ -31,7 +36,7 @@ def _perform(options: Options) -> None:
     with needs_extra("dashboard"):
         from zmqcluster.dashboard import application
         from zmqcluster.web import server
-    target = full_name_of(options.node)
+    target = full_name_of(options.node or _any_node())
     security = security_of(options)
 
     def run(main: Callable[..., Awaitable[Any]], *arguments: Any) -> Any:
@@ -39,6 +44,14 @@ def _perform(options: Options) -> None:
 
     members = run(_members, target)
     server.serve(application.dashboard_app(members), run, port=options.port, on_start=print_text)
+
+
+def _any_node() -> str:
+    run_dirs = RunDirectories()
+    for entry in list_entries(run_dirs):
+        if entry.is_alive and not is_command_name(entry.name):
+            return entry.name
+    raise ConfigError(f"no node of this host runs in {run_dirs}: start one, or give the full name of another")
 
 
 async def _members(target: str) -> list[str]:

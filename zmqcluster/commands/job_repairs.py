@@ -38,6 +38,7 @@ from zmqcluster.stores.store import Key
 __all__ = ["JobRepairs"]
 
 BATCH_MAX = 500
+SOON_MS = 5_000  # a worker may read a start that is due within this time before the command has replaced it
 OUTCOMES = {
     "cancelled": "these jobs had not started, and never will",
     "delivered": "the workers have applied it to each job that had not moved on. List the jobs to see how they fare",
@@ -105,7 +106,9 @@ class JobRepairs:
 
     async def _may_interrupt_others(self, work: Unstarted) -> bool:
         """Return whether a start may be in the page that its worker has read, while that worker runs a job."""
-        if not work.job_name or work.status != "pending" or work.problem:
+        is_next = work.status == "pending" and not work.problem
+        is_due_soon = work.status == "delayed" and work.due_ms <= now_ms() + SOON_MS
+        if not work.job_name or not (is_next or is_due_soon):
             return False
         if len(self._unsent.get(work.key, ())) >= PAGE_LETTERS_MAX:
             return False

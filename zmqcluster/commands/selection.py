@@ -31,11 +31,18 @@ def parse_words(parser: argparse.ArgumentParser, words: Sequence[str]) -> tuple[
     before = [PLAIN + word if _is_misread_number(word) else word for word in words[: end + 1]]
     after = [PLAIN + word if word == END_OF_OPTIONS else word for word in words[end + 1 :]]
     options, unknown = parser.parse_known_args([*before, *after])
+    if hasattr(options, "words") and not any(map(_is_option, unknown)):
+        options.words = [*options.words, *unknown]  # before Python 3.12, an option ends a list of arguments
+        unknown = []
     vars(options).update({name: _restored(value) for name, value in vars(options).items()})
     for name in NEVER_EMPTY:
         if getattr(options, name, None) == "":
             parser.error(f"the {name} is empty: is a variable of the shell not set?")
     return options, _restored(unknown)
+
+
+def _is_option(word: str) -> bool:
+    return word.startswith("-") and re.fullmatch(PLAIN_NEGATIVE, word) is None
 
 
 def _is_misread_number(word: str) -> bool:

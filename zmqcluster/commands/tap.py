@@ -1,9 +1,9 @@
 """``tap``: print the broadcasts of a PubSub, one on each line.
 
     $ python -m zmqcluster tap market 'ticks.*.eur'
-    09:30:00.250  ticks.gold.eur  Tick(symbol="gold", price="2450.10")
+    09:30:00.250  ticks.gold.eur  Tick(symbol="gold", price="2450.10")  from feed@127.0.0.1
 
-    nodes ──> hidden node ──> listener ──> lines ──> a thread that writes them
+    nodes ──> hidden node ──> backlog ──> lines ──> a thread that writes them
                               └─ full: the rest is counted, and shown as one line
 
 Rule: the event loop never waits for the reader of the output. So a reader that stops costs the nodes no memory.
@@ -17,35 +17,26 @@ import os
 import select
 import sys
 import time
-from collections.abc import AsyncIterator, Callable
-from datetime import UTC, datetime
-from typing import Any
+from collections.abc import Callable
 
-from zmqcluster.cluster.pubsub.handle import KIND, PubSub
-from zmqcluster.commands.brief_arrays import with_brief_arrays
-from zmqcluster.commands.command import Command, Options, add_security, security_of, to_json, utf_8_text
+from zmqcluster.cluster.pubsub.handle import KIND
+from zmqcluster.cluster.pubsub.topics import topics_of
+from zmqcluster.cluster.replica import replica_name
+from zmqcluster.commands.command import Command, Options, add_security, print_remark, security_of, utf_8_text
+from zmqcluster.commands.running_scopes import check_scope, nodes_of_this_host, required_nodes_of_this_host
+from zmqcluster.commands.tap_backlog import TapBacklog
+from zmqcluster.commands.tap_lines import Arrival, Loss, exact_line, json_line, text_line
 from zmqcluster.commands.tapped_nodes import TappedNodes
 from zmqcluster.core import current_scheduler
 from zmqcluster.daemon_threads import DaemonThreads
-from zmqcluster.discovery.node_entries import list_entries
-from zmqcluster.errors import ClusterError, ConfigError, DecodeError, UsageError
-from zmqcluster.monitoring import inspect
+from zmqcluster.errors import UsageError
 from zmqcluster.monitoring.hidden_node import full_name_of, run_hidden_node
-from zmqcluster.monitoring.masking import masked
-from zmqcluster.monitoring.readable_state import readable_value, shown
-from zmqcluster.monitoring.shown_values import sendable, written
 from zmqcluster.runtime.broadcasts.protocol.patterns import check_pattern
-from zmqcluster.runtime.subscribers import Lagged
-from zmqcluster.shown_text import printable
-from zmqcluster.transport.run_directory import RunDirectories
 
 __all__ = ["TAP"]
 
-BACKLOG_MAX = 100_000  # broadcasts that wait for the reader of the output
-LINES_MAX = 128  # that wait for the thread, which writes them together
+LAST_LINES_S = 2.0  # after Ctrl-C, for the broadcasts that still wait
 CLOSED_PIPE_S = 0.25  # between two checks for it, while there is nothing to write
-
-Arrived = tuple[float, bytes]  # when a message has arrived, and its encoding
 
 
 def _configure(options: argparse.ArgumentParser) -> None:
@@ -54,115 +45,81 @@ def _configure(options: argparse.ArgumentParser) -> None:
         "pattern", nargs="?", default=">", type=utf_8_text, help="in quotes, such as 'ticks.*.eur'; default: all topics"
     )
     options.add_argument("--node", help="a node of the cluster; default: those of this host")
+    options.add_argument("--exact", action="store_true", help="record the bytes of each message for pub, with secrets")
     add_security(options)
 
 
 def _perform(options: Options) -> None:
-    pubsub = PubSub(options.scope, routed=True)
-    pattern = check_pattern(options.pattern)
+    name = replica_name(f"{KIND}:", options.scope, "a PubSub")
+    backlog = TapBacklog(options.scope, check_pattern(options.pattern))
     peer = None if options.node is None else full_name_of(options.node)
-    seeds = _nodes_of_this_host if peer is None else lambda: [str(peer)]
-    if not seeds():
-        raise ConfigError(f"no node of this host runs in {RunDirectories()}: start one, or name one with --node")
-    run_hidden_node(_tap, pubsub, pattern, seeds, peer=peer, purpose="tap", **security_of(options))
-
-
-def _nodes_of_this_host() -> list[str]:
-    return [entry.name for entry in list_entries(RunDirectories()) if entry.is_alive]
-
-
-async def _tap(pubsub: PubSub, pattern: str, seeds: Callable[[], list[str]]) -> None:
-    await pubsub.start_link()
-    lines: asyncio.Queue[str] = asyncio.Queue(LINES_MAX)
+    seeds = nodes_of_this_host if peer is None else lambda: [str(peer)]
+    if peer is None:
+        required_nodes_of_this_host()
+    output = Output(backlog, _form_of(options))
     try:
-        async with pubsub.listen(pattern=pattern, backlog_max=BACKLOG_MAX) as messages, asyncio.TaskGroup() as tasks:
-            current_scheduler().routes[f"{KIND}:{pubsub.scope}"].decoder = _note_arrival
-            tasks.create_task(_make_lines(messages, lines))
-            tasks.create_task(_write_lines(lines))
-            await _check_scope(pubsub.scope, await TappedNodes(seeds, tasks).start())
+        run_hidden_node(_tap, name, backlog, output, seeds, peer=peer, purpose="tap", **security_of(options))
+    except KeyboardInterrupt:
+        output.finish()
+        raise
+
+
+def _form_of(options: Options) -> Callable[[Arrival | Loss], str]:
+    if options.exact:
+        return exact_line
+    if sys.stdout.isatty():
+        return text_line
+    return json_line
+
+
+async def _tap(name: str, backlog: TapBacklog, output: Output, seeds: Callable[[], list[str]]) -> None:
+    topics = topics_of(current_scheduler(), name)
+    topics.set_bus(is_open=True)
+    topics.add_sink(backlog)
+    try:
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(output.run())
+            await check_scope(backlog.scope, await TappedNodes(seeds, tasks).start())
     except BaseExceptionGroup as errors:  # Python 3.11 also puts an exit signal into the group, such as of Ctrl-C
         raise errors.exceptions[0] from None
+    finally:
+        topics.remove_sink(backlog)
 
 
-def _note_arrival(encoded: bytes) -> Arrived:
-    """Stand in for the decoder, which lacks the classes. A message is read only if there is time to print it."""
-    return time.time(), encoded
+class Output:
+    """Writes a backlog to stdout."""
 
+    def __init__(self, backlog: TapBacklog, line_of: Callable[[Arrival | Loss], str]) -> None:
+        self._backlog = backlog
+        self._line_of = line_of
+        self._thread = DaemonThreads(1, "zmqcluster-tap")
 
-async def _check_scope(scope: str, nodes: list[str]) -> None:
-    """Raise if none of ``nodes`` runs the PubSub. One that does not answer may run it."""
-    if not nodes:
-        raise UsageError("no node could be reached")
-    answers = await asyncio.gather(*map(_scopes_of, nodes))
-    if any(scopes is None or scope in scopes for scopes in answers):
-        return
-    others = sorted({each for scopes in answers for each in scopes or ()})
-    hint = f"the scopes are {', '.join(map(repr, others))}" if others else "nor any other"
-    raise ConfigError(f"no node runs the PubSub {scope!r}; {hint}")
+    async def run(self) -> None:
+        """Raises BrokenPipeError when the reader has gone, also if no further line comes."""
+        while True:
+            try:
+                async with asyncio.timeout(CLOSED_PIPE_S):
+                    await self._backlog.has_items.wait()
+            except TimeoutError:
+                _check_reader()
+                continue
+            await asyncio.shield(asyncio.wrap_future(self._thread.submit(_write, self._next_lines())))
 
+    def finish(self) -> None:
+        """Write what still waits after the node's end, so that a recording ends with a whole line."""
+        deadline_s = time.monotonic() + LAST_LINES_S
+        while time.monotonic() < deadline_s:
+            lines = self._next_lines()
+            try:
+                self._thread.submit(_write, lines).result(LAST_LINES_S)
+            except TimeoutError:
+                break
+            if not lines:
+                return
+        print_remark("zmqcluster: the output was behind, and lacks the last broadcasts")
 
-async def _scopes_of(name: str) -> list[str] | None:
-    try:
-        registries = await inspect.at(name).registries()
-    except ClusterError:
-        return None
-    return [each.name.removeprefix(f"{KIND}:") for each in registries if each.name.startswith(f"{KIND}:")]
-
-
-# --- lines
-
-
-async def _make_lines(messages: AsyncIterator[tuple[str, Arrived | Lagged]], lines: asyncio.Queue[str]) -> None:
-    line_of = _text_line if sys.stdout.isatty() else _json_line
-    async for topic, item in messages:
-        if isinstance(item, Lagged):
-            await lines.put(line_of(time.time(), topic, "lost", item.count or None))
-        else:
-            arrived_s, encoded = item
-            await lines.put(line_of(arrived_s, topic, *_content_of(encoded)))
-
-
-def _content_of(encoded: bytes) -> tuple[str, Any]:
-    """Return the name and the value of the last field of a line."""
-    try:
-        return "message", masked(with_brief_arrays(readable_value(encoded)))
-    except DecodeError as error:
-        return "unreadable", error.problem
-    except (TypeError, ValueError, RecursionError) as error:  # its text may show a secret
-        return "unreadable", type(error).__name__
-
-
-def _json_line(time_s: float, topic: str, field: str, value: Any) -> str:
-    moment = datetime.fromtimestamp(time_s, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-    return to_json({"time": moment, "topic": topic, field: shown(value)})
-
-
-def _text_line(time_s: float, topic: str, field: str, value: Any) -> str:
-    if field == "message":
-        text = sendable(written(value))
-    elif field == "lost":
-        text = "(broadcasts may have been lost)" if value is None else f"(lost broadcasts: {value:,})"
-    else:
-        text = f"(cannot be read: {value})"
-    moment = datetime.fromtimestamp(time_s, UTC).astimezone().time().isoformat("milliseconds")
-    return printable(f"{moment}  {topic}  {text}")
-
-
-# --- output
-
-
-async def _write_lines(lines: asyncio.Queue[str]) -> None:
-    """Write the lines to stdout. Raises BrokenPipeError when its reader has gone, also if no further line comes."""
-    thread = DaemonThreads(1, "zmqcluster-tap")
-    while True:
-        try:
-            async with asyncio.timeout(CLOSED_PIPE_S):
-                batch = [await lines.get()]
-        except TimeoutError:
-            _check_reader()
-            continue
-        batch += [lines.get_nowait() for _ in range(lines.qsize())]
-        await asyncio.get_running_loop().run_in_executor(thread, _write, "".join(f"{line}\n" for line in batch))
+    def _next_lines(self) -> str:
+        return "".join(f"{self._line_of(item)}\n" for item in self._backlog.take_batch())
 
 
 def _write(text: str) -> None:

@@ -6,7 +6,7 @@ It has no clock and no I/O. A lost node is kept as ``down`` for ``GONE_MS``, one
 forgotten, and one that only the others see is ``unreachable``. Times of events are converted to the local clock.
 
 A client, such as a web process, is no node of the view: it runs no workers, comes and goes with its web server, and
-need not see other clients. Its calls, queues and events count.
+need not see other clients. Its calls, queues, events and traffic count.
 
 A worker counts once: on a node that does not answer while the others still see it, and on its new node when they have
 lost the old one. A frozen process is ``down`` then too, though its connections are open.
@@ -14,26 +14,28 @@ lost the old one. A frozen process is ``down`` then too, though its connections 
 
 from __future__ import annotations
 
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Mapping, Sequence, Set
 from dataclasses import dataclass, field, fields, replace
 from itertools import combinations
 from typing import Any
 
+from zmqcluster.dashboard.bus_history import BusHistory
 from zmqcluster.dashboard.call_history import CallHistory
 from zmqcluster.dashboard.kind_history import KindHistory
 from zmqcluster.dashboard.merged_events import MergedEvents, join_nodes, out_of_reach
 from zmqcluster.dashboard.sentences import sentences
-from zmqcluster.dashboard.view import EventRow, NodeRow, QueueRow, StoreRow, View, WorkRow
+from zmqcluster.dashboard.view import SAMPLES_MAX, EventRow, NodeRow, QueueRow, StoreRow, View, WorkRow
 from zmqcluster.ids import Pid
 from zmqcluster.monitoring.inspect import NodeReport, ProcessInfo
 from zmqcluster.monitoring.recent_events import OVERLOAD_GAP_MS
+from zmqcluster.monitoring.traffic.report import Snapshot
+from zmqcluster.monitoring.traffic.summary import program_names
 from zmqcluster.runtime.node_identity import INCARNATION_RANDOM_BITS, is_client_name
 from zmqcluster.web.edge import Edge
 
 __all__ = ["ClusterHistory"]
 
-SAMPLES_MAX = 120
 GONE_MS = 600_000
 CRASHES_MS = 60_000
 GROWTH_SAMPLES = 10
@@ -73,6 +75,8 @@ class ClusterHistory:
         self._calls = CallHistory()
         self.work: list[WorkRow] = []  # of the last poll
         self._kinds = KindHistory()
+        self.bus = BusHistory()
+        self._had_workers = False  # it stays set when their nodes are lost
         self._events = MergedEvents()
         self._unconnected: set[str] = set()  # nodes that only others see
         self._short: dict[str, str] = {}  # the name of each node on the page
@@ -115,6 +119,18 @@ class ClusterHistory:
         self._add_queues([process for report in answers for process in report.queues])
         self._calls.add(clock_ms, {(each.overview.node, each.overview.incarnation): each.calls for each in answers})
         self._kinds.add(clock_ms, self._stores)
+        self._had_workers |= any(each.children or each.overview.workers for each in answers)
+
+    def add_traffic(self, snapshot: Snapshot) -> None:
+        """Add the traffic of the last poll. A silent node that the others have lost counts as gone."""
+        silent = {name: why for name, why in snapshot.silent.items() if self._nodes[name].state != "down"}
+        self.bus.add(Snapshot(snapshot.reports, silent))
+
+    def incarnation(self, node: str) -> int | None:
+        """Return the incarnation in the last report of ``node``."""
+        if node not in self._nodes:
+            return None
+        return self._nodes[node].incarnation
 
     def add_stores(self, answers: Mapping[str, Mapping[str, Any]]) -> None:
         """Add what the nodes have said of their stores in the last poll: see monitoring/worker_requests.py."""
@@ -126,7 +142,7 @@ class ClusterHistory:
 
     def view(self) -> View:
         newest = self._events.newest()
-        self._short = _short_names({*self._nodes, *(each.about for each in newest if each.kind.startswith("node."))})
+        self._short = self._short_names(newest)
         rows = self._node_rows()
         nodes = [row for row in rows if not self._nodes[row.full_name].is_client]
         clients = [row for row in rows if self._nodes[row.full_name].is_client and row.state != "down"]
@@ -138,8 +154,22 @@ class ClusterHistory:
             for each in self._events.overloads_since(self._clock_ms - OVERLOAD_GAP_MS)
         ]
         stores, kinds = self._store_rows(), self._kinds.rows(lambda name: self._short.get(name, name))
+        bus = self.bus.view()
+        has_workers = self._had_workers or bool(kinds or self.work)
         said = sentences(
-            nodes, edges, queues, calls, crashes, overloads, self._clock_ms, stores, kinds, self.work, clients
+            nodes,
+            edges,
+            queues,
+            calls,
+            crashes,
+            overloads,
+            self._clock_ms,
+            stores,
+            kinds,
+            self.work,
+            clients,
+            bus=bus,
+            has_workers=has_workers,
         )
         reported = [out_of_reach(each) if self._has_survived(each) else each for each in newest]
         events = [replace(each, about=self._shorten(each.about), text=self._shorten(each.text)) for each in reported]
@@ -156,6 +186,9 @@ class ClusterHistory:
             kinds,
             self.work,
             clients,
+            bus,
+            has_workers,
+            self._short,
         )
 
     # --- reports
@@ -209,6 +242,13 @@ class ClusterHistory:
             self._queues[each.pid].append(each.queued)
 
     # --- rows
+
+    def _short_names(self, events: Sequence[EventRow]) -> dict[str, str]:
+        """A client that has restarted keeps its short name, and its former run is shown with its pid."""
+        shown = [name for name, node in self._nodes.items() if node.state != "down" or not node.is_client]
+        mentioned = [each.about for each in events if each.kind.startswith("node.")]
+        mentioned += [node for each in events for node in each.by]
+        return program_names([*self._nodes, *self.peers(), *mentioned]) | program_names(shown)
 
     def _shorten(self, text: str) -> str:
         for name, short in self._short.items():
@@ -286,9 +326,3 @@ def _as_sentence(went_down: str) -> str:
     """Return the cause in the text of an event: ``went down: its process ended``."""
     why = went_down.removeprefix("went down: ")
     return f"{why[:1].upper()}{why[1:]}." if why else ""
-
-
-def _short_names(names: Set[str]) -> dict[str, str]:
-    """Return for each node the part before its ``@``, or the whole name where others have the same."""
-    shorts = Counter(name.partition("@")[0] for name in names)
-    return {name: short if shorts[short := name.partition("@")[0]] == 1 else name for name in names}

@@ -10,15 +10,18 @@ from dataclasses import replace
 from zmqcluster.dashboard.view import NAMES_MAX, EventRow
 from zmqcluster.monitoring.recent_events import OVERLOAD, OVERLOAD_GAP_MS, Event
 from zmqcluster.monitoring.text_table import listed
+from zmqcluster.runtime.overload import REASONS, describe_overload
 
-__all__ = ["MergedEvents", "join_nodes", "out_of_reach"]
+__all__ = ["MergedEvents", "join_nodes", "out_of_reach", "overload_count", "overload_text"]
 
 EVENTS_MAX = 500
 SHOWN = 60
 BLOCKED = "had their event loops blocked: long computations, or busy hosts"
 PLURAL = {"is": "are", "was": "were"}
 TAKEN = "supervisor.taken"
+REFUSED = "node.refused"
 STARTED = re.compile(r"^starts (one|[\d,]+) ", re.MULTILINE)
+COUNT = re.compile(r"had ([\d,]+) ")  # in the event of an overload
 SAME_MS = 10_000  # maximum time between two reports of one change, or two repetitions of an event
 BLOCKED_MS = 70_000  # how long before a loop is unblocked other nodes may have reported it
 
@@ -36,6 +39,9 @@ class MergedEvents:
         if is_overload := event.kind.startswith(OVERLOAD):
             self._drop_earlier_count(node, event)
         alike = self._by_subject.setdefault(_subject(event), [])
+        if event.kind == REFUSED and alike:
+            self._add_refusal(alike[0], node, event)
+            return
         for known in () if is_overload else reversed(alike):
             if abs(event.clock_ms - known.clock_ms) < SAME_MS:
                 if event.kind == TAKEN:
@@ -61,6 +67,13 @@ class MergedEvents:
     def overloads_since(self, clock_ms: int) -> list[EventRow]:
         """Return the events of overload after ``clock_ms``."""
         return [event for event in self._events if event.kind.startswith(OVERLOAD) and event.clock_ms >= clock_ms]
+
+    def _add_refusal(self, known: EventRow, node: str, event: Event) -> None:
+        """A refused node tries again for as long as it runs. It has one event, at the time of its last try."""
+        known.clock_ms = max(known.clock_ms, event.clock_ms)
+        known.times += 1
+        if node not in known.by:
+            known.by.append(node)
 
     def _drop_earlier_count(self, node: str, event: Event) -> None:
         """Each node has its own event of an overload, whose count includes that of the event before."""
@@ -89,15 +102,31 @@ def out_of_reach(event: EventRow) -> EventRow:
     return replace(event, level="look", text=f"was unreachable{whose}: {why}")
 
 
+def overload_count(events: Sequence[EventRow]) -> int:
+    return sum(int(found[1].replace(",", "")) for event in events if (found := COUNT.match(event.text)))
+
+
+def overload_text(events: Sequence[EventRow]) -> str:
+    """Describe the sum of overloads that have one reason."""
+    reason = events[-1].kind.partition(".")[2]
+    if reason not in REASONS:  # it is of a later release
+        return events[-1].text.removeprefix("had ")
+    return describe_overload(reason, overload_count(events))
+
+
 def join_nodes(events: Sequence[EventRow]) -> list[EventRow]:
-    """Return ``events`` with one for all nodes that start, are lost or hang together, which would fill the page."""
+    """Return ``events`` with one for all nodes that start, are lost, hang or are overloaded together, or refused."""
     rows: list[list[EventRow]] = []
     alike: dict[str, list[EventRow]] = {}  # the last row of each text
     for event in events:
         what = BLOCKED if event.kind in {"node.stalled", "loop.stalled"} else event.text
+        is_overload = event.kind.startswith(OVERLOAD)
+        if is_overload:
+            what = f"{event.kind} {event.about}"
         row = alike.get(what)
         is_of_node = what == BLOCKED or event.kind in {"node.up", "node.down"}
-        if row and is_of_node and row[-1].clock_ms - event.clock_ms < SAME_MS:
+        is_together = row and (is_of_node or is_overload) and row[-1].clock_ms - event.clock_ms < SAME_MS
+        if row and (is_together or event.kind == REFUSED):
             row.append(event)
         else:
             alike[what] = [event]
@@ -107,9 +136,11 @@ def join_nodes(events: Sequence[EventRow]) -> list[EventRow]:
 
 def _joined(events: Sequence[EventRow]) -> Sequence[EventRow]:
     names = sorted({event.about for event in events})
+    reporters = list(dict.fromkeys(node for event in events for node in event.by))
+    if len(events) > 1 and events[0].kind.startswith(OVERLOAD):
+        return [replace(events[0], text=f"had {overload_text(events)}", by=reporters)]
     if len(names) == 1:
         return events
-    reporters = list(dict.fromkeys(node for event in events for node in event.by))
     if events[0].kind.endswith("stalled"):
         each = "\n".join(f"{event.about} {event.text}\n{event.detail}".rstrip() for event in events)
         return [replace(events[0], about=listed(names, NAMES_MAX), text=BLOCKED, detail=each, by=reporters, times=1)]
@@ -130,5 +161,7 @@ def _add_line(known: EventRow, node: str, text: str) -> None:
 def _subject(event: Event | EventRow) -> tuple[str, ...]:
     """What two reports of one change have in common. Each node moves children of its own."""
     if event.kind.startswith("supervisor.") and event.kind != TAKEN:
+        return event.kind, event.about, event.text
+    if event.kind == REFUSED:
         return event.kind, event.about, event.text
     return event.kind, event.about

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import combinations
 
+from zmqcluster.dashboard.merged_events import overload_count, overload_text
 from zmqcluster.dashboard.view import (
     NAMES_MAX,
+    BusView,
     CallRow,
     EventRow,
     KindRow,
@@ -20,7 +21,6 @@ from zmqcluster.dashboard.view import (
 from zmqcluster.durable.mail.skipped_calls import SKIPPED_CALLS
 from zmqcluster.monitoring.text_table import duration, listed
 from zmqcluster.monitoring.worker_counts import shards_setting
-from zmqcluster.runtime.overload import REASONS, describe_overload
 from zmqcluster.web.edge import Edge
 
 __all__ = ["sentences"]
@@ -52,7 +52,6 @@ OPEN_WORK = {
 }
 MAY_PASS = ("suspected", "overdue mail", "overdue", "retrying")  # without a repair
 NEED_A_HOST = ("queued mail", "overdue mail", "overdue", "retrying", "suspended", "suspected")
-COUNT = re.compile(r"had ([\d,]+) ")  # in the event of an overload
 GIVEN_UP = "supervisor.child_failed"
 MOMENTARY = ("stalled", "suspect")  # states that a busy machine often has for a fraction of a second
 
@@ -69,6 +68,9 @@ def sentences(
     kinds: Sequence[KindRow] = (),
     work: Sequence[WorkRow] = (),
     clients: Sequence[NodeRow] = (),
+    *,
+    bus: BusView,
+    has_workers: bool,
 ) -> list[Sentence]:
     """Return the summary at the top of the page.
 
@@ -76,7 +78,12 @@ def sentences(
         crashes: the events of the last minute about crashed servers.
         overloads: the events of recent overloads, one of each node.
     """
-    if all(node.state == "down" for node in nodes):
+    needed = [*nodes]
+    client_states = ["up", "stalled"]
+    if not has_workers:  # a bus can consist of clients alone
+        needed += clients
+        client_states += ["suspect", "silent"]
+    if all(node.state == "down" for node in needed):
         return [
             Sentence(
                 "bad",
@@ -85,8 +92,8 @@ def sentences(
             )
         ]
     found = [
-        *_of_lost(nodes),
-        *_of_nodes([*nodes, *(each for each in clients if each.state in ("up", "stalled"))]),
+        *_of_lost(nodes, has_workers),
+        *_of_nodes([*nodes, *(each for each in clients if each.state in client_states)]),
         *_of_cuts(nodes, edges),
         *_of_stores(stores),
         *_of_unhosted(work),
@@ -94,12 +101,15 @@ def sentences(
         *_of_skipped_calls(work),
         *_of_limits(work),
         *_of_kinds(kinds),
+        *_first_of_each_kind(bus.problems),
         *_of_overloads(overloads, clock_ms),
         *_of_calls(calls),
         *_of_crashes(crashes),
         *_of_queues(queues),
         *_of_unknown_work(work),
     ]
+    if not found and not has_workers:
+        return [Sentence("good", "All is well:", _programs(nodes, clients))]
     if not found:
         return [Sentence("good", "All is well:", _census(nodes) + _connected(clients))]
     return sorted(found, key=lambda each: LEVELS.index(each.level))[:SHOWN]
@@ -109,6 +119,15 @@ def _census(nodes: Sequence[NodeRow]) -> str:
     if len(nodes) == 1:
         return f"one node runs, {_run(_workers(nodes))}."
     return f"{len(nodes)} nodes see each other, {_run(_workers(nodes))}."
+
+
+def _programs(nodes: Sequence[NodeRow], clients: Sequence[NodeRow]) -> str:
+    if len(nodes) > 1:
+        return f"{len(nodes)} nodes see each other.{_connected(clients)}"
+    count = len(nodes) + len(clients)
+    if count == 1:
+        return "one program runs."
+    return f"{count:,} programs run."
 
 
 def _connected(clients: Sequence[NodeRow]) -> str:
@@ -125,16 +144,21 @@ def _run(workers: int) -> str:
     return "one worker runs" if workers == 1 else f"{workers:,} workers run"
 
 
-def _of_lost(nodes: Sequence[NodeRow]) -> Iterator[Sentence]:
+def _of_lost(nodes: Sequence[NodeRow], has_workers: bool) -> Iterator[Sentence]:
     lost = sorted((node for node in nodes if node.state == "down"), key=lambda node: node.gone_s or 0)
     if lost:
         last = ", the last" if len(lost) > 1 else ""
         running = len(nodes) - len(lost)
         others = "the other node" if running == 1 else f"the other {running}"
+        more = []
+        if has_workers:
+            more.append(f"{_run(_workers(nodes)).capitalize()} on {others}.")
+        if len(lost) == 1:
+            more.append(lost[0].gone_why)
         yield Sentence(
             "bad",
             f"{listed([node.name for node in lost], NAMES_MAX)} went down{last} {ago(lost[0].gone_s or 0)}.",
-            f"{_run(_workers(nodes)).capitalize()} on {others}. {lost[0].gone_why if len(lost) == 1 else ''}".rstrip(),
+            " ".join(more).rstrip(),
         )
 
 
@@ -269,23 +293,26 @@ def _of_kinds(kinds: Sequence[KindRow]) -> Iterator[Sentence]:
             yield Sentence("look", f"Nodes differ in the shards of {_brief(kind.kind)}:", more)
 
 
+def _first_of_each_kind(problems: Sequence[Sentence]) -> Iterable[Sentence]:
+    """Twenty slow subscribers must not hide another problem. The page lists the others below its topics."""
+    firsts: dict[str, Sentence] = {}
+    for problem in problems:
+        firsts.setdefault(problem.what, problem)
+    return firsts.values()
+
+
 def _of_overloads(overloads: Sequence[EventRow], clock_ms: int) -> Iterator[Sentence]:
     """One sentence for each subject and reason, with the sum of all nodes; the largest first."""
     alike: dict[tuple[str, str], list[EventRow]] = {}
     for event in overloads:
-        alike.setdefault((event.about, event.kind.partition(".")[2]), []).append(event)
-    for (subject, reason), events in sorted(alike.items(), key=lambda each: -_count(each[1])):
+        alike.setdefault((event.about, event.kind), []).append(event)
+    for (subject, _), events in sorted(alike.items(), key=lambda each: -overload_count(each[1])):
         last = events[-1]
-        is_known = reason in REASONS  # else it is of a later release
-        what = describe_overload(reason, _count(events)) if is_known else last.text.removeprefix("had ")
+        what = overload_text(events)
         where = listed(sorted({node for event in events for node in event.by}), NAMES_MAX)
         quiet_s = (clock_ms - max(event.clock_ms for event in events)) / 1000
         when = "ongoing" if quiet_s < ONGOING_S else f"last seen {ago(quiet_s)}"
         yield Sentence(last.level, f"{_brief(subject)}: {what}.", f"On {where}, {when}. {last.detail}")
-
-
-def _count(events: Sequence[EventRow]) -> int:
-    return sum(int(found[1].replace(",", "")) for event in events if (found := COUNT.match(event.text)))
 
 
 def _of_calls(calls: Sequence[CallRow]) -> Iterator[Sentence]:

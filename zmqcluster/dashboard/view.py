@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Literal
 
 from zmqcluster.monitoring.recent_events import Level
 from zmqcluster.web.edge import Edge
 
 __all__ = [
-    "NAMES_MAX", "CallRow", "EventRow", "KindRow", "NodeRow", "QueueRow", "Sentence", "StoreRow", "View", "WorkRow",
+    "NAMES_MAX", "SAMPLES_MAX", "BusView", "CallRow", "EventRow", "FlowRow", "KindRow", "NodeRow", "QueueRow",
+    "Sentence", "StoreRow", "TopicTrend", "View", "WorkRow",
 ]
 
 NAMES_MAX = 4  # a longer list of names is abbreviated
+SAMPLES_MAX = 120  # of a trend, one for each poll
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,6 +151,62 @@ class EventRow:
     times: int = 1
 
 
+@dataclass(slots=True)
+class FlowRow:
+    """A topic or a service in the picture, together with so many ``others`` between the same programs.
+
+    ``senders`` and ``receivers`` have the messages a second, by the full name of the node.
+    """
+
+    kind: Literal["topic", "service"]
+    scope: str
+    name: str
+    per_s: float
+    bytes_per_s: float
+    senders: dict[str, float]
+    receivers: dict[str, float]
+    troubled: tuple[str, ...] = ()  # the nodes that its problems name
+    others: int = 0
+
+    def add(self, other: FlowRow) -> None:
+        self.others += 1
+        self.per_s += other.per_s
+        self.bytes_per_s += other.bytes_per_s
+        for node, per_s in other.senders.items():
+            self.senders[node] += per_s
+        for node, per_s in other.receivers.items():
+            self.receivers[node] += per_s
+
+
+@dataclass(frozen=True, slots=True)
+class TopicTrend:
+    """One of the busiest topics, with its rate at each poll."""
+
+    scope: str
+    name: str
+    per_s: float
+    bytes_per_s: float
+    per_s_then: list[float]
+
+
+@dataclass(frozen=True, slots=True)
+class BusView:
+    """The traffic of Buses and PubSubs.
+
+    Attributes:
+        is_partial: a node has reported only its busiest topics.
+        notes: the findings that a healthy program can also cause.
+    """
+
+    flows: list[FlowRow] = field(default_factory=list)
+    flows_left_out: int = 0
+    topics: list[TopicTrend] = field(default_factory=list)
+    topics_count: int = 0
+    is_partial: bool = False
+    problems: list[Sentence] = field(default_factory=list)
+    notes: list[Sentence] = field(default_factory=list)
+
+
 @dataclass(frozen=True, slots=True)
 class View:
     """All that the page shows. ``sentences`` begin with the worst, ``events`` with the newest."""
@@ -165,3 +223,6 @@ class View:
     kinds: list[KindRow] = field(default_factory=list)
     work: list[WorkRow] = field(default_factory=list)
     clients: list[NodeRow] = field(default_factory=list)
+    bus: BusView = field(default_factory=BusView)
+    has_workers: bool = False
+    names: dict[str, str] = field(default_factory=dict)  # the short name of each node

@@ -17,11 +17,16 @@ from typing import Any
 from zmqcluster.dashboard.cluster_history import ClusterHistory
 from zmqcluster.dashboard.open_work import OpenWork
 from zmqcluster.dashboard.view import View
-from zmqcluster.errors import ClusterError
+from zmqcluster.discovery.node_entries import list_entries
+from zmqcluster.errors import ClusterError, UsageError
 from zmqcluster.monitoring import inspect
 from zmqcluster.monitoring.inspect import NodeReport
 from zmqcluster.monitoring.peer_endpoints import endpoints_of
+from zmqcluster.monitoring.traffic.collect import traffic_at
+from zmqcluster.monitoring.traffic.report import Snapshot
 from zmqcluster.runtime.node import Node
+from zmqcluster.runtime.node_identity import is_client_name
+from zmqcluster.transport.run_directory import RunDirectories
 
 __all__ = ["ANSWER_S_MAX", "Watch"]
 
@@ -50,6 +55,7 @@ class Watch:
         self._own = [str(node.name)] if targets is None else []
         self._history = ClusterHistory(self.node.cluster)
         self._view: View | None = None
+        self._uncounted: dict[str, int | None] = {}  # the incarnation of each node that does not count its traffic
         self._readers_count = 0
         self._last_reader_s = 0.0
         self._is_polling = False
@@ -115,15 +121,27 @@ class Watch:
     async def _poll(self) -> None:
         names = self.members()
         clients = {name for name in names if self.node.is_client(None if name in self._own else name)}
-        # In this order a report does not count the other request as queued at the inspector.
-        stores, reports, _ = await asyncio.gather(
+        traffic = Snapshot({}, {})
+        is_traffic_due = self._history.bus.is_due()
+        self._uncounted = {
+            name: incarnation
+            for name, incarnation in self._uncounted.items()
+            if name in names and incarnation == self._history.incarnation(name)
+        }
+        # In this order a report does not count the other requests as queued at the inspector.
+        stores, _, reports, _ = await asyncio.gather(
             asyncio.gather(*map(self._store, names)),
+            asyncio.gather(*(self._add_traffic(name, traffic) for name in names if is_traffic_due)),
             asyncio.gather(*map(self._report, names)),
             self._connect_to_others(),
         )
         self._history.add_stores(dict(zip(names, stores, strict=True)))
         states = {name: self.node.state(name) for name in names}
         self._history.add(time.time_ns() // 1_000_000, dict(zip(names, reports, strict=True)), states, clients)
+        if is_traffic_due:
+            self._history.add_traffic(traffic)
+        else:
+            self._history.bus.skip()
         self.open_work.add(dict(zip(names, stores, strict=True)))
         self._history.work = await self.open_work.rows(ANSWER_S_MAX)
 
@@ -134,11 +152,21 @@ class Watch:
         """
         members = sorted(self.members(), key=self.node.is_client)  # the name of a client does not say its port
         if not self._own:
-            self.targets = members or self.targets
+            self.targets = members or self._with_restarted(self.targets or ())
         wanted = self._history.peers() - set(members) if members else (self.targets or ())[1:]
         if not members and self.targets and await self.node.connect(self.targets[0], timeout_s=ANSWER_S_MAX):
             members = [self.targets[0]]  # it knows the ports of the others
         await asyncio.gather(*(self._connect(name, members[0] if members else None) for name in wanted))
+
+    def _with_restarted(self, targets: Sequence[str]) -> list[str]:
+        """A client has a new name at each start. Replace each target with the current runs of its program here."""
+        if not self.node.run_directories():
+            return list(targets)
+        running: dict[str, list[str]] = {}
+        for entry in list_entries(RunDirectories()):
+            if entry.is_alive:
+                running.setdefault(_program_of(entry.name), []).append(entry.name)
+        return list(dict.fromkeys(name for target in targets for name in running.get(_program_of(target), [target])))
 
     async def _connect(self, name: str, known_to: str | None) -> None:
         endpoints = await endpoints_of(name, known_to, ANSWER_S_MAX)
@@ -150,8 +178,28 @@ class Watch:
         except ClusterError:
             return {}
 
+    async def _add_traffic(self, name: str, traffic: Snapshot) -> None:
+        """A node of 0.4 is not asked again, because its refusals would be shown as failing calls."""
+        try:
+            if name not in self._uncounted:
+                traffic.reports[name] = await traffic_at(name, ANSWER_S_MAX)
+        except UsageError:
+            self._uncounted[name] = self._history.incarnation(name)
+        except ClusterError:
+            traffic.silent[name] = "it is frozen, busy, or without an inspector"
+        if name in self._uncounted:
+            traffic.silent[name] = "it runs release 0.4, which does not count its traffic"
+
     async def _report(self, name: str) -> NodeReport | None:
         try:
             return await inspect.at(name).report.within(ANSWER_S_MAX)(self._history.last_event(name))
         except ClusterError:
             return None
+
+
+def _program_of(node: str) -> str:
+    """Return the name of a node without the pid and the random part that a client adds."""
+    if not is_client_name(node):
+        return node
+    first, _, host = node.partition("@")
+    return f"{first.rsplit('-', 2)[0]}@{host}"

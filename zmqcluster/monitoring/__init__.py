@@ -1,0 +1,40 @@
+"""Monitoring: what a node tells operators about itself. The commands and the dashboard present it.
+
+    inspect.py               the inspector, which describes a node's processes, registries and connections
+    supervision_tree.py      its supervision trees
+    node_overview.py         the node and its peers
+    recent_events.py         what has changed lately
+    child_search.py          finds children of cluster supervisors by their ids
+    traffic/                 the topics and services of Buses and PubSubs
+
+    worker_requests.py       the inspector's answers about workers
+    worker_counts.py         counts the workers of each kind
+    saved_worker.py          reads what the store has of one worker
+    open_work/               the jobs, alarms and letters that wait or have failed
+    readable_state.py        shows a saved state without the classes of the program
+    shown_values.py          decides which values of a worker leave the node
+    masking.py               hides secrets in them
+
+    health.py                the HTTP endpoint for probes and metrics
+    observability.py         switches metrics and spans on
+    metrics.py               the catalogue of metrics
+    prometheus.py            exports them
+    opentelemetry.py         the spans of calls and casts
+    work_tracer.py           the spans of letters, jobs and alarms
+
+    hidden_node.py           the node through which a command connects
+    host_nodes.py            the nodes of this host, for ``ls``
+    cluster_nodes.py         the nodes of a cluster, for ``ls NODE``
+    peer_endpoints.py        asks a node's peers for its port
+    connection_diagnosis.py  why two nodes do not connect
+    voters_diagnosis.py      why a strong registry may refuse names
+    top.py                   the screen of ``top``, as text
+    top_screen.py            its interactive form
+    top_traffic.py           its lines about topics and services
+    text_table.py            tables for terminals
+
+    typed_arguments.py       converts the arguments of a command by the annotations of their function
+    typed_values.py          converts JSON to the type of one annotation
+    text_values.py           reads the values that JSON does not have
+    hint.py                  the structure of an annotation
+"""

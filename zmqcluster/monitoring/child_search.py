@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import heapq
-from dataclasses import dataclass
 from operator import attrgetter
 
 from zmqcluster.cluster.replica_keys import SUPERVISORS
 from zmqcluster.core import current_scheduler, message
+from zmqcluster.frozen import frozen
 
 __all__ = ["ChildPlace", "find_children"]
 
@@ -16,7 +16,7 @@ CHUNK = 2_000  # children searched in one turn of the event loop: less than a mi
 
 
 @message(tag="inspect.child")
-@dataclass(frozen=True, slots=True)
+@frozen
 class ChildPlace:
     """A child of the cluster supervisor ``scope``, and the node on which it runs."""
 

@@ -16,7 +16,6 @@ import errno
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
-from dataclasses import dataclass
 from itertools import count
 from typing import Any, Final
 
@@ -25,6 +24,7 @@ from zmqcluster.constants import DEFAULT_PORT
 from zmqcluster.core import message
 from zmqcluster.discovery.node_entries import list_entries
 from zmqcluster.errors import ClusterError, ConfigError, ConnectionFailed
+from zmqcluster.frozen import frozen
 from zmqcluster.ids import NodeName
 from zmqcluster.protocol.session import handshake
 from zmqcluster.runtime.connections.network import dial_endpoints
@@ -33,7 +33,7 @@ from zmqcluster.runtime.node_identity import is_client_name
 from zmqcluster.transport.addresses import is_loopback, resolve, tcp_address
 from zmqcluster.transport.run_directory import RunDirectories, is_of_this_host
 
-__all__ = ["CAUSES", "Diagnosis", "diagnose"]
+__all__ = ["CAUSES", "FIREWALL", "PORT", "Diagnosis", "diagnose"]
 
 CONNECT_S_MAX = 9.0  # a node that cannot dial back reports this after its set-up time, 7 s
 ANSWER_S_MAX = 2.0
@@ -82,7 +82,7 @@ _numbers = count(1)
 
 
 @message(tag="inspect.diagnosis")
-@dataclass(frozen=True, slots=True)
+@frozen
 class Diagnosis:
     """The findings in order, and the ``cause``, one of ``CAUSES``; None: the two nodes are connected."""
 

@@ -8,12 +8,10 @@ dials, and reaches clients through the nodes. It listens at no port.
 
 from __future__ import annotations
 
-import contextlib
-import socket
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
-from zmqcluster.discovery.node_entries import NodeEntry, list_entries
+from zmqcluster.discovery.node_entries import list_entries
 from zmqcluster.errors import ConfigError, ConnectionFailed
 from zmqcluster.ids import NodeName
 from zmqcluster.monitoring.peer_endpoints import endpoints_of
@@ -23,15 +21,14 @@ from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.run_node import run_in_new_loop
 from zmqcluster.runtime.node import Node
-from zmqcluster.runtime.node_identity import unique_name
-from zmqcluster.transport.addresses import is_loopback, source_address
+from zmqcluster.runtime.node_identity import is_client_name, unique_name
+from zmqcluster.transport.addresses import own_address
 from zmqcluster.transport.run_directory import RunDirectories
 
-__all__ = ["PATIENT_TIMING", "TIMEOUT_S", "connect_to", "full_name_of", "own_address", "run_hidden_node"]
+__all__ = ["PATIENT_TIMING", "TIMEOUT_S", "connect_to", "full_name_of", "run_hidden_node"]
 
 T = TypeVar("T")
 
-DISCARD_PORT = 9  # any port will do: no datagram is sent
 # The peer may have any timing, so this sends heartbeats as often as the fastest preset and waits like the slowest.
 PATIENT_TIMING = Timing.of(Timing.local().beat_ms, beats_lost=100, delay_ms=2_000)
 TIMEOUT_S = 10 * PATIENT_TIMING.round_trip_ms / 1000  # a connection to a distant region takes seven round trips
@@ -68,20 +65,10 @@ def _dialling_node(**options: Any) -> Node:
     return made
 
 
-def own_address(host: str) -> str:
-    """Return the address of this host from which ``host`` is reached; sends nothing."""
-    own = None
-    with contextlib.suppress(OSError):
-        own = source_address(socket.getaddrinfo(host, DISCARD_PORT, type=socket.SOCK_DGRAM)[0][4])
-    if own is None:
-        return "127.0.0.1"  # unknown host or no route: connecting will fail with the reason
-    if is_loopback(own):
-        own = host if host.startswith("127.") else own
-    return f"[{own}]" if ":" in own else own
-
-
 def full_name_of(name: str) -> NodeName:
     """Return ``name``, or, if it has no ``@``, the full name of the node of this host with this part before its ``@``.
+
+    A client is also found by the name that its program has given to its Bus.
 
     Raises:
         ConfigError: the name is malformed, or no node or several nodes of this host have it.
@@ -89,16 +76,15 @@ def full_name_of(name: str) -> NodeName:
     if "@" in name:
         return NodeName.parse(name)
     run_dirs = RunDirectories()
-    found = [entry.name for entry in list_entries(run_dirs) if _has_short_name(entry, name)]
+    running = [entry.name for entry in list_entries(run_dirs) if entry.is_alive]
+    found = [each for each in running if each.partition("@")[0] == name]
+    if not found:
+        found = [each for each in running if is_client_name(each) and each.startswith(f"{name}-client-")]
     if not found:
         raise ConfigError(f"no node of this host is called {name!r} in {run_dirs}: try ls, or give its full name")
     if len(found) > 1:
         raise ConfigError(f"{len(found)} nodes of this host are called {name!r}: {', '.join(found)}")
     return NodeName.parse(found[0])
-
-
-def _has_short_name(entry: NodeEntry, name: str) -> bool:
-    return entry.is_alive and entry.name.partition("@")[0] == name
 
 
 async def connect_to(target: str, timeout_s: float = TIMEOUT_S, *, known_to: str | None = None) -> None:

@@ -15,7 +15,6 @@ import heapq
 import math
 import os
 from collections.abc import Iterator
-from dataclasses import dataclass
 from operator import attrgetter
 from typing import Any, Literal, get_args
 
@@ -33,6 +32,7 @@ from zmqcluster.core import (
 )
 from zmqcluster.errors import ConfigError, Refusal
 from zmqcluster.exits import is_expected
+from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
 from zmqcluster.monitoring.child_search import ChildPlace, find_children
 from zmqcluster.monitoring.connection_diagnosis import Diagnosis, diagnose
@@ -47,7 +47,7 @@ from zmqcluster.otp.registry_table import TABLES
 from zmqcluster.otp.server.system_server import SystemServer
 from zmqcluster.runtime.broadcasts.addressing import ADDRESSING
 from zmqcluster.runtime.current_node import node as own_node
-from zmqcluster.runtime.overload import overload_counts
+from zmqcluster.runtime.overload import lost_broadcasts, overload_counts
 from zmqcluster.runtime.process import monitor, receive, spawn, trap_exits
 from zmqcluster.shown_text import encodable
 from zmqcluster.transport.addresses import tcp_address
@@ -96,13 +96,14 @@ Order = Literal["pid", "queued", "memory_bytes"]
 
 
 @message(tag="inspect.process")
-@dataclass(frozen=True, slots=True)
+@frozen
 class ProcessInfo:
     """A process. ``label`` is the one of ``set_label``, else the name of its server class or function. A child of a
     cluster supervisor has its id there too.
 
     ``status`` is running, ready, waiting, suspended or hibernated. ``current`` is the function and line where its
-    coroutine waits, None for a server between two messages. ``memory_bytes`` excludes the values it refers to.
+    coroutine waits, None for a server between two messages. ``memory_bytes`` is an estimate that includes its queued
+    messages, but not its state.
     """
 
     pid: Pid
@@ -121,7 +122,7 @@ class ProcessInfo:
 
 
 @message(tag="inspect.peer")
-@dataclass(frozen=True, slots=True)
+@frozen
 class Peer:
     """A connected node. ``buffered_bytes`` wait to be sent, ``unacked_count`` envelopes are not acknowledged yet."""
 
@@ -133,7 +134,7 @@ class Peer:
 
 
 @message(tag="inspect.registry")
-@dataclass(frozen=True, slots=True)
+@frozen
 class RegistryInfo:
     """A registry. ``kind`` is unique or duplicate, or cluster, groups or presence, whose ``count`` is of all nodes.
 
@@ -146,9 +147,12 @@ class RegistryInfo:
 
 
 @message(tag="inspect.node")
-@dataclass(frozen=True, slots=True)
+@frozen
 class NodeInfo:
-    """A node as a whole. ``counters`` count protocol errors; see ``Node.counters``."""
+    """A node as a whole. ``counters`` count protocol errors; see ``Node.counters``.
+
+    ``dropped_messages`` includes the broadcasts that its subscribers have lost, and those dropped for slow peers.
+    """
 
     name: str
     incarnation: int
@@ -162,7 +166,7 @@ class NodeInfo:
 
 
 @message(tag="inspect.calls")
-@dataclass(frozen=True, slots=True)
+@frozen
 class CallInfo:
     """The calls of one method, as ``module:Class.method``, that processes of a node have made.
 
@@ -177,7 +181,7 @@ class CallInfo:
 
 
 @message(tag="inspect.overload")
-@dataclass(frozen=True, slots=True)
+@frozen
 class OverloadInfo:
     """How many calls or messages were refused, expired, dropped or paused since the node started."""
 
@@ -187,7 +191,7 @@ class OverloadInfo:
 
 
 @message(tag="inspect.report")
-@dataclass(frozen=True, slots=True)
+@frozen
 class NodeReport:
     """All that a dashboard shows of a node.
 
@@ -216,7 +220,7 @@ def node() -> NodeInfo:
         tuple(map(encodable, scheduler.registered())),
         tuple(_peers(scheduler)),
         tuple(registries()),
-        scheduler.dropped_messages,
+        scheduler.dropped_messages + lost_broadcasts(scheduler),
         dict(own_node().counters),
     )
 
@@ -299,7 +303,7 @@ def process(pid: Pid) -> ProcessInfo | None:
         info["status"],
         info["queued"],
         info["bound"],
-        info["memory"],
+        info["memory"] + scheduler.mailbox_bytes(pid),
         tuple(info["links"]),
         tuple(info["monitors"]),
         tuple(info["watchers"]),
@@ -441,6 +445,10 @@ class Inspector(SystemServer):
             case ("arguments", tuple(about)):
                 spawn(_reply_with_arguments, about, caller)
                 return NoReply()
+            case ("traffic",):
+                from zmqcluster.monitoring.traffic.node_counts import node_traffic  # slow to import
+
+                return node_traffic(own_node())
         return super().handle_call(request, caller)
 
 

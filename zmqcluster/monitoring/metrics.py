@@ -6,7 +6,7 @@ of the last survey, and reading it asks for the next one: see open_work/surveys.
 
 Rule: labels have a low cardinality. Calls are counted for ``CALL_METHODS_MAX`` methods at most. Peers after the
 first ``PEERS_MAX`` are summed as ``other``. Names that users choose are labels only where a program has few:
-registries and scopes.
+registries and scopes. Of topics and services, only the busiest are: see traffic/series.py.
 
 Rule: a counter is exported at 0 as soon as its labels are known. A series that appears with its first events has no
 increase in Prometheus, so these would raise no alert. The outcomes of calls are exempt: their alert is for lasting
@@ -36,6 +36,8 @@ from zmqcluster.monitoring.open_work.saved_limit import SavedLimit
 from zmqcluster.monitoring.open_work.survey import COUNTED, Survey
 from zmqcluster.monitoring.open_work.surveys import Surveys, hosted_kinds, kind_lists_of, surveys_of
 from zmqcluster.monitoring.open_work.waiting_mail import DELAYED, HELD, OVERDUE, QUEUED
+from zmqcluster.monitoring.traffic.node_counts import ScopeCounts
+from zmqcluster.monitoring.traffic.series import Reader, of_names, of_scope, of_servers, of_subscriptions, series
 from zmqcluster.monitoring.worker_counts import KindCounts, kind_counts
 from zmqcluster.node_local import ScopedKeys
 from zmqcluster.otp.registry_table import TABLES
@@ -43,6 +45,7 @@ from zmqcluster.otp.supervision.restart_intensity import RESTARTS
 from zmqcluster.protocol.replication.replicated_map import ReplicatedMap
 from zmqcluster.runtime.loop_lag import LAGS_S
 from zmqcluster.runtime.node import Node
+from zmqcluster.runtime.node_identity import is_client_name, is_command_name
 from zmqcluster.runtime.overload import REASONS, overload_counts
 from zmqcluster.runtime.thread_pool import ThreadPool
 
@@ -101,7 +104,13 @@ def _info(node: Node) -> Iterable[Sample]:
 
 
 def _nodes(node: Node) -> Iterable[Sample]:
-    states = Counter(node.state(peer) for peer in node.nodes("known") if peer != node.name)
+    states: Counter[str] = Counter()
+    for peer in node.nodes("known"):
+        if peer == node.name or is_command_name(peer):
+            continue
+        state = node.state(peer)
+        if state != "down" or not is_client_name(peer):  # a client restarts with a new name
+            states[state] += 1
     return [Sample((state,), states[state]) for state in ("up", "stalled", "suspect", "down")]
 
 
@@ -180,6 +189,18 @@ def _overload(node: Node) -> Iterable[Sample]:
 
 def _overload_by_subject(node: Node) -> Iterable[Sample]:
     return [Sample((reason, subject), count) for reason, subject, count in overload_counts(node.scheduler)]
+
+
+# --- topics and services
+
+
+def _of_traffic(name: str, labels: tuple[str, ...], help: str, read: Reader) -> Metric:
+    """Return a metric of each scope of a Bus or PubSub."""
+
+    def samples(node: Node) -> Iterable[Sample]:
+        return [Sample(*each) for each in series(node, read).items()]
+
+    return Metric(name, _kind(name), ("scope", *labels), help, samples)
 
 
 # --- supervisors
@@ -345,7 +366,7 @@ def _missing_changes(node: Node) -> Iterable[Sample]:
 
 METRICS: tuple[Metric, ...] = (
     Metric("zmqcluster_node_info", "gauge", ("node", "version"), "Always 1; names the node and its version.", _info),
-    Metric("zmqcluster_nodes", "gauge", ("state",), "Other nodes known to this node, by state.", _nodes),
+    Metric("zmqcluster_nodes", "gauge", ("state",), "Other nodes by state, except commands and ended clients.", _nodes),
     _of_node(
         "zmqcluster_alone_seconds",
         "Time spent waiting for the first peer; 0 once one has connected, or without a topology.",
@@ -415,6 +436,78 @@ METRICS: tuple[Metric, ...] = (
         ("reason", "subject"),
         "Overload events by server class, worker kind, scope or peer.",
         _overload_by_subject,
+    ),
+    _of_traffic(
+        "zmqcluster_scope_messages_total",
+        ("way",),
+        "Messages of all topics that were published here, or received from other nodes.",
+        of_scope("count"),
+    ),
+    _of_traffic(
+        "zmqcluster_scope_bytes_total",
+        ("way",),
+        "Bytes of the messages of all topics.",
+        of_scope("size_bytes"),
+    ),
+    _of_traffic(
+        "zmqcluster_topic_published_messages_total",
+        ("topic",),
+        "Messages that this node has published.",
+        of_names(ScopeCounts.published, "count"),
+    ),
+    _of_traffic(
+        "zmqcluster_topic_published_bytes_total",
+        ("topic",),
+        "Bytes that this node has published.",
+        of_names(ScopeCounts.published, "size_bytes"),
+    ),
+    _of_traffic(
+        "zmqcluster_topic_received_messages_total",
+        ("topic",),
+        "Messages of other nodes for the subscribers on this one.",
+        of_names(ScopeCounts.received, "count"),
+    ),
+    _of_traffic(
+        "zmqcluster_topic_received_bytes_total",
+        ("topic",),
+        "Bytes of other nodes for the subscribers on this one.",
+        of_names(ScopeCounts.received, "size_bytes"),
+    ),
+    _of_traffic(
+        "zmqcluster_subscription_backlog_messages",
+        ("topic", "queue"),
+        "Unread messages; for a PubSub, the longest mailbox of a subscriber.",
+        of_subscriptions("backlog", has_processes=True),
+    ),
+    _of_traffic(
+        "zmqcluster_subscription_lost_messages_total",
+        ("topic", "queue"),
+        "Messages that subscriptions of a Bus are known to have lost.",
+        of_subscriptions("dropped", "missed"),
+    ),
+    _of_traffic(
+        "zmqcluster_subscription_rejected_messages_total",
+        ("topic", "queue"),
+        "Messages of the wrong type, which subscriptions of a Bus have skipped.",
+        of_subscriptions("rejected"),
+    ),
+    _of_traffic(
+        "zmqcluster_service_requests_total",
+        ("service",),
+        "Requests that this node has sent to a server.",
+        of_names(ScopeCounts.requested, "count"),
+    ),
+    _of_traffic(
+        "zmqcluster_service_backlog_requests",
+        ("service",),
+        "Requests that wait at the servers of this node.",
+        of_servers("backlog"),
+    ),
+    _of_traffic(
+        "zmqcluster_service_failed_requests_total",
+        ("service",),
+        "Requests that have raised here, or had arguments of the wrong type.",
+        of_servers("failed"),
     ),
     Metric("zmqcluster_calls_total", "counter", ("method", "outcome"), "Calls made by processes of this node.", _calls),
     Metric(

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import time
-from dataclasses import dataclass
 
 from zmqcluster.cluster.replica_keys import SUPERVISORS
 from zmqcluster.core import current_scheduler, message
+from zmqcluster.frozen import frozen
 from zmqcluster.monitoring.worker_counts import directories
 from zmqcluster.runtime.current_node import node as own_node
 
@@ -14,7 +14,7 @@ __all__ = ["Overview", "PeerOverview", "children_counts", "overview"]
 
 
 @message(tag="inspect.peer_overview")
-@dataclass(frozen=True, slots=True)
+@frozen
 class PeerOverview:
     """A connected node. ``state`` is up, stalled or suspect; ``version`` is the protocol version of the session."""
 
@@ -25,7 +25,7 @@ class PeerOverview:
 
 
 @message(tag="inspect.overview")
-@dataclass(frozen=True, slots=True)
+@frozen
 class Overview:
     """A node. ``clock_ms`` is its Unix time.
 

@@ -14,16 +14,17 @@ import time
 import traceback
 from collections import deque
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from typing import Any, Literal, NamedTuple
 
 from zmqcluster import telemetry
 from zmqcluster.core import current_scheduler, message
 from zmqcluster.exits import Crashed
+from zmqcluster.frozen import frozen
 from zmqcluster.monitoring.masking import masked_text
 from zmqcluster.monitoring.worker_counts import directories
 from zmqcluster.node_local import NodeKey
 from zmqcluster.protocol.session import nodedown_reasons
+from zmqcluster.runtime.node_identity import is_command_name
 from zmqcluster.runtime.overload import REASONS, describe_overload
 from zmqcluster.shown_text import encodable
 
@@ -52,7 +53,7 @@ Fields = Mapping[str, Any]
 
 
 @message(tag="inspect.event")
-@dataclass(frozen=True, slots=True)
+@frozen
 class Event:
     """Something that happened at ``clock_ms``: ``text`` continues a sentence that begins with ``about``.
 
@@ -213,6 +214,8 @@ class RecentEvents:
         if fields.get("node_type") == "hidden":
             return  # a command such as ``top``
         kind, now_ms = event.removeprefix(PREFIX), time.time_ns() // 1_000_000
+        if kind == "node.stalled" and is_command_name(fields["peer"]):
+            return
         if kind == "mailbox.full":
             if abs(now_ms - self._full_ms) < FULL_MS:
                 return

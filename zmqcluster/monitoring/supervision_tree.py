@@ -10,11 +10,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
-from dataclasses import dataclass
 from itertools import islice
 from typing import Any
 
 from zmqcluster.core import current_scheduler, message
+from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
 from zmqcluster.monitoring.worker_counts import listed_pids
 from zmqcluster.otp.supervision.child_table import ChildInfo
@@ -27,7 +27,7 @@ CHUNK = 2_000  # processes read in one turn of the event loop: a millisecond or 
 
 
 @message(tag="inspect.branch")
-@dataclass(frozen=True, slots=True)
+@frozen
 class Branch:
     """A supervised process and its children; ``left_out`` counts those above the limit, or all workers of a shard.
 

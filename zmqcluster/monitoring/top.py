@@ -10,15 +10,19 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import suppress
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from zmqcluster.errors import NoProcessError
+from zmqcluster.errors import NoProcessError, UsageError
 from zmqcluster.ids import NodeName
 from zmqcluster.monitoring import inspect
 from zmqcluster.monitoring.hidden_node import connect_to, full_name_of, run_hidden_node
 from zmqcluster.monitoring.inspect import Branch, Event, NodeInfo, Order, OverloadInfo, ProcessInfo
 from zmqcluster.monitoring.text_table import columns, listed, size
+from zmqcluster.monitoring.top_traffic import traffic_lines
+from zmqcluster.monitoring.traffic.collect import traffic_at
+from zmqcluster.monitoring.traffic.report import NodeTraffic
 from zmqcluster.monitoring.worker_counts import KindCounts, shards_setting
 from zmqcluster.shown_text import printable
 
@@ -71,6 +75,7 @@ class NodeSnapshot(NamedTuple):
     overload: Sequence[OverloadInfo] = ()  # the largest count first
     kinds: Sequence[KindCounts] = ()
     work: Sequence[Fields] = ()  # of each kind in the whole cluster: see open_work/answers.py
+    traffic: NodeTraffic | None = None
 
 
 TakeSnapshot = Callable[[Order], Awaitable[NodeSnapshot]]  # with the processes in this order
@@ -131,7 +136,11 @@ async def _connect_and_show(show: Callable[[TakeSnapshot], Awaitable[None]], tar
         except NoProcessError:
             raise NoProcessError(f"{target}: it runs no inspector, start it with zc.run") from None
         kinds = [KindCounts._make(each[name] for name in KindCounts._fields) for each in workers.get("kinds", ())]
-        return NodeSnapshot(node, trees, processes, report.events, overload, kinds, await _open_work(target, workers))
+        work = await _open_work(target, workers)
+        traffic = None
+        with suppress(UsageError):  # a node of release 0.4 does not count its traffic
+            traffic = await traffic_at(target, ANSWER_S_MAX)
+        return NodeSnapshot(node, trees, processes, report.events, overload, kinds, work, traffic)
 
     await show(take_snapshot)
 
@@ -158,9 +167,10 @@ def screen(
     overload: Sequence[OverloadInfo] = (),
     kinds: Sequence[KindCounts] = (),
     work: Sequence[Fields] = (),
+    traffic: NodeTraffic | None = None,
 ) -> Iterator[str]:
     """Yield the lines of one screen, escaped."""
-    yield from map(printable, summary(node, events, overload, kinds, work))
+    yield from map(printable, summary(node, events, overload, kinds, work, traffic))
     yield ""
     for branch in trees:
         yield from map(printable, _branch(branch, ""))
@@ -176,6 +186,7 @@ def summary(
     overload: Sequence[OverloadInfo] = (),
     kinds: Sequence[KindCounts] = (),
     work: Sequence[Fields] = (),
+    traffic: NodeTraffic | None = None,
 ) -> Iterator[str]:
     """Yield the lines about the node as a whole, with the last of its events."""
     yield f"{node.name}  os pid {node.os_pid}  {node.processes} processes  {node.dropped_messages} dropped messages"
@@ -186,9 +197,11 @@ def summary(
         counts = ", ".join(f"{each.count} {each.reason} ({each.subject})" for each in overload[:OVERLOAD_SHOWN])
         more = f", and {len(overload) - OVERLOAD_SHOWN} more" if len(overload) > OVERLOAD_SHOWN else ""
         yield f"overload since startup: {counts}{more}"
+    if traffic is not None:
+        yield from traffic_lines(traffic)
     for peer in node.peers:
-        traffic = f"sent {size(peer.sent_bytes)}, received {size(peer.received_bytes)}"
-        yield f"  connected to {peer.node}: {traffic}, waiting {size(peer.buffered_bytes)}"
+        totals = f"sent {size(peer.sent_bytes)}, received {size(peer.received_bytes)}"
+        yield f"  connected to {peer.node}: {totals}, waiting {size(peer.buffered_bytes)}"
     for kind in kinds:
         yield from _kind_lines(kind)
     for each in work:

@@ -133,7 +133,9 @@ class TopScreen(App[None]):
     def show(self, snapshot: NodeSnapshot) -> None:
         """Replace the content of the screen."""
         paused = "  paused" if self._is_paused else ""
-        lines = [*summary(snapshot.node, snapshot.events, snapshot.overload, snapshot.kinds, snapshot.work)]
+        lines = list(
+            summary(snapshot.node, snapshot.events, snapshot.overload, snapshot.kinds, snapshot.work, snapshot.traffic)
+        )
         lines.append(f"processes by {self._order}{paused}")
         self.query_one("#summary", Static).update(Text("\n".join(map(printable, lines))))
         trees = self.query_one("#trees", Tree)

@@ -5,6 +5,40 @@
 ``NodeMixin`` gives each test of Django's test runner a node.
 
 The modules are imported at their first use, because pytest imports the plugin in every run.
+
+    plugin.py                     the pytest plugin, with the fixtures ``node`` and ``cluster``
+    environments.py               the loop and the nodes of one test
+    async_fixtures.py             runs async fixtures as processes
+    leak_check.py                 finds what a test leaves behind
+    isolation/                    runs a web application on the node of a test
+    node_mixin.py                 ``NodeMixin``
+
+    simulation.py                 ``Simulation``: complete nodes in virtual time
+    virtual_loop.py               its event loop
+    callback_queue.pyx            that loop's callbacks, timers and clock
+    simulated_network.py          its network
+    seeded_faults.py              the random latencies and faults of that network
+    simulated_store.py            its database
+    trace.py                      the events of a run
+    checkers.py                   the safety and liveness properties of a cluster
+
+    fault_check.py                ``check_faults``
+    fault_run.py                  one of its runs
+    fault_plan.py                 draws the faults of a seed
+    fault_injector.py             causes and undoes them
+    job_check.py                  ``check_jobs``
+    job_run.py                    one of its runs
+    job_boundaries.py             the points at which it kills a node
+    comparison.py                 compares the outcomes of two runs
+    scenario_run.py               what the runs of both checks share
+    stored_work.py                the work in the store that a run waits for
+
+    store_contract.py             the tests of a store
+    row_store_contract.py         of one with rows and mail
+    index_store_contract.py       of one with indexes
+    server_store_contract.py      of one that talks to a server
+    server_row_store_contract.py  of one with rows and mail that does
+    fault_proxy.py                the proxy that causes the faults of the last two
 """
 
 from zmqcluster.lazy_imports import import_name

@@ -19,7 +19,6 @@ that it runs in: it is blocked meanwhile, and all others run.
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar, copy_context
@@ -28,7 +27,9 @@ from typing import Any, NoReturn, TypeVar, TypeVarTuple
 
 from zmqcluster.core import call_outside, current_scheduler
 from zmqcluster.errors import UsageError
+from zmqcluster.integrations.django.detection import ready_django
 from zmqcluster.runtime.introspection import async_generators_of
+from zmqcluster.runtime.thread_pool import call_wrapped
 from zmqcluster.testing.callback_queue import Callback, CallbackQueue
 
 __all__ = ["CELL", "Deadlock", "Livelock", "VirtualLoop"]
@@ -236,12 +237,10 @@ class VirtualLoop(asyncio.BaseEventLoop):
     def run_in_executor(self, executor: object, func: Callable[[*Ts], T], *args: *Ts) -> asyncio.Future[T]:
         """Call ``func`` at once, because a thread would change the order of events in each run."""
         future: asyncio.Future[T] = self.create_future()
-        running, django = asyncio._get_running_loop(), sys.modules.get("django.apps")
+        running = asyncio._get_running_loop()
         call: Callable[[], T] = partial(func, *args)
-        if django is not None and django.apps.ready:
-            from zmqcluster.runtime.django_orm.install import call_like_request
-
-            call = partial(call_like_request, call)
+        if (django := ready_django()) is not None:
+            call = partial(call_wrapped, django.call_like_request, call)
             asyncio._set_running_loop(None)  # Django refuses queries in a thread that has a loop
         try:
             future.set_result(call())

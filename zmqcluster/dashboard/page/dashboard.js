@@ -2,10 +2,11 @@
 
 import { byId, element } from "./shared/element.js"
 import { Picture } from "./shared/picture.js"
+import { showBus } from "./bus.js"
 import { showFound, showNode } from "./details.js"
 import { showJobs } from "./jobs.js"
 import { labelLink, setKinds } from "./links.js"
-import { duration, status } from "./parts.js"
+import { duration, rate, sentence, status } from "./parts.js"
 import { shardsText, table, trend } from "./table.js"
 import { showWorker } from "./worker.js"
 import { Workers } from "./workers.js"
@@ -62,11 +63,14 @@ function show(view) {
   for (const each of document.querySelectorAll(".cluster")) each.textContent = `Cluster ${view.cluster}`
   nameOf.clear()
   for (const node of [...view.nodes, ...view.clients]) nameOf.set(node.name, node.full_name)
-  byId("sentences").replaceChildren(...view.sentences.map(({ level, what, more, link }) =>
-    element("li", { class: level }, element("span", {}, element("b", {}, what), ` ${more}`, link && " ", link && element("a", { href: link, "data-key": what }, "Show them")))))
+  byId("sentences").replaceChildren(...view.sentences.map(sentence))
+  byId("search").hidden = !view.has_workers
+  byId("nodes-title").textContent = view.has_workers ? "Where do the workers run?" : "Which programs run?"
   showPicture(view)
-  showNodes(view.nodes, view.kinds)
-  showClients(view.clients)
+  showBus(view)
+  if (view.has_workers) showNodes(view.nodes, view.kinds)
+  else showPrograms([...view.nodes, ...view.clients])
+  showClients(view.has_workers ? view.clients : [])
   showKinds(view.kinds.filter(each => !each.kind.startsWith(LIMIT)))
   showLimits(view.work.filter(each => each.kind.startsWith(LIMIT)))
   showWork(view.work)
@@ -77,8 +81,8 @@ function show(view) {
   byId("clock").textContent = `As of ${new Date(view.clock_ms).toLocaleTimeString()}`
 }
 
-function showPicture({ nodes, edges }) {
-  const isDrawn = nodes.length > 0 && nodes.length <= NODES_DRAWN_MAX
+function showPicture({ nodes, edges, has_workers }) {
+  const isDrawn = has_workers && nodes.length > 0 && nodes.length <= NODES_DRAWN_MAX
   byId("stage").hidden = !isDrawn
   byId("page").classList.toggle("many", !isDrawn)
   if (!isDrawn) return
@@ -88,15 +92,26 @@ function showPicture({ nodes, edges }) {
 }
 
 function showNodes(all, kinds) {
-  const nodes = all.length <= NODES_DRAWN_MAX ? all : [...all].sort((one, other) => (URGENCY[one.state] ?? 1) - (URGENCY[other.state] ?? 1))
+  const nodes = all.length <= NODES_DRAWN_MAX ? all : byUrgency(all)
   const hasShards = kinds.some(kind => kind.in_use.some(Boolean))
   const shardsOf = node => kinds.some(kind => node.name in kind.shards) ? sum(kinds.map(kind => kind.shards[node.name] ?? 0)) : "–"
   table(byId("nodes"), ["node", "state", ...(hasShards ? ["#shards"] : []), "#workers", "last two minutes", "-processes", "-seen by"], nodes.map(node => [
-    element("button", { "data-key": node.full_name, onclick: () => showNode(node.full_name) }, node.name),
-    element("span", { class: node.state === "up" ? "good" : node.state === "down" ? "bad" : "look" }, node.state),
+    ...nameAndState(node),
     ...(hasShards ? [shardsOf(node)] : []), node.workers ?? unknown(node), trend(node.workers_then, node.states_then), node.processes ?? unknown(node), `${node.seen_by} of ${node.others}`,
   ]), "No node responds.")
 }
+
+function showPrograms(programs) {
+  table(byId("nodes"), ["program", "state", "last two minutes", "-host"], byUrgency(programs).map(node =>
+    [...nameAndState(node), trend([], node.states_then), node.full_name.split("@")[1]]), "No program responds.")
+}
+
+const byUrgency = nodes => [...nodes].sort((one, other) => (URGENCY[one.state] ?? 1) - (URGENCY[other.state] ?? 1))
+
+const nameAndState = node => [
+  element("button", { "data-key": node.full_name, onclick: () => showNode(node.full_name) }, node.name),
+  element("span", { class: node.state === "up" ? "good" : node.state === "down" ? "bad" : "look" }, node.state),
+]
 
 function showClients(clients) {
   byId("clients").hidden = !clients.length
@@ -176,15 +191,14 @@ function showStores(stores) {
   ]), "")
 }
 
-const rate = perSecond => perSecond < 10 ? perSecond.toFixed(1) : Math.round(perSecond)
 const seconds = time => time == null ? "–" : time < 1 ? `${rate(1000 * time)} ms` : `${time.toFixed(1)} s`
 
-function showEvents({ events, clock_ms }) {
+function showEvents({ events, clock_ms, names }) {
   byId("events").replaceChildren(...events.map(event => {
     const key = `${event.clock_ms} ${event.about}`, [first, ...rest] = event.text.split("\n")
     const brief = first.length > TEXT_MAX ? `${first.slice(0, TEXT_MAX)} …` : first
     const detail = event.detail || (brief === first ? rest : [first, ...rest]).join("\n"), times = event.times > 1 ? ` (${event.times} times)` : ""
-    const line = [element("b", { class: event.level }, OF_WORKERS.includes(event.kind) ? labelLink(event.about) : event.about), ` ${brief}${times} `, element("small", {}, `reported by ${event.by.length > NAMED_MAX ? `${event.by.length} nodes` : event.by.map(short).join(", ")}`)]
+    const line = [element("b", { class: event.level }, OF_WORKERS.includes(event.kind) ? labelLink(event.about) : event.about), ` ${brief}${times} `, element("small", {}, `reported by ${event.by.length > NAMED_MAX ? `${event.by.length} nodes` : event.by.map(node => names[node] ?? node).join(", ")}`)]
     return element("li", {}, element("time", {}, ago(clock_ms - event.clock_ms)), element("div", {}, ...(detail
       ? [element("details", { open: open.has(key), ontoggle: toggled => toggled.target.open ? open.add(key) : open.delete(key) },
         element("summary", { "data-key": key }, ...line), element("pre", {}, detail))]
@@ -192,7 +206,6 @@ function showEvents({ events, clock_ms }) {
   }), ...(events.length ? [] : [element("li", { class: "faint" }, "No events yet.")]))
 }
 
-const short = full => [...nameOf].find(([, name]) => name === full)?.[0] ?? full
 const ago = ms => ms < 1500 ? "now" : ms < 90_000 ? `${Math.round(ms / 1000)} s ago` : `${Math.round(ms / 60_000)} min ago`
 
 byId("search").addEventListener("submit", event => {

@@ -22,12 +22,13 @@ export const shardsText = count => count ? count.toLocaleString("en") : "none"
 // The values of the last two minutes, the newest at the right. `states` are a bar below.
 export function trend(values, states = []) {
   const most = Math.max(1, ...values), step = WIDTH / 119, room = HEIGHT - BAR - 4
-  const x = index => WIDTH - (values.length - 1 - index) * step
+  const x = index => WIDTH - (Math.max(values.length, states.length) - 1 - index) * step
   const points = values.map((value, index) => `${x(index).toFixed(1)},${(room + 1 - (room * value) / most).toFixed(1)}`).join(" ")
   const bars = spans(states).map(({ state, from, to }) =>
     element("rect", { class: state, x: x(from) - step, width: (to - from) * step, y: HEIGHT - BAR, height: BAR }))
   return element("svg", { class: "trend", viewBox: `0 0 ${WIDTH} ${HEIGHT}`, "aria-hidden": "true" },
-    element("line", { x1: 0, x2: WIDTH, y1: HEIGHT - BAR / 2, y2: HEIGHT - BAR / 2 }), element("polyline", { points }), ...bars)
+    element("line", { x1: 0, x2: WIDTH, y1: HEIGHT - BAR / 2, y2: HEIGHT - BAR / 2 }), element("polyline", { points }),
+    points && element("path", { d: `M${x(0)},${room + 1} ${points} V${room + 1}` }), ...bars)
 }
 
 function spans(states) {

@@ -30,7 +30,8 @@ __all__ = ["COUNTED", "KindList", "Survey"]
 COUNTED = ("failed", "held", "retrying", "suspended")
 LISTED = (*COUNTED, "suspected")
 SHOWN_MAX = 20  # of each status
-INTERRUPTED_MAX = 200  # jobs that are read to find the suspected ones, which the index does not tell apart
+SUSPECTED_MAX = 200  # that are counted; the index does not tell them from other interrupted jobs
+FAILED_MAX = 1_000  # jobs that are read to find one that has killed its nodes
 OVERDUE_MS = 60_000  # well above the time of a failover, and of the scan that starts sleeping workers
 
 
@@ -106,22 +107,28 @@ class Survey:
             if first.key not in job_entries_in(first.saved.state):
                 raise IndexNotReady(self.kind, JOBS, "a state was changed by release 0.2, or with SQL")
             self.counts[status] = await index.count(wanted.statuses[0])
-            async for job in JobSearch(store, self.kind, wanted, self.at_ms).jobs():
-                self.jobs[status].append((job.key.name, job.info))
-                self._note_losses(job)
-                if len(self.jobs[status]) == SHOWN_MAX:
-                    break
+            await self._read_first(store, status)
         if await index.first("interrupted") is not None:
             await self._read_interrupted(store)
 
-    async def _read_interrupted(self, store: IndexStore) -> None:
+    async def _read_first(self, store: IndexStore, status: str) -> None:
         read_count = 0
+        async for job in JobSearch(store, self.kind, JobFilter.of(status), self.at_ms).jobs():
+            read_count += 1
+            if read_count <= SHOWN_MAX:
+                self.jobs[status].append((job.key.name, job.info))
+            self._note_losses(job)
+            seeks_killer = status == "failed" and status not in self.killers and read_count < FAILED_MAX
+            if read_count >= SHOWN_MAX and not seeks_killer:
+                break
+
+    async def _read_interrupted(self, store: IndexStore) -> None:
         async for job in JobSearch(store, self.kind, JobFilter("interrupted"), self.at_ms).jobs():
-            if read_count == INTERRUPTED_MAX:
+            if self.counts["suspected"] == SUSPECTED_MAX:
                 self.lower_bounds.append("suspected")
                 break
-            read_count += 1
             self._note_losses(job)
+            await asyncio.sleep(0)
 
     def _note_losses(self, job: SavedJob) -> None:
         """Note a job that waits as a suspect, or was given up as one."""

@@ -1,0 +1,46 @@
+"""A *bridge* carries the messages of one endpoint between its ZeroMQ socket and the Bus."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+
+from zmqcluster.bus.asynchronous import AsyncBus
+from zmqcluster.bus.gateway.async_socket import AsyncSocket
+from zmqcluster.bus.gateway.curve import Curve
+from zmqcluster.bus.gateway.formats import Format
+from zmqcluster.bus.gateway.relay import Relay
+
+__all__ = ["Bridge", "Settings"]
+
+
+@dataclass(frozen=True, slots=True)
+class Settings:
+    """What applies to all endpoints."""
+
+    format: Format
+    curve: Curve | None
+    has_sequence: bool
+    timeout_s: float
+
+
+class Bridge:
+    """Base class. Only names that match ``pattern`` pass."""
+
+    def __init__(self, bus: AsyncBus, socket: AsyncSocket, relay: Relay, pattern: str, settings: Settings) -> None:
+        self._bus = bus
+        self._socket = socket
+        self._relay = relay
+        self._counts = relay.counts
+        self._pattern = pattern
+        self._settings = settings
+        self._format = settings.format
+
+    async def start(self, tasks: asyncio.TaskGroup) -> None:
+        raise NotImplementedError
+
+    async def finish_input(self) -> None:
+        """The first step of a stop: give the Bus what was accepted from peers."""
+
+    async def finish_output(self) -> None:
+        """The second step: give the socket what is due to peers."""

@@ -1,0 +1,43 @@
+"""``--in`` and ``--in-pub``: publishes the messages of peers. While the Bus is full, the peers have to wait."""
+
+from __future__ import annotations
+
+import asyncio
+
+from zmqcluster.bus.gateway.bridge import Bridge
+from zmqcluster.bus.gateway.counts import Refused
+from zmqcluster.bus.gateway.frames import name_of
+from zmqcluster.errors import EncodeError, FrameTooLarge
+
+__all__ = ["Inbound"]
+
+
+class Inbound(Bridge):
+    async def start(self, tasks: asyncio.TaskGroup) -> None:
+        self._publishing = asyncio.Lock()
+        self._reading = tasks.create_task(self._read())
+
+    async def finish_input(self) -> None:
+        await self._relay.finish_input()
+        async with self._publishing:
+            self._reading.cancel()
+        while self._socket.is_readable():
+            await self._publish(await self._relay.receive())
+
+    async def _read(self) -> None:
+        while True:
+            messages = await self._relay.receive()
+            async with self._publishing:
+                await self._publish(messages)
+
+    async def _publish(self, messages: list[list[bytes]]) -> None:
+        for frames in messages:
+            try:
+                topic = name_of(frames, self._pattern)
+                await self._bus.publish(topic, self._format.decode(frames[1]))
+            except Refused as refusal:
+                self._counts.add(refusal.reason, refusal.detail)
+            except (EncodeError, FrameTooLarge) as error:
+                self._counts.add("malformed", str(error))
+            else:
+                self._counts.passed += 1

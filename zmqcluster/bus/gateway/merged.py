@@ -1,0 +1,88 @@
+"""One subscription to a changing set of patterns, which may overlap.
+
+Separate subscriptions would repeat a message, and lose the order between topics. So each message moves to one shared
+backlog at its arrival. The node gives the same tuple to all matching subscriptions in a row, which identifies a repeat.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Set
+from functools import partial
+from math import inf
+
+from zmqcluster.bus.backlog import Backlog, Delivery
+from zmqcluster.bus.session import Session
+from zmqcluster.bus.waiting import TaskWaiter
+from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST
+from zmqcluster.runtime.subscribers import Lagged
+
+__all__ = ["MergedSubscription"]
+
+BATCH_COUNT_MAX = 128
+BATCH_BYTES_MAX = 128 * 1024
+
+
+class MergedSubscription:
+    """``receive`` returns each message once, in the order of arrival."""
+
+    def __init__(self, session: Session, scope: str) -> None:
+        self._session = session
+        self._merged = Backlog(scope, REST, is_pattern=True)
+        self._last: Delivery | None = None
+        self.sources: dict[str, Backlog] = {}
+
+    async def receive(self) -> list[Delivery | Lagged]:
+        """Wait for messages or gaps, and return some; at the end, none. Other tasks run first."""
+        await asyncio.sleep(0)
+        waiter = TaskWaiter()
+        item = self._merged.take(waiter.wake)
+        if item is None and not self._merged.is_closed:
+            await waiter.wait(inf, None)
+            item = self._merged.take()
+        if item is None and self._merged.error is not None:
+            raise self._merged.error
+        self._last = None  # its payload may hold shared memory
+        batch = []
+        until_bytes = self._merged.size_bytes - BATCH_BYTES_MAX
+        while item is not None:
+            batch.append(item)
+            if len(batch) >= BATCH_COUNT_MAX or self._merged.size_bytes <= until_bytes:
+                break
+            item = self._merged.take()
+        return batch
+
+    async def change_to(self, patterns: Set[str]) -> None:
+        """Subscribe before unsubscribing, so that a topic of both the old and the new patterns has no gap."""
+        session = self._session
+        changes = []
+        for pattern in patterns - self.sources.keys():
+            source = Backlog(self._merged.scope, pattern, is_pattern=ONE in pattern or REST in pattern)
+            self.sources[pattern] = source
+            self._move_from(source)
+            changes.append(session.submit(partial(session.subscribe, source)))
+        while changes:
+            await session.outcome(changes.pop())
+        for pattern in self.sources.keys() - patterns:
+            changes.append(session.clean_up(partial(session.unsubscribe, self.sources.pop(pattern))))
+        while changes:
+            await session.outcome(changes.pop())
+
+    def close(self) -> None:
+        """End ``receive`` after the messages that have arrived."""
+        self._merged.close()
+
+    def _move_from(self, source: Backlog) -> None:
+        wake = partial(self._move_from, source)
+        while not self._merged.is_closed:
+            item = source.take(wake)
+            if item is None:
+                break
+            if isinstance(item, Lagged):
+                self._merged.put_gap(item.count)
+            elif item is not self._last:
+                self._last = item
+                with self._merged.lock:
+                    self._merged.put(item)
+        if source.error is not None:
+            self._merged.close(source.error)

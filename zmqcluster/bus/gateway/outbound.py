@@ -1,0 +1,141 @@
+"""``--out``: sends the messages of the Bus to SUB sockets, and subscribes only to what these ask for."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from dataclasses import dataclass, field
+
+from zmqcluster.bus.asynchronous import session_of
+from zmqcluster.bus.backlog import Delivery
+from zmqcluster.bus.gateway.bridge import Bridge
+from zmqcluster.bus.gateway.counts import Refused
+from zmqcluster.bus.gateway.frames import pattern_for_prefix
+from zmqcluster.bus.gateway.merged import MergedSubscription
+from zmqcluster.bus.gateway.relay import Connection
+from zmqcluster.bus.gateway.sequences import Sequences
+from zmqcluster.bus.values import Decoder
+from zmqcluster.errors import DecodeError
+from zmqcluster.runtime.subscribers import Lagged
+
+__all__ = ["Outbound"]
+
+SUBSCRIBE = b"\x01"
+UNSUBSCRIBE = b"\x00"
+PREFIXES_MAX = 1_000  # with more, the gateway subscribes to the endpoint's whole pattern
+PEER_PREFIXES_MAX = 10_000
+PEER_PREFIX_BYTES_MAX = 256 * 1024  # libzmq needs a node of its trie for each byte
+
+
+@dataclass(slots=True)
+class Subscriber:
+    patterns: dict[bytes, str | None] = field(default_factory=dict)  # by prefix; libzmq also keeps a refused one
+    size_bytes: int = 0
+
+
+class Outbound(Bridge):
+    async def start(self, tasks: asyncio.TaskGroup) -> None:
+        self._subscribers: dict[Connection, Subscriber] = {}
+        self._patterns: Counter[str] = Counter()
+        self._changed = asyncio.Event()
+        self._relay.on_closed = self._on_closed
+        self._sequences = Sequences()
+        self._subscription = MergedSubscription(await session_of(self._bus), self._bus.scope)
+        self._decoder = Decoder()
+        self._reading = tasks.create_task(self._read())
+        self._following = tasks.create_task(self._follow_subscribers())
+        self._sending = tasks.create_task(self._send())
+
+    async def finish_output(self) -> None:
+        self._reading.cancel()
+        self._following.cancel()
+        await self._subscription.change_to(set())
+        self._subscription.close()
+        await self._sending
+
+    async def _read(self) -> None:
+        while True:
+            for connection, messages in await self._relay.receive_by_connection():
+                for frames in messages:
+                    if connection is not None and not connection.is_refused:
+                        self._on_subscription(connection, frames)
+
+    async def _follow_subscribers(self) -> None:
+        while True:
+            await self._changed.wait()
+            self._changed.clear()
+            patterns = {self._pattern}
+            if len(self._patterns) <= PREFIXES_MAX:
+                patterns = set(self._patterns)
+            is_narrower = bool(self._subscription.sources.keys() - patterns)
+            await self._subscription.change_to(patterns)
+            if is_narrower:
+                self._sequences.skip_outside(patterns)
+
+    def _on_subscription(self, connection: Connection, frames: list[bytes]) -> None:
+        action = frames[0][:1]
+        prefix = frames[0][1:]
+        subscriber = self._subscribers.setdefault(connection, Subscriber())
+        if len(frames) != 1 or action not in (SUBSCRIBE, UNSUBSCRIBE):
+            connection.refuse(Refused("malformed", "this endpoint takes only subscriptions"))
+        elif action == SUBSCRIBE and prefix not in subscriber.patterns:
+            subscriber.patterns[prefix] = self._add_pattern(prefix)
+            subscriber.size_bytes += len(prefix)
+        elif action == UNSUBSCRIBE and prefix in subscriber.patterns:
+            self._remove_pattern(subscriber.patterns.pop(prefix))
+            subscriber.size_bytes -= len(prefix)
+        if len(subscriber.patterns) > PEER_PREFIXES_MAX or subscriber.size_bytes > PEER_PREFIX_BYTES_MAX:
+            rule = f"a SUB has at most {PEER_PREFIXES_MAX:,} prefixes, with {PEER_PREFIX_BYTES_MAX:,} bytes in all"
+            connection.refuse(Refused("overloaded", rule))
+
+    def _on_closed(self, connection: Connection) -> None:
+        for pattern in self._subscribers.pop(connection, Subscriber()).patterns.values():
+            self._remove_pattern(pattern)
+
+    def _add_pattern(self, prefix: bytes) -> str | None:
+        try:
+            pattern = pattern_for_prefix(prefix, self._pattern)
+        except Refused as refusal:
+            self._counts.add(refusal.reason, refusal.detail)
+            return None
+        self._patterns[pattern] += 1
+        self._changed.set()
+        return pattern
+
+    def _remove_pattern(self, pattern: str | None) -> None:
+        if pattern is None:
+            return
+        self._patterns[pattern] -= 1
+        if not self._patterns[pattern]:
+            del self._patterns[pattern]
+            self._changed.set()
+
+    async def _send(self) -> None:
+        while True:
+            batch = await self._subscription.receive()
+            if not batch:
+                return
+            messages = self._encode(batch)
+            await self._socket.send(*messages)  # together, so that libzmq's thread is woken less often
+            self._counts.passed += len(messages)
+
+    def _encode(self, batch: list[Delivery | Lagged]) -> list[list[bytes]]:
+        messages = []
+        for item in batch:
+            if isinstance(item, Lagged):
+                self._counts.add("lagged", "the gateway's subscription on the bus has a gap", max(1, item.count))
+                self._sequences.skip_all()
+                continue
+            topic = item[0]
+            frames = [topic.encode(), b""]
+            if self._settings.has_sequence:  # a refused message uses up its number
+                frames.append(b"%d" % self._sequences.next(topic))
+            try:
+                frames[1] = self._format.encode(self._decoder.decode(item[1]))
+            except Refused as refusal:
+                self._counts.add(refusal.reason, f"a message to {topic!r}: {refusal.detail}")
+            except DecodeError as error:
+                self._counts.add("unencodable", f"a message to {topic!r}: {error}")
+            else:
+                messages.append(frames)
+        return messages

@@ -1,0 +1,108 @@
+"""``gateway``: connect plain ZeroMQ sockets with a Bus. See bus/gateway.
+
+$ python -m zmqcluster gateway factory --out tcp://127.0.0.1:5556 'sensor.>'
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+from contextlib import ExitStack
+from pathlib import Path
+
+from zmqcluster.bus.asynchronous import AsyncBus
+from zmqcluster.bus.checks import checked_filter
+from zmqcluster.bus.gateway.bridge import Settings
+from zmqcluster.bus.gateway.curve import load_curve
+from zmqcluster.bus.gateway.formats import FORMATS
+from zmqcluster.bus.gateway.listening import endpoint_of, listen
+from zmqcluster.bus.gateway.server import Endpoint, Gateway
+from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S
+from zmqcluster.commands.command import (
+    Command,
+    Options,
+    add_security,
+    non_negative,
+    non_negative_int,
+    print_remark,
+    security_of,
+    to_json,
+    utf_8_text,
+)
+from zmqcluster.discovery.static import Static
+from zmqcluster.errors import ConfigError
+from zmqcluster.monitoring.hidden_node import full_name_of
+from zmqcluster.runtime.broadcasts.protocol.patterns import check_pattern
+from zmqcluster.shown_text import printable
+
+__all__ = ["GATEWAY"]
+
+PAYLOAD_BYTES = 1024 * 1024
+PAYLOAD_BYTES_MAX = 32 * 1024 * 1024
+ENDPOINT_OPTIONS = {
+    "out": "send the matching topics to SUB sockets",
+    "in": "let PUSH sockets publish to the matching topics",
+    "in-pub": "the same for PUB sockets, which lose their first messages",
+    "requests": "let REQ and DEALER sockets call the matching services",
+}
+
+
+def _configure(options: argparse.ArgumentParser) -> None:
+    add = options.add_argument
+    add("scope", type=utf_8_text, help="the name of the Bus")
+    for name, about in ENDPOINT_OPTIONS.items():
+        add(f"--{name}", dest=name, nargs=2, action="append", default=[], metavar=("ENDPOINT", "PATTERN"), help=about)
+    add("--format", choices=list(FORMATS), default="json", help="of the payloads; default: json")
+    add("--sequence", action="store_true", help="give SUB sockets a third frame: the message's number in its topic")
+    add("--max-bytes", type=non_negative_int, default=PAYLOAD_BYTES, metavar="N", help="of a payload; default: 1 MiB")
+    add("--timeout", type=non_negative, default=REQUEST_TIMEOUT_S, metavar="SECONDS", help="of a request; default: 5")
+    add("--curve-key", type=Path, metavar="FILE", help="the gateway's secret certificate")
+    add("--curve-clients", type=Path, metavar="FOLDER", help="the public certificates of the admitted peers")
+    add("--name", default="gateway", help="what tools and logs show; default: gateway")
+    add("--node", help="a node of the cluster; default: from the settings, or those of this host")
+    add_security(options)
+
+
+def _perform(options: Options) -> None:
+    settings = _settings_of(options)
+    bus = _bus_of(options)
+    with ExitStack() as stack:
+        endpoints = []
+        for option in ENDPOINT_OPTIONS:
+            for address, pattern in getattr(options, option):
+                checked_filter(check_pattern(pattern))
+                listener = listen(address, settings.curve is not None, stack)
+                endpoints.append(Endpoint(option, endpoint_of(listener), pattern, listener))
+        if not endpoints:
+            raise ConfigError("name an endpoint with --out, --in or --requests, as in --out tcp://127.0.0.1:5556 '>'")
+        asyncio.run(Gateway(bus, endpoints, settings, _report).run())
+    for each in endpoints:
+        counts = {"passed": each.counts.passed, **each.counts.problems}
+        print(to_json({"option": each.option, "endpoint": each.address, "counts": counts}))
+
+
+def _settings_of(options: Options) -> Settings:
+    if not 1 <= options.max_bytes <= PAYLOAD_BYTES_MAX:
+        raise ConfigError(f"--max-bytes must be between 1 and {PAYLOAD_BYTES_MAX}")
+    if options.timeout == 0:
+        raise ConfigError("--timeout must be more than 0")
+    if (options.curve_key is None) != (options.curve_clients is None):
+        raise ConfigError("CURVE needs both --curve-key and --curve-clients")
+    curve = None
+    if options.curve_key is not None:
+        curve = load_curve(options.curve_key, options.curve_clients)
+    return Settings(FORMATS[options.format](options.max_bytes), curve, options.sequence, options.timeout)
+
+
+def _bus_of(options: Options) -> AsyncBus:
+    node = {name: value for name, value in security_of(options).items() if value is not None}
+    if options.node is not None:
+        node["topologies"] = [Static([str(full_name_of(options.node))])]
+    return AsyncBus(options.scope, name=options.name, **node)
+
+
+def _report(line: str) -> None:
+    print_remark(printable(line))
+
+
+GATEWAY = Command("connect plain ZeroMQ sockets with a Bus", _configure, _perform)

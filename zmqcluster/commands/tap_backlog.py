@@ -1,0 +1,64 @@
+"""TapBacklog: the broadcasts that ``tap`` has yet to print. It is a sink, so it takes their bytes without decoding."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+
+from zmqcluster.cluster.pubsub.sinks import Delivery
+from zmqcluster.commands.tap_lines import Arrival, Loss
+from zmqcluster.core import current_scheduler
+from zmqcluster.runtime.overload import report_overload
+
+__all__ = ["BACKLOG_MAX", "TapBacklog"]
+
+BACKLOG_MAX = 100_000
+BACKLOG_BYTES_MAX = 128 * 1024 * 1024
+BATCH_MAX = 128  # the event loop waits while a batch becomes lines
+BATCH_BYTES_MAX = 64 * 1024
+
+
+class TapBacklog:
+    """While it is full, further broadcasts are counted in one Loss."""
+
+    is_member = False
+
+    def __init__(self, scope: str, pattern: str) -> None:
+        self.scope = scope
+        self.filter = (pattern, True, False)
+        self.has_items = asyncio.Event()
+        self._pattern = pattern
+        self._items: deque[Arrival | Loss] = deque()
+        self._size_bytes = 0
+
+    def put(self, delivery: Delivery) -> None:
+        topic, payload, publisher, _ = delivery
+        if len(self._items) >= BACKLOG_MAX or self._size_bytes >= BACKLOG_BYTES_MAX:
+            self.report_gap(1)
+            report_overload(current_scheduler(), "subscriber_lagged", self.scope, 1)
+            return
+        self._items.append(Arrival(time.time(), topic, publisher, bytes(payload)))
+        self._size_bytes += len(payload)
+        self.has_items.set()
+
+    def report_gap(self, count: int) -> None:
+        if self._items and isinstance(self._items[-1], Loss):
+            self._items[-1].count += count
+        else:
+            self._items.append(Loss(time.time(), self._pattern, count))
+        self.has_items.set()
+
+    def take_batch(self) -> list[Arrival | Loss]:
+        """Remove and return the oldest items."""
+        batch: list[Arrival | Loss] = []
+        batch_bytes = 0
+        while self._items and len(batch) < BATCH_MAX and batch_bytes < BATCH_BYTES_MAX:
+            item = self._items.popleft()
+            batch.append(item)
+            if isinstance(item, Arrival):
+                batch_bytes += len(item.payload)
+        self._size_bytes -= batch_bytes
+        if not self._items:
+            self.has_items.clear()
+        return batch

@@ -1,0 +1,209 @@
+"""Reads the traffic of a node from its counters.
+
+Rule: any thread may use a ``ScopeCounts``, as Prometheus does. It copies each collection in one step.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections import Counter
+from collections.abc import Iterable
+from typing import Any
+
+from zmqcluster.cluster.pubsub.subscription import text_of
+from zmqcluster.cluster.pubsub.topics import Topics
+from zmqcluster.core import Tallies
+from zmqcluster.ids import Pid
+from zmqcluster.monitoring.traffic.report import (
+    Count,
+    LinkState,
+    NodeTraffic,
+    Rejection,
+    ScopeTraffic,
+    Served,
+    Subscribed,
+)
+from zmqcluster.runtime.broadcasts.addressing import ADDRESSING, addressing_of
+from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.node import Node
+from zmqcluster.runtime.overload import overload_counts
+from zmqcluster.runtime.subscribers import Pattern
+from zmqcluster.shown_text import encodable, masked_text
+
+__all__ = ["ScopeCounts", "node_traffic", "scopes_of"]
+
+ROWS_MAX = 500  # of each kind in a report; the scopes share them
+SCOPES_MAX = 100
+TEXT_LENGTH_MAX = 256  # as in tallies.pxi
+VALIDATOR_TEXT = re.compile(r"( is refused by \w+: \w+): .*", re.DOTALL)  # may quote the value
+
+
+def node_traffic(node: Node) -> NodeTraffic:
+    """Return the report of a node, on its loop."""
+    scheduler = node.scheduler
+    reports = {each.topics.scope: each.report() for each in scopes_of(node, ROWS_MAX)}
+    dropped = {peer: count for reason, peer, count in overload_counts(scheduler) if reason == "broadcast_dropped"}
+    links = []
+    for link in addressing_of(scheduler).links.values():
+        if link.is_hidden:
+            continue
+        backlog_bytes = max(0, link.connection.broadcast_bytes - link.conflation.unmarked_bytes)
+        wanted = tuple(_wanted_topics(node, link, reports))
+        links.append(LinkState(link.node, backlog_bytes, dropped.get(link.node, 0), wanted))
+    is_partial = len(_all_topics(node)) > SCOPES_MAX
+    now_s = scheduler.loop.time()
+    return NodeTraffic(scheduler.node, scheduler.incarnation, now_s, tuple(reports.values()), tuple(links), is_partial)
+
+
+def _wanted_topics(node: Node, link: Link, reports: dict[str, ScopeTraffic]) -> Iterable[tuple[str, str]]:
+    if not link.is_behind:
+        return
+    members = addressing_of(node.scheduler).table.members_on(link.node)
+    for scope, report in reports.items():
+        for topic in report.published:
+            has_member = any(each.notice.scope == scope and each.matches(topic.name) for each in members)
+            if has_member or link.interest.wants(scope, topic.name):
+                yield report.scope, topic.name
+
+
+def scopes_of(node: Node, rows_max: int) -> list[ScopeCounts]:
+    """Return the scopes of a node, which together give at most ``rows_max`` rows of each kind."""
+    found = _all_topics(node)[:SCOPES_MAX]
+    return [ScopeCounts(node, topics, max(1, rows_max // len(found))) for topics in found]
+
+
+def _all_topics(node: Node) -> list[Topics]:
+    return [each for each in list(node.scheduler.routes.values()) if isinstance(each, Topics)]
+
+
+class ScopeCounts:
+    """The counters of one scope. ``is_partial`` is set once a method has left something out."""
+
+    def __init__(self, node: Node, topics: Topics, rows_max: int) -> None:
+        self.name = topics.scope.partition(":")[2]
+        self.topics = topics
+        self.is_partial = False
+        self._node = node
+        self._rows_max = rows_max
+        # The BusScope of bus/endpoint.py, which lies in a higher layer; None without a Bus.
+        self._bus: Any = node.scheduler.node_local[ADDRESSING].addressees.get(topics.scope)
+
+    def report(self) -> ScopeTraffic:
+        published = self.published()
+        retained = tuple(each.name for each in published if self._bus is not None and each.name in self._bus.retained)
+        lists = (published, self.received(), self.requested(), self.subscribed(), self.served())
+        return ScopeTraffic(self.name, *lists, retained, self.is_partial)
+
+    def published(self) -> tuple[Count, ...]:
+        return self._busiest(self.topics.published)
+
+    def received(self) -> tuple[Count, ...]:
+        return self._busiest(self.topics.received)
+
+    def requested(self) -> tuple[Count, ...]:
+        if self._bus is None:
+            return ()
+        merged: dict[tuple[str, str], Count] = {}
+        for services in self._bus.services():
+            for each in self._busiest(services.requests):
+                merged[each.name, each.node] = _sum(each, merged.get((each.name, each.node)))
+        self._note_length(len(merged))
+        return tuple(merged.values())[: self._rows_max]
+
+    def served(self) -> tuple[Served, ...]:
+        if self._bus is None:
+            return ()
+        servers = [each for services in self._bus.services() for each in services.server_counts()]
+        self._note_length(len(servers))
+        return tuple(Served(_brief(name), backlog, failed) for name, backlog, failed in servers[: self._rows_max])
+
+    def subscribed(self) -> tuple[Subscribed, ...]:
+        """Return the subscriptions. Of too many, it prefers those with losses or a backlog, then the busiest."""
+        found = [*self._of_buses(), *self._of_processes()]
+        self._note_length(len(found))
+        found.sort(key=lambda each: -(each.backlog + each.dropped + each.rejected))
+        return tuple(found[: self._rows_max])
+
+    def _note_length(self, length: int) -> None:
+        if length > self._rows_max:
+            self.is_partial = True
+
+    def _busiest(self, tallies: Tallies) -> tuple[Count, ...]:
+        self._note_length(len(tallies))
+        busiest = tallies.busiest(self._rows_max)
+        now_s = tallies.now_s()
+        return tuple(
+            Count(_brief(each.name), each.node, each.count, each.size_bytes, now_s - each.first_s, now_s - each.last_s)
+            for each in busiest
+        )
+
+    def _of_buses(self) -> Iterable[Subscribed]:
+        if self._bus is None:
+            return
+        backlogs = list(self._bus.backlogs().items())
+        self._note_length(len(backlogs))
+        backlogs.sort(key=lambda item: -item[1].put_count)
+        backlogs.sort(key=lambda item: -(len(item[1]) + item[1].dropped_count + item[1].rejected_count))
+        for number, backlog in backlogs[: self._rows_max]:
+            yield Subscribed(
+                _brief(backlog.topic),
+                backlog.is_pattern,
+                backlog=len(backlog),
+                backlog_bytes=backlog.size_bytes,
+                dropped=backlog.dropped_count,
+                number=number,
+                queue=backlog.queue and _brief(backlog.queue),
+                latest=backlog.latest,
+                received=backlog.put_count,
+                missed=backlog.missed_count,
+                rejected=backlog.rejected_count,
+                rejection=self._rejection(backlog.last_rejection()),
+            )
+
+    def _rejection(self, fields: tuple[str, str, str, float] | None) -> Rejection | None:
+        if fields is None:
+            return None
+        topic, publisher, problem, time_s = fields
+        if not self._node.inspect_values:
+            problem = VALIDATOR_TEXT.sub(r"\1", problem)
+        return Rejection(_brief(topic), publisher, _brief(masked_text(problem)), time.monotonic() - time_s)
+
+    def _of_processes(self) -> Iterable[Subscribed]:
+        index = self.topics.subscribers
+        if index is None:
+            return
+        scheduler = self._node.scheduler
+        self._note_length(index.topics_count())
+        pids: dict[tuple[str, bool], list[Pid]] = {}
+        for subscription, subscribers in index.oldest(self._rows_max):
+            pids.setdefault((text_of(subscription.topic), subscription.is_pattern), []).extend(subscribers)
+        dropped: Counter[tuple[str, bool]] = Counter()
+        for pid, gap in scheduler.lagging.copy().items():
+            for (kind, scope, topic), count in dict(gap.counts).items():
+                if kind == "pubsub" and scope == self.name:
+                    dropped[_filter_of(topic)] += count
+                    pids.setdefault(_filter_of(topic), []).append(pid)
+        for (text, is_pattern), subscribers in pids.items():
+            slowest = max(subscribers, key=scheduler.mailbox_length)
+            backlog = (scheduler.mailbox_length(slowest), scheduler.mailbox_bytes(slowest))
+            yield Subscribed(_brief(text), is_pattern, *backlog, dropped[text, is_pattern])
+
+
+def _filter_of(topic: str | Pattern) -> tuple[str, bool]:
+    if isinstance(topic, Pattern):
+        return topic.text, True
+    return text_of(topic), False
+
+
+def _sum(first: Count, second: Count | None) -> Count:
+    if second is None:
+        return first
+    totals = (first.count + second.count, first.size_bytes + second.size_bytes)
+    return Count(first.name, first.node, *totals, max(first.age_s, second.age_s), min(first.idle_s, second.idle_s))
+
+
+def _brief(text: str) -> str:
+    if len(text) > TEXT_LENGTH_MAX:
+        text = text[:TEXT_LENGTH_MAX] + "..."
+    return encodable(text)
