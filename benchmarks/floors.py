@@ -2,6 +2,7 @@
 
 The checkout, usually the last release, is measured against the baselines in several runs, each with new processes.
 ``floor_of`` is the rule. The floors are printed, and only ``--record`` writes them to floors.json and the tables.
+``--new`` is for new rows of this checkout: a single run gives their figures, and its rounds give their floors.
 """
 
 from __future__ import annotations
@@ -13,9 +14,10 @@ from collections.abc import Sequence
 
 from benchmarks import figures, run
 from benchmarks.harness import releases
-from benchmarks.plan import FLOORS, FLOORS_FILE, KINDS, RATE, Pair
+from benchmarks.plan import FLOORS, FLOORS_FILE, KINDS, RATE, Measure, Pair
 
 RUNS_COUNT = 3
+NEW_ROWS_PACE = run.Pace(rounds_count=3, row_s=25.0, is_careful=False)
 NOISE_FACTOR = 4 / 3  # a few runs do not show the worst that a healthy build does
 SLOWDOWN_MAX = 2.0  # however noisy a row is, this much is a regression
 # 0.3.0 always paces the garbage collector. Today that is off by default, and jobs take up to 19 % more CPU time.
@@ -61,15 +63,21 @@ def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="benchmarks.floors", description=(__doc__ or "").splitlines()[0])
     parser.add_argument("checkout", type=run.built_checkout, metavar="FOLDER", help="the built checkout to measure")
     parser.add_argument("--only", nargs="+", help="set only the floors of rows that begin with one of these")
-    parser.add_argument("--runs", type=run.positive_count, default=RUNS_COUNT, help="by default %(default)s")
+    length = parser.add_mutually_exclusive_group()
+    length.add_argument("--runs", type=run.positive_count, default=RUNS_COUNT, help="by default %(default)s")
+    length.add_argument("--new", action="store_true", help="take both floors and figures from the rounds of one run")
     parser.add_argument("--record", action="store_true", help="write the floors")
     run.add_timeout(parser)
     options = parser.parse_args(arguments)
     run.refuse_quick_record(parser, options)
+    if options.new and (options.checkout != figures.ROOT.resolve() or not options.only):
+        parser.error("--new is for some rows of this checkout: name its folder, and the rows with --only")
     release, requests = releases.describe(options.checkout)
     measures = run.chosen_measures(parser, options.only, requests)
-    pace = run.Pace(run.ROUNDS_COUNT, run.ROW_S)
+    if options.new:
+        return add_new_rows(measures, options)
 
+    pace = run.Pace(run.ROUNDS_COUNT, run.ROW_S)
     ratios: dict[Pair, list[float]] = {}
     for number in range(1, options.runs + 1):
         print(f"run {number} of {options.runs} of {options.checkout}")
@@ -79,8 +87,25 @@ def main(arguments: list[str]) -> int:
             return 1
         for row in rows:
             ratios.setdefault((row["name"], row["baseline_name"]), []).append(rounded(row["ratio"]))
+    set_floors(ratios, is_paced=release == PACED_RELEASE, is_recorded=options.record)
+    return 0
 
-    is_paced = release == PACED_RELEASE
+
+def add_new_rows(measures: list[Measure], options: argparse.Namespace) -> int:
+    """Each round counts as a run, and the median as the newest. A row that fails does not discard the other ones."""
+    rows, summary = run.measure_run(measures, NEW_ROWS_PACE, options.timeout)
+    ratios: dict[Pair, list[float]] = {}
+    for row in rows:
+        pair = (row["name"], row["baseline_name"])
+        ratios[pair] = [rounded(ratio) for ratio in (*summary.round_ratios[pair], row["ratio"])]
+    if options.record:
+        run.record(rows)
+    set_floors(ratios, is_paced=False, is_recorded=options.record)
+    print(summary)
+    return 1 if summary.failed else 0
+
+
+def set_floors(ratios: dict[Pair, list[float]], *, is_paced: bool, is_recorded: bool) -> None:
     floors = {
         (name, baseline): floor_of(name, found, is_paced=is_paced)
         for (name, baseline), found in ratios.items()
@@ -88,10 +113,9 @@ def main(arguments: list[str]) -> int:
     }
     for (name, baseline), floor in floors.items():
         print(f"floor of {name} against {baseline}: {floor:g}, was {FLOORS.get((name, baseline), 'none')}")
-    if options.record:
+    if is_recorded:
         write_floors(floors, ratios)
         figures.write_pages()
-    return 0
 
 
 if __name__ == "__main__":

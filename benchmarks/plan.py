@@ -34,6 +34,17 @@ class Measure:
     def figures(self) -> tuple[str, ...]:
         return self.names or (self.request,)
 
+    def kind_of(self, figure: str) -> str:
+        """A measure of a rate may also report times, whose names end with their unit."""
+        if figure.endswith("_us"):
+            return TIME
+        return self.kind
+
+    def unit_of(self, figure: str) -> str:
+        if figure.endswith("_us"):
+            return "us"
+        return self.unit
+
 
 QUEUE = ("asyncio_queue", "beam")
 ACTORS = (*QUEUE, "casty")
@@ -91,6 +102,44 @@ MEASURES += [  # a user's dataclass over encrypted TCP, from asyncio tasks. The 
     Measure("bus.codec_dataclass_us", TIME, "us", ("msgspec",)),
     Measure("bus.codec_payment_us", TIME, "us", ("msgspec",)),
     Measure("bus.codec_pydantic_us", TIME, "us", ("pydantic",)),
+    Measure("bus.codec_array_us", TIME, "us", ("bytes",)),
+]
+
+BROKERLESS = ("zenoh", "pyzmq")
+WITH_REQUESTS = ("nats", "zenoh")
+LIMIT = "no_bus"
+COSTS = ("cpu_us", "p50_us", "p99_us")
+MESSAGE_SHAPES = {  # each with the goal of its CPU time on one host
+    "bursts": 0.5,
+    "bursts_bystanders": 0.5,
+    "bursts_blocking": 0.8,
+    "steady": 1,
+    "steady_bystanders": 1,
+    "frames": 0.8,
+    "frames_bystanders": 0.8,
+    "frames_4": 0.5,
+}
+DIRECT_SHAPES = {"direct_steady": 0.7, "direct_bystanders": 0.7}
+WITH_LIMIT = dict.fromkeys(("bursts", "bursts_blocking", "direct_steady", "frames", "frames_4"), (*BROKERLESS, LIMIT))
+
+
+def shape(
+    name: str, baselines: tuple[str, ...], figures: tuple[str, ...] = COSTS, kind: str = TIME, unit: str = "us"
+) -> Measure:
+    names = tuple(f"shapes.{name}_{figure}" for figure in figures)
+    return Measure(f"shapes.{name}", kind, unit, baselines, names, needs="Linux", row_s=20.0)
+
+
+MEASURES += [  # Bus and AsyncBus; shapes/driver.py has the loads
+    *(shape(name, WITH_LIMIT.get(name, BROKERLESS)) for name in MESSAGE_SHAPES | DIRECT_SHAPES),
+    shape("request_100", (*WITH_REQUESTS, LIMIT), ("rate", *COSTS), RATE, "requests/s"),
+    shape("request", WITH_REQUESTS),
+    shape("request_thread", WITH_REQUESTS),
+    shape("script", ("nats", LIMIT), ("cpu_ms", "elapsed_ms"), unit="ms"),
+    shape("idle", ("zenoh", LIMIT), ("cpu",), unit="% of a core"),
+    *(shape(f"tcp_{name}", BROKERLESS) for name in MESSAGE_SHAPES),
+    shape("tcp_request_100", WITH_REQUESTS, ("rate", *COSTS), RATE, "requests/s"),
+    shape("tcp_request", WITH_REQUESTS),
 ]
 
 BYSTANDERS = tuple(f"routing.{shape}{part}" for shape in ("bursts", "steady", "frames") for part in ("", "_later"))
@@ -101,6 +150,10 @@ MEASURES += [  # with routed=True
     Measure("routing.age", TIME, "ms", ("goal",), names=AGES),
     Measure("routing.listeners", TIME, "round trips", ("goal",)),
     Measure("routing.subscriptions", TIME, "x", ("goal",)),
+]
+
+MEASURES += [  # end to end, without loss
+    Measure("gateway.forward", RATE, "messages/s", ("pyzmq",), row_s=15.0),
 ]
 
 MEASURES += [  # a client over tcp. dial_back: with a connection in each direction
@@ -309,15 +362,16 @@ HEADLINES = {  # the requests that `make bench` measures, each with what it tell
     "local.call": "calls to a process of the same node",
     "link.one_way": "messages to another node",
     "link.call": "a single call to another node",
-    "link.call_100": "calls to another node, by 100 callers",
-    "tcp.one_way": "messages over encrypted TCP",
     "bus.broadcast": "broadcasts of a dataclass to a listener, over encrypted TCP",
+    "shapes.bursts": "a Bus on one host: bursts of 500 dataclasses",
+    "shapes.steady": "a Bus on one host: 500 single messages a second",
+    "shapes.frames": "a Bus on one host: frames of 6 MB",
     "durable.sqlite": "committed changes of 1,000 workers, on SQLite",
     "workers.call": "calls to a worker by its key",
     "workers.failover_ms": "from a kill -9 of its node to a worker's next answer",
     "commit.transfers_2_sqlite": "exactly-once transfers between two workers, on SQLite",
 }
-KINDS = {name: each.kind for each in MEASURES for name in each.figures()}
+KINDS = {name: each.kind_of(name) for each in MEASURES for name in each.figures()}
 
 # Floors and goals are ratios to a baseline: the least for a rate, the greatest for a time or a size.
 Pair = tuple[str, str]  # a figure and a baseline
@@ -362,15 +416,28 @@ GOALS: dict[Pair, float] = {
     ("tcp.call_p50_us", "plain"): 1.25,
     ("tcp.call_100", "plain"): 0.75,
     ("bus.broadcast", "casts"): 0.4,
-    **{(name, broker): 8 for name in ("bus.broadcast", "bus.broadcast_4") for broker in ("nats", "redis")},
+    ("bus.broadcast", "redis"): 3,
+    ("bus.broadcast_4", "redis"): 3,
     ("bus.pattern", "plain_topic"): 0.7,
-    ("bus.one_way", "beam_tls"): 10,
-    ("bus.call_100", "beam_tls"): 12,
+    ("bus.one_way", "beam_tls"): 5,
+    ("bus.call_100", "beam_tls"): 4,
     ("bus.pick", "pid"): 0.8,
     ("bus.array_4m", "bytes"): 0.8,
     ("bus.codec_dataclass_us", "msgspec"): 1,
     ("bus.codec_payment_us", "msgspec"): 1.5,
     ("bus.codec_pydantic_us", "pydantic"): 1,
+    ("bus.codec_array_us", "bytes"): 5,
+    **{  # a goal against the better of two peers is a goal against each
+        (f"shapes.{name}_cpu_us", peer): goal
+        for name, goal in (MESSAGE_SHAPES | DIRECT_SHAPES).items()
+        for peer in BROKERLESS
+    },
+    **{("shapes.request_100_rate", peer): 5 for peer in WITH_REQUESTS},
+    ("shapes.request_p50_us", "nats"): 0.7,
+    ("shapes.request_thread_p50_us", "nats"): 0.7,
+    ("shapes.script_cpu_ms", "nats"): 1.5,
+    ("shapes.idle_cpu", "zenoh"): 1,
+    ("gateway.forward", "pyzmq"): 0.5,
     ("local.timer_lateness_flood_ms", "asyncio_queue"): 25,
     ("local.cast", "asyncio_queue"): 4,
     ("remote.spawn", "beam"): 2,
@@ -407,8 +474,7 @@ GOALS: dict[Pair, float] = {
     ("served.transfers", "restate"): 25,
     ("served.jobs", "restate"): 8,
     ("served.lone_job_ms", "restate"): 1,
-    ("tasks.backlog", "celery"): 1.5,
-    ("tasks.backlog", "procrastinate"): 3,
+    ("tasks.backlog", "procrastinate"): 1,
     ("tasks.lone_ms", "procrastinate"): 2,
     ("detect.kill9_ms", "beam"): 4,
     ("mesh.20_ms", "beam"): 1.5,

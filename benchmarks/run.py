@@ -47,9 +47,10 @@ DOUBTFUL_ROW_S = 45.0
 CONFIRMING_ROUNDS_COUNT = 15
 CLOSE_FACTOR = 1.33  # single rounds often differ by this much
 ANSWER_S_MAX = 60.0
-TIMEOUT_FACTORS = {"collector": 5, "index": 5, "jobs": 5, "limits": 10, "routing": 3, "tasks": 3}  # for slow answers
+# For slow answers
+TIMEOUT_FACTORS = {"collector": 5, "index": 5, "jobs": 5, "limits": 10, "routing": 3, "shapes": 2, "tasks": 3}
 OUTPUT = Path(__file__).parent / "latest.json"
-PACKAGES = ("pyzmq", "msgpack", "uvloop", "msgspec", "pydantic", "nats-py", "redis", "hiredis")
+PACKAGES = ("pyzmq", "msgpack", "uvloop", "msgspec", "pydantic", "nats-py", "redis", "hiredis", "eclipse-zenoh")
 CASTY_PYTHON = Path(__file__).parents[1] / ".venv-casty/bin/python"  # it needs Python 3.12
 DBOS_PYTHON = Path(__file__).parents[1] / ".venv-dbos/bin/python"  # its dependencies stay out of our tests
 RESTATE_PYTHON = Path(__file__).parents[1] / ".venv-restate/bin/python"
@@ -69,7 +70,11 @@ MODULES = {
     ("bus", "redis"): "benchmarks.bus.with_redis",
     ("bus", "pyzmq"): "benchmarks.bus.with_pyzmq",
     ("bus", "beam_tls"): "benchmarks.bus.with_erlang",
+    ("shapes", OURS): "benchmarks.shapes.shapes_ours",
+    **{("shapes", name): f"benchmarks.shapes.shapes_{name}" for name in ("zenoh", "pyzmq", "nats", "no_bus")},
     ("routing", OURS): "benchmarks.routing.routing_ours",
+    ("gateway", OURS): "benchmarks.gateway.gateway_ours",
+    ("gateway", "pyzmq"): "benchmarks.gateway.gateway_pyzmq",
     ("client", OURS): "benchmarks.links.client_ours",
     ("client", "dial_back"): "benchmarks.links.client_dial_back",
     ("uvloop", OURS): "benchmarks.links.uvloop_ours",
@@ -142,8 +147,10 @@ PEERS = {  # optional baselines: the interpreter of each, and a file that is the
 NEEDS: dict[str, tuple[Callable[[str], object], str]] = {  # of some rows: what finds it, and how to get it
     "initdb": (postgres_program, "on Debian: apt-get install postgresql"),
     "uvloop": (importlib.util.find_spec, "pip install uvloop"),
+    "Linux": (lambda name: platform.system() == name, "they read the CPU clocks of other processes"),
 }
-SYSTEM_PEERS: dict[str, tuple[Callable[[], object], str]] = {  # likewise, of baselines that pip alone cannot install
+SYSTEM_PEERS: dict[str, tuple[Callable[[], object], str]] = {  # likewise, of baselines that no file shows
+    "zenoh": (lambda: importlib.util.find_spec("zenoh"), "make bench-peers"),
     "redis": (
         lambda: shutil.which("redis-server") and importlib.util.find_spec("hiredis"),
         "make bench-peers, and on Debian: apt-get install redis-server",
@@ -334,7 +341,7 @@ def rows_of(measure: Measure, rounds: Rounds, versions: dict[str, str]) -> list[
                 {
                     "name": figure,
                     "value": value,
-                    "unit": measure.unit,
+                    "unit": measure.unit_of(figure),
                     "baseline_name": name,
                     "baseline": baseline,
                     "ratio": value / baseline,
@@ -376,6 +383,15 @@ class Summary:
     goals: Tally = field(default_factory=lambda: Tally(GOALS))
     left_out: list[str] = field(default_factory=list)  # baselines that failed, with their rows
     failed: list[str] = field(default_factory=list)  # rows in which zmqcluster did
+    round_ratios: dict[Pair, list[float]] = field(default_factory=dict)
+
+    def add(self, row: Row, rounds: Rounds) -> None:
+        self.floors.add(row)
+        self.goals.add(row)
+        figure = row["name"]
+        baseline = row["baseline_name"]
+        values = zip(rounds[OURS][figure], rounds[baseline][figure], strict=True)
+        self.round_ratios[figure, baseline] = [ours / theirs for ours, theirs in values]
 
     def __str__(self) -> str:
         parts = [self.goals.lines("goals are met"), self.floors.lines("floors hold")]
@@ -386,7 +402,7 @@ class Summary:
 
 def print_line(name: str, value: str, unit: str, baseline: str = "", *ratios: str, mark: str = "") -> None:
     columns = "".join(f"{ratio:>8}" for ratio in ratios)
-    print(f"{name:31}{value:>11} {unit:14}{baseline:>32}{columns}  {mark}".rstrip(), flush=True)
+    print(f"{name:36}{value:>11} {unit:14}{baseline:>32}{columns}  {mark}".rstrip(), flush=True)
 
 
 def print_row(row: Row) -> None:
@@ -510,7 +526,7 @@ def record(rows: list[Row]) -> None:
 def runnable(measures: list[Measure]) -> list[Measure]:
     """Return the measures that have what they need on this machine, and print what the others lack."""
     needs = {each.needs for each in measures}
-    missing = [name for name, (find, _) in NEEDS.items() if name in needs and find(name) is None]
+    missing = [name for name, (find, _) in NEEDS.items() if name in needs and not find(name)]
     for name in missing:
         print(f"no {name} here: the rows that need it are left out ({NEEDS[name][1]})")
     return [each for each in measures if each.needs not in missing]
@@ -575,10 +591,9 @@ def measure_all(
             summary.left_out += [f"{measure.request} against {name}" for name in absent]
             if rounds.keys() == {OURS}:
                 for figure, values in rounds[OURS].items():
-                    print_line(figure, rounded(statistics.median(values)), measure.unit, "no baseline")
+                    print_line(figure, rounded(statistics.median(values)), measure.unit_of(figure), "no baseline")
             for row in rows_of(measure, rounds, versions):
-                summary.floors.add(row)
-                summary.goals.add(row)
+                summary.add(row, rounds)
                 print_row(row)
                 rows.append(row)
     return rows, summary

@@ -35,6 +35,7 @@ class TickModel(pydantic.BaseModel):
     currency: str
 
 
+KILOBYTE = bytes(range(256)) * 4
 PAYMENT_ID = UUID("8f14e45f-ceea-467f-a0e6-1b2c3d4e5f60")
 VALUES = {
     "bus.codec_dataclass_us": zc.message(Tick)(**SMALL),
@@ -45,7 +46,7 @@ VALUES = {
 
 def round_trip_us(value: object, encode: Callable[[Any], bytes], decode: Callable[[bytes], Any]) -> float:
     """Return the time for encoding and decoding ``value``, in the best of five loops."""
-    assert decode(encode(value)) == value
+    assert encode(decode(encode(value))) == encode(value)
     count = scaled(20_000)
     times_s = []
     for _ in range(5):
@@ -59,6 +60,19 @@ def round_trip_us(value: object, encode: Callable[[Any], bytes], decode: Callabl
 def answer_for_ours(requests: Requests) -> None:
     for name in requests:
         answer({name: round_trip_us(VALUES[name], zc.encode, zc.decode)})
+
+
+def answer_for_array(requests: Requests) -> None:
+    import numpy  # here, so that no other row runs beside its threads
+
+    array = numpy.frombuffer(KILOBYTE, numpy.float64).copy()
+    for name in requests:
+        answer({name: round_trip_us(array, zc.encode, zc.decode)})
+
+
+def answer_for_bytes(requests: Requests) -> None:
+    for name in requests:
+        answer({name: round_trip_us(KILOBYTE, zc.encode, zc.decode)})
 
 
 def answer_for_baseline(requests: Requests) -> None:

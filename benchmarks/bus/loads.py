@@ -66,7 +66,7 @@ def run_on_best_loop(main: Coroutine[Any, Any, None]) -> None:
 
 
 @contextlib.contextmanager
-def running_broker(command: list[str], port: int) -> Iterator[None]:
+def running_broker(command: list[str], port: int) -> Iterator[subprocess.Popen[bytes]]:
     """Run a server for the time of the block, which begins when it listens on ``port``."""
     with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=sys.stderr) as broker:
         try:
@@ -75,7 +75,7 @@ def running_broker(command: list[str], port: int) -> Iterator[None]:
                 if broker.poll() is not None or time.monotonic() > deadline_s:
                     raise RuntimeError(f"{command[0]} does not start")
                 time.sleep(0.01)
-            yield
+            yield broker
         finally:
             broker.kill()
 

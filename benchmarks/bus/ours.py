@@ -143,6 +143,7 @@ if __name__ == "__main__":
             "bus.call_100": row(calls_to_pid, "servers"),
             "bus.pick": row(calls_through_pick, "servers"),
             "bus.array_4m": row(arrays, "servers"),
+            "bus.codec_array_us": codec.answer_for_array,
             **dict.fromkeys(codec.VALUES, codec.answer_for_ours),
         }
     )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from benchmarks.bus.codec import answer_for_bytes
 from benchmarks.bus.loads import serve_rows
 from benchmarks.bus.ours import PAYLOAD, broadcasts, calls_to_pid, casts, megabytes_per_s, row
 
@@ -14,5 +15,6 @@ if __name__ == "__main__":
             "bus.pattern": row(broadcasts, "topic"),
             "bus.pick": row(calls_to_pid, "servers"),
             "bus.array_4m": row(partial(megabytes_per_s, PAYLOAD), "servers"),
+            "bus.codec_array_us": answer_for_bytes,
         }
     )

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import zmqcluster as zc
 from benchmarks.harness.contender import Figures, scaled, serve
-from benchmarks.overload_starts import SHARDS, measure
+from benchmarks.node.overload_starts import SHARDS, measure
 
 HANDLER_S = 0.01
 TIMEOUT_S = 1.0

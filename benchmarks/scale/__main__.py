@@ -16,9 +16,9 @@ from benchmarks.scale.results import rounded, write_results
 ELSEWHERE = """
 The other figures of scale have commands of their own:
   a call through Workers against a plain one    make bench ARGS="--only workers"
-  messages for a start among 3 and 100 nodes    make test ARGS="tests/simulation/test_shards.py -k one_round_trip"
-  idle traffic among 20 and 256 nodes           python -m benchmarks.traffic --idle 20 256
-  64 real nodes, idle and in a rolling restart  python -m benchmarks.many_nodes"""
+  messages for a start among 3 and 100 nodes    make test ARGS="tests/simulation/durable/shards -k one_round_trip"
+  idle traffic among 20 and 256 nodes           python -m benchmarks.scale.traffic --idle 20 256
+  64 real nodes, idle and in a rolling restart  python -m benchmarks.scale.many_nodes"""
 
 
 def size(text: str) -> int:

@@ -1,4 +1,4 @@
-"""Many real nodes on this host: ``python -m benchmarks.many_nodes [NODES] [AT_ONCE]``; by default 64 and 4.
+"""Many real nodes on this host: ``python -m benchmarks.scale.many_nodes [NODES] [AT_ONCE]``; by default 64 and 4.
 
 Each node is an OS process with ``Local`` and one class of ``Workers`` in a common SQLite file. Prints how long the
 cluster takes to form, the CPU time of each node while it is idle, and the outcome of a rolling restart of all nodes,
@@ -27,7 +27,7 @@ KEYS = [f"key-{number}" for number in range(128)]
 CALLERS_COUNT, CALL_PAUSE_S = 4, 0.05
 SETTLE_S, IDLE_S = 15.0, 20.0  # digests become rare within the first
 WITHIN_S = 300.0  # for the formation, and for each step of the restart
-SERVE = "from benchmarks.many_nodes import serve; serve()"
+SERVE = "from benchmarks.scale.many_nodes import serve; serve()"
 
 
 class Tally(zc.GenServer, durable="benchmark tallies"):
@@ -186,6 +186,6 @@ def command(nodes_count: int = NODES_COUNT, at_once: int = AT_ONCE) -> None:
 
 
 if __name__ == "__main__":
-    from benchmarks import many_nodes  # under the name by which the nodes know its classes
+    from benchmarks.scale import many_nodes  # under the name by which the nodes know its classes
 
     many_nodes.command(*map(int, sys.argv[1:]))

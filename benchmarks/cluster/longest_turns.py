@@ -1,6 +1,6 @@
 """How long a node's event loop stands still while many names, members, presences or children come and go.
 
-    python -m benchmarks.longest_turns [names | groups | presences | children] [COUNT]
+    python -m benchmarks.cluster.longest_turns [names | groups | presences | children] [COUNT]
 
 Two nodes run the replicas, each in an OS process of its own; a third one gives the orders. For what a turn is, see
 turn_meter.py. "gc" is the longest run of the garbage collector.
@@ -23,6 +23,7 @@ import zmqcluster as zc
 from benchmarks.harness.peer import free_ports
 from benchmarks.harness.turn_meter import TurnMeter, clock
 
+PROGRAM = (sys.executable, "-m", "benchmarks.cluster.longest_turns")
 COOKIE = "of the benchmark alone"
 WAIT_S = 300.0
 STARTERS_COUNT = 100
@@ -147,7 +148,7 @@ class Nodes:
         self.names = found
         self.meters = [Meter.at(("meter", name)) for name in found]
         self.processes = [
-            subprocess.Popen([sys.executable, "-m", "benchmarks.longest_turns", "node", name], stdin=subprocess.PIPE)
+            subprocess.Popen([*PROGRAM, "node", name], stdin=subprocess.PIPE)
             for name in found
         ]
 

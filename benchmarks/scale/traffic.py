@@ -1,4 +1,4 @@
-"""Traffic of a cluster by its size, from the simulator: ``python -m benchmarks.traffic [--idle] [3 10 30 100]``.
+"""Traffic of a cluster by its size, from the simulator: ``python -m benchmarks.scale.traffic [--idle] [3 10 30 100]``.
 
 Prints a table with the frames and bytes that one node receives in a second, in the mean; it sends as many. Idle: the
 nodes have their workers and names, and nothing happens. Churn: in the whole cluster 30 workers with names start and end

@@ -1,6 +1,6 @@
 """Times on a real network of namespaces: calls beside a large message, and the detection of a cut. Needs root on Linux.
 
-    python -m benchmarks.slow_network
+    python -m benchmarks.links.slow_network
 
 The tests in tests/netlab assert the order of the same events. The times need an idle machine.
 """

@@ -1,6 +1,6 @@
 """How many cores a node uses when its handlers compute in threads. Run it on a Python with the GIL, and on one without.
 
-    python -m benchmarks.handler_threads [THREADS]
+    python -m benchmarks.node.handler_threads [THREADS]
 
 Each server counts primes in ``asyncio.to_thread``. The same calls go to one server, then to THREADS servers, by default
 one for each core. "cores" is CPU time divided by elapsed time; it and the rate need an idle machine.

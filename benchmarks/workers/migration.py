@@ -1,4 +1,6 @@
-"""How long the migration of a large store takes, and the longest commit meanwhile: python -m benchmarks.migration.
+"""How long the migration of a large store takes, and the longest commit meanwhile.
+
+    python -m benchmarks.workers.migration
 
 The PostgreSQL store has the tables of release 0.2.0. The SQLite file is one of 0.1.0, whose table is rebuilt. Each
 state has 100 bytes, and every tenth an alarm. One writer keeps committing, before and during the migration.
@@ -16,7 +18,7 @@ from contextlib import closing
 from pathlib import Path
 
 from tests.support.postgres_server import new_database, sql
-from tests.support.released_schema import OF_0_2
+from tests.support.stores.released_schema import OF_0_2
 from tests.unit.stores.test_sqlite_files import OLD_TABLES
 from zmqcluster.stores.postgres import PostgresStore
 from zmqcluster.stores.sqlite import SqliteStore

@@ -1,6 +1,6 @@
 """The time of the admin's pages of tasks, with a thousand tasks in the store and with a million.
 
-    python -m benchmarks.django_admin [STORE] [COUNT]      by default a temporary SQLite file; STORE must be empty
+    python -m benchmarks.tasks.django_admin [STORE] [COUNT]      by default a temporary SQLite file; STORE must be empty
 
 The tasks are of ten functions, and one in seven has failed. A time is the best of ten requests, with the template.
 """

@@ -1,6 +1,6 @@
 """Goodput of a node whose client calls more new workers than it can start. README.md has the method.
 
-``python -m benchmarks.overload_starts`` prints all outcomes, also for other loads: see ``--help``.
+``python -m benchmarks.node.overload_starts`` prints all outcomes, also for other loads: see ``--help``.
 """
 
 from __future__ import annotations
@@ -111,7 +111,7 @@ def measure(
     with tempfile.TemporaryDirectory() as folder:
         os.environ.update(ZMQCLUSTER_RUN_DIR=f"{folder}/run", ZMQCLUSTER_COOKIE=secrets.token_hex(16))
         arguments = ("--host", f"{folder}/state.db", "--shards", str(shards), "--init-ms", str(init_ms))
-        with running_peer("benchmarks.overload_starts", *arguments):
+        with running_peer("benchmarks.node.overload_starts", *arguments):
             return asyncio.run(client())
 
 

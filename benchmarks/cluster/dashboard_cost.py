@@ -1,6 +1,6 @@
 """What an open page of the dashboard costs the nodes of a large cluster.
 
-    python -m benchmarks.dashboard_cost [NODES] [WORKERS]      30 nodes and 10,000 workers, each node an OS process
+    python -m benchmarks.cluster.dashboard_cost [NODES] [WORKERS]      30 nodes in OS processes, and 10,000 workers
 
 It prints the address of the page, and then what a node and the command take of a core, first while nobody looks and
 then while a page is open. Until Ctrl-C the cluster stays, so that you can look at it.
@@ -26,6 +26,7 @@ import zmqcluster as zc
 from benchmarks.harness.fleet import cpu_s, fleet
 
 NODES_COUNT, WORKERS_COUNT = 30, 10_000
+PROGRAM = (sys.executable, "-m", "benchmarks.cluster.dashboard_cost")
 CALLERS_COUNT = 50
 TURNS_COUNT, TURN_S = 3, 10.0
 JOIN_S_MAX = 120.0
@@ -100,7 +101,7 @@ def main(nodes_count: int = NODES_COUNT, workers_count: int = WORKERS_COUNT) -> 
     with tempfile.TemporaryDirectory() as folder:
         os.environ |= {"ZMQCLUSTER_RUN_DIR": folder, "ZMQCLUSTER_COOKIE": "of the benchmark alone"}
         with (
-            fleet(names, lambda name: [sys.executable, "-m", "benchmarks.dashboard_cost", *arguments, name]) as nodes,
+            fleet(names, lambda name: [*PROGRAM, *arguments, name]) as nodes,
             dashboard() as (address, command_pid),
         ):
             print(address, flush=True)

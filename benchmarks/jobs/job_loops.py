@@ -1,6 +1,6 @@
 """The CPU time of one signal, as the rounds before it, the waits beside it or the jobs of its worker grow tenfold.
 
-    python -m benchmarks.job_loops [rounds] [waits] [jobs]
+    python -m benchmarks.jobs.job_loops [rounds] [waits] [jobs]
 
 Signals come a second apart in virtual time, so the figures have no waiting and no disk in them. Each includes the
 beginning of its wait, and is the best of two runs.

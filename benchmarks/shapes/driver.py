@@ -1,0 +1,259 @@
+"""The contender of each library: it starts the programs of a row, keeps them for all rounds, and measures them.
+
+The driver takes no part in the traffic. It reads the CPU clocks of the programs, which needs Linux.
+"""
+
+from __future__ import annotations
+
+import os
+import resource
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, replace
+from functools import partial
+
+import msgspec
+
+from benchmarks.bus.loads import ROUND_S, Requests, serve_rows
+from benchmarks.harness.contender import Figures, answer, percentile
+from benchmarks.harness.peer import free_ports
+from benchmarks.shapes.roles import FEED, Role, Shape
+
+Program = subprocess.Popen[bytes]
+IDLE_ROUND_S = 5 * ROUND_S  # the interval of Zenoh's keep-alives
+SETTLING_S = 8 * IDLE_ROUND_S  # for so long after their start, Zenoh's programs take more than when idle
+BURSTS = Shape("bursts", parts_count=2, bursts_count=15, burst_size=500, pause_s=0.01)
+STEADY = Shape("steady", bursts_count=250, pause_s=0.002)
+FRAMES = Shape("frames", parts_count=2, bursts_count=4, pause_s=0.05)
+ON_BOTH_TRANSPORTS = {
+    "bursts": BURSTS,
+    "bursts_bystanders": replace(BURSTS, bystanders_count=14),
+    "bursts_blocking": replace(BURSTS, is_blocking=True),
+    "steady": STEADY,
+    "steady_bystanders": replace(STEADY, bystanders_count=14),
+    "frames": FRAMES,
+    "frames_bystanders": replace(FRAMES, bystanders_count=14),
+    "frames_4": replace(FRAMES, subscribers_count=4),
+    "request_100": Shape("requests", callers_count=100),
+    "request": Shape("requests"),
+}
+
+
+def encrypted(shape: Shape) -> Shape:
+    """Frames come less often, so that one core can encrypt each for all subscribers before the next."""
+    if shape.load == "frames":
+        shape = replace(shape, parts_count=1, bursts_count=5, pause_s=0.12)
+    return replace(shape, is_encrypted=True)
+
+
+SHAPES = {
+    **ON_BOTH_TRANSPORTS,
+    **{f"tcp_{name}": encrypted(shape) for name, shape in ON_BOTH_TRANSPORTS.items()},
+    "direct_steady": replace(STEADY, is_direct=True),
+    "direct_bystanders": replace(STEADY, is_direct=True, bystanders_count=14),
+    "request_thread": Shape("requests", is_blocking=True),
+    "script": Shape("script"),
+    "idle": Shape("idle", bystanders_count=14),
+}
+
+
+@dataclass(frozen=True)
+class Library:
+    """A contender.
+
+    Args:
+        module: runs a program, given its role.
+        prepare: makes what the programs of a row need, such as keys or a broker.
+        script: the source of a script that makes one request. Its argument is the port.
+    """
+
+    module: str
+    prepare: Callable[[System], None]
+    script: str = ""
+
+    def serve(self) -> None:
+        os.environ["OPENBLAS_NUM_THREADS"] = "1"  # its idle threads would count as CPU time
+        os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+        serve_rows({f"shapes.{name}": partial(self._answer, shape) for name, shape in SHAPES.items()})
+
+    def _answer(self, shape: Shape, requests: Requests) -> None:
+        if os.environ.get("BENCH_QUICK") == "1":
+            shape = replace(shape, bursts_count=2)
+        with running_system(self, shape) as system:
+            rounds = ROUNDS[shape.load](system)
+            for request in requests:
+                answer({f"{request}_{name}": value for name, value in next(rounds).items()})
+
+
+class System:
+    """The processes of a row. They end with ``stack``."""
+
+    def __init__(self, library: Library, shape: Shape, stack: ExitStack) -> None:
+        self.library = library
+        self.shape = shape
+        self.stack = stack
+        self.folder = stack.enter_context(tempfile.TemporaryDirectory())
+        self.port = free_ports(1)[0]
+        self.programs: list[Program] = []
+
+    def start(self, job: str, topic: str = FEED) -> Program:
+        role = Role(job, topic, len(self.programs), self.shape, self.folder, self.port)
+        command = [sys.executable, "-m", self.library.module, msgspec.json.encode(role).decode()]
+        program = self.stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
+        self.stack.callback(program.kill)
+        self.programs.append(program)
+        return program
+
+    def cpu_s(self) -> float:
+        """Return the CPU time of all processes so far. Raises RuntimeError if one has ended."""
+        if any(program.poll() is not None for program in self.programs):
+            raise RuntimeError("a program has ended")
+        clocks = [~program.pid << 3 | 2 for program in self.programs]  # as clock_getcpuclockid, which Python lacks
+        return sum(map(time.clock_gettime, clocks))
+
+    def make_certificate(self) -> None:
+        """Write key.pem and certificate.pem, for TLS on 127.0.0.1."""
+        command = [
+            *("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"),
+            *("-subj", "/CN=benchmark", "-keyout", "key.pem", "-out", "certificate.pem"),
+            *("-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=critical,CA:FALSE"),
+        ]
+        subprocess.run(command, cwd=self.folder, check=True)
+
+
+@contextmanager
+def running_system(library: Library, shape: Shape) -> Iterator[System]:
+    with ExitStack() as stack:
+        system = System(library, shape, stack)
+        library.prepare(system)
+        yield system
+
+
+class Stopwatch:
+    """The time since its creation, and the CPU time of a system."""
+
+    def __init__(self, system: System) -> None:
+        self._system = system
+        self._start_cpu_s = system.cpu_s()
+        self._start_s = time.monotonic()
+
+    def elapsed_s(self) -> float:
+        return time.monotonic() - self._start_s
+
+    def cpu_s(self) -> float:
+        return self._system.cpu_s() - self._start_cpu_s
+
+    def cores_after(self, duration_s: float) -> float:
+        """Wait until it has run for ``duration_s``, and return the share of a core that the system has used."""
+        time.sleep(max(0.0, duration_s - self.elapsed_s()))
+        return self.cpu_s() / self.elapsed_s()
+
+
+def begin_part(program: Program) -> None:
+    assert program.stdin is not None
+    os.write(program.stdin.fileno(), b"\n")
+
+
+def read_report(program: Program) -> list[float]:
+    assert program.stdout is not None
+    line = program.stdout.readline()
+    if not line:
+        raise RuntimeError("a program has ended")
+    return msgspec.json.decode(line, type=list[float])
+
+
+def start_topic(system: System) -> tuple[Program, list[Program]]:
+    """Return the publisher and its subscribers, when they and the bystanders are ready."""
+    publisher = system.start("publish")
+    read_report(publisher)
+    subscribers = [system.start("subscribe") for _ in range(system.shape.subscribers_count)]
+    bystanders = [system.start("subscribe", "other") for _ in range(system.shape.bystanders_count)]
+    for program in subscribers + bystanders:
+        read_report(program)
+    return publisher, subscribers
+
+
+def publish_part(publisher: Program, subscribers: list[Program]) -> list[float]:
+    """Return the latency of each burst to each subscriber."""
+    begin_part(publisher)
+    starts_s = read_report(publisher)
+    latencies_s = []
+    for subscriber in subscribers:
+        latencies_s += [end_s - start_s for start_s, end_s in zip(starts_s, read_report(subscriber), strict=True)]
+    return latencies_s
+
+
+def figures_of(cpu_s: float, latencies_s: list[float]) -> Figures:
+    return {
+        "cpu_us": cpu_s * 1e6,
+        "p50_us": percentile(latencies_s, 50) * 1e6,
+        "p99_us": percentile(latencies_s, 99) * 1e6,
+    }
+
+
+def message_rounds(system: System) -> Iterator[Figures]:
+    """The CPU time is without that of idle programs, which is measured while the other contenders have their turn."""
+    shape = system.shape
+    messages_count = shape.parts_count * shape.bursts_count * shape.burst_size
+    publisher, subscribers = start_topic(system)
+    publish_part(publisher, subscribers)  # warms up
+    idle_cores = []
+    pause = Stopwatch(system)
+    while True:
+        idle_cores.append(pause.cores_after(ROUND_S))
+        load = Stopwatch(system)
+        latencies_s = []
+        for _ in range(shape.parts_count):
+            latencies_s += publish_part(publisher, subscribers)
+        cpu_s = load.cpu_s() - statistics.median_low(idle_cores) * load.elapsed_s()
+        pause = Stopwatch(system)
+        if cpu_s > 0:  # otherwise the programs were not idle yet, and the round is repeated
+            yield figures_of(cpu_s / messages_count, latencies_s)
+
+
+def request_rounds(system: System) -> Iterator[Figures]:
+    read_report(system.start("serve"))
+    caller = system.start("call")
+    read_report(caller)
+    while True:
+        load = Stopwatch(system)
+        begin_part(caller)
+        latencies_s = read_report(caller)
+        rate = len(latencies_s) / load.elapsed_s()
+        figures = figures_of(load.cpu_s() / len(latencies_s), latencies_s)
+        if system.shape.callers_count > 1:
+            figures = {"rate": rate, **figures}
+        yield figures
+
+
+def script_rounds(system: System) -> Iterator[Figures]:
+    read_report(system.start("serve"))
+    while True:
+        before = resource.getrusage(resource.RUSAGE_CHILDREN)
+        start_s = time.monotonic()
+        command = [sys.executable, "-c", system.library.script, str(system.port)]
+        subprocess.run(command, stdin=subprocess.DEVNULL, check=True)
+        elapsed_s = time.monotonic() - start_s
+        after = resource.getrusage(resource.RUSAGE_CHILDREN)
+        cpu_s = after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
+        yield {"cpu_ms": cpu_s * 1000, "elapsed_ms": elapsed_s * 1000}
+
+
+def idle_rounds(system: System) -> Iterator[Figures]:
+    start_topic(system)
+    time.sleep(SETTLING_S)
+    while True:
+        yield {"cpu": Stopwatch(system).cores_after(IDLE_ROUND_S) * 100}
+
+
+ROUNDS = {
+    **dict.fromkeys(("bursts", "steady", "frames"), message_rounds),
+    "requests": request_rounds,
+    "script": script_rounds,
+    "idle": idle_rounds,
+}

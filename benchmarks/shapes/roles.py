@@ -1,0 +1,174 @@
+"""What a program of a row does, whichever library it uses: it publishes, subscribes, serves or calls.
+
+The driver starts it with a ``Role`` as its argument. It prints a line of JSON when it is ready, and one after each
+part of the load. A publisher or a caller begins a part for each line of its input.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from dataclasses import dataclass
+from typing import Any
+
+import msgspec
+
+from benchmarks.bus.loads import BATCH, ROUND_S, Tick
+
+FEED = "feed"
+SERVICE = "echo"
+IMAGE = (1080, 1920, 3)
+IMAGE_BYTES = 1080 * 1920 * 3
+TICK = BATCH[0]
+
+encode_tick = msgspec.msgpack.Encoder().encode
+decode_tick = msgspec.msgpack.Decoder(Tick).decode
+
+
+@dataclass(frozen=True)
+class Shape:
+    """The programs of a row and their load. A burst is what the publisher sends between two pauses."""
+
+    load: str  # bursts, steady, frames, requests, script or idle
+    parts_count: int = 1  # of a round; a part begins when the last one has arrived, so that no queue overflows
+    bursts_count: int = 0  # of a part
+    burst_size: int = 1
+    pause_s: float = 0.0
+    subscribers_count: int = 1
+    bystanders_count: int = 0
+    callers_count: int = 1
+    is_blocking: bool = False  # no program of zmqcluster uses asyncio
+    is_direct: bool = False
+    is_encrypted: bool = False
+
+
+@dataclass(frozen=True)
+class Role:
+    """What a program is told. Program number 0 listens, on ``port`` or in ``folder``."""
+
+    job: str  # publish, subscribe, serve or call
+    topic: str
+    number: int
+    shape: Shape
+    folder: str
+    port: int
+
+
+def own_role() -> Role:
+    return msgspec.json.decode(sys.argv[1], type=Role)
+
+
+def report(times_s: list[float]) -> None:
+    print(msgspec.json.encode(times_s).decode(), flush=True)
+
+
+def report_ready() -> None:
+    report([])
+
+
+def parts() -> Iterator[str]:
+    report_ready()
+    return sys.stdin
+
+
+async def async_parts() -> AsyncIterator[bytes]:
+    lines = asyncio.StreamReader()
+    await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
+    report_ready()
+    return lines
+
+
+def image_decoder() -> Callable[[Any], Any]:
+    """Return a function that views a buffer as an image."""
+    import numpy  # here, so that the programs of other rows start faster
+
+    return lambda buffer: numpy.ndarray(IMAGE, numpy.uint8, buffer)
+
+
+def burst_of(shape: Shape) -> list[Any]:
+    if shape.load == "frames":
+        return [image_decoder()(bytearray(b"\x01" * IMAGE_BYTES))]
+    return BATCH[: shape.burst_size]
+
+
+def bursts(shape: Shape) -> Iterator[list[Any]]:
+    """Yield each burst when it is due, and report these times."""
+    burst = burst_of(shape)
+    for _ in parts():
+        times_s = []
+        for _ in range(shape.bursts_count):
+            times_s.append(time.monotonic())
+            yield burst
+            time.sleep(shape.pause_s)
+        report(times_s)
+
+
+async def async_bursts(shape: Shape) -> AsyncIterator[list[Any]]:
+    """As ``bursts``."""
+    burst = burst_of(shape)
+    async for _ in await async_parts():
+        times_s = []
+        for _ in range(shape.bursts_count):
+            times_s.append(time.monotonic())
+            yield burst
+            await asyncio.sleep(shape.pause_s)
+        report(times_s)
+
+
+def new_counter(shape: Shape) -> Callable[[object], None]:
+    """Return the function that takes each decoded message. It reports when each burst of a part was complete.
+
+    After a lost message it reports nothing, so the row gets no figure.
+    """
+    times_s: list[float] = []
+    missing_count = shape.burst_size
+
+    def take(_: object) -> None:
+        nonlocal missing_count
+        missing_count -= 1
+        if missing_count:
+            return
+        missing_count = shape.burst_size
+        times_s.append(time.monotonic())
+        if len(times_s) == shape.bursts_count:
+            report(times_s)
+            times_s.clear()
+
+    return take
+
+
+def call_blocking(request: Callable[[Tick], object]) -> None:
+    """Make one request after another, and report the latency of each."""
+    assert request(TICK) == TICK
+    for _ in parts():
+        latencies_s = []
+        start_s = time.monotonic()
+        end_s = start_s + ROUND_S
+        while start_s < end_s:
+            request(TICK)
+            now_s = time.monotonic()
+            latencies_s.append(now_s - start_s)
+            start_s = now_s
+        report(latencies_s)
+
+
+async def call_in_tasks(request: Callable[[Tick], Awaitable[object]], callers_count: int) -> None:
+    """As ``call_blocking``, in several tasks at once."""
+    latencies_s: list[float] = []
+
+    async def caller() -> None:
+        start_s = time.monotonic()
+        end_s = start_s + ROUND_S
+        while start_s < end_s:
+            await request(TICK)
+            now_s = time.monotonic()
+            latencies_s.append(now_s - start_s)
+            start_s = now_s
+
+    assert await request(TICK) == TICK
+    async for _ in await async_parts():
+        await asyncio.gather(*(caller() for _ in range(callers_count)))
+        report(latencies_s)
+        latencies_s.clear()

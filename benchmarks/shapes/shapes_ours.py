@@ -1,0 +1,119 @@
+"""zmqcluster in the rows ``shapes.*``: Bus and AsyncBus with their defaults."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import sys
+import tempfile
+from functools import partial
+from typing import Any
+
+import zmqcluster as zc
+from benchmarks.bus.loads import Tick, run_on_best_loop
+from benchmarks.harness.contender import SMALL
+from benchmarks.shapes import roles
+from benchmarks.shapes.driver import Library, System
+from benchmarks.shapes.roles import FEED, SERVICE, Role
+
+SCOPE = "bus"
+SCRIPT = f"""
+import zmqcluster as zc
+
+with zc.Bus({SCOPE!r}) as bus:
+    bus.request({SERVICE!r}, {SMALL!r})
+"""
+
+
+def prepare(system: System) -> None:
+    """Keep the programs apart from the user's own. On one host they have no cookie, which is the default."""
+    os.environ["ZMQCLUSTER_RUN_DIR"] = system.folder
+    os.environ["HOME"] = system.folder  # without the user's cookie file
+    os.environ.pop("ZMQCLUSTER_COOKIE_FILE", None)
+    os.environ.pop("ZMQCLUSTER_COOKIE", None)
+    if system.shape.is_encrypted:
+        os.environ["ZMQCLUSTER_COOKIE"] = secrets.token_hex(16)
+
+
+def options_of(role: Role) -> dict[str, Any]:
+    if role.shape.is_direct:
+        return {"direct_ipc": True}
+    if not role.shape.is_encrypted:
+        return {}
+    first = f"first@127.0.0.1:{role.port}"
+    if role.number == 0:
+        return {"name": first}
+    return {"topologies": [zc.Static([first])]}
+
+
+def type_of_messages(role: Role) -> type:
+    if role.topic != FEED:
+        return Tick
+    return type(roles.burst_of(role.shape)[0])
+
+
+def echo(value: Tick) -> Tick:
+    return value
+
+
+async def async_echo(value: Tick) -> Tick:
+    return value
+
+
+def run_blocking(role: Role) -> None:
+    with zc.Bus(SCOPE, **options_of(role)) as bus:
+        if role.job == "publish":
+            for burst in roles.bursts(role.shape):
+                for value in burst:
+                    bus.publish(FEED, value)
+        elif role.job == "subscribe":
+            take = roles.new_counter(role.shape)
+            with bus.subscribe(role.topic, type_of_messages(role)) as messages:
+                roles.report_ready()
+                for message in messages:
+                    take(message.value)
+        elif role.job == "serve":
+            bus.serve(SERVICE, echo)
+            roles.report_ready()
+            bus.wait()
+        else:
+            roles.call_blocking(partial(bus.request, SERVICE))
+
+
+async def run_async(role: Role) -> None:
+    async with zc.AsyncBus(SCOPE, **options_of(role)) as bus:
+        if role.job == "publish":
+            async for burst in roles.async_bursts(role.shape):
+                for value in burst:
+                    await bus.publish(FEED, value)
+        elif role.job == "subscribe":
+            take = roles.new_counter(role.shape)
+            async with bus.subscribe(role.topic, type_of_messages(role)) as messages:
+                roles.report_ready()
+                async for message in messages:
+                    take(message.value)
+        elif role.job == "serve":
+            await bus.serve(SERVICE, async_echo)
+            roles.report_ready()
+            await bus.wait()
+        else:
+            await roles.call_in_tasks(partial(bus.request, SERVICE), role.shape.callers_count)
+
+
+def run(role: Role) -> None:
+    if role.shape.is_encrypted:  # programs that share no run directory meet as on different hosts
+        os.environ["ZMQCLUSTER_RUN_DIR"] = tempfile.mkdtemp(dir=role.folder)
+    is_lone_caller = role.job == "call" and role.shape.callers_count == 1
+    if role.shape.is_blocking or is_lone_caller:
+        run_blocking(role)
+    else:
+        run_on_best_loop(run_async(role))
+
+
+LIBRARY = Library("benchmarks.shapes.shapes_ours", prepare, SCRIPT)
+
+if __name__ == "__main__":
+    if sys.argv[1:]:
+        run(roles.own_role())
+    else:
+        LIBRARY.serve()

@@ -1,0 +1,161 @@
+"""Baseline zenoh: peers without a router, over Unix sockets or TLS. The README lists the settings that were tried."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from typing import Any
+
+import zenoh
+
+from benchmarks.bus.loads import Tick, run_on_best_loop
+from benchmarks.shapes import roles
+from benchmarks.shapes.driver import Library, System
+from benchmarks.shapes.roles import FEED, IMAGE_BYTES, SERVICE, TICK, Role, Shape, decode_tick, encode_tick
+
+POOL_BYTES = 16 << 20
+CHANNEL_SIZE = 10_000
+# A killed program leaves its shared memory behind. Zenoh removes that when another program begins to use some.
+CLEAN_UP = "import zenoh; zenoh.shm.ShmProvider.default_backend(4096)"
+
+
+def prepare(system: System) -> None:
+    if system.shape.is_encrypted:
+        system.make_certificate()
+    if uses_shared_memory(system.shape):
+        system.stack.callback(subprocess.run, [sys.executable, "-c", CLEAN_UP], check=True)
+
+
+def uses_low_latency(shape: Shape) -> bool:
+    """That transport neither batches messages nor splits large ones."""
+    if shape.load == "frames":
+        return uses_shared_memory(shape)
+    return shape.load != "bursts" and shape.callers_count == 1
+
+
+def uses_shared_memory(shape: Shape) -> bool:
+    return shape.load == "frames" and not shape.is_encrypted
+
+
+def endpoint_of(role: Role, number: int) -> str:
+    if role.shape.is_encrypted:
+        return f"tls/127.0.0.1:{role.port}"
+    return f"unixsock-stream/{role.folder}/{number}"
+
+
+def open_session(role: Role) -> zenoh.Session:
+    """Connect to the first program alone. Idle programs all connect to each other, so that any of them could talk."""
+    is_mesh = role.shape.load == "idle"
+    config: dict[str, Any] = {
+        "scouting": {"multicast": {"enabled": False}, "gossip": {"enabled": is_mesh}},
+        "listen": {"endpoints": []},
+        "transport": {
+            "unicast": {"lowlatency": uses_low_latency(role.shape), "qos": {"enabled": False}},
+            "shared_memory": {"enabled": uses_shared_memory(role.shape)},
+            "link": {},
+        },
+    }
+    if role.number == 0 or is_mesh:
+        config["listen"] = {"endpoints": [endpoint_of(role, role.number)]}
+    if role.number > 0:
+        config["connect"] = {"endpoints": [endpoint_of(role, 0)]}
+    if role.shape.is_encrypted and role.shape.load == "frames":
+        config["transport"]["link"] = {"tx": {"queue": {"size": {"data": 16}}}, "rx": {"buffer_size": POOL_BYTES}}
+    if role.shape.is_encrypted:
+        config["transport"]["link"]["tls"] = {
+            "root_ca_certificate": f"{role.folder}/certificate.pem",
+            "listen_certificate": f"{role.folder}/certificate.pem",
+            "listen_private_key": f"{role.folder}/key.pem",
+        }
+    return zenoh.open(zenoh.Config.from_json5(json.dumps(config)))
+
+
+def echo(query: zenoh.Query) -> None:
+    with query:
+        query.reply(query.key_expr, encode_tick(decode_tick(query.payload.to_bytes())))
+
+
+def wait_for_first_program(session: zenoh.Session) -> None:
+    """Return when it has answered a query. It then knows all that this session has declared."""
+    while not list(session.get(SERVICE, payload=encode_tick(TICK))):
+        time.sleep(0.01)
+
+
+def encoder_of(shape: Shape) -> Callable[[Any], Any]:
+    """Zenoh takes no array, so it gets the bytearray that holds an image, which saves it a copy."""
+    if shape.load != "frames":
+        return encode_tick
+    if not uses_shared_memory(shape):
+        return lambda image: image.base
+    provider = zenoh.shm.ShmProvider.default_backend(POOL_BYTES)
+    policy = zenoh.shm.BlockOn(zenoh.shm.GarbageCollect())
+
+    def copy_to_shared_memory(image: Any) -> Any:
+        buffer = provider.alloc(IMAGE_BYTES, policy)
+        buffer[:] = image.base
+        return buffer
+
+    return copy_to_shared_memory
+
+
+def publish(session: zenoh.Session, role: Role) -> None:
+    session.declare_queryable(SERVICE, echo)
+    put = session.declare_publisher(FEED, congestion_control=zenoh.CongestionControl.BLOCK).put
+    encode = encoder_of(role.shape)
+    for burst in roles.bursts(role.shape):
+        for value in burst:
+            put(encode(value))
+
+
+def subscribe(session: zenoh.Session, role: Role) -> None:
+    take = roles.new_counter(role.shape)
+    decode = decode_tick
+    if role.shape.load == "frames" and role.topic == FEED:
+        decode = roles.image_decoder()
+    samples = session.declare_subscriber(role.topic, zenoh.handlers.FifoChannel(CHANNEL_SIZE))
+    wait_for_first_program(session)
+    roles.report_ready()
+    for sample in samples:
+        take(decode(sample.payload.to_bytes()))
+
+
+def serve(session: zenoh.Session, _: Role) -> None:
+    queries = session.declare_queryable(SERVICE, complete=True)
+    roles.report_ready()
+    for query in queries:
+        echo(query)
+
+
+def call(session: zenoh.Session, role: Role) -> None:
+    querier = session.declare_querier(SERVICE, consolidation=zenoh.ConsolidationMode.NONE)
+    wait_for_first_program(session)
+
+    def request(tick: Tick) -> Tick:
+        reply = querier.get(payload=encode_tick(tick)).recv()
+        return decode_tick(reply.ok.payload.to_bytes())
+
+    async def async_request(tick: Tick) -> Tick:
+        """Zenoh has no async API. This blocks the loop, but is twice as fast as a callback that sets a future."""
+        replies = querier.get(payload=encode_tick(tick))
+        await asyncio.sleep(0)  # the other callers send theirs
+        return decode_tick(replies.recv().ok.payload.to_bytes())
+
+    if role.shape.callers_count == 1:
+        roles.call_blocking(request)
+    else:
+        run_on_best_loop(roles.call_in_tasks(async_request, role.shape.callers_count))
+
+
+JOBS = {"publish": publish, "subscribe": subscribe, "serve": serve, "call": call}
+LIBRARY = Library("benchmarks.shapes.shapes_zenoh", prepare)
+
+if __name__ == "__main__":
+    if sys.argv[1:]:
+        own = roles.own_role()
+        JOBS[own.job](open_session(own), own)
+    else:
+        LIBRARY.serve()
