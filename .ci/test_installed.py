@@ -21,6 +21,7 @@ import zmqcluster
 ROOT = Path(__file__).parents[1]
 PACKAGE = Path(zmqcluster.__file__).parent
 PROGRAMS = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(encoding="utf-8"), re.DOTALL)
+FEED, DESK, _, DONOR = PROGRAMS
 COMMAND = str(Path(sysconfig.get_path("scripts"), "zmqcluster"))
 TIMEOUT_S = 600
 
@@ -63,14 +64,15 @@ def test_every_module_is_compiled() -> None:
 
 
 def test_desk_of_the_readme_prints_the_ticks_of_its_feed() -> None:
-    Path("prices.py").write_text(PROGRAMS[0], encoding="utf-8")
-    with terminal("prices.py", "feed"), terminal("prices.py", "desk") as desk:
+    Path("feed.py").write_text(FEED, encoding="utf-8")
+    Path("desk.py").write_text(DESK, encoding="utf-8")
+    with terminal("feed.py"), terminal("desk.py") as desk:
         assert desk.stdout is not None
         assert desk.stdout.readline() == "ticks.gold {'price': 2650}\n"
 
 
 def test_worker_of_the_readme_keeps_its_total() -> None:
-    Path("donor.py").write_text(PROGRAMS[1], encoding="utf-8")
+    Path("donor.py").write_text(DONOR, encoding="utf-8")
     assert [output_of(sys.executable, "donor.py") for _ in range(2)] == ["30\n", "60\n"]
 
 
@@ -94,7 +96,7 @@ def test_pages_are_served_with_all_their_files() -> None:
 
 def test_type_checker_sees_the_stubs() -> None:
     wrong = 'async def wrong() -> None:\n    await donors["aisha"].give("ten")\n    zc.encode()\n'
-    Path("donor.py").write_text(f"{PROGRAMS[1]}\n{wrong}", encoding="utf-8")
+    Path("donor.py").write_text(f"{DONOR}\n{wrong}", encoding="utf-8")
     found = output_of(sys.executable, "-m", "mypy", "donor.py", exit_code=1)
     assert re.findall(r"error: .*\[([\w-]+)\]$", found, re.MULTILINE) == ["arg-type", "call-arg"], found
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.ci_part import is_foreign
 from tests.support.layouts import SHARDS_COUNT, with_shards
+from tests.support.plugins.ci_part import is_foreign
 
 
 @pytest.fixture(params=[None, SHARDS_COUNT], ids=lambda count: "shards" if count else "plain")
@@ -38,12 +38,12 @@ def pytest_ignore_collect(collection_path: Path) -> bool | None:
 
 
 def pytest_addhooks(pluginmanager: pytest.PytestPluginManager) -> None:
-    pluginmanager.import_plugin("tests.support.default_port")
-    pluginmanager.import_plugin("tests.support.durations")
-    pluginmanager.import_plugin("tests.support.rare_collections")
-    pluginmanager.import_plugin("tests.support.selection")
+    pluginmanager.import_plugin("tests.support.plugins.default_port")
+    pluginmanager.import_plugin("tests.support.plugins.durations")
+    pluginmanager.import_plugin("tests.support.plugins.rare_collections")
+    pluginmanager.import_plugin("tests.support.plugins.selection")
     if pluginmanager.has_plugin("xdist"):
-        pluginmanager.import_plugin("tests.support.parallel")
+        pluginmanager.import_plugin("tests.support.plugins.parallel")
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:

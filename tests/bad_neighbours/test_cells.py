@@ -11,7 +11,7 @@ import pytest
 import zmqcluster as zc
 from tests.bad_neighbours.neighbours import NEIGHBOURS, noise
 from tests.bad_neighbours.shared import ROWS
-from tests.support.slow_links import SlowLinks
+from tests.support.nodes.slow_links import SlowLinks
 from zmqcluster.testing import Simulation
 
 PAUSE_S = 0.02

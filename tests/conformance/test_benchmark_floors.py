@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-SCRIPTED = ("-m", "tests.support.scripted_benchmarks")
+SCRIPTED = ("-m", "tests.support.repository.scripted_benchmarks")
 
 
 @pytest.fixture
@@ -85,12 +85,13 @@ def test_only_a_lasting_slowdown_fails_the_check(
 
 
 def test_headline_rows_show_progress_and_name_the_baselines_that_are_absent(copy: Path) -> None:
-    ended = python(copy, *SCRIPTED, "run", ABSENT="beam nats restate initdb")
+    ended = python(copy, *SCRIPTED, "run", ABSENT="beam nats zenoh restate initdb")
     assert (ended.returncode, ended.stderr) == (0, "")
     steps = re.findall(r"(?m)^\[(\d+)/(\d+),", ended.stdout)
     assert 8 <= len(steps) <= 12
     assert steps == [(str(number + 1), str(len(steps))) for number in range(len(steps))]
     assert "the rows against nats are left out" in ended.stdout
+    assert "the rows against zenoh are left out (make bench-peers)" in ended.stdout
     assert "restate" not in ended.stdout and "initdb" not in ended.stdout
     assert changed_files(copy) == set()
 
@@ -110,7 +111,7 @@ def test_record_writes_the_measured_rows_and_their_tables_and_keeps_the_others(c
     assert [new["name"] for old, new in zip(before, after, strict=True) if old != new] == ["bus.call_100"]
     floor = floors_in(copy)["bus.call_100", "beam_tls"]
     table = (copy / "benchmarks/RESULTS.md").read_text(encoding="utf-8")
-    assert f"| ≥ {floor:g} **missed** | ≥ 12 **missed** |" in table
+    assert f"| ≥ {floor:g} **missed** | ≥ 4 **missed** |" in table
 
 
 @pytest.mark.parametrize(("variables", "exit_code"), [({"BENCH_QUICK": "1"}, 2), ({"FAILING": "local.call"}, 1)])
@@ -131,6 +132,35 @@ def test_floors_are_set_anew_for_the_rows_of_a_release_only_with_record(copy: Pa
     changed = {name for (name, baseline), floor in floors_in(copy).items() if floor != before[name, baseline]}
     assert changed == {"local.call", "detect.kill9_ms", "jobs.repair"}
     assert python(copy, "benchmarks/figures.py", "--check").returncode == 0
+
+
+def test_one_run_gives_new_rows_their_figures_and_floors_also_if_another_row_fails(copy: Path) -> None:
+    """The first round that counts is 1.2 times as slow as the others."""
+    program = copy / ".venv/bin/python"
+    program.parent.mkdir(parents=True)
+    program.write_text("#!/bin/sh\necho 0.4.0 shapes.request_100 shapes.idle\n")
+    program.chmod(0o755)
+    for name in ("floors", "latest"):
+        (copy / f"benchmarks/{name}.json").write_text("[]")
+    arguments = ("floors", ".", "--new", "--record", "--only", "shapes")
+    ended = python(copy, *SCRIPTED, *arguments, ABSENT="zenoh", FAILING="shapes.idle", SLOWDOWN="1.2", SLOW_ANSWERS="2")
+    assert (ended.returncode, ended.stderr) == (1, "")
+    table = (copy / "benchmarks/RESULTS.md").read_text(encoding="utf-8")
+    assert re.findall(r"(?m)^\| `shapes.*", table) == [
+        "| `shapes.request_100_rate` | 1 requests/s | nats: 1 | 1 | ≥ 0.625 | ≥ 5 **missed** |",
+        "| `shapes.request_100_rate` | 1 requests/s | no_bus: 1 | 1 | ≥ 0.625 | |",
+        "| `shapes.request_100_cpu_us` | 1 us | nats: 1 | 1 | ≤ 1.6 | |",
+        "| `shapes.request_100_cpu_us` | 1 us | no_bus: 1 | 1 | ≤ 1.6 | |",
+        "| `shapes.request_100_p50_us` | 1 us | nats: 1 | 1 | ≤ 1.6 | |",
+        "| `shapes.request_100_p50_us` | 1 us | no_bus: 1 | 1 | ≤ 1.6 | |",
+        "| `shapes.request_100_p99_us` | 1 us | nats: 1 | 1 | | |",
+        "| `shapes.request_100_p99_us` | 1 us | no_bus: 1 | 1 | | |",
+    ]
+
+
+def test_new_rows_of_another_checkout_are_refused(copy: Path, release: str) -> None:
+    ended = python(copy, *SCRIPTED, "floors", release, "--new", "--record", "--only", "local")
+    assert ended.returncode == 2 and "rows of this checkout" in ended.stderr
 
 
 RULE = """

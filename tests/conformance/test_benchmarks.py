@@ -15,8 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import faulty_contender
 from tests.support.loops import eventually
+from tests.support.repository import faulty_contender
 
 ROOT = Path(__file__).parents[2]
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has subreapers")
@@ -165,6 +165,34 @@ def test_bus_row_gives_no_figure_once_a_message_is_missing(tmp_path: Path) -> No
     ended = python("-c", LOSSY_PUBLISHER, TMPDIR=str(tmp_path))
     assert len(rows_of(ended, "bus.broadcast")) == 1, ended.stderr
     assert ended.returncode != 0 and "a batch has 1000 messages, but 999 came" in ended.stderr
+
+
+ROUNDS_OF_A_SHAPE = """
+import sys
+from benchmarks.plan import MEASURES
+from benchmarks.shapes import driver, shapes_ours
+
+planned = {each.request: each.figures() for each in MEASURES if each.request.startswith("shapes.")}
+assert planned.keys() == {f"shapes.{name}" for name in driver.SHAPES}
+request = f"shapes.{sys.argv[1]}"
+shape = driver.replace(driver.SHAPES[sys.argv[1]], bursts_count=2)
+with driver.running_system(shapes_ours.LIBRARY, shape) as system:
+    rounds = driver.ROUNDS[shape.load](system)
+    for _ in range(2):
+        assert tuple(f"{request}_{name}" for name in next(rounds)) == planned[request]
+    print(len(system.programs), "programs")
+    system.programs[0].kill()
+    system.programs[0].wait()
+    print(next(rounds))
+"""
+
+
+@on_linux
+@pytest.mark.parametrize("name", ["bursts", "tcp_request_100"])
+def test_shape_keeps_its_programs_for_all_rounds_and_has_no_figure_without_one(name: str) -> None:
+    ended = python("-c", ROUNDS_OF_A_SHAPE, name)
+    assert ended.stdout == "2 programs\n", ended.stderr
+    assert "RuntimeError: a program has ended" in ended.stderr
 
 
 def test_baselines_without_their_programs_are_named_and_left_out(tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ import pytest
 import yaml
 from dns.asyncresolver import Resolver
 
-from tests.support.name_server import NameServer, needs_dnsmasq
+from tests.support.discovery.name_server import NameServer, needs_dnsmasq
 from zmqcluster.discovery import dns_lookup
 from zmqcluster.discovery.kubernetes import Kubernetes
 from zmqcluster.program.load import parse_path

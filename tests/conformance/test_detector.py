@@ -11,7 +11,7 @@ from random import Random
 
 import pytest
 
-from tests.support.detectors import Detectors
+from tests.support.protocols.detectors import Detectors
 from zmqcluster import telemetry
 from zmqcluster.protocol.failure_detector.broadcast_queue import BroadcastQueue, transmits_max
 from zmqcluster.protocol.failure_detector.suspicion import suspicion_timeout_ms

@@ -10,9 +10,9 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.support import transport_network
 from tests.support.loops import eventually, on_loop
-from tests.support.transport_network import RecordingDial, RecordingNode, TransportNetwork
+from tests.support.transport import transport_network
+from tests.support.transport.transport_network import RecordingDial, RecordingNode, TransportNetwork
 from zmqcluster.transport.interface import GOSSIP_BYTES_MAX, Dial, DialEvent
 from zmqcluster.transport.security.keyring import Keyring
 from zmqcluster.transport.zeromq.cuttable_transport import CutPeer, CuttableTransport

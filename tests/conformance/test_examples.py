@@ -35,11 +35,12 @@ def test_example_is_short(example: Path) -> None:
     assert len(example.read_text(encoding="utf-8").splitlines()) <= LINES_MAX
 
 
+@pytest.mark.timeout(330)  # the shop's tests take 20 s of a slow core, which other workers share
 @pytest.mark.parametrize(("name", "lines_max"), [("bank", 80), ("shop", 150)])
 def test_application_is_short_and_passes_its_tests(name: str, lines_max: int) -> None:
     folder = ROOT / "examples" / name
     assert len((folder / f"{name}.py").read_text(encoding="utf-8").splitlines()) < lines_max
-    ran = run_python("-m", "pytest", "-p", "no:cacheprovider", str(folder))
+    ran = run_python("-m", "pytest", "-p", "no:cacheprovider", str(folder), timeout_s=300)
     assert ran.returncode == 0, ran.stdout + ran.stderr
 
 
@@ -51,10 +52,10 @@ def test_readme_lists_every_program_of_its_folder(folder: Path) -> None:
     ] == []
 
 
-def test_examples_begin_with_workers_and_use_each_number_once() -> None:
+def test_examples_begin_with_the_bus_and_use_each_number_once() -> None:
     numbers = [(example.parent, example.name[:2]) for example in EXAMPLES]
     assert len(set(numbers)) == len(numbers)
-    assert "zc.Workers(" in EXAMPLES[0].read_text(encoding="utf-8")
+    assert "zc.Bus(" in EXAMPLES[0].read_text(encoding="utf-8")
 
 
 def promised(text: str) -> list[str]:

@@ -59,7 +59,7 @@ def test_what_a_program_does_not_use_is_not_imported() -> None:
     program = "import sys, zmqcluster.testing.plugin; print(*sys.modules)"
     loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.split()
     rooms = {name.split(".")[1] for name in loaded if name.startswith("zmqcluster.")}
-    shared = {"constants", "errors", "exits", "lazy_imports", "private_names", "telemetry"}
+    shared = {"constants", "errors", "exits", "frozen", "lazy_imports", "private_names", "telemetry"}
     assert rooms == {"_core", "core", "native", "testing", *shared}
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.group_simulation import HEAL_MS, PUSH_MS, end, member, nodes, settle
+from tests.support.bus.group_simulation import HEAL_MS, PUSH_MS, end, member, nodes, settle
 from tests.support.running import arriving, run
 from zmqcluster.cluster.groups.handle import Groups
 from zmqcluster.cluster.groups.protocol.group_monitors import Joined, Left

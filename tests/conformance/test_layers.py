@@ -12,7 +12,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.layers import DURABLE_DOOR, DURABLE_FOLDERS, findings, is_sql_store, module_of, sources
+from tests.support.repository.layers import (
+    DJANGO_LIBRARIES,
+    DURABLE_DOOR,
+    DURABLE_FOLDERS,
+    findings,
+    is_sql_store,
+    module_of,
+    sources,
+)
 from zmqcluster.lazy_imports import DURABLE_PACKAGE, is_durable
 from zmqcluster.transport.run_directory import TEMPORARY_DIRECTORY
 
@@ -42,8 +50,8 @@ def test_sources_cover_python_and_cython_files() -> None:
 
 
 def modules_after(way: str, folder: Path) -> list[str]:
-    """Run tests/support/bus_program.py in one of its ways, and return the modules that it has imported."""
-    program = "tests.support.bus_program"
+    """Run tests/support/bus/bus_program.py in one of its ways, and return the modules that it has imported."""
+    program = "tests.support.bus.bus_program"
     command = [sys.executable, "-m", program, way]
     if way == "command":
         command = [sys.executable, "-m", "zmqcluster", "node", "bus@127.0.0.1", "--local", "--app", f"{program}:main"]
@@ -58,6 +66,7 @@ def test_bus_program_imports_no_durable_workers_or_sql_stores(way: str, run_fold
     modules = modules_after(way, run_folder)
     assert "zmqcluster.cluster.pubsub.handle" in modules
     assert [each for each in modules if is_durable(each) or is_sql_store(each)] == []
+    assert {*DJANGO_LIBRARIES, "sentry_sdk"}.isdisjoint(modules)
 
 
 def test_run_imports_all_durable_workers_for_a_durable_class(run_folder: Path) -> None:
@@ -92,6 +101,18 @@ PLANTED = {
     "the door to durable workers outside of a function": (
         {DOOR_FILE: f"from {DOOR_TARGET} import define_class\n"},
         f"{DOOR_FILE}:1: otp imports durable, a higher row",
+    ),
+    "the bus imports Django": (
+        {"zmqcluster/runtime/node.py": "def start():\n    from django.db import connections\n"},
+        "zmqcluster/runtime/node.py:2: django.db is imported outside DJANGO_HOMES",
+    ),
+    "a door to Django imports it": (
+        {"zmqcluster/integrations/django/detection.py": "from django.apps import apps\n"},
+        "zmqcluster/integrations/django/detection.py:1: django.apps is imported outside DJANGO_HOMES",
+    ),
+    "the integration of Django by another door": (
+        {"zmqcluster/runtime/node.py": "from zmqcluster.integrations.django.lender import name\n"},
+        "zmqcluster/runtime/node.py:1: zmqcluster.integrations.django.lender is imported, not one of DJANGO_DOORS",
     ),
     "a row imports a higher one": (
         {"zmqcluster/wire/frames.py": "import struct\nfrom zmqcluster.runtime.node import Node\n"},

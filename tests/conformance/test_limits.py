@@ -16,7 +16,7 @@ def of(place: str) -> float:
     if not module.startswith("native."):
         return float(getattr(import_module(f"zmqcluster.{module}"), name))
     source = (ROOT / "zmqcluster" / f"{module.replace('.', '/')}.pxi").read_text("utf-8")
-    [value] = re.findall(rf"^cdef \w+ {name} = ([\d_. *]+)", source, re.MULTILINE)
+    [value] = re.findall(rf"^(?:cdef \w+|   ) {name} = ([\d_. *]+)", source, re.MULTILINE)
     return float(eval(value))
 
 
@@ -41,8 +41,8 @@ def figures() -> dict[str, list[float]]:
         "postponed events": [postponed, round(budget * postponed / 100)],
         "functions that run": [of("constants.REMOTE_CALLS_MAX"), budget],
         "requests that wait for one server": [
-            of("bus.service_member.WAITING_MAX"),
-            of("bus.service_member.WAITING_BYTES_MAX") / MIB,
+            of("bus.service_queue.WAITING_MAX"),
+            of("bus.service_queue.WAITING_BYTES_MAX") / MIB,
         ],
         "requests of a server of": [of("bus.services.STOP_S_MAX")],
         "unread items of a": [
@@ -54,6 +54,16 @@ def figures() -> dict[str, list[float]]:
             of("runtime.broadcasts.routes.CACHED_KEY_LENGTH_MAX"),
         ],
         "outcomes of a task stream": [of("otp.task_stream_server.BUFFERED_MAX")],
+        "shared memory of one": [
+            of("transport.shared_memory.segments.SEGMENT_BYTES") / MIB,
+            of("transport.shared_memory.arena.SLOTS_MAX"),
+            of("transport.shared_memory.arena.SLOT_BYTES_MAX") / MIB,
+            2 * of("transport.shared_memory.sharing.IDLE_MS") / 1000,
+        ],
+        "unread messages that stay in": [
+            of("transport.shared_memory.sharing.KEPT_PER_PEER_MAX"),
+            of("transport.shared_memory.sharing.KEPT_MAX"),
+        ],
         "sent to a peer": [of("constants.WINDOW_BYTES_MAX") / MIB],
         "in a tunnel": [of("runtime.connections.relay.protocol.send_window.WINDOW_BYTES") / MIB],
         "packets of all tunnels": [of("runtime.connections.relay.outbox.QUEUED_BYTES_MAX") / MIB],
@@ -156,7 +166,7 @@ def figures() -> dict[str, list[float]]:
             of("durable.workers.send_queue.BURST_BYTES_MAX") / MIB,
         ],
         "large casts": [of("durable.workers.send_queue.SENT_BYTES_MAX") / 2 / MIB],  # arguments count twice
-        "messages of `on_commit` and `enqueue` that are due": [of("durable.workers.waker.INBOX_MAX")],
+        "messages of `on_commit` and `enqueue` that are due": [of("durable.workers.inbox_scan.INBOX_MAX")],
         "messages of `enqueue.using`": [of("durable.mail.transactional.send.POLLED_MAX")],
         "messages of `enqueue` that wait": [of("durable.mail.enqueuer.WAITING_BYTES_MAX") / MIB],
         "messages that `forget": [of("durable.mail.inbox_removal.HELD_BYTES_MAX") / MIB],
@@ -182,14 +192,14 @@ def figures() -> dict[str, list[float]]:
         "keys in `start=`": [of("durable.workers.api.START_KEYS_MAX")],
         "workers whose failed starts": [
             of("durable.workers.waker.FAILING_MAX"),
-            of("durable.workers.waker.SCAN_S"),
+            of("durable.workers.due_scan.SCAN_S"),
         ],
         "hints that an inbox": [
             of("durable.workers.waker.HINTS_MAX"),
             of("durable.workers.api.WOKEN_MAX"),
             of("durable.workers.waker.TIMERS_MAX"),
             of("durable.workers.waker.TIMER_S_MAX"),
-            of("durable.workers.waker.SCAN_S"),
+            of("durable.workers.due_scan.SCAN_S"),
         ],
         "unfinished [jobs]": [of("durable.jobs.host.JOBS_MAX")],
         "jobs that run": [of("durable.jobs.pool.RUNNING_MAX"), of("durable.jobs.pool.QUEUED_MAX")],
@@ -237,6 +247,11 @@ def figures() -> dict[str, list[float]]:
             of("durable.once.reply_rows.FINGERPRINT_BYTES"),
             of("durable.once.reply_rows.PREFETCH_MAX"),
         ],
+        "counted topics": [
+            of(f"native.scheduler.tallies.{name}")
+            for name in ("TALLIES_MAX", "TALLIED_NAME_LENGTH_MAX", "TALLIES_KEPT")
+        ],
+        "what a node reports": [of(f"monitoring.traffic.node_counts.{name}") for name in ("SCOPES_MAX", "ROWS_MAX")],
         "recent events": [of("monitoring.recent_events.EVENTS_MAX")],
         "workers whose last crash": [of("monitoring.recent_events.EVENTS_MAX")],
         "the page of a worker": [
@@ -249,13 +264,13 @@ def figures() -> dict[str, list[float]]:
             of(f"monitoring.open_work.waiting_mail.{name}") for name in ("SAMPLED_MAX", "INBOXES_MAX")
         ],
         "jobs of one kind that are read": [
-            of(f"monitoring.open_work.survey.{name}") for name in ("INTERRUPTED_MAX", "SHOWN_MAX")
+            of(f"monitoring.open_work.survey.{name}") for name in ("SUSPECTED_MAX", "FAILED_MAX")
         ],
         "workers of one kind that are read": [
             of(f"monitoring.open_work.overdue_work.{name}") for name in ("STATES_MAX", "NAMES_MAX")
         ],
         "events on the dashboard": [of("dashboard.merged_events.EVENTS_MAX")],
-        "history of": [of("dashboard.cluster_history.SAMPLES_MAX"), of("dashboard.call_history.SPAN_MS") / 1000],
+        "history of": [of("dashboard.view.SAMPLES_MAX"), of("dashboard.call_history.SPAN_MS") / 1000],
         "methods whose calls": [of("constants.CALL_METHODS_MAX")],
         "stored [traces]": [
             of("durable.alarms.alarms.TRACES_MAX"),

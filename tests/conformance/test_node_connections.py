@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.memory_cluster import TIMING, A, B, C, MemoryCluster
-from tests.support.memory_cluster import cluster as cluster
+from tests.support.nodes.memory_cluster import TIMING, A, B, C, MemoryCluster
+from tests.support.nodes.memory_cluster import cluster as cluster
 from zmqcluster.core import Down, Exit
 from zmqcluster.errors import ClusterError, ConfigError, NoConnectionError, UsageError
 from zmqcluster.exits import NoConnection, NoProcess

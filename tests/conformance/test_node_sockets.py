@@ -9,8 +9,8 @@ import pytest
 import zmq
 
 from tests.support.loops import eventually, on_loop
-from tests.support.socket_cluster import SocketCluster
-from tests.support.socket_cluster import cluster as cluster
+from tests.support.nodes.socket_cluster import SocketCluster
+from tests.support.nodes.socket_cluster import cluster as cluster
 from zmqcluster.errors import NameInUse
 from zmqcluster.transport.security.key_derivation import derive_key
 from zmqcluster.transport.zeromq import sockets

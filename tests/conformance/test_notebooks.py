@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
-from tests.support.memory_cluster import A, B, MemoryCluster
-from tests.support.memory_cluster import cluster as cluster
+from tests.support.nodes.memory_cluster import A, B, MemoryCluster
+from tests.support.nodes.memory_cluster import cluster as cluster
 
 
 class Till(zc.GenServer):

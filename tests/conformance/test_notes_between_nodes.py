@@ -11,8 +11,8 @@ from zoneinfo import ZoneInfo
 import pytest
 
 import zmqcluster as zc
-from tests.support.memory_cluster import A, B, MemoryCluster
-from tests.support.memory_cluster import cluster as cluster
+from tests.support.nodes.memory_cluster import A, B, MemoryCluster
+from tests.support.nodes.memory_cluster import cluster as cluster
 from tests.support.program_releases import Releases
 from tests.support.program_releases import release as release
 from zmqcluster.native.notes import Undecoded

@@ -1,4 +1,7 @@
-"""docs/reference/process.md lists exactly what changes in a process. The cases: tests/support/process_state.py."""
+"""docs/reference/process.md lists exactly what changes in a process.
+
+The cases are in tests/support/runtime/process_state.py.
+"""
 
 from __future__ import annotations
 
@@ -60,7 +63,7 @@ def test_every_row_has_a_case() -> None:
 
 @pytest.mark.parametrize("case", CASES)
 def test_process_changes_as_the_page_says(case: str, tmp_path: Path) -> None:
-    command = [sys.executable, "-m", "tests.support.process_state", case, free_name("guest")]
+    command = [sys.executable, "-m", "tests.support.runtime.process_state", case, free_name("guest")]
     environment = {**os.environ, "ZMQCLUSTER_RUN_DIR": str(tmp_path), "ZMQCLUSTER_COOKIE": "guest"}
     ran = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, timeout=120)
     assert ran.returncode == 0 and "changes:" in ran.stdout, ran.stdout + ran.stderr

@@ -9,18 +9,17 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.readme import README, ROOT, blocks, run_python
+from tests.support.readme import README, ROOT, blocks, run_python, shown_output
 
 FOLDERS = ("examples", "docs", "benchmarks", "deploy")
 PAGES = sorted([*ROOT.glob("*.md"), *(page for folder in FOLDERS for page in (ROOT / folder).rglob("*.md"))])
 
 
 def test_durable_program_keeps_its_total_between_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    _, program = blocks("python")
-    expected = README.partition(program)[2].removeprefix("```\n\n```text\n").partition("```")[0]
+    _, _, _, program = blocks("python")
     (tmp_path / "donor.py").write_text(program, encoding="utf-8")
     monkeypatch.chdir(tmp_path)  # where it creates its SQLite file
-    for output in (expected, "60\n"):
+    for output in (shown_output(program), "60\n"):
         ran = run_python("donor.py")
         assert (ran.stdout, ran.stderr, ran.returncode) == (output, "", 0)
     assert "it prints 60" in README

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.support import remote_functions as remote
+from tests.support.nodes import remote_functions as remote
 from tests.support.running import arriving, now_ms, run
 from zmqcluster import _core
 from zmqcluster.core import Call, NoReply
@@ -603,7 +603,7 @@ def test_function_of_an_allowed_module_then_called_without_a_decorator() -> None
     async def main() -> Any:
         own = this_process().node
         value = await outcome(own, "tests.support.running:now_ms")
-        private = await outcome(own, "tests.support.remote_functions:not_exported")
+        private = await outcome(own, "tests.support.nodes.remote_functions:not_exported")
         return value, private, (await spawn_on(own, "tests.support.running:now_ms")).node == own
 
     value, private, is_there = run(main, spawn_allow=["tests.support.running"])

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.support import remote_functions as remote
+from tests.support.nodes import remote_functions as remote
 from tests.support.running import arriving, end_of, now_ms
 from zmqcluster.core import Down, Exit
 from zmqcluster.errors import AlreadyRegistered, ConfigError, EncodeError, NotExported, NotInProcess, RemoteError

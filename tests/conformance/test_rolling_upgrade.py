@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
-from tests.support.memory_cluster import TIMING, A, B, C, MemoryCluster
-from tests.support.memory_cluster import cluster as cluster
-from tests.support.scheduler_network import Echo, Recorder, SchedulerNetwork, outcome, start_echo
+from tests.support.native.scheduler_network import Echo, Recorder, SchedulerNetwork, outcome, start_echo
+from tests.support.nodes.memory_cluster import TIMING, A, B, C, MemoryCluster
+from tests.support.nodes.memory_cluster import cluster as cluster
 from zmqcluster import errors
 from zmqcluster.core import encode
 from zmqcluster.native.codec import encode_varint

@@ -17,13 +17,13 @@ import pytest
 from pydantic import BaseModel
 
 import zmqcluster as zc
-from tests.support.accounts import KIND, Entry, accounts, balances
+from tests.support.durable.accounts import KIND, Entry, accounts, balances
 from tests.support.running import run_real
 from zmqcluster.__main__ import main as command
 from zmqcluster.durable.state.state_format import decode_state
 from zmqcluster.otp.state_machine import Elapsed, Event, Next, Result, State
 
-FROZEN = Path(__file__).with_name("saved_formats")  # see tests/support/freeze_store.py
+FROZEN = Path(__file__).with_name("saved_formats")  # see tests/support/durable/freeze_store.py
 STATE_1 = (  # {"zc.replies": {"card 1": 7}, "zc.alarms": {"gift": 625000000000}, "total": 5, "note": "hi"}
     "84aa7a632e7265706c69657381a663617264203107a97a632e616c61726d7381a467696674cf0000009184e72a00"
     "a5746f74616c05a46e6f7465a26869"

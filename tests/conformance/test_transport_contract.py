@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.loops import on_loop
-from tests.support.transport_network import KINDS, RecordingNode, TransportNetwork
+from tests.support.transport.transport_network import KINDS, RecordingNode, TransportNetwork
 from zmqcluster.errors import NameInUse
 from zmqcluster.native.lease_table import ACK_PREFIX_BYTES
 from zmqcluster.transport.interface import DialEvent

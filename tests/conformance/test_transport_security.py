@@ -1,7 +1,7 @@
 """Transport security: datagrams, mutual authentication, changes of the encryption, and allowed networks.
 
 The cases are from memberlist, serf, libcluster and OTP; changes of the cookie are in
-``tests/cluster/test_keyring_live.py``.
+``tests/cluster/transport/test_keyring_live.py``.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ import pytest
 
 from tests.support.loops import eventually, on_loop
 from tests.support.node_process import free_port
-from tests.support.socket_cluster import SocketCluster, Traffic
-from tests.support.socket_cluster import cluster as cluster
-from tests.support.zmtp import ZmtpConnection, greeting
+from tests.support.nodes.socket_cluster import SocketCluster, Traffic
+from tests.support.nodes.socket_cluster import cluster as cluster
+from tests.support.transport.zmtp import ZmtpConnection, greeting
 from zmqcluster.core import decode
 from zmqcluster.errors import ConfigError, DatagramRefused, DecodeError
 from zmqcluster.runtime.node import Node

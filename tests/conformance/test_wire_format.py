@@ -1,8 +1,8 @@
 """The wire format is frozen: what is in wire_v1.txt is what nodes of version 1 write, and what every later one reads.
 
 When this fails, the change would part the nodes of one cluster that are not upgraded at the same moment. What is new
-may be added (``python -m tests.support.wire_samples`` regenerates the files), for peers that said they know it; what is
-there stays. See docs/internals/wire-format.md.
+may be added (``python -m tests.support.native.wire_samples`` regenerates the files), for peers that said they know it;
+what is there stays. See docs/internals/wire-format.md.
 """
 
 from __future__ import annotations
@@ -14,13 +14,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.scheduler_network import Recorder, SchedulerNetwork
-from tests.support.wire_samples import (
+from tests.support.native.scheduler_network import Recorder, SchedulerNetwork
+from tests.support.native.wire_samples import (
     CONTROL,
     EPOCH,
     UDP_PROBES,
     VALUES,
     A,
+    SharingSample,
     from_lines,
     message_lines,
     name_of,
@@ -35,6 +36,7 @@ from zmqcluster.wire.frames import Kind, decode_gossip
 from zmqcluster.wire.udp_probe import decode_udp_probe, is_authentic
 
 ROOT = Path(__file__).parents[2]
+NEW_ON_THE_WIRE = "new on the wire: python -m tests.support.native.wire_samples"
 FROZEN = from_lines((Path(__file__).parent / "wire_v1.txt").read_text("ascii"))
 PAGE = (ROOT / "docs/internals/wire-format.md").read_text("utf-8")
 PACKET_KINDS = {name: getattr(packets, name) for name in packets.__all__ if name.isupper()}
@@ -43,7 +45,7 @@ HEAD = struct.Struct(">BQQQQ")
 
 def test_every_sample_has_the_bytes_it_always_had() -> None:
     made = samples()
-    assert [name for name in made if name not in FROZEN] == [], "new on the wire: python -m tests.support.wire_samples"
+    assert [name for name in made if name not in FROZEN] == [], NEW_ON_THE_WIRE
     changed = [name for name in FROZEN if made.get(name) != FROZEN[name]]
     assert changed == []
 
@@ -52,7 +54,7 @@ def test_every_message_of_the_framework_has_the_tag_and_the_fields_it_always_had
     frozen = (Path(__file__).parent / "wire_v1_messages.txt").read_text("ascii").splitlines()
     made = message_lines()
     assert [line for line in frozen if line not in made] == []
-    assert [line for line in made if line not in frozen] == [], "new on the wire: python -m tests.support.wire_samples"
+    assert [line for line in made if line not in frozen] == [], NEW_ON_THE_WIRE
 
 
 def test_every_kind_of_frame_envelope_and_value_has_a_sample() -> None:
@@ -127,6 +129,7 @@ def session(network: SchedulerNetwork) -> tuple[int, bytes]:
 
 
 def test_frozen_envelopes_are_understood(network: SchedulerNetwork) -> None:
+    network.connection("b", "a").sharing = SharingSample()
     box = Recorder(network["b"], name="far")
     epoch, source = session(network)
     names = [name for name in FROZEN if name.startswith("envelope ") and "PART" not in name]

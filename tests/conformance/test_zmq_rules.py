@@ -16,7 +16,7 @@ import pytest
 
 from tests.support.loops import on_loop
 from tests.support.node_process import free_port
-from tests.support.transport_network import COOKIE, TransportNetwork
+from tests.support.transport.transport_network import COOKIE, TransportNetwork
 from zmqcluster.errors import AlreadyRunning, ConfigError, FrameTooLarge, NameInUse, UsageError
 from zmqcluster.ids import NodeName
 from zmqcluster.native.frame_io import CallableFrameReceiver

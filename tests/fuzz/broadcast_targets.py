@@ -15,8 +15,8 @@ from typing import Any
 
 import zmqcluster as zc
 from tests.fuzz.choices import Choices, message_of
-from tests.support.memory_cluster import A, B, MemoryCluster, as_process
-from tests.support.scheduler_network import Recorder
+from tests.support.native.scheduler_network import Recorder
+from tests.support.nodes.memory_cluster import A, B, MemoryCluster, as_process
 from zmqcluster.cluster.replica import PeerMessage
 from zmqcluster.core import current_scheduler, decode, encode
 from zmqcluster.runtime.broadcasts.protocol.notices import EVERYTHING, JOINED, LEAVING, LEFT, LISTED, NOTHING

@@ -16,7 +16,7 @@ import numpy
 
 from tests.fuzz.array_targets import Frame, Model, Pair
 from tests.fuzz.targets import COOKIE, CORPUS, NOW_MS, OWN, PEER, with_parts
-from tests.support import sessions
+from tests.support.protocols import sessions
 from zmqcluster.core import encode
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.protocol.session.handshake import Goodbye, GoodbyeAck, Ready, Refused
@@ -161,6 +161,16 @@ def data_frames() -> dict[str, bytes]:
     return seeds
 
 
+def gateway_messages() -> dict[str, bytes]:
+    return {
+        "json": with_parts(b"a.b", rb'{"a":[1,-2.5e30,null,true,"\ud83d\ude00"]}'),
+        "msgpack": with_parts(b"a.b.c", encode({"a": [1, 2.5, None, b"x", {"b": 2**40}]})),
+        "extension": with_parts(b"a.b", encode([(1,), PID])),
+        "request": with_parts(b"7", b"", b"a.b", b"[[[]]]"),
+        "prefix": with_parts("a..é.".encode()),
+    }
+
+
 def main() -> None:
     corpus = {
         "decoder": {name: encode(value) for name, value in VALUES.items()},
@@ -170,6 +180,7 @@ def main() -> None:
         "mutual_auth": mutual_auth_frames(),
         "datagram": datagrams(),
         "zap": zap_requests(),
+        "gateway": gateway_messages(),
         "data_frame": data_frames(),
         "patterns": PATTERNS,
         "broadcasts": choices(32),

@@ -11,6 +11,7 @@ zap              a ZAP request               given to the ZAP handler
 data_frame       data frames                 given to the core in a session that is up
 patterns         patterns and topics         a subscriber gets what a naive matcher says, from its node and a peer
 broadcasts       heads, notices, profiles    given to a whole node, which goes on working
+gateway          frames of a plain socket    refused, or plain values within the pattern of the endpoint
 """
 
 from __future__ import annotations
@@ -23,9 +24,10 @@ from typing import Any
 
 from tests.fuzz.array_targets import array_bytes, array_structure
 from tests.fuzz.broadcast_targets import broadcasts, patterns
+from tests.fuzz.gateway_target import check_frames
 from tests.reference import decoder as reference
-from tests.support import sessions
-from tests.support.scheduler_network import SchedulerNetwork
+from tests.support.native.scheduler_network import SchedulerNetwork
+from tests.support.protocols import sessions
 from zmqcluster.core import BroadcastSource, Receivers, Route, Routes, decode, encode
 from zmqcluster.errors import DatagramRefused, DecodeError
 from zmqcluster.transport.security.auth_token import TokenVerifier
@@ -126,6 +128,10 @@ def zap(content: bytes) -> None:
         assert request[-1] == bytes(32)
 
 
+def gateway(content: bytes) -> None:
+    check_frames(split_parts(content))
+
+
 def data_frame(content: bytes) -> None:
     """Give the core frames of a peer. They may end the session, and then a new one is set up."""
     if NETWORK["a"].connection_to("b") is None:
@@ -184,6 +190,7 @@ TARGETS: Mapping[str, Callable[[bytes], None]] = {
     "mutual_auth": mutual_auth,
     "datagram": datagram,
     "zap": zap,
+    "gateway": gateway,
     "data_frame": data_frame,
     "patterns": patterns,
     "broadcasts": broadcasts,

@@ -18,7 +18,7 @@ from tests.life_events.life import CLIENT, HOSTS, KEY, LATE_S, WORK_S, Life
 from tests.life_events.owned.expiring_replies import add_replies, count_replies
 from tests.life_events.promises import Fate
 from tests.life_events.row import Release
-from tests.support.quick_expiry import LAST, quick_expiry
+from tests.support.durable.quick_expiry import LAST, quick_expiry
 
 Event = Callable[[Life], None]
 EVENTS: dict[Event, Fate] = {}

@@ -8,7 +8,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.life_events.life import HOSTS, TIMING
-from tests.simulation.limit_faults import restored_revision
+from tests.simulation.durable.jobs.limit_faults import restored_revision
 from zmqcluster.durable.limits import delivery
 from zmqcluster.durable.limits.delivery import revoke_permits
 from zmqcluster.stores.store import Key

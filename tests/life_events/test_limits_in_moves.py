@@ -13,6 +13,7 @@ from zmqcluster.testing import Simulation
 KEYS = [f"k{number}" for number in range(6)]
 BEGUN = []
 slots = zc.Limit("slots_in_moves", running=2)
+inner = zc.Limit("inner_in_moves", running=1)
 
 
 async def work(name, duration_s):
@@ -28,6 +29,17 @@ class Tenant(zc.GenServer, durable="moving tenants"):
     @zc.job(limit=slots)
     async def whole(tenant, name, duration_s):
         await zc.step("work", work, name, duration_s)
+
+    @zc.job(limit=slots)
+    async def nested(tenant, name):
+        await zc.step("work", work, name, 5, limit=inner)
+
+    @zc.job(limit=slots)
+    async def late(tenant, has_first_step):
+        if has_first_step:
+            await zc.step("first", work, "first", 0)
+        await asyncio.sleep(5)
+        await zc.step("work", work, "late", 1)
 
     @zc.job
     async def unlimited(tenant, duration_s):
@@ -54,7 +66,14 @@ class Tenant(zc.GenServer, durable="moving tenants"):
         await zc.step("delegate", start_and_wait)
 
 
+class Guest(zc.GenServer, durable="staying guests"):
+    @zc.job(limit=slots)
+    async def visit(guest):
+        await zc.step("work", work, "guest", 30)
+
+
 tenants = zc.Workers(Tenant)
+guests = zc.Workers(Guest)
 
 
 @pytest.fixture
@@ -68,7 +87,7 @@ def start(cluster, names, shards):
     supervisor = zc.ClusterSupervisor("moving tenants", redistribute=True)
 
     class Program(zc.Supervisor):
-        children = (slots, zc.Workers(Tenant, shards=shards, supervisor=supervisor))
+        children = (slots, inner, zc.Workers(Tenant, shards=shards, supervisor=supervisor))
 
     for name in names:
         cluster.start(name, Program)
@@ -147,3 +166,46 @@ def test_a_step_that_holds_up_a_move_for_long_is_logged(cluster, shards, caplog,
     assert "for the steps of its jobs" not in caplog.text
     cluster.run_ms(20_000)
     assert 1 <= caplog.text.count("for the steps of its jobs") <= len(KEYS)
+
+
+def stop_beside_guests(cluster, *starts):
+    """Stop the only node of the tenants during a long step, while two jobs on another node wait for slots."""
+
+    class Guests(zc.Supervisor):
+        children = (slots, inner, guests)
+
+    start(cluster, "a", None)
+    cluster.start("b", Guests)
+    cluster.run_ms(3_000)
+    for start_job in (partial(tenants["big"].unlimited.start, 40), *starts):
+        cluster.run_on("a", start_job)
+        cluster.run_ms(500)
+    for _ in range(2):
+        cluster.run_on("b", guests["guest"].visit.start)
+    cluster.stop("a", wait=False)
+    cluster.run_ms(15_000)
+
+
+def test_idle_worker_without_a_successor_leaves_slots_to_others(cluster):
+    stop_beside_guests(cluster, *(partial(tenants[key].whole.start, "short", 5) for key in KEYS))
+    assert BEGUN.count("guest") == 2
+    cluster.run_ms(40_000)
+    start(cluster, "a", None)
+    cluster.eventually(lambda: BEGUN.count("short") == len(KEYS), 60_000)
+
+
+@pytest.mark.parametrize(("has_begun", "guests_count"), [(False, 2), (True, 1)])
+def test_only_a_job_that_has_begun_a_step_keeps_its_permit_in_a_stop(cluster, has_begun, guests_count):
+    stop_beside_guests(cluster, partial(tenants["big"].late.start, has_begun))
+    assert BEGUN.count("guest") == guests_count
+    cluster.run_ms(40_000)
+    start(cluster, "a", None)
+    cluster.eventually(lambda: "late" in BEGUN, 60_000)
+
+
+def test_job_whose_first_step_waits_for_a_permit_gives_up_its_own_in_a_stop(cluster):
+    stop_beside_guests(cluster, *(partial(tenants["big"].nested.start, name) for name in ("first", "second")))
+    assert BEGUN == ["long", "first", "guest", "guest"]
+    cluster.run_ms(40_000)
+    start(cluster, "a", None)
+    cluster.eventually(lambda: "second" in BEGUN, 60_000)

@@ -9,10 +9,10 @@ from contextlib import closing
 
 import pytest
 
-from tests.support.chat_site import ChatSite, chat_site
+from tests.support.bus.chat_site import ChatSite, chat_site
 from tests.support.netlab.nat import FRAME_PORTS, NODES_ADDRESS, Nat, masquerading
-from tests.support.open_ports import open_ports
 from tests.support.releases import OLD, needs_release
+from tests.support.transport.open_ports import open_ports
 from tests.unit.stores.test_sqlite_files import OLD_TABLES
 from zmqcluster.commands.doctor import EXIT_CODES
 
@@ -56,7 +56,7 @@ def test_doctor_blames_no_firewall_for_a_client_that_it_cannot_dial(site: ChatSi
 
 
 def test_the_dashboard_reaches_all_members(site: ChatSite) -> None:
-    reader = site.spawn("dashboard", WEB, "tests.support.dashboard_reader", A)
+    reader = site.spawn("dashboard", WEB, "tests.support.web.dashboard_reader", A)
     assert reader.stdout
     headline = reader.stdout.readline()
     assert headline.startswith("All is well: 2 nodes see each other") and "One client is connected" in headline

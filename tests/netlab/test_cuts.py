@@ -1,6 +1,6 @@
 """Failure detection with real TCP: which nodes are declared down after a fault, why, and whether they are up again.
 
-``silence_s`` is the silence after which a node is down. ``python -m benchmarks.slow_network`` has the times.
+``silence_s`` is the silence after which a node is down. ``python -m benchmarks.links.slow_network`` has the times.
 """
 
 from __future__ import annotations

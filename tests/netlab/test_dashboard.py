@@ -20,7 +20,7 @@ def test_a_cut_between_hosts_is_told_with_its_sides() -> None:
             "ZMQCLUSTER_COOKIE": COOKIE,
             "PYTHONPATH": str(ROOT),
         }
-        command = [*lab["e"].prefix, sys.executable, "-m", "tests.support.dashboard_reader", lab["a"].node_name]
+        command = [*lab["e"].prefix, sys.executable, "-m", "tests.support.web.dashboard_reader", lab["a"].node_name]
         with subprocess.Popen(command, env=environment, cwd=ROOT, stdout=subprocess.PIPE, text=True) as reader:
             assert reader.stdout is not None
             sentences = iter(reader.stdout)

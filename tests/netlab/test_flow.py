@@ -10,14 +10,17 @@ from typing import Any
 from tests.support.netlab import Lab
 from tests.support.node_process import ROOT
 
-PROGRAM = [sys.executable, "-m", "tests.support.flow_node"]
+PROGRAM = [sys.executable, "-m", "tests.support.nodes.flow_node"]
 MBIT_S = 20.0
 SIZE_BYTES = 8_000_000
 AHEAD_BYTES_MAX = 750_000  # that a call of another process waits behind, on average; 300 ms at this rate
 
 
 def send_bulk() -> dict[str, Any]:
-    """Return the report of ``bulk`` in tests/support/flow_node.py. benchmarks/slow_network.py prints its times."""
+    """Return the report of ``bulk`` in tests/support/nodes/flow_node.py.
+
+    benchmarks/links/slow_network.py prints its times.
+    """
     with Lab(2) as lab:
         a, b = lab["a"], lab["b"]
         lab.rate("b", MBIT_S)

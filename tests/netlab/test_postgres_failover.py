@@ -16,11 +16,11 @@ from pathlib import Path
 import pytest
 
 import zmqcluster as zc
-from tests.support.ledger_node import KIND, Report
+from tests.support.durable.ledger_node import KIND, Report
 from tests.support.netlab import Host, Lab
 from tests.support.node_process import ROOT
-from tests.support.patroni_cluster import PatroniCluster, missing_program
 from tests.support.postgres_server import sql
+from tests.support.stores.patroni_cluster import PatroniCluster, missing_program
 
 pytestmark = [
     pytest.mark.soak,
@@ -69,7 +69,7 @@ def running_cluster(*, is_synchronous: bool) -> Iterator[PatroniCluster]:
 
 @contextmanager
 def running_nodes(lab: Lab, url: str, folder: Path) -> Iterator[list[subprocess.Popen[str]]]:
-    command = [*lab["a"].prefix, sys.executable, "-c", "from tests.support.ledger_node import serve; serve()"]
+    command = [*lab["a"].prefix, sys.executable, "-c", "from tests.support.durable.ledger_node import serve; serve()"]
     environment = os.environ | {"ZMQCLUSTER_RUN_DIR": str(lab.run_dir)}
     with ExitStack() as stack:
         nodes = []

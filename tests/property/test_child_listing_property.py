@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.support.cluster_supervisors import A, record, replica
+from tests.support.protocols.cluster_supervisors import A, record, replica
 from zmqcluster.cluster.supervisor.protocol.child_listing import list_children
 from zmqcluster.cluster.supervisor.protocol.replicated_table import ReplicatedTable
 

@@ -10,8 +10,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests import reference
+from tests.support.native.values import VALUES, same
 from tests.support.program_releases import Releases
-from tests.support.values import VALUES, same
 from zmqcluster.durable.state.state_format import decode_state, encode_state
 from zmqcluster.errors import DecodeError
 from zmqcluster.native import codec as compiled

@@ -11,8 +11,8 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from tests.support.cluster_supervisors import replace
-from tests.support.core_network import CoreNetwork
+from tests.support.protocols.cluster_supervisors import replace
+from tests.support.protocols.core_network import CoreNetwork
 from zmqcluster.cluster.supervisor.protocol import replicated_supervisor
 from zmqcluster.cluster.supervisor.protocol.child_reconciler import STEP_CHILDREN_MAX, STEP_ENDS_MAX, ChildReconciler
 from zmqcluster.cluster.supervisor.protocol.child_record import (

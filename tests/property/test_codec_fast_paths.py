@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from tests import reference
 from tests.reference.encoder import encode_noted
-from tests.support.everyday_values import EVERYDAY_VALUES, Declared, Frozen, Model, Row
+from tests.support.native.everyday_values import EVERYDAY_VALUES, Declared, Frozen, Model, Row
 from zmqcluster.errors import ConfigError, DecodeError
 from zmqcluster.native import codec as compiled
 from zmqcluster.native.notes import Undecoded

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests import reference
-from tests.support.values import MSGPACK_VALUES, RANDOM_BYTES, VALUES, same
+from tests.support.native.values import MSGPACK_VALUES, RANDOM_BYTES, VALUES, same
 from zmqcluster.errors import DecodeError
 from zmqcluster.native import codec as compiled
 

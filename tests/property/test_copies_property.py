@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.support.core_network import CoreNetwork
+from tests.support.protocols.core_network import CoreNetwork
 from zmqcluster.core import decode, encode
 from zmqcluster.ids import Pid
 from zmqcluster.protocol.effects import Effect, Respond

@@ -16,7 +16,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import zmqcluster as zc
-from tests.support.accounts import Entry
+from tests.support.durable.accounts import Entry
 from tests.support.running import run
 from zmqcluster.commands.state_export import export_states
 from zmqcluster.commands.state_import import import_states

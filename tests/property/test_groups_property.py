@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.support.core_network import work_in
-from tests.support.map_model import FAULTS, PLANTED_BUGS, MapModel, fails_with
+from tests.support.protocols.core_network import work_in
+from tests.support.protocols.map_model import FAULTS, PLANTED_BUGS, MapModel, fails_with
 from zmqcluster.cluster.groups.protocol.group_monitors import Joined, Left
 from zmqcluster.cluster.groups.protocol.memberships import Memberships
 from zmqcluster.cluster.groups.protocol.presences import PresenceDiff, Presences, Tracked

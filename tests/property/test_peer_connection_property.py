@@ -13,7 +13,7 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.support.scheduler_network import DATA_HEADER_BYTES, Recorder, SchedulerNetwork, start_echo
+from tests.support.native.scheduler_network import DATA_HEADER_BYTES, Recorder, SchedulerNetwork, start_echo
 from zmqcluster import _core as core
 from zmqcluster.exits import Kill, Killed, NoConnection, NoProcess
 

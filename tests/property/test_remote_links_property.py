@@ -11,7 +11,7 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.support.scheduler_network import Recorder, SchedulerNetwork
+from tests.support.native.scheduler_network import Recorder, SchedulerNetwork
 from zmqcluster import _core as core
 from zmqcluster.exits import Kill, Killed
 

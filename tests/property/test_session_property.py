@@ -8,8 +8,8 @@ import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
-from tests.support.session_network import SessionNetwork
-from tests.support.sessions import SETUP_MS, VERIFY_MS
+from tests.support.protocols.session_network import SessionNetwork
+from tests.support.protocols.sessions import SETUP_MS, VERIFY_MS
 from zmqcluster.protocol.session.handshake import Hello
 from zmqcluster.protocol.session.session import TABLE, Session, State
 from zmqcluster.protocol.session.session_events import Action

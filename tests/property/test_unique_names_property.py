@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.support.core_network import work_in
-from tests.support.map_model import FAULTS, NODES, PLANTED_BUGS, MapModel, fails_with
+from tests.support.protocols.core_network import work_in
+from tests.support.protocols.map_model import FAULTS, NODES, PLANTED_BUGS, MapModel, fails_with
 from zmqcluster.cluster.registry.protocol.unique_names import Conflict, UniqueNames, precedence
 from zmqcluster.errors import AlreadyRegistered
 from zmqcluster.ids import Pid

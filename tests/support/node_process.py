@@ -30,10 +30,10 @@ from types import TracebackType
 from typing import IO, Any
 
 import zmqcluster as zc
-from tests.support.ci_part import own_share
 from tests.support.cookie import COOKIE
 from tests.support.forked_program import ROOT, ForkedProgram
-from tests.support.message_stream import StreamReceiver, send_stream
+from tests.support.nodes.message_stream import StreamReceiver, send_stream
+from tests.support.plugins.ci_part import own_share
 from zmqcluster.discovery.local import Local
 from zmqcluster.discovery.static import Static
 from zmqcluster.errors import ClusterError, NotInProcess

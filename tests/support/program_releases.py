@@ -49,7 +49,7 @@ class Releases:
         for classes in declarations._in_order():
             for cls in [each for each in classes.declared if each.__module__.startswith(PACKAGE)]:
                 del classes.declared[cls]
-            classes._moved.clear()
+            classes.moved.clear()
             classes._open[:] = [each for each in classes._open if PACKAGE not in each[1].get("__name__", "")]
         for kind in [kind for kind, name in fields._classes.items() if name.startswith(PACKAGE)]:
             del fields._classes[kind]

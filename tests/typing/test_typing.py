@@ -19,7 +19,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.documented_code import write_modules
+from tests.support.repository.documented_code import write_modules
 
 ROOT = Path(__file__).parents[2]
 SAMPLES = sorted(Path(__file__).parent.glob("typed_*.py"))

@@ -6,6 +6,7 @@ from pathlib import Path
 
 
 def test_cases_of_the_backend_pass() -> None:
-    command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "tests/support/django_task_cases.py"]
+    cases = "tests/support/django_apps/django_task_cases.py"
+    command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", cases]
     ran = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, timeout=100)
     assert ran.returncode == 0, ran.stdout + ran.stderr

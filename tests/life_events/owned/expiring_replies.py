@@ -7,7 +7,7 @@ import asyncio
 
 from tests.life_events.life import KEY, Life
 from tests.life_events.owned.replies import Replies
-from tests.support.quick_expiry import LAST, quick_expiry
+from tests.support.durable.quick_expiry import LAST, quick_expiry
 from zmqcluster.durable.state.state_format import REPLIES
 from zmqcluster.stores.store import Key
 

@@ -5,16 +5,20 @@ from __future__ import annotations
 import asyncio
 import pickle
 import re
+import sys
+import threading
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.bus.endpoint import Endpoint
-from zmqcluster.bus.outbox import OUTBOX_MAX
+from zmqcluster.bus.outbox import OUTBOX_MAX, Outbox
+from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.testing import Simulation
 
 OF_MODULE = zc.Bus("factory", name="web", topologies=[zc.Static(["hub@127.0.0.1:1"])])
@@ -125,7 +129,7 @@ async def test_gaps_are_reported_in_their_place(node: zc.Node, caplog: pytest.Lo
 async def test_loops_that_never_wait_let_others_run(node: zc.Node) -> None:
     async def repeat(call: Callable[[], Any]) -> bool:
         other = asyncio.create_task(asyncio.sleep(0))
-        for _ in range(1000):
+        for _ in range(2000):
             await call()
         return other.done()
 
@@ -139,12 +143,12 @@ def test_publisher_waits_for_a_busy_link(node: zc.Node, monkeypatch: pytest.Monk
     loop = node.scheduler.loop
     free_s = loop.time() + 1
 
-    def publish(_: Endpoint, topic: str, payload: bytes, retain: bool) -> None:
+    def publish(_: Topics, topic: str, message: object) -> None:
         if loop.time() < free_s:
             raise zc.LinkBusy("b@host", "slow")
         sent.append(topic)
 
-    monkeypatch.setattr(Endpoint, "publish", publish)
+    monkeypatch.setattr(Topics, "broadcast", publish)
     with zc.Bus("factory") as bus:
         for number in range(3000):
             bus.publish(str(number), None)
@@ -234,3 +238,39 @@ async def test_wrong_await_or_block_gets_advice(node: zc.Node) -> None:
     with advises("await messages.get()"):
         print(message.value)
     message.close()
+
+
+@pytest.mark.parametrize("returns_count", range(1, 7))
+def test_ctrl_c_in_a_caller_that_waits_does_not_block_the_loop(returns_count: int) -> None:
+    """A signal handler can raise after the last call of any Python function, such as the one that takes a lock."""
+    left = [None] * returns_count
+
+    def interrupt(_: object, event: str, __: object) -> None:
+        if event == "return":
+            left.pop()
+            if not left:
+                raise KeyboardInterrupt
+
+    outbox = Outbox(Mock())
+    sent = outbox.put(list, confirm=True)
+    assert sent is not None
+    profiler = sys.getprofile()
+    with suppress(KeyboardInterrupt):
+        sys.setprofile(interrupt)
+        try:
+            sent.add_done_callback(id)
+            sent.cancel()
+        finally:
+            sys.setprofile(profiler)
+    loop_thread = threading.Thread(target=outbox.flush, daemon=True)
+    loop_thread.start()
+    loop_thread.join(10)
+    assert not outbox.steps
+
+
+def test_ctrl_c_at_the_start_of_a_subscription_is_raised_as_it_is(
+    node: zc.Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("zmqcluster.bus.subscriptions.Backlog", Mock(side_effect=KeyboardInterrupt))
+    with zc.Bus("factory") as bus, pytest.raises(KeyboardInterrupt), bus.subscribe("n"):
+        pass

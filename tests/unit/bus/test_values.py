@@ -208,3 +208,51 @@ def test_damaged_payloads_raise_only_decode_errors(foreign: bytes) -> None:
                 decoder(foreign[:index])
             with suppress(DecodeError):
                 decoder(foreign[:index] + choices.randbytes(1) + foreign[index + 1 :])
+
+
+def test_a_run_of_unknown_objects_is_read_like_single_ones() -> None:
+    unknown = encode_value(Siren(1.5)).replace(b"Siren", b"Nerys")
+    nested = encode_value(Branch(Siren(1))).replace(b"Siren", b"Nerys").replace(b"Branch", b"Brunch")
+    read = decoder_for()
+    for payload in (unknown, nested, *map(encode_value, (Siren(2), Scale.CELSIUS, (1,), Path("a"), None))):
+        assert read(unknown) == {"value": 1.5}
+        assert read(payload) == decoder_for()(payload)
+    for end in range(len(unknown)):
+        with pytest.raises(DecodeError):
+            read(unknown[:end])
+    late = make_dataclass("Nerys", ["value"])
+    decoder_for(late)
+    assert read(unknown) == late(1.5)
+
+
+def test_a_copy_gives_way_to_the_class_that_gets_its_tag() -> None:
+    copy = make_dataclass("Horns", ["value"])
+    copy.__module__ = "subscriber"
+    payload = encode_value(Siren(1)).replace(b"Siren", b"Horns")
+    assert decoder_for(copy)(payload) == decode(payload) == copy(1)
+    original = make_dataclass("Horns", ["value"])
+    original.__module__ = __name__
+    encode_value(original(1))
+    assert type(decode(payload)) is original
+
+
+def test_fields_are_sent_as_getattr_reads_them() -> None:
+    @dataclass
+    class Pair:
+        left: int
+        right: int
+
+    class Described(Pair):
+        left = property(lambda self: 7, lambda self, left: vars(self).update(left=left))  # type: ignore[assignment]
+
+    class Intercepted(Pair):
+        def __getattribute__(self, name: str) -> Any:
+            if name == "left":
+                return 7
+            return super().__getattribute__(name)
+
+    reordered = Pair(1, 2)
+    del reordered.left
+    reordered.left = 7
+    for value in (reordered, Described(1, 2), Intercepted(1, 2)):
+        assert vars(decode(encode_value(value))) == {"left": 7, "right": 2}

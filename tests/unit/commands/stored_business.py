@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.accounts import KIND, do_business, run_accounts
+from tests.support.durable.accounts import KIND, do_business, run_accounts
 from zmqcluster.__main__ import main
 from zmqcluster.commands import chosen_store
 from zmqcluster.stores.memory import MemoryStore

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 import zmqcluster as zc
-from tests.support.checkouts import ERROR, KIND, PLANS, Checkout, checkouts, listed, run_checkouts, start, world
+from tests.support.durable.checkouts import ERROR, KIND, PLANS, Checkout, checkouts, listed, run_checkouts, start, world
 from tests.support.running import run
 from zmqcluster.commands import chosen_store, job_repairs, jobs
 from zmqcluster.commands.readable_jobs import ended_fields

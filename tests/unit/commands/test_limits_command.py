@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 import zmqcluster as zc
-from tests.support.limited_reports import CHILDREN, GROUP, KEY, KIND, reports, start_five
+from tests.support.durable.limited_reports import CHILDREN, GROUP, KEY, KIND, reports, start_five
 from tests.support.postgres_server import new_database
 from tests.support.running import run
 from zmqcluster.commands import chosen_store, forget, limits, repair_letters

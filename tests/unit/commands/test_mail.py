@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from tests.support.accounts import KIND, LATER_S, accounts, balances, run_accounts
+from tests.support.durable.accounts import KIND, LATER_S, accounts, balances, run_accounts
 from tests.support.layouts import both_layouts
 from tests.support.postgres_server import new_database
 from tests.unit.commands.stored_business import Terminal

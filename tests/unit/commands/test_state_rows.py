@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
-from tests.support.accounts import KIND, LATER_S, Entry, accounts, balances, run_accounts
+from tests.support.durable.accounts import KIND, LATER_S, Entry, accounts, balances, run_accounts
 from tests.support.postgres_server import new_database
 from tests.support.running import run
 from tests.unit.commands.stored_business import Terminal

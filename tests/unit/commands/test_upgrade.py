@@ -1,4 +1,4 @@
-"""The command ``upgrade`` while no node runs. With nodes: tests/cluster/test_upgrade.py."""
+"""The command ``upgrade`` while no node runs. With nodes: tests/cluster/upgrade/test_upgrade.py."""
 
 from __future__ import annotations
 

@@ -240,7 +240,7 @@ def test_a_node_that_starts_again_under_its_name_reports_all_its_events(history:
         since = history.last_event(node)
         new = [event for event in events if event.number > since and incarnation == 2]
         add(history, 21_000, {node: report(node, [], events=new, incarnation=incarnation)})
-    assert {event.about for event in history.view().events} == {"old", "new1", "new2", "new3"}
+    assert {event.about for event in history.view().events} == {"new1, new2, new3 and old"}
 
 
 def test_clocks_that_differ_are_reported_and_change_no_event(history: ClusterHistory) -> None:
@@ -287,7 +287,7 @@ def test_an_overload_is_one_sentence_with_the_sum_of_all_nodes_until_it_has_ende
         add(history, 1_000 * second, {name: report(name, events=events.get(name, ())) for name in NAMES})
     what = "Bank: 5,400 calls refused, too many were waiting."
     assert summary(history) == [f"{what} On a and b, ongoing. Call less often."]
-    assert [(event.by, event.times) for event in history.view().events] == [([NAMES[0]], 1), ([NAMES[1]], 1)]
+    assert [(event.by, event.times) for event in history.view().events] == [(NAMES[:2], 1)]
     add(history, 15_000, {name: report(name) for name in NAMES})
     assert summary(history) == [f"{what} On a and b, last seen 12 s ago. Call less often."]
     add(history, 34_000, {name: report(name) for name in NAMES})

@@ -3,7 +3,7 @@
 import pytest
 
 import zmqcluster as zc
-from tests.support.limited_reports import CHILDREN, GROUP, KEY, printers, start_five
+from tests.support.durable.limited_reports import CHILDREN, GROUP, KEY, printers, start_five
 from tests.unit.dashboard.test_open_work import headline
 from tests.unit.dashboard.test_workers import ask, view_of
 from zmqcluster.dashboard import sentences

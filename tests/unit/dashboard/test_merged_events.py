@@ -28,6 +28,25 @@ def test_a_repetition_is_counted_and_a_later_one_is_another_event() -> None:
     assert [(event.clock_ms, event.times) for event in events.newest()] == [(1_000 + SAME_MS, 1), (1_000, 2)]
 
 
+def test_one_refusal_is_one_event_however_often_and_of_however_many_nodes() -> None:
+    events = MergedEvents()
+    for number in range(9):
+        events.add("a", Event(1, number * 60_000, "node.refused", "bad", f"n{number % 3}", "was refused: cookie"))
+    events.add("a", Event(1, 0, "node.refused", "bad", "n0", "was refused: too old"))
+    repeated, other = join_nodes(events.newest())
+    assert (repeated.about, repeated.clock_ms, repeated.times) == ("n0, n1 and n2", 480_000, 3)
+    assert other.text == "was refused: too old"
+
+
+def test_an_overload_on_many_nodes_is_one_event_with_their_sum() -> None:
+    events = MergedEvents()
+    for node in "abc":
+        events.add(node, Event(1, 1_000, "overload.message_invalid", "look", "plant", "had 400 messages"))
+    (event,) = join_nodes(events.newest())
+    assert event.text.startswith("had 1,200 ")
+    assert event.by == ["a", "b", "c"]
+
+
 def test_nodes_that_start_together_are_one_event() -> None:
     events = MergedEvents()
     for number in range(6):

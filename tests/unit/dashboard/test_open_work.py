@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 import zmqcluster as zc
-from tests.support.checkouts import ERROR, KIND, PLANS, checkouts, start, world
+from tests.support.durable.checkouts import ERROR, KIND, PLANS, checkouts, start, world
 from tests.unit.dashboard.test_workers import ask, view_of
 from zmqcluster.__main__ import main
 from zmqcluster.commands import chosen_store

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.memory_cluster import A, B, C, MemoryCluster, cluster
+from tests.support.nodes.memory_cluster import A, B, C, MemoryCluster, cluster
 from zmqcluster import Node
 from zmqcluster.dashboard.view import View
 from zmqcluster.dashboard.watch import Watch

@@ -11,7 +11,7 @@ from urllib.parse import urlencode
 import pytest
 
 import zmqcluster as zc
-from tests.support.watched_chats import KEY, MARKUP, Chat, chats, fill
+from tests.support.web.watched_chats import KEY, MARKUP, Chat, chats, fill
 from tests.unit.dashboard.test_application import get
 from zmqcluster.monitoring import inspect
 from zmqcluster.stores.store import Key, Saved
@@ -119,7 +119,7 @@ def test_a_failed_job_is_the_last_crash(monkeypatch: pytest.MonkeyPatch) -> None
         raise KeyError(text)
 
     with filled(nodes=1) as simulation:
-        monkeypatch.setattr("tests.support.watched_chats.search", search)
+        monkeypatch.setattr("tests.support.web.watched_chats.search", search)
         simulation.run_on("a", lambda: chats["carol"].fill())
         simulation.run_ms(60_000)
         view, page = view_of(simulation), page_of(simulation, "carol")

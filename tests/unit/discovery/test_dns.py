@@ -1,4 +1,7 @@
-"""``DNS`` with a search list, or a name server that fails. Real records are in tests/cluster/test_discovery.py."""
+"""``DNS`` with a search list, or a name server that fails.
+
+Real records are in tests/cluster/nodes/test_discovery.py.
+"""
 
 from __future__ import annotations
 
@@ -13,8 +16,8 @@ from dns.message import Message, from_wire, make_response
 from dns.rcode import NXDOMAIN, REFUSED, SERVFAIL
 from dns.resolver import Resolver as BlockingResolver
 
-from tests.support.name_server import NameServer as RealNameServer
-from tests.support.name_server import needs_dnsmasq, resolver_at
+from tests.support.discovery.name_server import NameServer as RealNameServer
+from tests.support.discovery.name_server import needs_dnsmasq, resolver_at
 from tests.support.node_process import ROOT
 from zmqcluster.discovery import dns_lookup
 from zmqcluster.discovery.dns import DNS
@@ -118,8 +121,9 @@ def test_no_such_name_then_the_error_lists_those_that_were_tried() -> None:
 @needs_dnsmasq
 def test_first_search_then_nothing_is_imported_on_the_event_loop(tmp_path: Path) -> None:
     with RealNameServer(tmp_path, {"shop.test": ["10.0.0.1", "fd00::1"]}) as server:
-        resolver = f"import_module('tests.support.name_server').resolver_at({server.port})"
-        command = [sys.executable, "-m", "tests.support.first_search", f"DNS('shop.test', 'shop', resolver={resolver})"]
+        resolver = f"import_module('tests.support.discovery.name_server').resolver_at({server.port})"
+        topology = f"DNS('shop.test', 'shop', resolver={resolver})"
+        command = [sys.executable, "-m", "tests.support.discovery.first_search", topology]
         assert subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=True).stdout == "[]\n"
 
 

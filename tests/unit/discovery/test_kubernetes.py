@@ -13,9 +13,9 @@ from typing import Any
 import httpx2
 import pytest
 
-from tests.support.busy_threads import busy_threads
-from tests.support.kubernetes_api import CUT, SELECTOR, KubernetesApi, needs_openssl
+from tests.support.discovery.kubernetes_api import CUT, SELECTOR, KubernetesApi, needs_openssl
 from tests.support.node_process import ROOT
+from tests.support.runtime.busy_threads import busy_threads
 from zmqcluster.discovery.kubernetes import Kubernetes
 from zmqcluster.errors import ConfigError
 
@@ -142,7 +142,7 @@ def test_own_requests_are_logged_for_debugging_and_those_of_the_program_always(
 
 def test_first_search_then_nothing_is_imported_on_the_event_loop(api: KubernetesApi) -> None:
     topology = f"Kubernetes('a=b', 'shop', lookup='pods', server={api.url!r}, service_account={str(api.account)!r})"
-    command = [sys.executable, "-m", "tests.support.first_search", topology]
+    command = [sys.executable, "-m", "tests.support.discovery.first_search", topology]
     assert subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=True).stdout == "[]\n"
 
 

@@ -228,3 +228,30 @@ def test_entry_of_a_connected_node_is_read_again_only_after_its_session(tmp_path
     assert list(asyncio.run(local.find())) == [address]
     local._on_event(NodeDown(B, "connection_closed"))
     assert list(asyncio.run(local.find())) == []
+
+
+def test_directory_is_read_rarely_only_while_all_known_nodes_are_connected(loop: VirtualLoop, tmp_path: Path) -> None:
+    local = Local(tmp_path)
+    other = NodeEntries(tmp_path)
+
+    async def pause_s() -> float:
+        await local._find()
+        began_s = loop.time()
+        await local.wait()
+        return round(loop.time() - began_s, 1)
+
+    async def main() -> None:
+        await local.announce(Host(A))
+        assert await pause_s() == 0.5  # alone
+        await other.announce(Host(B))
+        assert await pause_s() == 0.5  # B is missing
+        local._on_event(NodeUp(B))
+        assert await pause_s() == 0.5
+        assert await pause_s() == 10.5
+        loop.call_later(2, local._on_event, NodeDown(B, "disconnect"))
+        assert await pause_s() == 2.5
+        assert await pause_s() == 0.5
+        await other.withdraw()
+        await local.withdraw()
+
+    loop.run_until_complete(main())

@@ -1,4 +1,4 @@
-"""``Multicast`` without a cookie stays on this host. Nodes that meet are in tests/cluster/test_discovery.py."""
+"""``Multicast`` without a cookie stays on this host. Nodes that meet are in tests/cluster/nodes/test_discovery.py."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ import pytest
 
 pytest.importorskip("aiohttp", reason="the extra zmqcluster[etcd] is not installed")
 
-from tests.support.busy_threads import busy_threads
+from tests.support.runtime.busy_threads import busy_threads
 from zmqcluster.etcd.client import EtcdClient
 from zmqcluster.etcd.settings import Etcd
 from zmqcluster.etcd.transactions import EtcdRefusal, EtcdUnanswered, WatchEnded, read

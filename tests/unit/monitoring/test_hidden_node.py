@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import shlex
+import time
 
 import pytest
 
 from tests.support.cookie import COOKIE
+from zmqcluster.__main__ import main
 from zmqcluster.errors import ConfigError, ConnectionFailed
-from zmqcluster.monitoring.hidden_node import connect_to, full_name_of, run_hidden_node
+from zmqcluster.monitoring.hidden_node import PATIENT_TIMING, connect_to, full_name_of, run_hidden_node
 from zmqcluster.protocol.session.handshake import DIALS, HIDDEN
 from zmqcluster.runtime import current_node
 from zmqcluster.runtime.node import Node
@@ -20,6 +22,15 @@ def test_commands_only_dial_and_differ_in_name_with_one_pid_and_address() -> Non
 
     first, second = (run_hidden_node(own, purpose="ls", cookie=COOKIE, freeze=False) for _ in range(2))
     assert first.name != second.name and {DIALS, HIDDEN} <= set(first.capabilities)
+
+
+def test_a_command_that_is_held_up_logs_no_stack(caplog, monkeypatch) -> None:
+    async def block(*_: object) -> None:
+        time.sleep(4 * PATIENT_TIMING.stalled_ms / 1000)
+
+    monkeypatch.setattr("zmqcluster.commands.ping._ping", block)
+    assert main(["ping", "a@127.0.0.1", "--cookie", COOKIE]) == 0
+    assert "event loop" not in caplog.text
 
 
 def test_a_hidden_node_of_the_user_is_dialled_back() -> None:

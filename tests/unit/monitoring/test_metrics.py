@@ -122,6 +122,19 @@ def test_counters_exist_before_their_first_event(simulation: Simulation) -> None
     assert here["zmqcluster_child_restarts_total"]["Shops",] == 0
 
 
+@pytest.mark.parametrize(("name", "up_count"), [("top-7-00ff00", 0), ("camera-client-7-00ff00", 1)])
+def test_ended_commands_and_clients_are_not_down(name: str, up_count: int) -> None:
+    with Simulation(1, ["a", name]) as simulation:
+        simulation.start("a")
+        simulation.start(name)
+        assert simulation.run_on(name, lambda: zc.connect(simulation.node("a").name))
+        simulation.run_ms(1_000)
+        assert samples(simulation.node("a"))["zmqcluster_nodes"]["up",] == up_count
+        simulation.crash(name)
+        simulation.run_ms(10_000)
+        assert samples(simulation.node("a"))["zmqcluster_nodes"]["down",] == 0
+
+
 def test_node_is_lost_then_its_children_are_taken_and_it_is_down(simulation: Simulation) -> None:
     async def main() -> None:
         for number in range(20):

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from tests.support.inspected_node import NODE, PROCESS
+import zmqcluster as zc
+from tests.support.command_line.inspected_node import NODE, PROCESS
 from zmqcluster.monitoring.inspect import Branch, Event, Peer, RegistryInfo
 from zmqcluster.monitoring.top import screen
 
@@ -58,3 +59,17 @@ def test_screen_shows_the_last_events_of_the_node() -> None:
     events = [Event(number, 0, "node.up", "good", "b@h:2", f"is up {number}\ntrace") for number in range(9)]
     lines = list(screen(NODE, [], [PROCESS], events))
     assert [line[10:] for line in lines[1:6]] == [f" b@h:2 is up {number}" for number in range(4, 9)]
+
+
+async def test_a_lagging_process_shows_its_losses_and_the_size_of_its_queue(node: zc.Node) -> None:
+    pubsub = zc.PubSub("factory")
+    await zc.Supervisor.start_link([pubsub.child_spec()])
+    pubsub.subscribe("frames")
+    node.scheduler.routes["zmqcluster.pubsub:factory"].report_gap("frames", 100)
+    assert (await zc.receive()).count == 100
+    pubsub.unsubscribe("frames")
+    async with pubsub.listen("frames", backlog_max=4):
+        for _ in range(10):
+            pubsub.broadcast("frames", bytes(1_000_000))
+        assert zc.inspect.node().dropped_messages == 106
+        assert zc.inspect.processes("memory_bytes", 1)[0].memory_bytes > 4_000_000

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.inspected_node import NODE, PROCESS
+from tests.support.command_line.inspected_node import NODE, PROCESS
 from zmqcluster.errors import NoProcessError
 from zmqcluster.monitoring.inspect import Branch, Order
 from zmqcluster.monitoring.top import NodeSnapshot

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests import reference
-from tests.support.scheduler_network import SchedulerNetwork
+from tests.support.native.scheduler_network import SchedulerNetwork
 from zmqcluster.native import codec as compiled
 
 

@@ -13,7 +13,7 @@ from zoneinfo import ZoneInfo
 import msgpack
 import pytest
 
-from tests.support.values import (
+from tests.support.native.values import (
     BIG_NUMBERS,
     EXAMPLES,
     NATIVE_NUMBERS,

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.values import (
+from tests.support.native.values import (
     Deposit,
     Limit,
 )

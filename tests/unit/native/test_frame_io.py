@@ -9,8 +9,8 @@ import pytest
 import zmq
 from zmq.backend.cython import _zmq
 
-from tests.support.scheduler_network import Recorder as NetworkRecorder
-from tests.support.scheduler_network import SchedulerNetwork
+from tests.support.native.scheduler_network import Recorder as NetworkRecorder
+from tests.support.native.scheduler_network import SchedulerNetwork
 from zmqcluster import _core as core
 from zmqcluster.native.frame_io import (
     CallableFrameReceiver,

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests import reference
-from tests.support.values import (
+from tests.support.native.values import (
     Colour,
     Deposit,
     Named,

@@ -122,6 +122,7 @@ def structure(*fields: object, itemsize: int = 8) -> object:
     [
         *((dtype, [1]) for dtype in ("|O", "|O8", "O", "T", "f8", "|f8", "<f8\n", "i4,i4", "(2,)<i4", "<M8[0s]", None)),
         *(("<f8", shape) for shape in ([2], [-1], [-1, -1], [2**40], [2**63, 0], [1.0], [True], [1] * 65, 1, "1")),
+        ("<f8", [2**61 + 1]),  # 8 bytes, if the product overflows
         ("|V0", [2**60]),
         ("<f16/1", [1]),
         ("<U2", [1]),  # the bytes are no characters
@@ -244,3 +245,31 @@ def test_a_mailbox_counts_the_bytes_of_an_array(dtype: Any) -> None:
     array = np.zeros((100, 100), dtype).T
     for each in (array, codec.decode(codec.encode(array))):
         assert 1 <= _core.message_bytes({"x": each}) / array.nbytes < 1.1
+
+
+def test_bytes_equal_those_of_the_reference_where_headers_grow() -> None:
+    for size_bytes in (*range(190, 260), 65_535, 65_536):
+        array = np.arange(size_bytes).astype("u1")
+        assert codec.encode(array) == reference.encode(array)
+        assert codec.encode(codec.decode(codec.encode(array))) == reference.encode(array)
+
+
+def test_metadata_is_refused_after_an_equal_dtype_was_sent() -> None:
+    codec.encode(np.zeros(1, "i4"))
+    with pytest.raises(EncodeError, match="metadata"):
+        codec.encode(np.zeros(1, np.dtype("i4", metadata={"unit": "m"})))
+
+
+def outcome_of(decode: Callable[[bytes], object], encoded: bytes) -> object:
+    try:
+        return repr(decode(encoded))
+    except DecodeError as error:
+        return error.offset
+
+
+def test_a_changed_byte_of_an_array_has_the_result_of_the_reference() -> None:
+    encoded = codec.encode(np.arange(2, dtype="<i2").reshape(2, 1))
+    for index in range(encoded.index(b"\xa3<i2"), len(encoded)):
+        for byte in b"\x00\x01\x03\x05>U\x90\x91\x93\xa2\xc3\xc4\xc6\xcf\xff":
+            changed = encoded[:index] + bytes([byte]) + encoded[index + 1 :]
+            assert outcome_of(codec.decode, changed) == outcome_of(reference.decode, changed)

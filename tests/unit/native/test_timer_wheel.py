@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.scheduler_network import Recorder, SchedulerNetwork
+from tests.support.native.scheduler_network import Recorder, SchedulerNetwork
 
 
 def test_timers_fire_by_time_and_those_of_one_tick_in_order(network: SchedulerNetwork) -> None:

@@ -217,14 +217,14 @@ def test_idle_durable_server_with_an_alarm_leaves_one_object_for_the_collector(t
             return self.count
 
     async def main() -> None:
-        for count in range(200):
+        for count in range(700):  # so many that the node's periodic work, with some dozen objects, hardly counts
             if count == 100:
                 gc.collect()
                 before = len(gc.get_objects())
             await Box.start(name=f"{count}")
             await Box.at(f"{count}").add()
         gc.collect()
-        assert len(gc.get_objects()) - before < 150  # the dict of its alarms
+        assert (len(gc.get_objects()) - before) / 600 < 1.5  # the dict of its alarms
 
     zc.run(main, store=tmp_path / "boxes.db")
 

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from tests.support.memory_cluster import A, B, C, MemoryCluster, as_process
-from tests.support.memory_cluster import cluster as cluster
-from tests.support.memory_cluster import pair as pair
+from tests.support.nodes.memory_cluster import A, B, C, MemoryCluster, as_process
+from tests.support.nodes.memory_cluster import cluster as cluster
+from tests.support.nodes.memory_cluster import pair as pair
 from zmqcluster.discovery.static import Static
 from zmqcluster.errors import AlreadyRunning, ConfigError, EncodeError, NameInUse, UsageError
 from zmqcluster.protocol.node_events import NodeUp

@@ -13,8 +13,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import zmqcluster as zc
-from tests.support.busy_threads import busy_threads
 from tests.support.node_process import free_port
+from tests.support.runtime.busy_threads import busy_threads
 from zmqcluster.core import THREAD_POOL
 from zmqcluster.durable.jobs.tries import run_in_thread
 from zmqcluster.host_lookup import look_up

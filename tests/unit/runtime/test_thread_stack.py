@@ -5,13 +5,13 @@ from __future__ import annotations
 import subprocess
 import sys
 
-from tests.support.layers import sources
 from tests.support.node_process import ROOT
+from tests.support.repository.layers import sources
 
 
 def test_finalizers_do_not_free_the_frames_that_are_read() -> None:
     """Without the pause of the collector, Python 3.11 ends with a segmentation fault."""
-    command = [sys.executable, "-m", "tests.support.stack_reading"]
+    command = [sys.executable, "-m", "tests.support.runtime.stack_reading"]
     ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
     assert (ran.returncode, ran.stdout, ran.stderr) == (0, "True\n", "")
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import re
+import sqlite3
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +18,7 @@ from sqlalchemy import Column, Integer, MetaData, NullPool, Table, create_engine
 from tests.support.postgres_server import new_database, sql
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.postgres.store import PostgresStore
+from zmqcluster.stores.sqlite.store import SqliteStore
 from zmqcluster.stores.store import Change, Key
 
 PAGE = Path(__file__).parents[3] / "docs/guides/postgresql.md"
@@ -26,11 +29,11 @@ def from_guide(pattern: str) -> str:
     return re.findall(pattern, PAGE.read_text(encoding="utf-8").partition("## Alembic")[2], re.DOTALL)[0]
 
 
-def replace_state(url: str) -> bytes | None:
+def replace_state(url: str, store_class: Any = PostgresStore) -> bytes | None:
     """Save a state as a new node does, and return the one before."""
 
     async def main() -> bytes | None:
-        store = PostgresStore(url)
+        store: PostgresStore | SqliteStore = store_class(url)
         try:
             [saved] = await store.load([KEY])
             assert await store.save([Change(KEY, "a", saved.revision, 1, b"500")]) == [True]
@@ -85,3 +88,33 @@ def test_dropped_tables_are_refused_and_a_new_store_is_not(caplog: pytest.LogCap
     sql(url, command)
     assert replace_state(url) is None
     assert replace_state(url) == b"500"
+
+
+@pytest.mark.parametrize("table", ["zmqcluster_state", "zmqcluster_rows", "zmqcluster_mail"])
+def test_neither_a_node_nor_the_script_of_an_upgrade_replaces_a_dropped_table(table: str) -> None:
+    url = new_database()
+    replace_state(url)
+    sql(url, f"DROP TABLE {table}")
+    with pytest.raises(ConfigError, match=f"{table} has been dropped"):
+        replace_state(url)
+    with pytest.raises(ConfigError, match=f"{table} has been dropped"):
+        asyncio.run(PostgresStore(url).migration_script())
+    sql(url, from_guide("`(DROP FUNCTION .*?)`"))
+    replace_state(url)
+    assert replace_state(url) == b"500"
+
+
+@pytest.mark.parametrize("pattern", ["zmqcluster_*", "zmqcluster_state", "zmqcluster_rows", "zmqcluster_mail"])
+def test_dropped_tables_of_sqlite_are_refused(tmp_path: Path, pattern: str) -> None:
+    path = str(tmp_path / "shop.db")
+    replace_state(path, SqliteStore)
+    command = from_guide("`(DROP VIEW .*?)`")
+    with closing(sqlite3.connect(path)) as database:
+        tables = database.execute("SELECT name FROM sqlite_master WHERE type = 'table' AND name GLOB ?", [pattern])
+        for (table,) in tables.fetchall():
+            database.execute(f"DROP TABLE {table}")
+        with pytest.raises(ConfigError, match=f"has been dropped.*{command}"):
+            replace_state(path, SqliteStore)
+        database.execute(command)
+    replace_state(path, SqliteStore)
+    assert replace_state(path, SqliteStore) == b"500"

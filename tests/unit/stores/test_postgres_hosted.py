@@ -16,8 +16,8 @@ from psycopg.conninfo import conninfo_to_dict
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
 from tests.support.postgres_server import WITHIN_S, as_superuser, new_hosted_database, new_role, postgres_program, sql
-from tests.support.released_schema import STATES_DDL
 from tests.support.running import run_real, until
+from tests.support.stores.released_schema import STATES_DDL
 from zmqcluster.__main__ import main as command
 from zmqcluster.durable.commit import store_requests
 from zmqcluster.stores.postgres import PostgresStore, backup, batch, client, connection

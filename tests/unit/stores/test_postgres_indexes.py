@@ -11,8 +11,8 @@ import psycopg
 import pytest
 
 from tests.support.postgres_server import WITHIN_S, new_database, new_role, pgbouncer, sql
-from tests.support.released_schema import OF_0_1, OF_0_2
 from tests.support.running import until
+from tests.support.stores.released_schema import OF_0_1, OF_0_2
 from tests.unit.stores.test_postgres_stages import ask
 from zmqcluster.stores.index_store import IndexRange, Repair
 from zmqcluster.stores.postgres import PostgresStore, index_queries, indexes

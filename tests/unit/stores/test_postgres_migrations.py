@@ -14,8 +14,8 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.postgres_server import WITHIN_S, new_database, pgbouncer, postgres_program, sql
-from tests.support.released_schema import OF_0_1, OF_0_2
 from tests.support.running import run_real, until
+from tests.support.stores.released_schema import OF_0_1, OF_0_2
 from tests.unit.stores.test_postgres_stages import as_shop, ask
 from zmqcluster.__main__ import main as command
 from zmqcluster.stores.migrations import MIGRATIONS

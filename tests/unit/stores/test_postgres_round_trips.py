@@ -12,13 +12,13 @@ import psycopg
 import pytest
 
 import zmqcluster as zc
-from tests.support.counting_proxy import CountingProxy, counting_proxy
 from tests.support.layouts import both_layouts
 from tests.support.postgres_server import WITHIN_S, new_database, pgbouncer, sql
 from tests.support.running import run_real, until
+from tests.support.stores.counting_proxy import CountingProxy, counting_proxy
 from zmqcluster.durable.cleanup import sweeper
 from zmqcluster.durable.state.state_writer import awake_servers, current_writer
-from zmqcluster.durable.workers import waker
+from zmqcluster.durable.workers import due_scan, waker
 from zmqcluster.stores.index_store import IndexRange
 from zmqcluster.stores.postgres import PostgresStore, client, shared_reads
 from zmqcluster.stores.postgres.connection import Statement
@@ -64,7 +64,7 @@ def proxy(url: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[CountingProxy]:
     """Nothing periodic adds to its count, however slow the machine is."""
     monkeypatch.setattr(client, "LATE_S", 600.0)
     monkeypatch.setattr(sweeper, "CHECK_S", 600.0)
-    monkeypatch.setattr(waker, "SCAN_S", 600.0)
+    monkeypatch.setattr(due_scan, "SCAN_S", 600.0)
     monkeypatch.setattr(waker, "CONFIRMED_S", 600.0)
     with counting_proxy(url) as proxy:
         yield proxy

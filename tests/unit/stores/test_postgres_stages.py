@@ -10,9 +10,9 @@ import psycopg
 import pytest
 
 from tests.support.postgres_server import WITHIN_S, new_database, sql
-from tests.support.released_schema import OF_0_1 as RELEASED
-from tests.support.released_schema import ROWS_DDL, STATES_DDL
 from tests.support.running import until
+from tests.support.stores.released_schema import OF_0_1 as RELEASED
+from tests.support.stores.released_schema import ROWS_DDL, STATES_DDL
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.backup_rows import BackupItem, LifeRow
 from zmqcluster.stores.postgres import PostgresStore

@@ -12,7 +12,7 @@ import psycopg
 import pytest
 
 from tests.support.postgres_server import new_database, new_role, sql
-from tests.support.released_schema import OF_0_2
+from tests.support.stores.released_schema import OF_0_2
 from tests.unit.stores.test_postgres_indexes import change, save
 from tests.unit.stores.test_postgres_migrations import program, psql
 from tests.unit.stores.test_postgres_stages import ask

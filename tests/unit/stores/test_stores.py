@@ -10,7 +10,7 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from tests.support.postgres_server import new_hosted_database
-from tests.support.redis_contract import RedisContract
+from tests.support.stores.redis_contract import RedisContract
 from zmqcluster.errors import ConfigError
 from zmqcluster.runtime.node import Node
 from zmqcluster.stores import sql_rows

@@ -6,7 +6,7 @@ import os
 import subprocess
 import sys
 
-from tests.support.ci_part import IN_EACH_PART, ROOT, distribute, files_of_part
+from tests.support.plugins.ci_part import IN_EACH_PART, ROOT, distribute, files_of_part
 
 FILES = frozenset((ROOT / "tests").rglob("test_*.py"))
 
@@ -19,7 +19,7 @@ def test_only_what_depends_on_the_interpreter_is_in_both_parts() -> None:
     both = {path.relative_to(ROOT).as_posix() for path in files_of_part(1, 2) & files_of_part(2, 2)}
     assert [prefix for prefix in IN_EACH_PART if not any(name.startswith(prefix) for name in both)] == []
     assert {"tests/unit/native/test_codec.py", "tests/unit/durable/server/test_fields.py"} <= both
-    assert not {"tests/simulation/test_bank.py", "tests/unit/otp/test_supervisor.py"} & both
+    assert not {"tests/simulation/durable/rows/test_bank.py", "tests/unit/otp/test_supervisor.py"} & both
 
 
 def test_files_are_distributed_by_their_durations_and_networks_stay_together() -> None:

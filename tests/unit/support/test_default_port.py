@@ -5,8 +5,8 @@ from contextlib import closing
 
 import pytest
 
-from tests.support.default_port import occupy
 from tests.support.node_process import free_port
+from tests.support.plugins.default_port import occupy
 from zmqcluster.transport.listener.tcp_port import TcpPort
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.support.linearizability import UNKNOWN, Operation, find_violation, registry_model
+from tests.support.names.linearizability import UNKNOWN, Operation, find_violation, registry_model
 
 
 def check(*operations: Operation) -> str | None:

@@ -7,12 +7,12 @@ import subprocess
 import sys
 from functools import cache
 
-from tests.support.ci_part import ROOT, recorded_durations_s
-from tests.support.selection import ALWAYS_QUICK, BUDGET_S, within_budget
+from tests.support.plugins.ci_part import ROOT, recorded_durations_s
+from tests.support.plugins.selection import ALWAYS_QUICK, BUDGET_S, within_budget
 
 # A campaign and a real cluster, which have one name, and a fast file
 SAMPLE = ("-o", "python_files=test_bank.py test_backoff.py")
-BANK = "tests/simulation/test_bank.py"
+BANK = "tests/simulation/durable/rows/test_bank.py"
 
 
 @cache

@@ -16,7 +16,7 @@ from uuid import uuid4
 import pytest
 
 from examples.redis_store import RedisStore
-from tests.support.redis_contract import RedisContract
+from tests.support.stores.redis_contract import RedisContract
 from zmqcluster.stores.store import Change, Key, Saved
 from zmqcluster.testing import ServerStoreContract, StoreContract
 

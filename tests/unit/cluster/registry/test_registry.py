@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.group_simulation import PUSH_MS, end, nodes
+from tests.support.bus.group_simulation import PUSH_MS, end, nodes
 from zmqcluster.cluster import map_replica
 from zmqcluster.cluster.registry import ClusterRegistry, RegistryServer
 from zmqcluster.cluster.registry.protocol.unique_names import DIGEST_MS

@@ -1,6 +1,7 @@
 """StrongRegistry on one node, which votes alone: names, locks, state, and what bad input gets.
 
-``tests/cluster/test_strong_registry_etcd.py`` runs those with ``on_node`` again, with etcd in the place of the vote.
+``tests/cluster/names/test_strong_registry_etcd.py`` runs those with ``on_node`` again, with etcd in the place of
+the vote.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ import logging
 import pytest
 
 import zmqcluster as zc
-from tests.support.checkouts import ERROR, KIND, PLANS, checkouts, listed, run_checkouts, start, world
+from tests.support.durable.checkouts import ERROR, KIND, PLANS, checkouts, listed, run_checkouts, start, world
 from tests.support.running import run
 from zmqcluster.durable.indexes import backfill, job_search
 from zmqcluster.durable.indexes.catalog import change_catalog, read_catalog

@@ -158,9 +158,12 @@ def test_worker_that_falls_asleep_is_freed_without_the_garbage_collector():
 
 
 @pytest.mark.parametrize("hosts", ["a", "abc"])
-@pytest.mark.parametrize("on, trips_count", [("step", 4), ("job", 3)])
+@pytest.mark.parametrize("on, trips_count", [("step", 5), ("job", 4)])
 def test_first_permit_of_a_lone_job(on, trips_count, hosts):
-    """The commits of the request, the grant and the beginning. A step asks after the commit of its job's start."""
+    """The commits of the request, the grant and the beginning, and the read that looks for a cancellation.
+
+    A step asks after the commit of its job's start.
+    """
     counts = []
     with cluster_of(hosts) as cluster:
         queue = Queue(cluster, hosts, on)

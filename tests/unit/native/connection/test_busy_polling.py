@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.support.scheduler_network import SchedulerNetwork, start_echo
+from tests.support.native.scheduler_network import SchedulerNetwork, start_echo
 from zmqcluster import _core as core
 from zmqcluster.constants import POLL_CALLS, POLLS_MAX, SKIPPED_POLLS_MAX
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 import zmqcluster as zc
-from tests.support.scheduler_network import Echo, SchedulerNetwork, outcome, start_echo
+from tests.support.native.scheduler_network import Echo, SchedulerNetwork, outcome, start_echo
 from zmqcluster.errors import CallRefused, EncodeError, NoConnectionError, NoProcessError, Refusal, ServerExited
 from zmqcluster.testing import Simulation
 

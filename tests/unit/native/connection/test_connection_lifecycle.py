@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.scheduler_network import Recorder, SchedulerNetwork, outcome, start_echo
+from tests.support.native.scheduler_network import Recorder, SchedulerNetwork, outcome, start_echo
 from zmqcluster import _core as core
 from zmqcluster.errors import NoConnectionError, NoProcessError
 from zmqcluster.exits import Kill, Killed, NoConnection, NoProcess

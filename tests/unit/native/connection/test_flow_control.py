@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
-from tests.support.scheduler_network import Echo, Recorder, RunFunction, SchedulerNetwork, outcome, start_echo
+from tests.support.native.scheduler_network import Echo, Recorder, RunFunction, SchedulerNetwork, outcome, start_echo
 from zmqcluster import _core as core
 from zmqcluster import constants
 from zmqcluster.errors import LinkBusy, ServerExited

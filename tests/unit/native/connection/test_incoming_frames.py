@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from tests.support.scheduler_network import Recorder, SchedulerNetwork, outcome, start_echo
+from tests.support.native.scheduler_network import Recorder, SchedulerNetwork, outcome, start_echo
 from zmqcluster import _core as core
 from zmqcluster import constants
 from zmqcluster.constants import BATCH_NS_MAX

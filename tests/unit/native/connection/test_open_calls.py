@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from tests.support.scheduler_network import Echo, SchedulerNetwork, outcome, start_echo
+from tests.support.native.scheduler_network import Echo, SchedulerNetwork, outcome, start_echo
 from zmqcluster.errors import NoConnectionError
 
 

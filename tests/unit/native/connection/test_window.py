@@ -9,7 +9,7 @@ from statistics import median
 
 import pytest
 
-from tests.support.scheduler_network import Recorder, SchedulerNetwork
+from tests.support.native.scheduler_network import Recorder, SchedulerNetwork
 from zmqcluster import _core as core
 from zmqcluster import constants
 

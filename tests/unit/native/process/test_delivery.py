@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.support.scheduler_network import Recorder, SchedulerNetwork, outcome, start_echo
+from tests.support.native.scheduler_network import Recorder, SchedulerNetwork, outcome, start_echo
 from zmqcluster import _core as core
 from zmqcluster.errors import MailboxFull
 

@@ -6,8 +6,8 @@ import gc
 import weakref
 
 import zmqcluster as zc
+from tests.support.native.scheduler_network import SchedulerNetwork
 from tests.support.running import run
-from tests.support.scheduler_network import SchedulerNetwork
 from zmqcluster import _core as core
 from zmqcluster.testing.virtual_loop import VirtualLoop
 

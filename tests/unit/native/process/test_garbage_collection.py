@@ -6,7 +6,7 @@ import gc
 
 import pytest
 
-from tests.support.scheduler_network import Recorder, SchedulerNetwork, start_echo
+from tests.support.native.scheduler_network import Recorder, SchedulerNetwork, start_echo
 from zmqcluster import _core as core
 from zmqcluster.exits import Crashed, Shutdown
 

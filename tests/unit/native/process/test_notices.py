@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
+from tests.support.native.scheduler_network import Recorder, RunFunction, SchedulerNetwork, outcome, start_echo
 from tests.support.running import run
-from tests.support.scheduler_network import Recorder, RunFunction, SchedulerNetwork, outcome, start_echo
 from zmqcluster import _core as core
 from zmqcluster.constants import NOTICES_MAX
 from zmqcluster.errors import NoConnectionError, ServerExited

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
+from tests.support.native.scheduler_network import Recorder, SchedulerNetwork
 from tests.support.running import now_ms, run
-from tests.support.scheduler_network import Recorder, SchedulerNetwork
 from zmqcluster import _core as core
 from zmqcluster.exits import Kill, Killed
 

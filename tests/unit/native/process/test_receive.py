@@ -8,8 +8,8 @@ import time
 from typing import Any
 
 import zmqcluster as zc
+from tests.support.native.scheduler_network import SchedulerNetwork
 from tests.support.running import run_real
-from tests.support.scheduler_network import SchedulerNetwork
 from zmqcluster import _core as core
 from zmqcluster.otp.task import TaskResult
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from tests.support.scheduler_network import SchedulerNetwork
+from tests.support.native.scheduler_network import SchedulerNetwork
 
 
 def test_future_that_raises_when_awaited_then_the_coroutine_gets_the_error(network: SchedulerNetwork) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.support.scheduler_network import SchedulerNetwork, outcome, start_echo
+from tests.support.native.scheduler_network import SchedulerNetwork, outcome, start_echo
 from zmqcluster import _core as core
 
 

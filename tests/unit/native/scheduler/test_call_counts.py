@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from tests.support.native.scheduler_network import Recorder, SchedulerNetwork, outcome, start_echo
 from tests.support.running import arriving, end_of, run
-from tests.support.scheduler_network import Recorder, SchedulerNetwork, outcome, start_echo
 from zmqcluster import _core as core
 from zmqcluster import constants
 from zmqcluster.errors import CallTimeout, NoConnectionError, Refusal, ServerExited

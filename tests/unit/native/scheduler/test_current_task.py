@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from tests.support.scheduler_network import SchedulerNetwork
+from tests.support.native.scheduler_network import SchedulerNetwork
 from zmqcluster import _core as core
 
 

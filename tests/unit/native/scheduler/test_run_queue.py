@@ -10,8 +10,8 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 import zmqcluster as zc
+from tests.support.native.scheduler_network import Recorder, SchedulerNetwork
 from tests.support.running import run_real
-from tests.support.scheduler_network import Recorder, SchedulerNetwork
 from zmqcluster import _core as core
 from zmqcluster.constants import TURN_NS_MAX, TURNS_MAX
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from tests.support.scheduler_network import Echo, Recorder, SchedulerNetwork, outcome, start_echo
+from tests.support.native.scheduler_network import Echo, Recorder, SchedulerNetwork, outcome, start_echo
 from zmqcluster import _core as core
 from zmqcluster.errors import ServerExited
 from zmqcluster.exits import Crashed, Shutdown

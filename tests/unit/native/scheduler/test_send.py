@@ -6,7 +6,7 @@ import inspect
 import sys
 from functools import partial
 
-from tests.support.scheduler_network import Recorder, SchedulerNetwork
+from tests.support.native.scheduler_network import Recorder, SchedulerNetwork
 from zmqcluster import _core as core
 from zmqcluster.errors import EncodeError, NoConnectionError
 from zmqcluster.exits import NoConnection

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.support.scheduler_network import Recorder, SchedulerNetwork
+from tests.support.native.scheduler_network import Recorder, SchedulerNetwork
 from zmqcluster.errors import UsageError
 
 

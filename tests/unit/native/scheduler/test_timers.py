@@ -10,8 +10,8 @@ from collections.abc import Callable
 import pytest
 
 import zmqcluster as zc
+from tests.support.native.scheduler_network import Recorder, SchedulerNetwork
 from tests.support.running import arriving, now_ms, run
-from tests.support.scheduler_network import Recorder, SchedulerNetwork
 from zmqcluster.errors import ConfigError
 
 HOUR_MS = 3_600_000

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.support.name_replicas import A, pid
+from tests.support.protocols.name_replicas import A, pid
 from zmqcluster.protocol.replication.change_stream import FLUSH_CHANGES_MAX, ChangeStream
 from zmqcluster.protocol.replication.entries import Entry
 from zmqcluster.protocol.replication.parts import PART_ENTRIES_MAX

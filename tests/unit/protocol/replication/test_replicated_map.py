@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.support.name_replicas import A, B, C, deliver, in_parts, join, joined, pid, replica
+from tests.support.protocols.name_replicas import A, B, C, deliver, in_parts, join, joined, pid, replica
 from zmqcluster.cluster.registry.protocol.unique_names import UniqueNames
 from zmqcluster.core import encode
 from zmqcluster.protocol.effects import Effect, Emit, ReplicaJoined, Send

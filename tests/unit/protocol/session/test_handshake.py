@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.sessions import A
+from tests.support.protocols.sessions import A
 from zmqcluster.protocol.session import handshake
 from zmqcluster.protocol.session.handshake import NodeDescription, common_version
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.support.sessions import (
+from tests.support.protocols.sessions import (
     A_LINK,
     B_LINK,
     FROM_B,

@@ -225,7 +225,8 @@ def test_session_without_heartbeats_then_the_gossip_port_is_logged_once(caplog: 
         node.heartbeat(C, now_ms + 1, now_ms)
         node.detector.on_tick(now_ms)
     logged = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
-    assert logged == [f"{A}: no heartbeats come from {B} at {GOSSIP}; does a firewall let that port through?"]
+    advice = "does a firewall let that port through? A container must publish it under the same number"
+    assert logged == [f"{A}: no heartbeats come from {B} at {GOSSIP}; {advice}"]
     assert node.ended == []
 
 

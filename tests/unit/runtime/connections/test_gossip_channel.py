@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.memory_cluster import A, MemoryCluster
-from tests.support.memory_cluster import cluster as cluster
-from tests.support.memory_cluster import pair as pair
+from tests.support.nodes.memory_cluster import A, MemoryCluster
+from tests.support.nodes.memory_cluster import cluster as cluster
+from tests.support.nodes.memory_cluster import pair as pair
 from zmqcluster.core import encode
 from zmqcluster.errors import EncodeError
 from zmqcluster.protocol.node_events import Gossip

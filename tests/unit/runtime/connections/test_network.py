@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.memory_cluster import A, B, MemoryCluster
-from tests.support.memory_cluster import cluster as cluster
+from tests.support.nodes.memory_cluster import A, B, MemoryCluster
+from tests.support.nodes.memory_cluster import cluster as cluster
 from zmqcluster.protocol.session.handshake import Neighbour
 from zmqcluster.runtime.connections import network as network_module
 

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from tests.support.memory_cluster import TIMING, A, B, MemoryCluster, as_process
-from tests.support.memory_cluster import cluster as cluster
-from tests.support.memory_cluster import pair as pair
+from tests.support.nodes.memory_cluster import TIMING, A, B, MemoryCluster, as_process
+from tests.support.nodes.memory_cluster import cluster as cluster
+from tests.support.nodes.memory_cluster import pair as pair
 from zmqcluster.constants import CONTROL_BYTES_MAX
 from zmqcluster.discovery.static import Static
 from zmqcluster.errors import ConfigError

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.sessions import FROM_B, A, hello, hello_sent, session
+from tests.support.protocols.sessions import FROM_B, A, hello, hello_sent, session
 from zmqcluster.protocol.session.session import Session
 from zmqcluster.protocol.session.session_events import ConnectRequested
 from zmqcluster.runtime.connections import peers as module

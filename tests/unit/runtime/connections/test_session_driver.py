@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from tests.support.memory_cluster import A, B, MemoryCluster
-from tests.support.memory_cluster import cluster as cluster
-from tests.support.memory_cluster import pair as pair
+from tests.support.nodes.memory_cluster import A, B, MemoryCluster
+from tests.support.nodes.memory_cluster import cluster as cluster
+from tests.support.nodes.memory_cluster import pair as pair
 from zmqcluster.runtime.connections.session_driver import DYING_MS
 from zmqcluster.runtime.node import Node
 from zmqcluster.transport.interface import DialEvent

@@ -98,7 +98,8 @@ def test_collector_is_paced_only_on_request(memory: Memory, monkeypatch: pytest.
 def test_engines_that_steps_drop_hold_at_most_twice_the_connections_of_a_script(tmp_path) -> None:
     """Only the collector closes the pool of an engine."""
     pytest.importorskip("sqlalchemy")
-    command = [sys.executable, "-m", "tests.support.dropped_engines", new_database(), str(tmp_path / "state.db")]
+    program = "tests.support.runtime.dropped_engines"
+    command = [sys.executable, "-m", program, new_database(), str(tmp_path / "state.db")]
     output = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, check=True).stdout
     in_script, in_steps = map(int, output.split())
     assert in_script > 1

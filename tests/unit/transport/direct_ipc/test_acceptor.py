@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import zmtp
 from tests.support.loops import eventually, on_loop
+from tests.support.transport import zmtp
 from zmqcluster.native.frame_io import CallableFrameReceiver
 from zmqcluster.transport.direct_ipc import acceptor as acceptor_module
 from zmqcluster.transport.direct_ipc import handshake_thread

@@ -9,8 +9,8 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.support import zmtp
 from tests.support.loops import eventually, on_loop
+from tests.support.transport import zmtp
 from zmqcluster.native.frame_io import CallableFrameReceiver
 from zmqcluster.transport.direct_ipc.connection import StreamConnection
 from zmqcluster.transport.direct_ipc.frame_stream import StreamFrameSender

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import zmtp
 from tests.support.loops import eventually, on_loop
+from tests.support.transport import zmtp
 from zmqcluster.transport.direct_ipc import dial as dial_module
 from zmqcluster.transport.direct_ipc.dial import DirectDial
 from zmqcluster.transport.direct_ipc.zmtp_handshake import dial

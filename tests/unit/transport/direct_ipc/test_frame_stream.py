@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.support import zmtp
+from tests.support.transport import zmtp
 from zmqcluster.native.frame_io import CallableFrameReceiver
 from zmqcluster.transport.direct_ipc.frame_stream import FrameError, FrameParser, StreamFrameReader, StreamFrameSender
 

@@ -7,7 +7,7 @@ import threading
 from pathlib import Path
 from queue import SimpleQueue
 
-from tests.support import zmtp
+from tests.support.transport import zmtp
 from zmqcluster.transport.direct_ipc.handshake_thread import HandshakeThread
 from zmqcluster.transport.direct_ipc.zmtp_handshake import Handshake, accept
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support import zmtp
+from tests.support.transport import zmtp
 from zmqcluster.transport.direct_ipc.zmtp_handshake import COMMAND_BYTES_MAX, Handshake, accept, dial
 from zmqcluster.transport.security.plain_login import Login
 

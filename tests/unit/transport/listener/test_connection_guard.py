@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from tests.support.fake_sockets import FakeMonitor
+from tests.support.transport.fake_sockets import FakeMonitor
 from zmqcluster.transport.listener import connection_guard
 from zmqcluster.transport.listener.connection_guard import (
     HANDSHAKE_FAILED,

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.fake_sockets import FakeMonitor, ReadableFd
+from tests.support.transport.fake_sockets import FakeMonitor, ReadableFd
 from zmqcluster.transport.interface import DialEvent
 from zmqcluster.transport.zeromq.dial import SocketDial, final_event
 from zmqcluster.transport.zeromq.socket_protocols import MonitorEvent

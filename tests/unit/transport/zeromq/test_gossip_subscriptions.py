@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.fake_sockets import ReadableFd
+from tests.support.transport.fake_sockets import ReadableFd
 from zmqcluster.transport.security.auth_mechanisms import Credentials, Mechanism
 from zmqcluster.transport.security.key_derivation import derive_key
 from zmqcluster.transport.zeromq import gossip_subscriptions

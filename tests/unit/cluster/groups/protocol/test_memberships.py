@@ -5,7 +5,7 @@ from __future__ import annotations
 import gc
 from typing import Any
 
-from tests.support.name_replicas import A, B, in_parts, pid
+from tests.support.protocols.name_replicas import A, B, in_parts, pid
 from zmqcluster.cluster.groups.protocol.group_monitors import Joined, Left
 from zmqcluster.cluster.groups.protocol.memberships import Memberships
 from zmqcluster.ids import Ref

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.simulation.strong_names_bugs import BUGS, NO_BUG, Bug
+from tests.simulation.names.strong_names_bugs import BUGS, NO_BUG, Bug
 from zmqcluster.cluster.strong_registry.protocol.claims import LeaseEnding, NameHeld
 from zmqcluster.cluster.strong_registry.protocol.lease_messages import (
     ClaimId,

@@ -2,7 +2,19 @@
 
 from __future__ import annotations
 
-from tests.support.cluster_supervisors import A, B, C, among, hello, process, record, replica, run_child, sent, stops
+from tests.support.protocols.cluster_supervisors import (
+    A,
+    B,
+    C,
+    among,
+    hello,
+    process,
+    record,
+    replica,
+    run_child,
+    sent,
+    stops,
+)
 from zmqcluster.cluster.supervisor.protocol.absent_members import ABSENT_MAX, SETTLED_MS, AbsentMembers
 from zmqcluster.cluster.supervisor.protocol.child_record import TERMINATED
 from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import ReplicatedSupervisor

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.cluster_supervisors import (
+from tests.support.protocols.cluster_supervisors import (
     BOOM,
     SPEC,
     A,

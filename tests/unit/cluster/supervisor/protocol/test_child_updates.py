@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.support.cluster_supervisors import A, B, record, replica
+from tests.support.protocols.cluster_supervisors import A, B, record, replica
 from zmqcluster.cluster.supervisor.protocol.child_updates import (
     UPDATE_CHILDREN_MAX,
     LargeUpdate,

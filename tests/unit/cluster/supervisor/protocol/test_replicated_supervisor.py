@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.cluster_supervisors import (
+from tests.support.protocols.cluster_supervisors import (
     BOOM,
     SPEC,
     A,

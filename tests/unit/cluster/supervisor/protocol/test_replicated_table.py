@@ -7,7 +7,7 @@ import gc
 import pytest
 
 from tests import reference
-from tests.support.cluster_supervisors import A, B, record, replace, replica
+from tests.support.protocols.cluster_supervisors import A, B, record, replace, replica
 from zmqcluster.cluster.supervisor.handle import ChildState
 from zmqcluster.cluster.supervisor.protocol.child_listing import list_children
 from zmqcluster.cluster.supervisor.protocol.child_record import TERMINATED

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.support.cluster_supervisors import A, B, C, replica
+from tests.support.protocols.cluster_supervisors import A, B, C, replica
 from zmqcluster.cluster.supervisor.protocol.supervisor_members import SupervisorMembers
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.support.core_network import CoreNetwork
+from tests.support.protocols.core_network import CoreNetwork
 from zmqcluster.core import HashRing
 from zmqcluster.ids import Pid
 from zmqcluster.stores.copies.protocol.copy_holders import CopyHolders

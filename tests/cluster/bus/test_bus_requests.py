@@ -1,0 +1,141 @@
+"""Requests on a real loop, where tasks and threads take one request after another."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import threading
+from contextvars import ContextVar
+
+import pytest
+
+import zmqcluster as zc
+
+USER = ContextVar("user", default=None)
+
+
+def run(scenario):
+    async def main():
+        async with zc.AsyncBus("shop") as bus:
+            await asyncio.create_task(scenario(bus))
+
+    zc.run(main)
+
+
+async def ask_at_once(bus, values, **options):
+    return await asyncio.gather(*[bus.request("work", value, **options) for value in values], return_exceptions=True)
+
+
+def as_kind(kind, function):
+    async def awaited(value):
+        return function(value)
+
+    return {"plain": function, "async": awaited, "awaitable": lambda value: awaited(value)}[kind]
+
+
+@pytest.mark.parametrize("concurrency", [1, 4])
+@pytest.mark.parametrize("kind", ["plain", "async", "awaitable"])
+def test_each_request_runs_once_and_leaves_nothing_to_the_next(kind, concurrency):
+    runs = []
+
+    def work(number):
+        runs.append((number, USER.get()))
+        if number % 7 == 0:
+            USER.set(number)
+        if number == 0:
+            raise SystemExit
+        return number
+
+    async def scenario(bus):
+        await bus.serve("work", as_kind(kind, work), concurrency=concurrency)
+        error, *results = await ask_at_once(bus, range(200))
+        assert error.kind == "SystemExit"
+        assert results == list(range(1, 200))
+
+    run(scenario)
+    assert sorted(runs) == [(number, None) for number in range(200)]
+
+
+def test_a_function_that_cancels_its_task_does_not_cancel_the_next_request():
+    async def work(number):
+        if number == 0:
+            asyncio.current_task().cancel()
+        else:
+            await asyncio.sleep(0)
+        return number
+
+    async def scenario(bus):
+        await bus.serve("work", work)
+        assert await ask_at_once(bus, range(3)) == [0, 1, 2]
+
+    run(scenario)
+
+
+def test_requests_that_were_given_up_behind_a_blocked_thread_never_run():
+    may_continue = threading.Event()
+    runs = []
+
+    def work(value):
+        may_continue.wait(30)
+        runs.append(value)
+
+    async def scenario(bus):
+        await bus.serve("work", work)
+        first = asyncio.create_task(bus.request("work", "first", timeout_s=None))
+        cancelled = asyncio.create_task(bus.request("work", "cancelled"))
+        await asyncio.sleep(0)
+        cancelled.cancel()
+        with pytest.raises(zc.CallTimeout, match="the service 'work'"):
+            await bus.request("work", "late", timeout_s=0.02)
+        may_continue.set()
+        await first
+        await bus.request("work", "last")
+
+    run(scenario)
+    assert runs == ["first", "last"]
+
+
+def test_a_request_does_not_overtake_an_earlier_message():
+    seen = set()
+
+    async def read(messages):
+        async for message in messages:
+            seen.add(message.value)
+
+    async def scenario(bus):
+        await bus.serve("work", as_kind("async", seen.__contains__))
+        async with bus.subscribe("numbers") as messages:
+            reading = asyncio.create_task(read(messages))
+            for number in range(20):
+                await bus.publish("numbers", number)
+                assert await bus.request("work", number)
+        await reading
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("name", ["work", "nobody"])
+def test_the_end_of_a_bus_ends_its_requests(name):
+    async def scenario(bus):
+        may_continue = asyncio.Event()
+        await bus.serve("work", may_continue.wait)
+        async with zc.AsyncBus("shop") as caller:
+            requesting = asyncio.create_task(caller.request(name, timeout_s=None))
+            await asyncio.sleep(0)
+        with pytest.raises(zc.UsageError, match="closed"):
+            await requesting
+        may_continue.set()
+
+    run(scenario)
+
+
+def test_stack_of_a_waiting_request_can_be_printed():
+    async def scenario(bus):
+        task = asyncio.create_task(bus.request("work"))
+        await asyncio.sleep(0)
+        printed = io.StringIO()
+        task.print_stack(file=printed)
+        task.cancel()
+        assert "request" in printed.getvalue()
+
+    run(scenario)

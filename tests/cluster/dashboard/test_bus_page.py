@@ -1,0 +1,100 @@
+"""The dashboard in a real browser, beside programs of examples/factory. The tests build on each other."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.web.browser import OpenPage, chromium, expect, open_page
+
+pytestmark = pytest.mark.cluster
+
+FACTORY = Path(__file__).parents[3] / "examples" / "factory"
+SHOWN_MS_MAX = 60_000  # of a browser and the programs, on a busy machine
+PANEL = """
+import zmqcluster as zc
+with zc.Bus("factory", name="panel") as bus, bus.subscribe("sensor.ovn"):
+    bus.publish("&lt;<img/src=x\\u202e" + 200 * "x", 1)
+    bus.wait()
+"""
+
+Programs = dict[str, subprocess.Popen[str]]
+
+
+def start(*arguments: str) -> subprocess.Popen[str]:
+    return subprocess.Popen([sys.executable, *arguments], cwd=FACTORY, stdout=subprocess.PIPE, text=True)
+
+
+def first_line(process: subprocess.Popen[str]) -> str:
+    assert process.stdout is not None
+    return str(process.stdout.readline().strip())
+
+
+def kill(process: subprocess.Popen[str]) -> None:
+    process.kill()
+    process.communicate()
+
+
+@pytest.fixture(scope="module")
+def programs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Programs]:
+    folder = tmp_path_factory.mktemp("run")
+    folder.chmod(0o700)
+    with pytest.MonkeyPatch.context() as environment:
+        environment.setenv("ZMQCLUSTER_RUN_DIR", str(folder))
+        started = {name: start(f"{name}.py", name) for name in ("settings", "grader", "sensor", "consumer")}
+        yield started
+        for process in started.values():
+            kill(process)
+
+
+@pytest.fixture(scope="module")
+def opened(programs: Programs) -> Iterator[OpenPage]:
+    assert "reading" in first_line(programs["consumer"])
+    programs["dashboard"] = start("-m", "zmqcluster", "dashboard", "--port", "0")
+    with chromium() as browser:
+        yield open_page(browser, first_line(programs["dashboard"]), viewport={"width": 390, "height": 800})
+
+
+def test_the_picture_shows_who_sends_to_whom_and_nothing_asks_for_workers(opened: OpenPage) -> None:
+    page = opened.page
+    expect(page.locator("#sentences")).to_have_text("All is well: 4 programs run.", timeout=SHOWN_MS_MAX)
+    expect(page.locator(".program.senders")).to_have_text(["sensor", "settings", "consumer"], timeout=SHOWN_MS_MAX)
+    expect(page.locator(".flow b")).to_have_text(["sensor.oven", "settings.interval_s", "grade"], timeout=SHOWN_MS_MAX)
+    expect(page.locator(".program.receivers")).to_have_text(["consumer", "grader"], timeout=SHOWN_MS_MAX)
+    expect(page.locator(".flow").first).to_contain_text("B/s", timeout=SHOWN_MS_MAX)
+    expect(page.locator("#topics td").first).to_have_text("sensor.oven", timeout=SHOWN_MS_MAX)
+    expect(page.locator("#picture")).to_be_hidden()
+    expect(page.get_by_role("searchbox")).to_be_hidden()
+    assert "worker" not in page.locator(".tables").inner_text()
+    page.locator(".program.receivers").last.dispatch_event("click")
+    expect(page.get_by_role("dialog")).to_contain_text("OS process", timeout=SHOWN_MS_MAX)
+    page.keyboard.press("Escape")
+
+
+def test_a_mistyped_topic_is_in_the_headline_and_a_topic_is_text(opened: OpenPage, programs: Programs) -> None:
+    programs["panel"] = start("-c", PANEL)
+    page = opened.page
+    expect(page.locator("#sentences")).to_contain_text("panel to 'sensor.ovn'", timeout=SHOWN_MS_MAX)
+    for part in ("#flows", "#topics", "#findings"):
+        expect(page.locator(part)).to_contain_text("&lt;<img/src=x\\u202e", timeout=SHOWN_MS_MAX)
+    expect(page.locator("#bus img")).to_have_count(0)
+    assert page.evaluate("document.documentElement.scrollWidth") == 390
+
+
+def test_a_killed_publisher_is_in_the_headline(opened: OpenPage, programs: Programs) -> None:
+    kill(programs.pop("sensor"))
+    expect(opened.page.locator("#sentences")).to_contain_text("Dead publisher: sensor", timeout=SHOWN_MS_MAX)
+
+
+def test_the_page_finds_the_bus_again_after_all_programs_have_ended(opened: OpenPage, programs: Programs) -> None:
+    for name in sorted(programs.keys() - {"dashboard"}):
+        kill(programs.pop(name))
+    headline = opened.page.locator("#sentences")
+    expect(headline).to_contain_text("No node can be reached", timeout=SHOWN_MS_MAX)
+    programs["settings"] = start("settings.py", "settings")
+    expect(headline).to_have_text("All is well: one program runs.", timeout=SHOWN_MS_MAX)
+    assert opened.errors == []

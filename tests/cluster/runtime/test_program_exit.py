@@ -1,0 +1,102 @@
+"""A program or a forked child that ends normally delivers its casts, or logs each loss."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from tests.support.layouts import both_layouts
+from tests.support.node_process import ROOT
+from tests.support.postgres_server import new_database
+
+PROGRAM = (sys.executable, "-m", "tests.support.durable.exiting_program")
+CASTS_COUNT = 6
+ALL_DELIVERED = ("", CASTS_COUNT)
+needs_late_threads = pytest.mark.skipif((3, 12) <= sys.version_info < (3, 12, 3), reason="starts no thread at its exit")
+
+
+class Program:
+    def __init__(self, folder: Path, shards: int | None) -> None:
+        self.environment = os.environ | {
+            "ZMQCLUSTER_STORE": str(folder / "donors.db"),
+            "ZMQCLUSTER_RUN_DIR": str(folder / "run"),
+            "ZMQCLUSTER_COOKIE": "of this test",
+            "SHARDS": str(shards or 0),
+        }
+
+    def run(self, *command: str, role: str = "") -> subprocess.CompletedProcess[str]:
+        environment = self.environment | {"ROLE": role}
+        ran = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, timeout=100)
+        assert ran.returncode == 0, ran.stderr
+        return ran
+
+    def log_of(self, ending: str, role: str = "") -> str:
+        return self.run(*PROGRAM, ending, role=role).stderr
+
+    def total(self) -> int:
+        return int(self.run(*PROGRAM, "total").stdout)
+
+    @contextmanager
+    def serving(self) -> Iterator[None]:
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        with subprocess.Popen((*PROGRAM, "serve"), cwd=ROOT, env=self.environment, **pipes) as node:
+            assert node.stdout.readline() == b"ready\n"
+            yield
+
+
+@pytest.fixture
+def program(tmp_path: Path, request: pytest.FixtureRequest) -> Program:
+    return Program(tmp_path, request.getfixturevalue("shards") if "shards" in request.fixturenames else None)
+
+
+@both_layouts
+def test_background_commits_its_casts(program: Program) -> None:
+    assert (program.log_of("return"), program.total()) == ALL_DELIVERED
+
+
+@pytest.mark.parametrize(
+    "ending", ["sys.exit", "own_pool", "thread", "early_hook", pytest.param("late_hook", marks=needs_late_threads)]
+)
+def test_casts_and_their_handlers_work_while_the_interpreter_exits(ending: str, program: Program) -> None:
+    assert (program.log_of(ending), program.total()) == ALL_DELIVERED
+
+
+def test_background_commits_its_casts_to_postgresql(program: Program) -> None:
+    program.environment["ZMQCLUSTER_STORE"] = new_database()
+    assert (program.log_of("early_hook"), program.total()) == ALL_DELIVERED
+
+
+@both_layouts
+def test_client_delivers_its_casts_from_each_kind_of_child(program: Program, shards: int | None) -> None:
+    endings = ["fork", "spawned_pool", "executor"] if shards else ["return", "process", "pool"]
+    with program.serving():
+        logs = {ending: program.log_of(ending, "client") for ending in endings}
+    assert (logs, program.total()) == (dict.fromkeys(endings, ""), len(endings) * CASTS_COUNT)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells a process that it was forked")
+def test_child_that_imports_the_package_after_the_fork(program: Program) -> None:
+    child = "import tests.support.durable.exiting_program as p; p.cast_all(); os._exit(0)"
+    ran = program.run(sys.executable, "-c", f"import os\nif os.fork(): os.wait()\nelse: {child}")
+    assert (ran.stderr, program.total()) == ALL_DELIVERED
+
+
+def test_child_without_a_cluster_logs_each_loss(program: Program) -> None:
+    lost = re.findall(r"(\d+) casts to donors '\w+' are lost", program.log_of("pool", "client"))
+    assert sum(map(int, lost)) == CASTS_COUNT
+
+
+def test_child_that_cannot_handle_sigterm_says_so(program: Program) -> None:
+    assert "casts are lost if the pool is terminated: call start()" in program.log_of("thread_of_pool")
+
+
+def test_main_program_keeps_its_exit_and_its_signals(program: Program) -> None:
+    before = "import os, signal, zmqcluster as zc; state = lambda: (os._exit, signal.getsignal(15)); before = state()"
+    program.run(sys.executable, "-c", f"{before}; zc.Background().start(); assert state() == before")

@@ -1,0 +1,58 @@
+"""Fuzz target of the gateway: all that it parses of a peer's message."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from zmqcluster.bus.gateway.counts import Refused
+from zmqcluster.bus.gateway.formats import FORMATS
+from zmqcluster.bus.gateway.frames import name_of, pattern_for_prefix, split_envelope
+from zmqcluster.bus.gateway.meter import Meter
+from zmqcluster.bus.values import Decoder, encode_value
+from zmqcluster.errors import EncodeError
+from zmqcluster.runtime.broadcasts.protocol.patterns import check_pattern, matches
+
+ALLOWED = (">", "a.>", "a.*.c", "a.b")
+GREETING = (b"\xff" + bytes(8) + b"\x7f\x03").ljust(64, b"\0")
+
+
+def check_frames(frames: list[bytes]) -> None:
+    _check_meter(frames)
+    envelope, request = split_envelope([b"routing id", *frames])
+    assert envelope[1:] + request == frames
+    for allowed in ALLOWED:
+        with suppress(Refused):
+            assert matches(allowed, name_of(request, allowed))
+        for frame in frames:
+            with suppress(Refused):
+                assert matches(allowed, check_pattern(pattern_for_prefix(frame, allowed)))
+    for frame in frames:
+        for kind in FORMATS.values():
+            with suppress(Refused, EncodeError):
+                value = kind(4_096).decode(frame)
+                _check_plain(value)
+                kind(4_096).encode(Decoder().decode(encode_value(value)))
+
+
+def _check_meter(chunks: list[bytes]) -> None:
+    """The count does not depend on how the bytes are split."""
+    content = GREETING + b"".join(chunks)
+    for has_curve in (False, True):
+        whole = Meter(has_curve)
+        whole.on_input(content)
+        split = Meter(has_curve)
+        for index in range(len(content)):
+            split.on_input(content[index : index + 1])
+        assert split.held_units == whole.held_units
+
+
+def _check_plain(value: object) -> None:
+    parts = [value]
+    while parts:
+        part = parts.pop()
+        if type(part) is dict:
+            parts += [*part, *part.values()]
+        elif type(part) is list:
+            parts += part
+        else:
+            assert type(part) in (type(None), bool, int, float, str, bytes)

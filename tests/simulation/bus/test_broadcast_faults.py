@@ -1,0 +1,155 @@
+"""Under random faults, subscribers get broadcasts in order, with a Lagged for each gap. See broadcast_faults.py."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+import pytest
+
+from tests.simulation.bus.broadcast_faults import run_seed, run_seeds
+from tests.simulation.durable.campaigns import every
+from zmqcluster.cluster.groups.routes import GroupRoutes
+from zmqcluster.cluster.pubsub.topics import Topics
+from zmqcluster.otp.registry_table import PartitionTable
+from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import FirstBroadcasts
+from zmqcluster.runtime.broadcasts.protocol.ledger import Ledger
+from zmqcluster.runtime.broadcasts.protocol.notices import LISTED, Dropped
+from zmqcluster.runtime.broadcasts.protocol.own_interest import OwnInterest, Told
+
+SEEDS_PER_BUG = 60  # at most
+SEEDS_STEP = 7  # a run moves hundreds of megabytes, so CI takes every seventh seed
+
+pytestmark = pytest.mark.usefixtures("quiet")
+
+
+def test_faults_then_each_subscriber_has_the_order_and_knows_each_gap(seeds: Sequence[int]) -> None:
+    run_seeds(every(SEEDS_STEP, seeds))
+
+
+@pytest.mark.soak
+def test_faults_with_more_seeds(soak_seeds: Iterable[int]) -> None:
+    run_seeds(soak_seeds)
+
+
+def test_seed_is_replayed_exactly(capsys: pytest.CaptureFixture[str]) -> None:
+    run_seed(3, prints=True)
+    first = capsys.readouterr().out
+    run_seed(3, prints=True)
+    assert "node_up" in first and capsys.readouterr().out == first
+
+
+def drops_are_not_reported(patch):
+    notify = Link.notify
+    patch.setattr(Link, "notify", lambda link, notice, *rest: type(notice) is Dropped or notify(link, notice, *rest))
+
+
+def drops_are_counted_twice(patch):
+    notify = Link.notify
+
+    def notify_of_more(link, notice, *rest):
+        notify(link, Dropped(notice.scope, notice.key, notice.count * 2) if type(notice) is Dropped else notice, *rest)
+
+    patch.setattr(Link, "notify", notify_of_more)
+
+
+def report_passes_the_queue(patch):
+    close_gaps, notify = Link.close_gaps, Link.notify
+    patch.setattr(Link, "close_gaps", lambda link, at_once=False: close_gaps(link, at_once=True))
+    patch.setattr(Link, "notify", lambda link, notice, publisher=None: notify(link, notice))
+
+
+def gap_never_ends(patch):
+    patch.setattr(Link, "close_gaps", lambda link, at_once=False: None)
+
+
+def reconnect_is_not_reported(patch):
+    on_total = Ledger.on_total
+    patch.setattr(Ledger, "on_total", lambda *arguments: on_total(*arguments)[:0])
+
+
+def restart_is_taken_for_a_first_connection(patch):
+    patch.setattr("zmqcluster.runtime.broadcasts.protocol.ledger._reports", lambda *_: [])
+
+
+def plant_in_first_broadcasts(patch, **methods):
+    faulty = type("Faulty", (FirstBroadcasts,), methods)
+    patch.setattr("zmqcluster.runtime.broadcasts.protocol.ledger.FirstBroadcasts", faulty)
+
+
+def first_broadcasts_are_not_sent(patch):
+    plant_in_first_broadcasts(patch, meant_for=lambda *_: [])
+
+
+def first_broadcasts_are_only_reported(patch):
+    plant_in_first_broadcasts(patch, keep=lambda first, broadcast: first.incomplete_scopes.add(broadcast[3]))
+
+
+def group_forgets_a_node_that_returns(patch):
+    patch.setattr(GroupRoutes, "_has_unknown_members", lambda *_: False)
+
+
+def unsubscribe_overtakes_a_subscribe(patch):
+    want = OwnInterest.want
+
+    def want_without_cancelling_the_withdrawal(interest, scope, wanted, now_s):
+        return wanted not in interest._scopes[scope].filters and want(interest, scope, wanted, now_s)
+
+    patch.setattr(OwnInterest, "want", want_without_cancelling_the_withdrawal)
+
+
+def restart_forgets_the_subscriptions(patch):
+    on_publishes, seen = OwnInterest.on_publishes, set()
+
+    def assume_that_it_has_them(interest, node, scope):
+        on_publishes(interest, node, scope)
+        if (interest, node, scope) in seen and scope in interest._scopes and interest._scopes[scope].is_routed:
+            interest._scopes[scope].told[node] = Told(LISTED, 0, {("any change", False, False): None})
+        seen.add((interest, node, scope))
+
+    patch.setattr(OwnInterest, "on_publishes", assume_that_it_has_them)
+
+
+def one_that_leaves_cuts_off_the_rest(patch):
+    remove = PartitionTable._remove_numbers
+
+    def release_at_once(table, key, numbers):
+        remove(table, key, numbers)
+        topics = table.on_change.func.__self__
+        if topics.subscribers and topics.subscribers.is_routed and type(key) is str:
+            topics.driver.interest.release(topics.scope, (key, False, False))
+
+    patch.setattr(PartitionTable, "_remove_numbers", release_at_once)
+
+
+def filters_are_never_withdrawn(patch):
+    patch.setattr(OwnInterest, "release", lambda *_: None)
+
+
+def skipped_broadcasts_are_not_reported(patch):
+    patch.setattr(Topics, "report_skipped", lambda *_: None)
+
+
+@pytest.mark.parametrize(
+    ("plant", "problem"),
+    [
+        (drops_are_not_reported, "silent gap"),
+        (drops_are_counted_twice, "wrong count"),
+        (report_passes_the_queue, "silent gap"),
+        (gap_never_ends, "no recovery|lacks the end"),
+        (reconnect_is_not_reported, "silent gap"),
+        (restart_is_taken_for_a_first_connection, "silent gap"),
+        (first_broadcasts_are_not_sent, "silent gap"),
+        (first_broadcasts_are_only_reported, "false alarm"),
+        (unsubscribe_overtakes_a_subscribe, "no recovery|silent gap"),
+        (restart_forgets_the_subscriptions, "no recovery|silent gap"),
+        (one_that_leaves_cuts_off_the_rest, "no recovery|silent gap"),
+        (filters_are_never_withdrawn, "unwanted traffic"),
+        (skipped_broadcasts_are_not_reported, "silent gap"),
+        (group_forgets_a_node_that_returns, "silent gap.*screens"),
+    ],
+)
+def test_planted_bug_is_found_by_one_of_a_few_seeds(plant, problem, monkeypatch):
+    plant(monkeypatch)
+    with pytest.raises(AssertionError, match=problem):
+        run_seeds(range(SEEDS_PER_BUG))

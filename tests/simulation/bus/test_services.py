@@ -1,0 +1,191 @@
+"""Services of a Bus: arguments, errors, the choice of a member, bounds, and stops."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from dataclasses import dataclass
+from functools import partial
+
+import pytest
+
+import zmqcluster as zc
+from tests.support.bus.services import ask, started
+from zmqcluster.bus import service_queue
+from zmqcluster.bus.services import Services
+
+
+@dataclass
+class Order:
+    count: int
+
+
+class Unprintable(Exception):
+    def __str__(self):
+        raise ValueError
+
+
+ERRORS = [SystemExit, KeyboardInterrupt, asyncio.CancelledError, GeneratorExit, Unprintable, zc.NoProcessError]
+
+
+def fragile(number: int):
+    if number < len(ERRORS):
+        raise ERRORS[number]("\ud800" * 100_000)
+    return {10: threading.Lock(), 11: "fine"}[number]
+
+
+async def async_fragile(number: int):
+    return fragile(number)
+
+
+@pytest.fixture
+def pool():
+    with started() as pool:
+        yield pool
+
+
+def test_arguments_are_decoded_by_their_annotations(pool):
+    def kinds(bound, order: Order, plain, unknown: Missing, *more: Order):  # noqa: F821
+        return [type(each).__name__ for each in (order, plain, unknown, *more)]
+
+    pool.serve("a", partial(kinds, None))
+    assert pool.ask("b", *[{"count": 1}] * 4) == ["Order", "dict", "dict", "Order"]
+
+
+@pytest.mark.parametrize("caller", "ab")
+@pytest.mark.parametrize("function", [fragile, async_fragile, lambda number: async_fragile(number + 0)])
+def test_no_request_ends_a_service(pool, function, caller):
+    pool.serve("a", function)
+    errors = pool.ask_at_once(caller, range(len(ERRORS)))
+    assert [error.kind for error in errors] == [kind.__name__ for kind in ERRORS]
+    for arguments in [(), (1, 2), ("one",), (10,)]:
+        with pytest.raises(zc.RemoteError):
+            pool.ask(caller, *arguments)
+    with pytest.raises(zc.RemoteError, match="argument 1"):
+        pool.cluster.run_on(caller, lambda: pool.services[caller].request("work", (b"\xc1",), 1))
+    assert pool.ask(caller, 11) == "fine"
+
+
+def test_a_request_waits_for_a_first_server(pool):
+    with pytest.raises(zc.NoMember, match="work"):
+        pool.ask("b", 1)
+    pool.keep_asking("b", timeout_s=None)
+    pool.cluster.run_ms(3_000)
+    pool.serve("a")
+    pool.cluster.run_ms(200)
+    assert 0 in pool.answers
+
+
+def test_plain_functions_run_in_as_many_threads_as_allowed(pool):
+    both = threading.Barrier(2)
+
+    def meet(_):
+        both.wait(30)
+        return threading.get_ident()
+
+    pool.serve("a", meet, concurrency=2)
+    threads = set(pool.ask_at_once("b", range(4)))
+    assert [type(each) for each in threads] == [int, int]
+
+
+def test_equal_members_get_equal_shares(pool):
+    for name in "abc":
+        pool.serve(name)
+    pool.cluster.run_ms(100)
+    for number in range(30):
+        pool.ask("a", number)
+    assert list(pool.shares.values()) == [10] * 3
+    pool.ask_at_once("a", range(90))
+    assert list(pool.shares.values()) == pytest.approx([40] * 3, abs=2)
+
+
+@pytest.mark.parametrize("work_s", [0.5, 1_000])
+def test_a_slow_member_does_not_collect_the_sequential_callers(pool, work_s):
+    pool.serve("a")
+    pool.serve("b", work_s=work_s)
+    for _ in range(8):
+        pool.keep_asking("c")
+        pool.cluster.run_ms(100)
+    pool.cluster.run_ms(6_000)
+    assert pool.shares["a"] > 300 and 0 < pool.shares["b"] < 15
+    assert len(pool.errors) <= 1
+
+
+def test_a_member_whose_loop_is_blocked_gets_nothing(pool):
+    for name in "abc":
+        pool.serve(name)
+    pool.cluster.run_ms(100)
+    pool.cluster.block("b")
+    assert [pool.ask("c", number, timeout_s=0.1) for number in range(10)] == list(range(10))
+    pool.cluster.resume("b")
+    pool.cluster.run_ms(100)
+    assert not pool.shares["b"]
+
+
+@pytest.mark.parametrize("caller", "ab")
+@pytest.mark.parametrize(("bound", "value"), [("WAITING_MAX", 2), ("WAITING_BYTES_MAX", 90)])
+def test_waiting_requests_are_bounded_and_expire(pool, monkeypatch, caller, bound, value):
+    monkeypatch.setattr(service_queue, bound, value)
+    pool.serve("a", work_s=3)
+    errors = pool.ask_at_once(caller, range(5), timeout_s=1)
+    assert sorted(type(error).__name__ for error in errors) == ["CallTimeout"] * 3 + ["Overloaded"] * 2
+    pool.cluster.run_ms(100)
+    assert pool.ask(caller, 9, timeout_s=6) == 9
+    assert pool.runs.total() == 2
+
+
+def test_a_stop_that_reaches_its_limit_passes_on_what_has_not_begun(pool):
+    server = pool.serve("a", work_s=1_000)
+    for _ in range(2):
+        pool.keep_asking("c", timeout_s=None)
+    pool.cluster.run_ms(200)
+    pool.serve("b")
+    pool.cluster.run_on("a", server.stop, 60_000)
+    pool.cluster.run_ms(200)
+    assert [type(error) for error in pool.errors] == [zc.ServerExited]
+    assert pool.runs[0] == pool.runs[1] == 1
+
+
+def test_a_function_may_stop_its_own_server(pool):
+    async def last():
+        await server.stop()
+        return "bye"
+
+    server = pool.serve("a", last)
+    assert pool.ask("b") == "bye"
+    with pytest.raises(zc.NoMember):
+        pool.ask("b")
+
+
+async def test_buses_share_a_nameless_node_and_leave_no_leak(node):
+    first, second = Services("shop"), Services("shop")
+    await asyncio.gather(first.serve("work", lambda: 1), second.serve("work", lambda: 2))
+    assert {await ask(first), await ask(first)} == {1, 2}
+    await first.close()
+    assert {await ask(second), await ask(second)} == {2}
+    await second.close()
+    with pytest.raises(zc.UsageError, match="closed"):
+        await second.serve("work", max)
+
+
+@pytest.mark.parametrize("turns", range(8))
+async def test_a_cancelled_serve_leaves_nothing(node, turns):
+    services = Services("shop")
+    cancelled = asyncio.create_task(services.serve("other", max))
+    serving = asyncio.create_task(services.serve("work", max))
+    for _ in range(turns):
+        await asyncio.sleep(0)
+    cancelled.cancel()
+    await serving
+    assert await ask(services, 1, 2) == 2
+    await services.close()
+
+
+def test_own_requests_do_not_prolong_the_stop_of_the_only_server(pool):
+    pool.serve("a")
+    for _ in range(3):
+        pool.keep_asking("a")
+    pool.cluster.run_ms(200)
+    began_s = pool.cluster.loop.time()
+    pool.cluster.stop("a")
+    assert pool.cluster.loop.time() - began_s < 1

@@ -1,0 +1,59 @@
+"""What a network cut loses, as docs/start/from-nats.md says it."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+import zmqcluster as zc
+from zmqcluster.testing import Simulation
+
+COUNT = 300
+INTERVAL_S = 0.1
+
+
+def received_through_cut(timing: zc.Timing, cut_ms: int) -> list[int | zc.Lagged]:
+    """Return the numbers and gaps that a subscriber reads. The cut begins when about 50 have been published."""
+    received: list[int | zc.Lagged] = []
+
+    async def publisher() -> None:
+        async with zc.AsyncBus("cut") as bus:
+            await asyncio.sleep(5)
+            for number in range(COUNT):
+                await bus.publish("numbers", number)
+                await asyncio.sleep(INTERVAL_S)
+            await zc.forever()
+
+    async def subscriber() -> None:
+        async with zc.AsyncBus("cut") as bus, bus.subscribe("numbers", int, on_lagged=received.append) as numbers:
+            async for message in numbers:
+                received.append(message.value)
+
+    with Simulation(1, ["a", "b"], timing=timing) as cluster:
+        cluster.start("a", publisher)
+        cluster.start("b", subscriber)
+        cluster.run_ms(10_000)
+        cluster.cut(["a"], ["b"])
+        cluster.run_ms(cut_ms)
+        cluster.heal()
+        cluster.run_ms(30_000)
+        return list(received)
+
+
+@pytest.mark.parametrize(("timing", "cut_ms"), [(zc.Timing.lan(), 1_000), (zc.Timing.wan(), 8_000)], ids=["lan", "wan"])
+def test_cut_below_the_silence_timeout_loses_nothing(timing: zc.Timing, cut_ms: int) -> None:
+    assert received_through_cut(timing, cut_ms) == list(range(COUNT))
+
+
+def test_longer_cut_loses_all_from_its_beginning_and_is_one_gap() -> None:
+    received = received_through_cut(zc.Timing.lan(), 3_000)
+    (gap,) = [each for each in received if isinstance(each, zc.Lagged)]
+    place = received.index(gap)
+    assert gap.count == 0
+    assert received[:place] == list(range(place))
+    assert place <= 51
+    resumed = received[place + 1]
+    assert isinstance(resumed, int)
+    assert resumed >= 79
+    assert received[place + 1 :] == list(range(resumed, COUNT))

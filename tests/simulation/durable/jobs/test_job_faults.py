@@ -1,0 +1,63 @@
+"""Jobs under random faults finish each step once, and leave nothing; planted bugs are found. See job_faults.py."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Sequence
+
+import pytest
+
+from tests.simulation.durable.jobs import job_bugs
+from tests.simulation.durable.jobs.job_faults import Jobs
+
+SEEDS_PER_BUG = 200  # at most
+
+pytestmark = pytest.mark.usefixtures("quiet")
+
+
+def test_faults_then_each_step_is_recorded_once_and_nothing_is_left(seeds: Sequence[int]) -> None:
+    Jobs.run_seeds(seeds[::2])
+
+
+@pytest.mark.soak
+def test_faults_with_more_seeds(soak_seeds: Sequence[int]) -> None:
+    Jobs.run_seeds(soak_seeds)
+
+
+def test_seeds_have_repeated_steps_cancels_and_stale_instances() -> None:
+    wanted = {"resumed", "repeated", "woken", "cancelled", "refused", "commit arrives late", "commit loses its answer"}
+    wanted |= {"inline", "in a row"}
+    counts: Counter[str] = Counter()
+    for first in range(0, SEEDS_PER_BUG, 5):
+        counts += Jobs.run_seeds(range(first, first + 5))
+        if wanted <= counts.keys():
+            break
+    assert wanted <= counts.keys()
+
+
+def test_seed_is_replayed_exactly(capsys: pytest.CaptureFixture[str]) -> None:
+    Jobs.run_seed(3, prints=True)
+    first = capsys.readouterr().out
+    Jobs.run_seed(3, prints=True)
+    assert "resumed" in first and capsys.readouterr().out == first
+
+
+@pytest.mark.parametrize(
+    ("plant", "problem"),
+    [
+        (job_bugs.finished_steps_are_not_loaded, "runs again after its commit"),
+        (job_bugs.inline_steps_are_not_loaded, "runs again after its commit"),
+        (job_bugs.calls_of_steps_have_no_key, "counts twice"),
+        (job_bugs.job_begins_before_the_commit, "its handler has not committed"),
+        (job_bugs.stale_attempt_reaches_the_live_worker, "has written"),
+        (job_bugs.resumed_sleep_ends_at_once, "is cut short"),
+        (job_bugs.steps_are_not_deleted, "a row is left"),
+    ],
+)
+@pytest.mark.usefixtures("unshrunk")
+def test_planted_bug_is_found_by_one_of_a_few_seeds(
+    plant: Callable[[pytest.MonkeyPatch], None], problem: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    plant(monkeypatch)
+    with pytest.raises(AssertionError, match=problem):
+        Jobs.run_seeds(range(SEEDS_PER_BUG))

@@ -1,0 +1,65 @@
+"""A bank under random faults never makes or loses money; planted bugs are found. See bank_faults.py."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable
+
+import pytest
+
+from tests.simulation.durable.rows import bank_bugs
+from tests.simulation.durable.rows.bank_faults import Bank
+
+SEEDS_PER_BUG = 200  # at most
+
+pytestmark = pytest.mark.usefixtures("quiet")
+
+
+def test_faults_then_money_is_constant_and_each_letter_counts_once(seeds: Iterable[int]) -> None:
+    Bank.run_seeds(seeds)
+
+
+@pytest.mark.soak
+def test_faults_with_more_seeds(soak_seeds: Iterable[int]) -> None:
+    Bank.run_seeds(soak_seeds)
+
+
+def test_seeds_have_refunds_stale_instances_and_lost_answers() -> None:
+    wanted = {"refunded", "refused", "commit arrives late", "commit loses its answer", "read_mail loses its answer"}
+    wanted |= {"stop_after_lost_answer", "clock", "box is forgotten", "deletion is refused"}
+    counts: Counter[str] = Counter()
+    for first in range(0, SEEDS_PER_BUG, 5):
+        counts += Bank.run_seeds(range(first, first + 5))
+        if wanted <= counts.keys():
+            break
+    assert wanted <= counts.keys()
+
+
+def test_seed_is_replayed_exactly(capsys: pytest.CaptureFixture[str]) -> None:
+    Bank.run_seed(11, prints=True)
+    first = capsys.readouterr().out
+    Bank.run_seed(11, prints=True)
+    assert "received" in first and capsys.readouterr().out == first
+
+
+@pytest.mark.parametrize(
+    ("plant", "problem"),
+    [
+        (bank_bugs.repeated_batch_applied_twice, r"money is made|money has vanished|is paid \d times"),
+        (bank_bugs.delete_in_own_transaction, "money is made"),
+        (bank_bugs.hint_taken_for_the_message, r"money is made|is paid \d times"),
+        (bank_bugs.lost_hint_is_not_made_up_for, "unfinished: a letter"),
+        (bank_bugs.retry_loses_its_place, "was overtaken"),
+        (bank_bugs.delay_is_ignored, "is early"),
+        (bank_bugs.rows_of_later_handlers_are_dropped, "the audit log says"),
+        (bank_bugs.self_deletion_is_not_fenced, "is forgotten with the deposits"),
+        (bank_bugs.lost_answer_is_forgotten_at_a_stop, r"is paid \d times|has a deposit twice"),
+    ],
+)
+@pytest.mark.usefixtures("unshrunk")
+def test_planted_bug_is_found_by_one_of_a_few_seeds(
+    plant: Callable[[pytest.MonkeyPatch], None], problem: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    plant(monkeypatch)
+    with pytest.raises(AssertionError, match=problem):
+        Bank.run_seeds(range(SEEDS_PER_BUG))

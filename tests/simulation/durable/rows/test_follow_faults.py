@@ -1,0 +1,73 @@
+"""Under random faults, a reader of a Log always has a prefix of it; planted bugs are found. See follow_faults.py."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any
+
+import pytest
+
+from tests.simulation.durable.campaigns import every
+from tests.simulation.durable.rows.follow_faults import Followers
+from zmqcluster.durable.commit.committer import Committer
+from zmqcluster.durable.workers.follow.follower import Feed
+from zmqcluster.durable.workers.follow.publisher import Publisher
+
+SEEDS_PER_BUG = 200  # at most
+SEEDS_STEP = 10  # a run takes four nodes and a long virtual time, so CI takes every tenth seed
+
+pytestmark = pytest.mark.usefixtures("quiet")
+
+
+def test_faults_then_each_reader_has_each_item_once_and_in_order(seeds: Sequence[int]) -> None:
+    Followers.run_seeds(every(SEEDS_STEP, seeds))
+
+
+@pytest.mark.soak
+def test_faults_with_more_seeds(soak_seeds: Iterable[int]) -> None:
+    Followers.run_seeds(soak_seeds)
+
+
+def test_seed_is_replayed_exactly(capsys: pytest.CaptureFixture[str]) -> None:
+    Followers.run_seed(3, prints=True)
+    first = capsys.readouterr().out
+    Followers.run_seed(3, prints=True)
+    assert "reads" in first and capsys.readouterr().out == first
+
+
+def push_before_the_commit(patch: pytest.MonkeyPatch) -> None:
+    take_changes = Committer.take_changes
+
+    def take_and_push(writer: Committer, *arguments: Any) -> Any:
+        taken = take_changes(writer, *arguments)
+        for state in taken[0]:
+            if state.rows is not None and state.rows._sent and (publish := writer.followed.get(state.store_key)):
+                publish(state, state.rows._sent)
+        return taken
+
+    patch.setattr(Committer, "take_changes", take_and_push)
+
+
+def pushes_are_trusted_to_arrive(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Feed, "doubt", lambda *_, **__: None)
+
+
+def followers_are_never_removed(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Publisher, "_remove", lambda *_: None)
+
+
+@pytest.mark.parametrize(
+    ("plant", "problem"),
+    [
+        (push_before_the_commit, "is not the next item of the committed log"),
+        (pushes_are_trusted_to_arrive, "is behind"),
+        (followers_are_never_removed, "keeps something"),
+    ],
+)
+@pytest.mark.usefixtures("unshrunk")
+def test_planted_bug_is_found_by_one_of_a_few_seeds(
+    plant: Callable[[pytest.MonkeyPatch], None], problem: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    plant(monkeypatch)
+    with pytest.raises(AssertionError, match=problem):
+        Followers.run_seeds(range(SEEDS_PER_BUG))

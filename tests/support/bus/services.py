@@ -1,0 +1,74 @@
+"""A simulated cluster in which each node has the services of one Bus."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from contextlib import contextmanager
+from itertools import count
+
+import zmqcluster as zc
+from zmqcluster.bus.services import Services
+from zmqcluster.bus.values import decoder_for, encode_value
+from zmqcluster.testing import Simulation
+
+
+async def ask(services, *arguments, timeout_s=5):
+    return decoder_for()(await services.request("work", tuple(map(encode_value, arguments)), timeout_s))
+
+
+class Pool:
+    """Servers and sequential callers of the service ``work``, whose requests are numbered."""
+
+    def __init__(self, cluster):
+        self.cluster = cluster
+        self.services = {}
+        self.runs = Counter()  # by number
+        self.shares = Counter()  # by node
+        self.answers = {}
+        self.errors = []
+        self._numbers = count()
+
+    def start(self, name):
+        self.cluster.start(name, zc.forever)
+        self.services[name] = self.cluster.run_on(name, lambda: Services("shop"))
+
+    def serve(self, name, function=None, *, work_s=0.02, **options):
+        async def work(number):
+            self.runs[number] += 1
+            self.shares[name] += 1
+            await asyncio.sleep(work_s)
+            return number
+
+        return self.cluster.run_on(name, lambda: self.services[name].serve("work", function or work, **options))
+
+    def ask(self, name, *arguments, **options):
+        return self.cluster.run_on(name, lambda: ask(self.services[name], *arguments, **options))
+
+    def ask_at_once(self, name, values, **options):
+        async def ask_all():
+            requests = [ask(self.services[name], value, **options) for value in values]
+            return await asyncio.gather(*requests, return_exceptions=True)
+
+        return self.cluster.run_on(name, ask_all)
+
+    def keep_asking(self, name, timeout_s=5):
+        async def caller():
+            services = Services("shop")
+            for number in self._numbers:
+                try:
+                    self.answers[number] = await ask(services, number, timeout_s=timeout_s)
+                except zc.ClusterError as error:
+                    self.errors.append(error)
+
+        self.cluster.spawn(name, caller)
+
+
+@contextmanager
+def started(nodes="abc", seed=0, **options):
+    with Simulation(seed, list(nodes), **options) as cluster:
+        pool = Pool(cluster)
+        for name in cluster.names:
+            pool.start(name)
+        cluster.run_ms(1_000)
+        yield pool

@@ -1,0 +1,1 @@
+"""Nodes and applications for the tests of commands, and the faults that ``doctor`` must name."""

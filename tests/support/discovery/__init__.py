@@ -1,0 +1,1 @@
+"""The servers through which nodes find each other, real or as stand-ins: etcd, DNS and Kubernetes."""

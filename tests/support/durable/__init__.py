@@ -1,0 +1,1 @@
+"""Durable workers for tests, and the nodes that run them in OS processes."""

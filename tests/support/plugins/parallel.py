@@ -1,0 +1,70 @@
+"""Plugin for runs with pytest-xdist: how many workers there are, what each gets, and which of them has priority."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+from xdist.remote import Producer
+from xdist.scheduler import LoadFileScheduling
+
+from tests.support.plugins.ci_part import NETLAB, REAL_PROCESSES, UNRECORDED_S, recorded_durations_s
+
+WORKERS_MAX = 8  # each collects all tests, and the longest files end no sooner with more
+NICENESS = 5  # as that of lint in .ci/run
+
+_computing: set[pytest.Item] = set()
+
+
+class FileScheduling(LoadFileScheduling):
+    """A worker runs whole files, so the fixtures of a module are built once.
+
+    One worker gets all tests of networks: they take turns on a machine, so a second one would only wait.
+    """
+
+    def _split_scope(self, nodeid: str) -> str:
+        return NETLAB if nodeid.startswith(NETLAB) else super()._split_scope(nodeid)
+
+
+def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
+    """Two for each core, because many tests wait. None for single files, and for output that workers would hide."""
+    has_folder = any(Path(argument).is_dir() for argument in config.args)
+    if not has_folder or config.getoption("lf", False) or config.getoption("capture") == "no":
+        return 0
+    cores_count = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    return min(2 * cores_count, WORKERS_MAX)
+
+
+def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> FileScheduling:
+    config.option.loadscopereorder = False  # keep the order of ``turn``
+    return FileScheduling(config, log)
+
+
+def turn(item: pytest.Item) -> tuple[bool, bool, float]:
+    """Return the sort key of a test: networks, other real processes, then the rest; in each the longest file first.
+
+    So the shortest files are the last, and the workers end together.
+    """
+    name = item.nodeid.partition("::")[0]
+    duration_s = recorded_durations_s().get(name, UNRECORDED_S)
+    return not name.startswith(NETLAB), not name.startswith(REAL_PROCESSES), -duration_s
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if hasattr(config, "workerinput"):
+        items.sort(key=turn)
+
+
+def pytest_collection_finish(session: pytest.Session) -> None:
+    real = [index for index, item in enumerate(session.items) if item.nodeid.startswith(REAL_PROCESSES)]
+    if real and hasattr(session.config, "workerinput"):
+        _computing.update(session.items[real[-1] + 1 :])
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Lower the priority of a worker that has no real nodes left to run: those of others have heartbeats to send."""
+    if item in _computing:
+        _computing.clear()
+        os.nice(NICENESS)

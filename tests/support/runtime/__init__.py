@@ -1,0 +1,1 @@
+"""Programs for the tests of a node in its OS process: threads, forks, the garbage collector and Sentry."""

@@ -1,0 +1,1 @@
+"""The browser, and the nodes and sites that it shows."""

@@ -1,0 +1,54 @@
+"""What a script imports and compiles for one request. That takes most of its CPU time."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+import tempfile
+
+MODULES_MAX = 375  # of this package
+COMPILATIONS_MAX = 170  # of the methods of dataclasses: see zmqcluster/frozen.py
+UNUSED = (
+    "aiohttp",
+    "numpy",
+    "sqlite3",
+    "zmqcluster.cluster.groups.presence",
+    "zmqcluster.cluster.registry",
+    "zmqcluster.cluster.strong_registry",
+    "zmqcluster.cluster.supervisor",
+    "zmqcluster.commands",
+    "zmqcluster.durable",
+    "zmqcluster.monitoring.hidden_node",
+    "zmqcluster.program.client",
+    "zmqcluster.testing",
+)
+SCRIPT = """
+import asyncio, json, sys
+
+compiled = []
+
+def note(event, arguments):
+    if event == "compile" and arguments[1] == "<string>" and b"__create_fn__" in arguments[0]:
+        if arguments[0].count(b"def ") > 1:  # Python 3.13 also compiles that wrapper for a class without methods
+            compiled.append(arguments[0])
+
+sys.addaudithook(note)
+import zmqcluster as zc
+
+with zc.Bus("start") as bus:
+    bus.serve("double", lambda number: 2 * number)
+    assert bus.request("double", 2) == 4
+print(json.dumps([list(sys.modules), len(compiled)]))
+"""
+
+
+def test_script_with_one_request_imports_and_compiles_little() -> None:
+    with tempfile.TemporaryDirectory() as run_dir:
+        environment = {**os.environ, "ZMQCLUSTER_RUN_DIR": run_dir}
+        output = subprocess.check_output([sys.executable, "-c", SCRIPT], env=environment, timeout=60)
+    modules, compilations = json.loads(output)
+    assert set(UNUSED) & set(modules) == set()
+    assert len([name for name in modules if name.startswith("zmqcluster.")]) <= MODULES_MAX
+    assert 0 < compilations <= COMPILATIONS_MAX
