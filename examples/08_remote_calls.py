@@ -1,6 +1,6 @@
 """Remote function calls with all their outcomes, and a process and a server started on another node.
 
-python examples/07_remote_calls.py
+python examples/08_remote_calls.py
 """
 
 import asyncio

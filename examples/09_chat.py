@@ -6,7 +6,7 @@
                    ├── Groups "staff"             the moderators on all nodes
                    └── DynamicSupervisor "users"  one process per device of a user
 
-python examples/08_chat.py         runs the nodes in a simulation, and kills one of them
+python examples/09_chat.py         runs the nodes in a simulation, and kills one of them
 """
 
 from dataclasses import dataclass

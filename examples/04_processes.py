@@ -1,6 +1,6 @@
 """A process that receives messages, on one node without network and configuration.
 
-python examples/03_processes.py
+python examples/04_processes.py
 """
 
 from decimal import Decimal

@@ -4,7 +4,7 @@
     promised ─────────> paid <──────────── reminded ──┐ 3 reminders
         └── after 30 days: remind ────────────^  └─────┴──> given up
 
-python examples/06_state_machine.py
+python examples/07_state_machine.py
 """
 
 import asyncio

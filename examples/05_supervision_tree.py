@@ -6,7 +6,7 @@
       │     └── Receipts    depends on the ledger, so both are restarted together
       └── Audit
 
-python examples/04_supervision_tree.py        (the crash report goes to the log, on stderr)
+python examples/05_supervision_tree.py        (the crash report goes to the log, on stderr)
 """
 
 import zmqcluster as zc

@@ -6,7 +6,7 @@
           ├── Registry "news"                   duplicate keys: the listeners of a kind of donation
           └── DynamicSupervisor "workers"       starts a worker for the first donation of a donor
 
-python examples/05_registry.py
+python examples/06_registry.py
 """
 
 import asyncio
