@@ -18,6 +18,7 @@ import os
 import resource
 import select
 import socket
+import threading
 from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import count
@@ -28,7 +29,7 @@ from weakref import ref
 from zmqcluster.transport.addresses import tcp_address
 from zmqcluster.transport.zeromq.connection_fds import borrowed_socket
 
-__all__ = ["InheritedSockets", "close_on_fork", "on_fork", "open_fds"]
+__all__ = ["InheritedSockets", "close_on_fork", "fork_lock", "on_fork", "open_fds"]
 
 
 class HasDescriptor(Protocol):
@@ -36,6 +37,10 @@ class HasDescriptor(Protocol):
         """Once it is closed, return -1 as a socket does, or raise ValueError as a file does."""
         ...
 
+
+# A fork waits for this lock. Hold it while a descriptor is open but not registered here: a system call releases the
+# GIL, so that is just when another thread would fork.
+fork_lock = threading.RLock()
 
 _holders: set[ref[HasDescriptor]] = set()
 _numbers = count()
@@ -81,6 +86,7 @@ def _run_callbacks() -> None:
             stack.callback(callback)
 
 
+os.register_at_fork(before=fork_lock.acquire, after_in_parent=fork_lock.release, after_in_child=fork_lock.release)
 os.register_at_fork(after_in_child=_run_callbacks)
 
 

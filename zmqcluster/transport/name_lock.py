@@ -21,7 +21,7 @@ from pathlib import Path
 
 from zmqcluster.errors import ConfigError, NameInUse
 from zmqcluster.transport.addresses import tcp_address
-from zmqcluster.transport.fork_cleanup import on_fork
+from zmqcluster.transport.fork_cleanup import fork_lock, on_fork
 from zmqcluster.transport.run_directory import FRAMES_SUFFIX, GOSSIP_SUFFIX, LOCK_SUFFIX, socket_path
 
 __all__ = [
@@ -57,7 +57,8 @@ class NameLock:
             ConfigError: the lock file cannot be written: the disk is full or read-only.
         """
         try:
-            self._acquire()
+            with fork_lock:
+                self._acquire()
         except OSError as error:
             raise ConfigError(f"run directory {self._path.parent}: {error.strerror}") from error
 

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import os
-import signal
 import socket
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from tests.support.postgres_server import WITHIN_S, new_database, sql
 from tests.support.running import until
+from tests.support.runtime.forked_child import fork_after_next_call, forked_child
 from zmqcluster.stores.postgres.connection import Statement
 from zmqcluster.stores.postgres.primary import PrimarySearch
 from zmqcluster.stores.postgres.url import PostgresUrl
@@ -24,24 +23,6 @@ pytestmark = pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 SESSIONS = "SELECT 1 FROM pg_stat_activity WHERE application_name = 'parent'"
 
 
-@contextmanager
-def forked_child() -> Iterator[None]:
-    ours, theirs = socket.socketpair()
-    with ours, theirs:
-        if not (pid := os.fork()):
-            try:
-                theirs.send(b"!")
-                signal.pause()
-            finally:
-                os._exit(0)
-        try:
-            ours.recv(1)
-            yield
-        finally:
-            os.kill(pid, signal.SIGKILL)
-            os.waitpid(pid, 0)
-
-
 def test_lock_of_sqlite_ends_with_the_parent(tmp_path: Path) -> None:
     with closing(LockFile(tmp_path / "lock")) as held, closing(LockFile(tmp_path / "lock")) as wanted:
         held.take()
@@ -50,6 +31,14 @@ def test_lock_of_sqlite_ends_with_the_parent(tmp_path: Path) -> None:
                 wanted.take()
             held.close()  # without a release, as by a kill
             wanted.take()
+
+
+def test_lock_of_sqlite_ends_with_a_parent_that_forked_while_opening_it(tmp_path: Path) -> None:
+    with closing(LockFile(tmp_path / "lock")) as wanted, fork_after_next_call(Path, "open") as await_child:
+        with closing(LockFile(tmp_path / "lock")) as held:
+            await_child()
+            held.take()
+        wanted.take()
 
 
 def test_connection_to_postgres_ends_with_the_parent() -> None:

@@ -9,8 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.runtime.forked_child import fork_after_next_call
 from zmqcluster.transport.addresses import tcp_endpoint
 from zmqcluster.transport.fork_cleanup import InheritedSockets, on_fork, open_fds
+from zmqcluster.transport.name_lock import NameLock
 
 
 def is_socket(fd: int) -> bool:
@@ -62,3 +64,15 @@ def test_callback_runs_in_the_child_unless_it_was_removed() -> None:
     os.close(writing)
     assert os.read(reading, 100) == b"kept "
     os.close(reading)
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_child_that_is_forked_while_a_name_is_acquired_does_not_hold_it(tmp_path: Path) -> None:
+    killed, successor = NameLock(tmp_path, "a@host"), NameLock(tmp_path, "a@host")
+    with fork_after_next_call(os, "open") as await_child:
+        killed.acquire()
+        await_child()
+        killed._close_in_child()  # closes the file and leaves it, as a kill does
+        successor.acquire()
+    assert successor.is_current
+    successor.release()

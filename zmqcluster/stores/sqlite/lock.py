@@ -18,7 +18,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from zmqcluster.transport.fork_cleanup import close_on_fork
+from zmqcluster.transport.fork_cleanup import close_on_fork, fork_lock
 
 __all__ = ["LOCK_S_MAX", "LockFile", "LogBase", "wait_for_lock"]
 
@@ -56,8 +56,9 @@ class LockFile:
     """``with`` holds the lock. The kernel releases it when the process is killed."""
 
     def __init__(self, path: Path) -> None:
-        self._file = path.open("a+b", buffering=0)
-        close_on_fork(self._file)  # or a child would keep the lock of a parent that is killed during a commit
+        with fork_lock:
+            self._file = path.open("a+b", buffering=0)
+            close_on_fork(self._file)  # or a child would keep the lock of a parent that is killed during a commit
 
     def __enter__(self) -> None:
         wait_for_lock(self.take, self._file.name)
@@ -73,7 +74,8 @@ class LockFile:
         fcntl.flock(self._file, fcntl.LOCK_UN)
 
     def close(self) -> None:
-        self._file.close()
+        with fork_lock:
+            self._file.close()
 
     def mode(self) -> int:
         return os.fstat(self._file.fileno()).st_mode
