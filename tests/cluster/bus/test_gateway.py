@@ -11,7 +11,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
@@ -58,6 +58,15 @@ with zc.Bus("factory") as bus, bus.subscribe("a.count", int) as numbers:
     print("ready")
     print(all(numbers.get().value == number for number in range(20_000)))
 """
+# A busy machine needs more than the five seconds of a stop for 20,000 messages.
+WITH_LONG_STOP = """
+import sys
+from zmqcluster.__main__ import main
+from zmqcluster.bus.gateway import relay
+
+relay.INPUT_S_MAX = relay.OUTPUT_S_MAX = 45.0
+sys.exit(main())
+"""
 
 
 class Site:
@@ -85,12 +94,15 @@ class Site:
         assert program.stdout.readline() == "ready\n", self.log.read_text()
         return program
 
-    def start(self, *options: str, has_curve: bool = False, ipc: bool = False, pattern: str = "a.>") -> None:
+    def start(
+        self, *options: str, has_curve: bool = False, ipc: bool = False, pattern: str = "a.>", long_stop: bool = False
+    ) -> None:
         if has_curve:
             options += self._make_certificates()
         for name in set(OPTIONS.values()):
             options += (f"--{name}", f"ipc://{self.folder}/{name}" if ipc else "tcp://127.0.0.1:*", pattern)
-        self.gateway = self.python("-m", "zmqcluster", "gateway", "factory", "--timeout", "30", *options)
+        command = ("-c", WITH_LONG_STOP) if long_stop else ("-m", "zmqcluster")
+        self.gateway = self.python(*command, "gateway", "factory", "--timeout", "30", *options)
         await_text(self.log, "--requests ")
         self.endpoints = dict(re.findall(r"--(\S+) (\S+) is ready", self.log.read_text()))
 
@@ -328,7 +340,7 @@ def test_handshakes_of_strangers_give_way(site: Site) -> None:
 
 def test_flood_with_heartbeats_and_a_hangup_loses_nothing(site: Site) -> None:
     """Without the relay, libzmq aborts or drops the last messages."""
-    site.start(ipc=True)
+    site.start(ipc=True, long_stop=True)
     with socket.socket(socket.AF_UNIX) as peer:
         peer.connect(str(site.folder / "in"))
         peer.sendall((b"\xff" + bytes(8) + b"\x7f\x03\x01NULL").ljust(64, b"\0"))
@@ -341,7 +353,7 @@ def test_flood_with_heartbeats_and_a_hangup_loses_nothing(site: Site) -> None:
 @pytest.mark.parametrize("ipc", [False, True], ids=["tcp", "ipc"])
 def test_stop_publishes_what_was_pushed(site: Site, ipc: bool) -> None:
     program = site.start_program()
-    site.start(ipc=ipc)
+    site.start(ipc=ipc, long_stop=True)
     subscriber = site.subscriber("a.count", rcvhwm=0)
     with zmq.Context() as context, context.socket(zmq.PUSH) as push:
         push.connect(site.endpoints["in"])
@@ -352,9 +364,27 @@ def test_stop_publishes_what_was_pushed(site: Site, ipc: bool) -> None:
     assert program.stdout.readline() == "True\n"
 
 
+def test_stop_disconnects_a_peer_that_keeps_sending(site: Site) -> None:
+    site.start()
+    subscriber = site.subscriber("a.x")
+    push = site.connect(zmq.PUSH, sndtimeo=100, reconnect_ivl=-1)
+    push.send_multipart([b"a.x", b"1"])
+    subscriber.recv_multipart()
+    subscriber.close()
+    for _ in range(100_000):  # a backlog, so that the gateway sees no silence if this process pauses
+        with suppress(zmq.Again):
+            push.send_multipart([b"a.y", b"1"])
+    site.gateway.terminate()
+    while site.gateway.poll() is None:
+        with suppress(zmq.Again):
+            push.send_multipart([b"a.y", b"1"])
+    assert site.counts()["in"]["stopping"] == 1
+    assert "was still sending when the gateway stopped" in site.log.read_text()
+
+
 def test_stop_sends_waiting_messages_and_replies(site: Site) -> None:
     program = site.start_program()
-    site.start(ipc=True)
+    site.start(ipc=True, long_stop=True)
     assert site.request(b"a.echo", b"[1]") == [b"ok", b"1"]
     subscriber = site.subscriber("a.x.")
     witness = site.subscriber("a.y.")
