@@ -8,11 +8,14 @@ from pathlib import Path
 import pytest
 from xdist.remote import Producer
 from xdist.scheduler import LoadFileScheduling
+from xdist.workermanage import WorkerController
 
 from tests.support.plugins.ci_part import NETLAB, REAL_PROCESSES, UNRECORDED_S, recorded_durations_s
 
 WORKERS_MAX = 8  # each collects all tests, and the longest files end no sooner with more
 NICENESS = 5  # as that of lint in .ci/run
+VIRTUAL_TIME = ("tests/life_events/", "tests/simulation/")  # the load of the machine does not change their results
+SIMULATION_S_MAX = 600  # the timeout of a test that gets only the idle time of a busy machine
 
 _computing: set[pytest.Item] = set()
 
@@ -21,10 +24,18 @@ class FileScheduling(LoadFileScheduling):
     """A worker runs whole files, so the fixtures of a module are built once.
 
     One worker gets all tests of networks: they take turns on a machine, so a second one would only wait.
+
+    Every second worker takes its files from the end of the queue. So half of the workers run real processes, which
+    have timeouts to meet, and the others fill the idle time with simulations, at a low priority.
     """
 
     def _split_scope(self, nodeid: str) -> str:
         return NETLAB if nodeid.startswith(NETLAB) else super()._split_scope(nodeid)
+
+    def _assign_work_unit(self, node: WorkerController) -> None:
+        if self.nodes.index(node) % 2:
+            self.workqueue.move_to_end(next(reversed(self.workqueue)), last=False)
+        super()._assign_work_unit(node)
 
 
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
@@ -41,20 +52,25 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> FileSch
     return FileScheduling(config, log)
 
 
-def turn(item: pytest.Item) -> tuple[bool, bool, float]:
-    """Return the sort key of a test: networks, other real processes, then the rest; in each the longest file first.
+def turn(item: pytest.Item) -> tuple[bool, bool, bool, float]:
+    """Return the sort key of a test: networks, other real processes, the rest, and then simulations.
 
-    So the shortest files are the last, and the workers end together.
+    The longest files are at both ends of the queue. So the shortest run last, and the workers end together.
     """
     name = item.nodeid.partition("::")[0]
     duration_s = recorded_durations_s().get(name, UNRECORDED_S)
-    return not name.startswith(NETLAB), not name.startswith(REAL_PROCESSES), -duration_s
+    is_simulated = name.startswith(VIRTUAL_TIME)
+    order_s = duration_s if is_simulated else -duration_s
+    return not name.startswith(NETLAB), not name.startswith(REAL_PROCESSES), is_simulated, order_s
 
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if hasattr(config, "workerinput"):
         items.sort(key=turn)
+        for item in items:
+            if item.nodeid.startswith(VIRTUAL_TIME):
+                item.add_marker(pytest.mark.timeout(SIMULATION_S_MAX))  # after a test's own, which counts first
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
