@@ -10,6 +10,7 @@ import socket
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -33,6 +34,7 @@ needs_node = pytest.mark.skipif(
 )
 with_and_without_curve = pytest.mark.parametrize("has_curve", [False, True], ids=["plain", "curve"])
 OPTIONS = {zmq.SUB: "out", zmq.PUSH: "in", zmq.XPUB: "in-pub", zmq.REQ: "requests", zmq.DEALER: "requests"}
+GREETING = (b"\xff" + bytes(8) + b"\x7f\x03\x01NULL").ljust(64, b"\0")
 PROGRAM = """
 import dataclasses, sys, zmqcluster as zc
 
@@ -58,15 +60,16 @@ with zc.Bus("factory") as bus, bus.subscribe("a.count", int) as numbers:
     print("ready")
     print(all(numbers.get().value == number for number in range(20_000)))
 """
-# A busy machine needs more than the five seconds of a stop for 20,000 messages.
-WITH_LONG_STOP = """
+WITH_OTHER_LIMITS = """
 import sys
+from unittest import mock
 from zmqcluster.__main__ import main
-from zmqcluster.bus.gateway import relay
 
-relay.INPUT_S_MAX = relay.OUTPUT_S_MAX = 45.0
-sys.exit(main())
+with mock.patch.multiple("zmqcluster.bus.gateway.relay", **{limits}):
+    sys.exit(main())
 """
+# A busy machine needs more than the five seconds of a stop for 20,000 messages.
+LONG_STOP = {"INPUT_S_MAX": 45.0, "OUTPUT_S_MAX": 45.0}
 
 
 class Site:
@@ -95,13 +98,14 @@ class Site:
         return program
 
     def start(
-        self, *options: str, has_curve: bool = False, ipc: bool = False, pattern: str = "a.>", long_stop: bool = False
+        self, *options: str, has_curve: bool = False, ipc: bool = False, pattern: str = "a.>", **limits: float
     ) -> None:
+        """``limits`` replace constants of the relay."""
         if has_curve:
             options += self._make_certificates()
         for name in set(OPTIONS.values()):
             options += (f"--{name}", f"ipc://{self.folder}/{name}" if ipc else "tcp://127.0.0.1:*", pattern)
-        command = ("-c", WITH_LONG_STOP) if long_stop else ("-m", "zmqcluster")
+        command = ("-c", WITH_OTHER_LIMITS.format(limits=limits)) if limits else ("-m", "zmqcluster")
         self.gateway = self.python(*command, "gateway", "factory", "--timeout", "30", *options)
         await_text(self.log, "--requests ")
         self.endpoints = dict(re.findall(r"--(\S+) (\S+) is ready", self.log.read_text()))
@@ -236,6 +240,14 @@ def test_bad_messages_are_refused_and_counted(site: Site) -> None:
     assert counts["out"]["forbidden"] == 1
 
 
+def test_wrong_socket_that_waits_for_the_gateway_to_hang_up_is_explained(site: Site) -> None:
+    site.start(ipc=True)
+    with socket.socket(socket.AF_UNIX) as peer:
+        peer.connect(str(site.folder / "in"))
+        peer.sendall(GREETING + b"\x04\x19\x05READY\x0bSocket-Type\0\0\0\x03PUB")
+        await_text(site.log, "a PUB needs --in-pub")
+
+
 def test_curve_admits_only_listed_certificates(site: Site) -> None:
     site.start(has_curve=True)
     public, secret = zmq.curve_keypair()
@@ -340,10 +352,10 @@ def test_handshakes_of_strangers_give_way(site: Site) -> None:
 
 def test_flood_with_heartbeats_and_a_hangup_loses_nothing(site: Site) -> None:
     """Without the relay, libzmq aborts or drops the last messages."""
-    site.start(ipc=True, long_stop=True)
+    site.start(ipc=True, **LONG_STOP)
     with socket.socket(socket.AF_UNIX) as peer:
         peer.connect(str(site.folder / "in"))
-        peer.sendall((b"\xff" + bytes(8) + b"\x7f\x03\x01NULL").ljust(64, b"\0"))
+        peer.sendall(GREETING)
         assert b"READY" in peer.recv(92, socket.MSG_WAITALL)
         peer.sendall(b"\x04\x1a\x05READY\x0bSocket-Type\0\0\0\x04PUSH")
         peer.sendall((b"\x01\x03a.x\x00\x011" + b"\x04\x07\x04PING\0\0") * 20_000)
@@ -353,7 +365,7 @@ def test_flood_with_heartbeats_and_a_hangup_loses_nothing(site: Site) -> None:
 @pytest.mark.parametrize("ipc", [False, True], ids=["tcp", "ipc"])
 def test_stop_publishes_what_was_pushed(site: Site, ipc: bool) -> None:
     program = site.start_program()
-    site.start(ipc=ipc, long_stop=True)
+    site.start(ipc=ipc, **LONG_STOP)
     subscriber = site.subscriber("a.count", rcvhwm=0)
     with zmq.Context() as context, context.socket(zmq.PUSH) as push:
         push.connect(site.endpoints["in"])
@@ -365,26 +377,26 @@ def test_stop_publishes_what_was_pushed(site: Site, ipc: bool) -> None:
 
 
 def test_stop_disconnects_a_peer_that_keeps_sending(site: Site) -> None:
-    site.start()
+    site.start(QUIET_S=3.0)  # so that a pause of this process is not taken for the end of its messages
     subscriber = site.subscriber("a.x")
-    push = site.connect(zmq.PUSH, sndtimeo=100, reconnect_ivl=-1)
+    push = site.connect(zmq.PUSH, reconnect_ivl=-1)
     push.send_multipart([b"a.x", b"1"])
     subscriber.recv_multipart()
     subscriber.close()
-    for _ in range(100_000):  # a backlog, so that the gateway sees no silence if this process pauses
-        with suppress(zmq.Again):
-            push.send_multipart([b"a.y", b"1"])
     site.gateway.terminate()
+    began_s = time.monotonic()
     while site.gateway.poll() is None:
         with suppress(zmq.Again):
-            push.send_multipart([b"a.y", b"1"])
+            push.send_multipart([b"a.y", b"1"], zmq.NOBLOCK)
+        time.sleep(0.01)
+    assert time.monotonic() - began_s >= 5, "a peer gets five seconds to finish sending"
     assert site.counts()["in"]["stopping"] == 1
     assert "was still sending when the gateway stopped" in site.log.read_text()
 
 
 def test_stop_sends_waiting_messages_and_replies(site: Site) -> None:
     program = site.start_program()
-    site.start(ipc=True, long_stop=True)
+    site.start(ipc=True, **LONG_STOP)
     assert site.request(b"a.echo", b"[1]") == [b"ok", b"1"]
     subscriber = site.subscriber("a.x.")
     witness = site.subscriber("a.y.")

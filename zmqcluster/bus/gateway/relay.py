@@ -42,6 +42,7 @@ class Limits:
     connections_max: int
     frame_bytes_max: int
     needs_curve: bool
+    peers: str  # the types of socket that may connect
 
 
 class Relay:
@@ -189,8 +190,7 @@ class Connection:
             try:
                 await self._copy_output()
                 if not self._has_input_ended and not self._relay.is_closing:
-                    causes = "a failed handshake, a frame far above --max-bytes, or bytes that are not ZeroMQ's"
-                    self._relay.counts.add("disconnected", f"{self.name}, for {causes}")
+                    self._count_unexplained_end()
                 # The peer closes first, because its libzmq could also lose the last messages at a hangup.
                 await asyncio.wait([reading], timeout=OUTPUT_S_MAX)
                 if self.unsent:
@@ -199,6 +199,12 @@ class Connection:
                 self._loop.remove_writer(self._outer.fileno())
                 reading.cancel()
                 await asyncio.wait([reading])
+
+    def _count_unexplained_end(self) -> None:
+        """libzmq gives no reason. It reports a wrong type of socket only if the peer has hung up first."""
+        causes = "a failed handshake, a frame far above --max-bytes, or bytes that are not ZeroMQ's"
+        advice = f"A peer must be a {self._relay.limits.peers}"
+        self._relay.counts.add("disconnected", f"{self.name}, for {causes}. {advice}")
 
     def is_quiet_since(self, time_s: float) -> bool:
         if self._waits_since_s > time_s:

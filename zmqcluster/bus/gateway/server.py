@@ -105,7 +105,7 @@ class Gateway:
             secret_key = self._settings.curve.secret_key
         frame_bytes_max = OVERSIZE_FACTOR * self._settings.format.bytes_max
         bound = sockets.bind(kind.socket_type, path, frame_bytes_max, secret_key)
-        limits = Limits(self._connections_max(), frame_bytes_max, needs_curve=secret_key is not None)
+        limits = Limits(self._connections_max(), frame_bytes_max, needs_curve=secret_key is not None, peers=kind.peers)
         with ExitStack() as stack:
             failures = stack.enter_context(closing(AsyncSocket(sockets.failed_handshakes(bound))))
             messages = stack.enter_context(closing(AsyncSocket(bound)))
