@@ -115,12 +115,13 @@ class NameLock:
     def release(self) -> None:
         """Release the name. Idempotent."""
         if self._remove_fork_callback and self._fd >= 0:
-            self._remove_fork_callback()
             if self.is_current:  # else the file is another node's
                 with contextlib.suppress(OSError):
                     self._path.unlink()
-            os.close(self._fd)
-            self._fd = -1
+            with fork_lock:
+                self._remove_fork_callback()
+                os.close(self._fd)
+                self._fd = -1
 
 
 async def acquire_name(acquire: Callable[[], None]) -> None:

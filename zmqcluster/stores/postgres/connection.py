@@ -23,7 +23,7 @@ from psycopg.pq.abc import PGresult
 from zmqcluster.stores.postgres import row_security
 from zmqcluster.stores.postgres.failures import Rejected, Unfinished, error_for
 from zmqcluster.stores.postgres.values import Row, Value, bytes_in, encode, rows_in, type_of
-from zmqcluster.transport.fork_cleanup import close_on_fork
+from zmqcluster.transport.fork_cleanup import close_on_fork, fork_lock
 
 __all__ = ["ROWS_PER_TURN", "Connection", "Rejected", "Statement"]
 
@@ -77,11 +77,13 @@ class Connection:
         self.is_direct = False  # a pooler announces a process id of its own
         self._prepared: dict[str, bytes] = {}  # names by SQL; planning takes longer than saving one state
         self._numbers = count()  # for these names
-        self._pq = pq.PGconn.connect_start(make_conninfo("", **parameters).encode())
+        conninfo = make_conninfo("", **parameters).encode()
+        with fork_lock:
+            self._pq = pq.PGconn.connect_start(conninfo)
+            close_on_fork(self)  # or the server would not see it close, and would keep the locks of its transaction
         sources: set[str] = set()  # functions of the server that have sent a warning: its text depends on the locale
         self._pq.notice_handler = lambda notice: sources.add(_field(notice, pq.DiagnosticField.SOURCE_FUNCTION))
         self._warning_sources = sources
-        close_on_fork(self)  # or the server would not see it close, and would keep the locks of its transaction
 
     def fileno(self) -> int:
         """Return the socket; -1 if there is none."""
