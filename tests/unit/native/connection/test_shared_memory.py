@@ -202,15 +202,16 @@ def test_no_python_code_runs_while_a_plain_value_is_encoded(shared: SharingNetwo
     called: list[str] = []
     thresholds = gc.get_threshold()
     tracer = sys.gettrace()
+    callbacks = gc.callbacks[:]  # Hypothesis leaves one
     gc.collect()
     gc.set_threshold(1)
-    gc.callbacks.append(lambda *_: value.append(""))  # within the encoder, this would cause an EncodeError
+    gc.callbacks[:] = [lambda *_: value.append("")]  # within the encoder, this would cause an EncodeError
     sys.settrace(lambda frame, *_: called.append(frame.f_code.co_name))
     try:
         payload = encode_published(value)
     finally:
         sys.settrace(tracer)
-        gc.callbacks.pop()
+        gc.callbacks[:] = callbacks
         gc.set_threshold(*thresholds)
     assert set(called) <= {"<lambda>"}
     assert used_bytes() > len(payload)
