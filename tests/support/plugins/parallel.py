@@ -68,9 +68,14 @@ def turn(item: pytest.Item) -> tuple[bool, bool, bool, float]:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if hasattr(config, "workerinput"):
         items.sort(key=turn)
-        for item in items:
-            if item.nodeid.startswith(VIRTUAL_TIME):
-                item.add_marker(pytest.mark.timeout(SIMULATION_S_MAX))  # after a test's own, which counts first
+        if config.getoption("timeout") is None:
+            _give_simulations_more_time(items)
+
+
+def _give_simulations_more_time(items: list[pytest.Item]) -> None:
+    for item in items:
+        if item.nodeid.startswith(VIRTUAL_TIME) and item.get_closest_marker("timeout") is None:
+            item.add_marker(pytest.mark.timeout(SIMULATION_S_MAX))
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
@@ -80,7 +85,7 @@ def pytest_collection_finish(session: pytest.Session) -> None:
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Lower the priority of a worker that has no real nodes left to run: those of others have heartbeats to send."""
+    """Lower the priority of a worker at its first test without real nodes: those of others have heartbeats to send."""
     if item in _computing:
         _computing.clear()
         os.nice(NICENESS)
