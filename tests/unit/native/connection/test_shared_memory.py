@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import fcntl
 import gc
+import mmap
 import os
 import struct
 import sys
@@ -82,6 +83,15 @@ def used_bytes() -> int:
     return os.fstat(PROCESS.arena.segment.fileno()).st_blocks * 512
 
 
+def skip_unless_pages_are_freed() -> None:
+    with open(os.memfd_create("probe"), "w+b", buffering=0) as file:
+        file.write(bytes(mmap.PAGESIZE))
+        with mmap.mmap(file.fileno(), 0) as mapping:
+            mapping.madvise(mmap.MADV_REMOVE)
+        if os.fstat(file.fileno()).st_blocks:
+            pytest.skip("this system ignores MADV_REMOVE, as qemu-user does")
+
+
 def test_long_messages_bypass_the_wire_in_order_and_are_counted(shared: SharingNetwork) -> None:
     receiver = Recorder(shared["b"])
     messages = [long(1), "short", long(2), long(3), "last"]
@@ -136,6 +146,7 @@ def test_a_slot_is_not_reused_until_both_ends_have_lost_the_session(
     shared.cut("a", "b")
     monkeypatch.setattr("time.monotonic", lambda: float("inf"))
     shared.sleep(0.01)
+    skip_unless_pages_are_freed()
     assert used_bytes() == 0
 
 
@@ -268,4 +279,5 @@ def test_payloads_have_the_usual_bytes_wherever_they_grow() -> None:
     assert [decode(payload) for payload in payloads] == values
     payloads.clear()
     arena.trim(0)
+    skip_unless_pages_are_freed()
     assert os.fstat(arena.segment.fileno()).st_blocks == 0
