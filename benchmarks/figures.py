@@ -24,7 +24,7 @@ HEADLINES = {  # name: its text, the format of a figure, and the transports
     "bus.broadcast": ("broadcasts of a dataclass to another node", "{}/s", "ours encrypted TCP, the others plain TCP"),
     "shapes.bursts_cpu_us": ("CPU time for a message of a `Bus`, in bursts", "{} µs", "Unix sockets"),
     "shapes.steady_cpu_us": ("the same for 500 single messages a second", "{} µs", "Unix sockets"),
-    "shapes.frames_cpu_us": ("the same for a frame of 6 MB", "{} µs", "one host; Zenoh with shared memory"),
+    "shapes.frames_cpu_us": ("the same for a frame of 6 MB", "{} µs", "shared memory; pyzmq a Unix socket"),
     "bus.call_100": ("calls with a dataclass to another node, by 100 callers", "{}/s", "encrypted TCP for both"),
     "link.one_way": ("messages to another node of the same host", "{}/s", ON_ONE_HOST),
     "link.call_p50_us": ("a single call to such a node, p50", "{} µs", ON_ONE_HOST),
