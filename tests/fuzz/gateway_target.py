@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from zmqcluster.bus.gateway.counts import Refused
-from zmqcluster.bus.gateway.formats import FORMATS
-from zmqcluster.bus.gateway.frames import name_of, pattern_for_prefix, split_envelope
-from zmqcluster.bus.gateway.meter import Meter
 from zmqcluster.bus.values import Decoder, encode_value
 from zmqcluster.errors import EncodeError
+from zmqcluster.gateway.counts import Refused
+from zmqcluster.gateway.formats import FORMATS
+from zmqcluster.gateway.frames import name_of, pattern_for_prefix, split_envelope
+from zmqcluster.gateway.meter import Meter
 from zmqcluster.runtime.broadcasts.protocol.patterns import check_pattern, matches
 
 ALLOWED = (">", "a.>", "a.*.c", "a.b")

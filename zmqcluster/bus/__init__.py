@@ -20,7 +20,6 @@
     plain_values.py  values whose classes this program lacks
     services.py      ``serve`` and ``request``; service_balancer.py chooses a server
     service_member.py  one server, with service_queue.py and service_function.py
-    gateway/         connects plain ZeroMQ sockets with a Bus
 
 Routes, links and the ledger of losses are those of PubSub: see cluster/pubsub and runtime/broadcasts.
 """

@@ -1,4 +1,4 @@
-"""``gateway``: connect plain ZeroMQ sockets with a Bus. See bus/gateway.
+"""``gateway``: connect plain ZeroMQ sockets with a Bus. See gateway.
 
 $ python -m zmqcluster gateway factory --out tcp://127.0.0.1:5556 'sensor.>'
 """
@@ -12,11 +12,6 @@ from pathlib import Path
 
 from zmqcluster.bus.asynchronous import AsyncBus
 from zmqcluster.bus.checks import checked_filter
-from zmqcluster.bus.gateway.bridge import Settings
-from zmqcluster.bus.gateway.curve import load_curve
-from zmqcluster.bus.gateway.formats import FORMATS
-from zmqcluster.bus.gateway.listening import endpoint_of, listen
-from zmqcluster.bus.gateway.server import Endpoint, Gateway
 from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S
 from zmqcluster.commands.command import (
     Command,
@@ -31,6 +26,11 @@ from zmqcluster.commands.command import (
 )
 from zmqcluster.discovery.static import Static
 from zmqcluster.errors import ConfigError
+from zmqcluster.gateway.bridge import Settings
+from zmqcluster.gateway.curve import load_curve
+from zmqcluster.gateway.formats import FORMATS
+from zmqcluster.gateway.listening import endpoint_of, listen
+from zmqcluster.gateway.server import Endpoint, Gateway
 from zmqcluster.monitoring.hidden_node import full_name_of
 from zmqcluster.runtime.broadcasts.protocol.patterns import check_pattern
 from zmqcluster.shown_text import printable

@@ -23,8 +23,8 @@ import zmq.auth
 
 from tests.support.command_line.commands import CommandHost
 from tests.support.node_process import ROOT, await_text
-from zmqcluster.bus.gateway.outbound import PEER_PREFIXES_MAX, PREFIXES_MAX
-from zmqcluster.bus.gateway.requests import PEER_SLOTS_MAX
+from zmqcluster.gateway.outbound import PEER_PREFIXES_MAX, PREFIXES_MAX
+from zmqcluster.gateway.requests import PEER_SLOTS_MAX
 from zmqcluster.transport.run_directory import TEMPORARY_DIRECTORY
 
 NODE_MODULES = ROOT / "build/node/node_modules"
@@ -65,7 +65,7 @@ import sys
 from unittest import mock
 from zmqcluster.__main__ import main
 
-with mock.patch.multiple("zmqcluster.bus.gateway.relay", **{limits}):
+with mock.patch.multiple("zmqcluster.gateway.relay", **{limits}):
     sys.exit(main())
 """
 # A busy machine needs more than the five seconds of a stop for 20,000 messages.
@@ -195,7 +195,7 @@ def test_each_socket_of_node_js(site: Site, has_curve: bool) -> None:
     site.start(has_curve=has_curve)
     names = ("curveServerKey", "curvePublicKey", "curveSecretKey")
     keys = {name: key.decode() for name, key in zip(names, site.keys.values(), strict=False)}
-    source = (ROOT / "tests/support/bus/gateway_peer.mjs").read_text(encoding="utf-8")
+    source = (ROOT / "tests/support/gateway_peer.mjs").read_text(encoding="utf-8")
     lines = site.run_script("peer.mjs", source, json.dumps([site.endpoints, keys]))
     assert lines == ["ok true", "ok true", "a.in [1]", "a.in-pub [1]"]
 

@@ -41,7 +41,7 @@ ROWS = [
     ["monitoring", "testing", "web"],
     ["program"],
     ["bus"],
-    ["dashboard"],
+    ["dashboard", "gateway"],
     ["__init__"],
     ["demo", "lab", "chaos"],
     ["commands"],

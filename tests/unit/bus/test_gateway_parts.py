@@ -10,11 +10,11 @@ import numpy as np
 import pytest
 
 from tests.fuzz.gateway_target import GREETING
-from zmqcluster.bus.gateway.counts import Refused
-from zmqcluster.bus.gateway.formats import FORMATS
-from zmqcluster.bus.gateway.frames import pattern_for_prefix
-from zmqcluster.bus.gateway.meter import Meter
-from zmqcluster.bus.gateway.sequences import TOPICS_MAX, Sequences
+from zmqcluster.gateway.counts import Refused
+from zmqcluster.gateway.formats import FORMATS
+from zmqcluster.gateway.frames import pattern_for_prefix
+from zmqcluster.gateway.meter import Meter
+from zmqcluster.gateway.sequences import TOPICS_MAX, Sequences
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
 
 TOPICS = [".".join(tokens) for count in (1, 2, 3) for tokens in product(("a", "aé", "b", ""), repeat=count)]

@@ -489,7 +489,7 @@ class MultipartSocket:
 
 
 class GatewaySockets:
-    """Opens the sockets of a gateway. They can have a receive limit, because only bus/gateway/relay.py connects."""
+    """Opens the sockets of a gateway. They can have a receive limit, because only gateway/relay.py connects."""
 
     def __init__(self) -> None:
         self._context: zmq.Context[Socket] = zmq.Context()

@@ -12,7 +12,7 @@ from datetime import date, time, timedelta
 from enum import Enum
 from typing import Any
 
-from zmqcluster.bus.gateway.counts import Refused
+from zmqcluster.gateway.counts import Refused
 from zmqcluster.wire.msgpack_codec import pack_plain, unpack_plain
 
 __all__ = ["FORMATS", "Format"]

@@ -11,14 +11,14 @@ from dataclasses import dataclass, field
 from socket import socket
 
 from zmqcluster.bus.asynchronous import AsyncBus
-from zmqcluster.bus.gateway.async_socket import AsyncSocket
-from zmqcluster.bus.gateway.bridge import Bridge, Settings
-from zmqcluster.bus.gateway.counts import Counts
-from zmqcluster.bus.gateway.inbound import Inbound
-from zmqcluster.bus.gateway.outbound import Outbound
-from zmqcluster.bus.gateway.relay import Limits, Relay
-from zmqcluster.bus.gateway.requests import Requests
 from zmqcluster.errors import UsageError
+from zmqcluster.gateway.async_socket import AsyncSocket
+from zmqcluster.gateway.bridge import Bridge, Settings
+from zmqcluster.gateway.counts import Counts
+from zmqcluster.gateway.inbound import Inbound
+from zmqcluster.gateway.outbound import Outbound
+from zmqcluster.gateway.relay import Limits, Relay
+from zmqcluster.gateway.requests import Requests
 from zmqcluster.transport.run_directory import TEMPORARY_DIRECTORY
 from zmqcluster.transport.zeromq.sockets import PUB, PULL, ROUTER, SUB, GatewaySockets
 

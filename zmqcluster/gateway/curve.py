@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from zmqcluster.bus.gateway.async_socket import AsyncSocket
 from zmqcluster.errors import ConfigError
+from zmqcluster.gateway.async_socket import AsyncSocket
 from zmqcluster.transport.security.zap_handler import key_refusal, zap_reply
 from zmqcluster.transport.zeromq.sockets import read_certificate
 

@@ -8,14 +8,14 @@ from dataclasses import dataclass, field
 
 from zmqcluster.bus.asynchronous import session_of
 from zmqcluster.bus.backlog import Delivery
-from zmqcluster.bus.gateway.bridge import Bridge
-from zmqcluster.bus.gateway.counts import Refused
-from zmqcluster.bus.gateway.frames import pattern_for_prefix
-from zmqcluster.bus.gateway.merged import MergedSubscription
-from zmqcluster.bus.gateway.relay import Connection
-from zmqcluster.bus.gateway.sequences import Sequences
 from zmqcluster.bus.values import Decoder
 from zmqcluster.errors import DecodeError
+from zmqcluster.gateway.bridge import Bridge
+from zmqcluster.gateway.counts import Refused
+from zmqcluster.gateway.frames import pattern_for_prefix
+from zmqcluster.gateway.merged import MergedSubscription
+from zmqcluster.gateway.relay import Connection
+from zmqcluster.gateway.sequences import Sequences
 from zmqcluster.runtime.subscribers import Lagged
 
 __all__ = ["Outbound"]

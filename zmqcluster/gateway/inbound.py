@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 
-from zmqcluster.bus.gateway.bridge import Bridge
-from zmqcluster.bus.gateway.counts import Refused
-from zmqcluster.bus.gateway.frames import name_of
 from zmqcluster.errors import EncodeError, FrameTooLarge
+from zmqcluster.gateway.bridge import Bridge
+from zmqcluster.gateway.counts import Refused
+from zmqcluster.gateway.frames import name_of
 
 __all__ = ["Inbound"]
 

@@ -8,10 +8,10 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 
-from zmqcluster.bus.gateway.bridge import Bridge
-from zmqcluster.bus.gateway.counts import Refused
-from zmqcluster.bus.gateway.frames import name_of, split_envelope
 from zmqcluster.errors import ClusterError, EncodeError, RemoteError
+from zmqcluster.gateway.bridge import Bridge
+from zmqcluster.gateway.counts import Refused
+from zmqcluster.gateway.frames import name_of, split_envelope
 from zmqcluster.shown_text import encodable, masked_text
 
 __all__ = ["Requests"]

@@ -6,10 +6,10 @@ import asyncio
 from dataclasses import dataclass
 
 from zmqcluster.bus.asynchronous import AsyncBus
-from zmqcluster.bus.gateway.async_socket import AsyncSocket
-from zmqcluster.bus.gateway.curve import Curve
-from zmqcluster.bus.gateway.formats import Format
-from zmqcluster.bus.gateway.relay import Relay
+from zmqcluster.gateway.async_socket import AsyncSocket
+from zmqcluster.gateway.curve import Curve
+from zmqcluster.gateway.formats import Format
+from zmqcluster.gateway.relay import Relay
 
 __all__ = ["Bridge", "Settings"]
 

@@ -6,7 +6,7 @@ A frame counts as one *unit*, and as one more for each full KiB. Source of the f
 
 from __future__ import annotations
 
-from zmqcluster.bus.gateway.counts import Refused
+from zmqcluster.gateway.counts import Refused
 
 __all__ = ["UNIT_BYTES", "Meter"]
 

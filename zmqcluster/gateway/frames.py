@@ -5,8 +5,8 @@ from __future__ import annotations
 from functools import lru_cache
 
 from zmqcluster.bus.checks import TOPIC_LENGTH_MAX, checked_text
-from zmqcluster.bus.gateway.counts import Refused
 from zmqcluster.errors import ConfigError
+from zmqcluster.gateway.counts import Refused
 from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST, matches
 
 __all__ = ["name_of", "pattern_for_prefix", "split_envelope"]

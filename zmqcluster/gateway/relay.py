@@ -19,9 +19,9 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 
-from zmqcluster.bus.gateway.async_socket import AsyncSocket
-from zmqcluster.bus.gateway.counts import Counts, Refused
-from zmqcluster.bus.gateway.meter import UNIT_BYTES, Meter
+from zmqcluster.gateway.async_socket import AsyncSocket
+from zmqcluster.gateway.counts import Counts, Refused
+from zmqcluster.gateway.meter import UNIT_BYTES, Meter
 
 __all__ = ["Connection", "Limits", "Relay"]
 
