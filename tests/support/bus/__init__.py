@@ -1,1 +1,1 @@
-"""Programs, simulated clusters and checks for the tests of broadcasts, groups, services and the gateway."""
+"""Programs, simulated clusters and checks for the tests of broadcasts, groups and services."""

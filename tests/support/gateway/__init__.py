@@ -1,0 +1,1 @@
+"""A gateway as a real process, and its peers."""
