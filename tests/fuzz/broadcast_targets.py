@@ -20,8 +20,6 @@ from tests.support.nodes.memory_cluster import A, B, MemoryCluster, as_process
 from zmqcluster.cluster.replica import PeerMessage
 from zmqcluster.core import current_scheduler, decode, encode
 from zmqcluster.runtime.broadcasts.protocol.notices import EVERYTHING, JOINED, LEAVING, LEFT, LISTED, NOTHING
-from zmqcluster.runtime.broadcasts.source import Fanout
-from zmqcluster.runtime.remote.service import node_pid
 
 __all__ = ["broadcasts", "patterns", "stop_nodes"]
 
@@ -338,12 +336,6 @@ def _send_addressed(nodes: Nodes, choices: Choices) -> None:
     _send(nodes, encode(head), choices.of((encode(1), b"", b"\xc1", b"\x92\1")))
 
 
-def _send_fanout(nodes: Nodes, choices: Choices) -> None:
-    """Send a broadcast as a joining client of 0.4 does. A malformed key would be logged as an error of the loop."""
-    key = (_scope(choices), choices.of([each for each in ODD_VALUES if type(each) is str]))
-    nodes.b.scheduler.deliver(node_pid(A), Fanout(key, *_fields(choices, 1, None)))
-
-
 def _send_profile(nodes: Nodes, choices: Choices) -> None:
     """Send it as a message, or as the call of a node that stops."""
     fields = _fields(choices, tuple(_fields(choices, "region=eu")), False, True)
@@ -361,7 +353,7 @@ async def _call(parcel: PeerMessage) -> None:
 
 
 SENDERS = (
-    *(_send_broadcast, _send_dropped, _send_total, _send_fanout, _send_profile, _send_first),
+    *(_send_broadcast, _send_dropped, _send_total, _send_profile, _send_first),
     *(_send_greeting, _send_departed, _send_interest, _send_confirmed, _send_discarding),
     *(_send_mark, _send_count, _send_member, _send_retaining, _send_retained_wanted, _send_addressed),
 )

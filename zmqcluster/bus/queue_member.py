@@ -43,7 +43,6 @@ class QueueReceiver(Receiver):
         self._notice = QueueMember(topics.scope, self.number, queue, backlog.topic, backlog.is_pattern, JOINED, None)
         self._unread: deque[Delivery | int] = deque()  # once it is leaving; a number is a gap
         self._lost_count = 0
-        self._has_warned = False
         self._read = backlog  # that of the readers, also after ``stop_reading``
         self._is_telling = False  # whether ``_tell_publishers`` is scheduled
         # These are guarded by the lock of the backlog.
@@ -70,7 +69,7 @@ class QueueReceiver(Receiver):
 
     def _possible_publishers(self) -> list[Link]:
         scope = self._topics.scope
-        links = [link for link in self._addressing.links.values() if link.account.peer.greets]
+        links = self._addressing.links.values()
         return [each for each in links if scope in each.account.received or _runs_visibly(each, scope)]
 
     def _mark(self, link: Link, *, behind_queues: bool) -> asyncio.Future[None]:
@@ -81,14 +80,7 @@ class QueueReceiver(Receiver):
     # --- messages
 
     def put(self, delivery: Delivery) -> None:
-        """A broadcast that is not assigned to this member has arrived for other subscribers, or from a node of 0.4."""
-        link = self._addressing.links.get(delivery[2])
-        if link is None or link.account.peer.greets:
-            return
-        self.report_gap(1)
-        if not self._has_warned:
-            self._has_warned = True
-            log.warning("the queue %r gets no messages of %s, which runs release 0.4", self.queue, link.node)
+        """Ignore a broadcast that has arrived for other subscribers: a member reads only those assigned to it."""
 
     def put_assigned(self, delivery: Delivery) -> None:
         if delivery[1] == GAP:

@@ -102,7 +102,7 @@ class BusHistory:
 
 
 def _is_problem(finding: Finding) -> bool:
-    """The headline has its own sentences for silent nodes, and a node of an older release is no problem."""
+    """The headline has its own sentences for silent nodes."""
     return finding.is_problem and finding.kind != "not_answering"
 
 

@@ -126,12 +126,6 @@ class ClusterHistory:
         silent = {name: why for name, why in snapshot.silent.items() if self._nodes[name].state != "down"}
         self.bus.add(Snapshot(snapshot.reports, silent))
 
-    def incarnation(self, node: str) -> int | None:
-        """Return the incarnation in the last report of ``node``."""
-        if node not in self._nodes:
-            return None
-        return self._nodes[node].incarnation
-
     def add_stores(self, answers: Mapping[str, Mapping[str, Any]]) -> None:
         """Add what the nodes have said of their stores in the last poll: see monitoring/worker_requests.py."""
         self._stores = {name: answer for name, answer in sorted(answers.items()) if "kinds" in answer}

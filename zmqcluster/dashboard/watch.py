@@ -18,7 +18,7 @@ from zmqcluster.dashboard.cluster_history import ClusterHistory
 from zmqcluster.dashboard.open_work import OpenWork
 from zmqcluster.dashboard.view import View
 from zmqcluster.discovery.node_entries import list_entries
-from zmqcluster.errors import ClusterError, UsageError
+from zmqcluster.errors import ClusterError
 from zmqcluster.monitoring import inspect
 from zmqcluster.monitoring.inspect import NodeReport
 from zmqcluster.monitoring.peer_endpoints import endpoints_of
@@ -55,7 +55,6 @@ class Watch:
         self._own = [str(node.name)] if targets is None else []
         self._history = ClusterHistory(self.node.cluster)
         self._view: View | None = None
-        self._uncounted: dict[str, int | None] = {}  # the incarnation of each node that does not count its traffic
         self._readers_count = 0
         self._last_reader_s = 0.0
         self._is_polling = False
@@ -123,11 +122,6 @@ class Watch:
         clients = {name for name in names if self.node.is_client(None if name in self._own else name)}
         traffic = Snapshot({}, {})
         is_traffic_due = self._history.bus.is_due()
-        self._uncounted = {
-            name: incarnation
-            for name, incarnation in self._uncounted.items()
-            if name in names and incarnation == self._history.incarnation(name)
-        }
         # In this order a report does not count the other requests as queued at the inspector.
         stores, _, reports, _ = await asyncio.gather(
             asyncio.gather(*map(self._store, names)),
@@ -179,16 +173,10 @@ class Watch:
             return {}
 
     async def _add_traffic(self, name: str, traffic: Snapshot) -> None:
-        """A node of 0.4 is not asked again, because its refusals would be shown as failing calls."""
         try:
-            if name not in self._uncounted:
-                traffic.reports[name] = await traffic_at(name, ANSWER_S_MAX)
-        except UsageError:
-            self._uncounted[name] = self._history.incarnation(name)
+            traffic.reports[name] = await traffic_at(name, ANSWER_S_MAX)
         except ClusterError:
             traffic.silent[name] = "it is frozen, busy, or without an inspector"
-        if name in self._uncounted:
-            traffic.silent[name] = "it runs release 0.4, which does not count its traffic"
 
     async def _report(self, name: str) -> NodeReport | None:
         try:

@@ -10,11 +10,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import suppress
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from zmqcluster.errors import NoProcessError, UsageError
+from zmqcluster.errors import NoProcessError
 from zmqcluster.ids import NodeName
 from zmqcluster.monitoring import inspect
 from zmqcluster.monitoring.hidden_node import connect_to, full_name_of, run_hidden_node
@@ -137,9 +136,7 @@ async def _connect_and_show(show: Callable[[TakeSnapshot], Awaitable[None]], tar
             raise NoProcessError(f"{target}: it runs no inspector, start it with zc.run") from None
         kinds = [KindCounts._make(each[name] for name in KindCounts._fields) for each in workers.get("kinds", ())]
         work = await _open_work(target, workers)
-        traffic = None
-        with suppress(UsageError):  # a node of release 0.4 does not count its traffic
-            traffic = await traffic_at(target, ANSWER_S_MAX)
+        traffic = await traffic_at(target, ANSWER_S_MAX)
         return NodeSnapshot(node, trees, processes, report.events, overload, kinds, work, traffic)
 
     await show(take_snapshot)

@@ -31,11 +31,11 @@ from zmqcluster.protocol.failure_detector.detector_events import NodeState
 from zmqcluster.protocol.session import nodedown_reasons
 from zmqcluster.protocol.session.handshake import (
     CLIENT,
+    COPIES,
     DIALS,
     MEMORY,
     VERSION_MAX,
     VERSION_MIN,
-    WITH_COPIES,
     NodeDescription,
     Terms,
     terms,
@@ -153,7 +153,7 @@ class Node:
             from zmqcluster.stores.copies import store as copies  # slow to import
 
             self._copies = copies.CopiesStore(self.name, is_hidden=options["hidden"])
-            self.capabilities += WITH_COPIES
+            self.capabilities += (COPIES,)
         self.store: Store | None = self._copies or open_store(options["store"])
         self.encryption: Encryption = options["encryption"]
         on_sockets = name is not None and options["transport"] is None

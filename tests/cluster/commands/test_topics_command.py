@@ -127,11 +127,10 @@ def test_factory_is_healthy_until_seven_mistakes_are_made(start: Start) -> None:
 
 
 @needs_release
-def test_node_of_the_last_release_is_named(start: Start) -> None:
-    start("-m", "zmqcluster", "node", "old@127.0.0.1", "--local", python=OLD)
-    start("settings.py", "settings")
+def test_program_of_the_last_release_reports_its_traffic(start: Start) -> None:
+    start("settings.py", "settings", python=OLD)
     deadline_s = time.monotonic() + WITHIN_S
-    while "old does not answer: it runs release 0.4" not in topics("--timeout", "30").stdout:
+    while "settings.interval_s" not in topics("--timeout", "30").stdout:
         assert time.monotonic() < deadline_s
     assert look_until(set(), "--timeout", "30") == {}
 

@@ -6,7 +6,6 @@ from collections import Counter
 import pytest
 
 import zmqcluster as zc
-from tests.support.bus.broadcast_world import as_of_release_0_4, start_with
 from tests.support.nodes.slow_links import SlowLinks
 from zmqcluster.bus import receiver, retained
 from zmqcluster.bus.backlog import Backlog
@@ -432,12 +431,12 @@ def test_surviving_member_is_told_of_what_another_has_lost(world, event):
     assert "gap" in world.read(survivor)
 
 
-def test_broadcast_of_0_4_is_a_gap_for_a_queue(world, monkeypatch, caplog):
-    start_with(world, "a", monkeypatch, as_of_release_0_4)
-    world.start("b")
+def test_member_ignores_what_arrives_for_other_subscribers(world):
+    world.start("a", "b")
     member = world.subscribe("b", queue="q")
+    listener = world.subscribe("b")
     world.publish(1, 2)
-    assert world.read(member) == ["gap"] and caplog.text.count("the queue 'q' gets no messages") == 1
+    assert world.read(member) == world.read(listener) == [1, 2]
 
 
 def test_stopping_node_lets_a_member_finish_its_message(world):

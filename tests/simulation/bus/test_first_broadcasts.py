@@ -11,7 +11,6 @@ from tests.support.bus.broadcast_world import (
     PADDING,
     Bus,
     as_hidden,
-    as_of_release_0_4,
     bus,
     groups,
     list_only_nodes,
@@ -114,15 +113,6 @@ def test_node_that_starts_later_gets_neither_old_broadcasts_nor_lagged(world, to
     world.publish(topic=topic)
     world.cluster.run_ms(15_000)
     assert world.got["b"] == [0]
-
-
-def test_node_of_0_4_gets_the_first_broadcasts_and_their_gap(world, monkeypatch):
-    start_with(world, "b", monkeypatch, as_of_release_0_4)
-    world.subscribe("b")
-    start_feed(world, "a", "t", [(number, PADDING) for number in range(60)])
-    world.cluster.run_ms(2_000)
-    assert [each for each in world.got["b"] if type(each) is int] == list(range(41))
-    assert type(world.got["b"][-1]) is zc.Lagged
 
 
 def test_message_that_a_lone_node_cannot_encode_is_a_gap_for_its_first_peer(world, caplog):
@@ -235,10 +225,9 @@ def test_survivors_report_a_publisher_that_the_subscriber_never_met(world, topic
     assert len(world.got["b"]) == len(world.lagged("b")) == 1
 
 
-@pytest.mark.parametrize("reason", ["runs 0.4", "too many departures"])
-def test_lost_node_that_hears_of_no_departure_still_gets_lagged(world, reason, monkeypatch):
-    start_with(world, "b", monkeypatch, as_of_release_0_4 if reason == "runs 0.4" else tuple)
-    monkeypatch.setattr(ledger, "DEPARTURES_MAX", 10 if reason == "runs 0.4" else 0)
+def test_lost_node_that_hears_of_no_departure_still_gets_lagged(world, monkeypatch):
+    monkeypatch.setattr(ledger, "DEPARTURES_MAX", 0)
+    world.start("b")
     world.start("c", subscribers="b")
     cut_off(world, "b")
     world.start("a")

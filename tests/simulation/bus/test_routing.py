@@ -14,7 +14,6 @@ from tests.support.bus.broadcast_world import (
     PADDING,
     Bus,
     as_hidden,
-    as_of_release_0_4,
     bus,
     groups,
     list_only_nodes,
@@ -372,16 +371,6 @@ def test_pubsub_that_is_killed_routes_again_after_its_restart(world):
     world.cluster.run_ms(4_000)
     world.listen("b")
     assert world.gets("b") and not world.gets("b", "other")
-
-
-def test_node_of_0_4_sends_and_gets_everything_and_is_named_once(world, monkeypatch, caplog):
-    world.parts = (bus,)
-    start_with(world, "a", monkeypatch, as_of_release_0_4)
-    world.parts = (routed,)
-    world.start("b")
-    assert world.listen("b") < 0.01
-    assert world.gets("b") and world.gets("b", "other") and world.gets("a", "other", "b")
-    assert world.got["b"] == [0] and caplog.text.count("runs release 0.4") == 1
 
 
 def test_plain_subscriber_of_a_later_burst_still_sets_the_pace(world):

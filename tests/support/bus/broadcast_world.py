@@ -5,7 +5,6 @@ from collections import defaultdict
 from itertools import count, pairwise
 
 import zmqcluster as zc
-from zmqcluster.protocol.session.handshake import GREETS
 from zmqcluster.runtime import node as node_module
 from zmqcluster.runtime.node_identity import capabilities_of
 
@@ -67,10 +66,6 @@ def start_with(world, name, monkeypatch, change):
     with monkeypatch.context() as patch:
         patch.setattr(node_module, "capabilities_of", lambda **options: change(capabilities_of(**options)))
         world.start(name)
-
-
-def as_of_release_0_4(capabilities):
-    return tuple(each for each in capabilities if each != GREETS)
 
 
 def as_hidden(_):

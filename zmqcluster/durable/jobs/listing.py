@@ -10,7 +10,6 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
-from zmqcluster.durable.commit.pending_rows import LIFE
 from zmqcluster.durable.jobs.record import (
     JOBS,
     NEVER_MS,
@@ -24,10 +23,7 @@ from zmqcluster.durable.jobs.record import (
     step_name,
 )
 from zmqcluster.durable.rows.collection import RowReader
-from zmqcluster.durable.state.state_format import entry_of
 from zmqcluster.otp.server.job_info import JobInfo, StepInfo
-from zmqcluster.stores.row_store import RowStore
-from zmqcluster.stores.store import Key
 
 __all__ = [
     "info_of",
@@ -36,7 +32,6 @@ __all__ = [
     "inline_rows",
     "job_rows",
     "jobs_in",
-    "saved_jobs",
     "with_steps",
 ]
 
@@ -86,16 +81,6 @@ def infos_of(entries: Mapping[str, Any], is_wanted: Callable[[str], bool]) -> li
 def jobs_in(state: bytes | None) -> list[JobInfo]:
     """Describe the unfinished jobs of a stored state, without their steps. Raises DecodeError."""
     return [info_of(job_id, record) for job_id, record in records_in(state).items()]
-
-
-async def saved_jobs(store: RowStore, key: Key, state: bytes | None) -> list[JobInfo]:
-    """Return the unfinished jobs of a stored state, with the steps that they have now. Raises DecodeError, OSError."""
-    reader = RowReader(store, key, entry_of(state, LIFE) or 0)
-    jobs = []
-    for job_id, record in records_in(state).items():
-        rows = [row async for row in job_rows(reader, job_id, record)]
-        jobs.append(with_steps(info_of(job_id, record), rows))
-    return jobs
 
 
 def with_steps(job: JobInfo, rows: Iterable[tuple[str, bytes]]) -> JobInfo:

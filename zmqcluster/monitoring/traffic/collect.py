@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
-from contextlib import suppress
 
-from zmqcluster.errors import CallTimeout, ClusterError, ConnectionFailed, NoConnectionError, NoProcessError, UsageError
+from zmqcluster.errors import CallTimeout, ClusterError, ConnectionFailed, NoConnectionError, NoProcessError
 from zmqcluster.monitoring import inspect
 from zmqcluster.monitoring.hidden_node import connect_to
-from zmqcluster.monitoring.traffic.report import HAS_LEFT, NO_INSPECTOR, OLD_RELEASE, NodeTraffic, Snapshot
+from zmqcluster.monitoring.traffic.report import HAS_LEFT, NO_INSPECTOR, NodeTraffic, Snapshot
 from zmqcluster.monitoring.traffic.summary import Summary, summarize
 from zmqcluster.otp.gen_server import call
 from zmqcluster.runtime.current_node import node as own_node
@@ -22,7 +21,7 @@ TIMEOUT_S = 3.0
 
 
 async def traffic_at(name: str, timeout_s: float = TIMEOUT_S) -> NodeTraffic:
-    """Return the report of one node. Raises as a call, and UsageError if the node runs release 0.4 or older."""
+    """Return the report of one node. Raises as a call."""
     report: NodeTraffic = await call((inspect.NAME, name), ("traffic",), timeout_s=timeout_s)
     return report
 
@@ -69,11 +68,6 @@ async def _add_report(snapshot: Snapshot, name: str, known_to: str | None, timeo
             await connect_to(name, timeout_s, known_to=known_to)
         snapshot.reports[name] = await traffic_at(name, timeout_s)
         return [link.node for link in snapshot.reports[name].links]
-    except UsageError:
-        snapshot.silent[name] = OLD_RELEASE
-        with suppress(ClusterError):  # it is listed as silent already
-            overview = await inspect.at(name).overview.within(timeout_s)()
-            return [peer.node for peer in overview.peers if peer.node_type == "visible"]
     except NoProcessError:
         snapshot.silent[name] = NO_INSPECTOR
     except CallTimeout:

@@ -15,7 +15,7 @@ from typing import Literal
 
 from zmqcluster.constants import BUSY_BYTES
 from zmqcluster.monitoring.text_table import duration, listed, size
-from zmqcluster.monitoring.traffic.report import HAS_LEFT, NO_INSPECTOR, OLD_RELEASE
+from zmqcluster.monitoring.traffic.report import HAS_LEFT, NO_INSPECTOR
 from zmqcluster.monitoring.traffic.summary import SubscriptionRow, Summary, TopicRow, label_of
 from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST
 
@@ -96,7 +96,7 @@ def _caveat(summary: Summary, scope: str) -> str:
 def _silent(summary: Summary) -> Iterator[Finding]:
     for node, reason in summary.silent.items():
         text = f"{summary.programs[node]} does not answer: {reason}"
-        yield Finding("not_answering", reason not in (OLD_RELEASE, NO_INSPECTOR, HAS_LEFT), None, None, (node,), text)
+        yield Finding("not_answering", reason not in (NO_INSPECTOR, HAS_LEFT), None, None, (node,), text)
 
 
 def _full_links(summary: Summary) -> Iterator[Finding]:

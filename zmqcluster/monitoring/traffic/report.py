@@ -8,7 +8,6 @@ from zmqcluster.frozen import frozen
 __all__ = [
     "HAS_LEFT",
     "NO_INSPECTOR",
-    "OLD_RELEASE",
     "Count",
     "LinkState",
     "NodeTraffic",
@@ -20,7 +19,6 @@ __all__ = [
 ]
 
 # Why a healthy node gives no report.
-OLD_RELEASE = "it runs release 0.4 or older, which does not count its traffic"
 NO_INSPECTOR = "it runs no inspector; start it with zc.run"
 HAS_LEFT = "it has just ended, or lost its connection"
 

@@ -49,11 +49,11 @@ VERSION_MAX = 1
 
 # The oldest release whose nodes may join, and its capabilities. A peer that lacks one of them is refused, so no code
 # checks for them. They are still announced, because nodes of that release look for them.
-OLDEST_RELEASE = "0.4.0"
+OLDEST_RELEASE = "0.5.0"
 REQUIRED = (  # see docs/internals/wire-format.md
     *("failures", "signed", "metadata", "hosts", "strong", "trace"),
     *("errors", "receipts", "notes", "deadlines", "pressure", "mail", "shards", "indexes"),
-    *("broadcasts", "arguments", "pick", "alive", "forgets", "letters"),
+    *("broadcasts", "arguments", "pick", "alive", "forgets", "letters", "greets"),
 )
 TOO_OLD = (
     f"runs a release before {OLDEST_RELEASE}: upgrade the cluster to zmqcluster {OLDEST_RELEASE} first, "
@@ -64,9 +64,7 @@ TOO_OLD = (
 HIDDEN = "hidden"  # not listed by nodes(). Source: the hidden nodes of Erlang
 MESH = "mesh"  # sends and reads NEIGHBOURS
 COPIES = "copies"  # has ``store="copies"``: holds replicas of saved states, and reads the messages ``copies.*``
-WITH_COPIES = (COPIES, "views", "spread")  # always announced together: nodes of OLDEST_RELEASE look for each
 WATCH = "watch"  # reads WATCH and expects few digests in a large cluster: see failure_detector/watch_list.py
-GREETS = "greets"  # reads all notices about broadcasts: see runtime/broadcasts/protocol/notices.py
 MEMORY = "memory"  # reads the envelope MEMORY: see native/connection/shared_memory.pxi
 CLIENT = "client"  # runs no workers and no cluster supervisor, see program/client.py. Its peers need not have it
 DIALS = "dials"  # may be unreachable, and dials the nodes that a RELAY frame names: see runtime/connections/relay/

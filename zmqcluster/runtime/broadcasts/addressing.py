@@ -86,8 +86,7 @@ class Addressing:
 
     def tell_all(self, notice: QueueMember | Retaining) -> None:
         for link in list(self.links.values()):
-            if link.account.peer.greets:
-                link.notify(notice)
+            link.notify(notice)
 
     def greet(self, link: Link) -> None:
         self.tell_ages(link, link.up_s)
@@ -108,7 +107,7 @@ class Addressing:
     def tell_handled(self, publisher: str, subscription: int, handled_count: int) -> None:
         if publisher == self._scheduler.node:
             self.table.on_handled(publisher, subscription, handled_count)
-        elif publisher in self.links and self.links[publisher].account.peer.greets:
+        elif publisher in self.links:
             self.links[publisher].notify(Handled(subscription, handled_count))
 
     # --- what its peers tell it

@@ -18,7 +18,7 @@ from zmqcluster.errors import DecodeError, LinkBusy
 from zmqcluster.node_local import NodeKey
 from zmqcluster.node_log import RateLimit, log_fields
 from zmqcluster.protocol.session import nodedown_reasons
-from zmqcluster.protocol.session.handshake import CLIENT, GREETS, HIDDEN, MESH, NodeDescription
+from zmqcluster.protocol.session.handshake import CLIENT, HIDDEN, MESH, NodeDescription
 from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.broadcasts.addressing import ADDRESSING, Addressing
 from zmqcluster.runtime.broadcasts.interest import InterestDriver
@@ -139,7 +139,6 @@ class BroadcastDriver:
         peer = Peer(
             node,
             description.incarnation,
-            greets=GREETS in capabilities and GREETS in own.capabilities,
             is_meshed=MESH in capabilities and MESH in own.capabilities,
             is_hidden=HIDDEN in capabilities,
         )
@@ -151,11 +150,9 @@ class BroadcastDriver:
         connection.broadcast_source = Source(link, self._on_notice, self._uptime_s)
         self.publishing.add_link(link)
         self.stopping.on_up(node)
-        if peer.greets:
-            link.greet(self._greeting_for(link))
-            self.addressing.greet(link)
-            self.interest.send_updates()
-        self.interest.warn_if_unrouted(link)
+        link.greet(self._greeting_for(link))
+        self.addressing.greet(link)
+        self.interest.send_updates()
         self._perform(effects)
         self.publishing.review_if_behind(link)
         if self._wants_broadcasts:
@@ -199,7 +196,7 @@ class BroadcastDriver:
         """Handle a BROADCAST envelope that has a notice in place of a broadcast."""
         node = link.node
         now_s = self.now_s()
-        if not is_well_formed(notice, greets=link.account.peer.greets):
+        if not is_well_formed(notice):
             self._scheduler.hooks.on_undecodable(node, DecodeError(0, "the head of a broadcast is malformed"))
             return
         match notice:

@@ -10,7 +10,6 @@ protocol/own_interest.py defines the terms.
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Iterable
 from math import inf
 
@@ -31,8 +30,6 @@ from zmqcluster.shown_text import encodable
 
 __all__ = ["CONFIRMATION_S_MAX", "InterestDriver"]
 
-log = logging.getLogger("zmqcluster.node")
-
 CONFIRMATION_S_MAX = 1.0
 TICK_S = 0.5  # while filters linger
 
@@ -49,7 +46,6 @@ class InterestDriver:
         self._waiters: dict[str, dict[asyncio.Future[None], int]] = {}  # by scope, each with the number of its wish
         self._is_flush_due = False
         self._is_ticking = False
-        self._routed_scopes: set[str] = set()  # of which the log has not said that a node of 0.4 defeats them
 
     # --- what this node wants
 
@@ -57,14 +53,9 @@ class InterestDriver:
         self._own.start(scope, self._now_s(), is_routed=is_routed)
         self._ledger.on_widened(scope, self._now_s())
         self._flush()  # at once, so that it precedes what a replica sends
-        if is_routed:
-            self._routed_scopes.add(scope)
-            for link in self._publishing.links.values():
-                self.warn_if_unrouted(link)
 
     def stop(self, scope: str) -> None:
         self._own.stop(scope)
-        self._routed_scopes.discard(scope)
         self._flush_soon()
 
     def want(self, scope: str, wanted: Filter) -> None:
@@ -132,13 +123,12 @@ class InterestDriver:
     # --- the answers of the peers
 
     def on_up(self, link: Link) -> tuple[str, ...] | None:
-        """Begin a session with a node that greets. Return the scopes for the greeting of this one."""
+        """Begin a session. Return the scopes for the greeting of this node."""
         return self._own.on_up(link.node, link.interest.may_run, is_hidden=link.is_hidden)
 
     def on_publishes(self, link: Link, scope: str) -> None:
-        if link.account.peer.greets:
-            self._own.on_publishes(link.node, scope)
-            self._flush_soon()
+        self._own.on_publishes(link.node, scope)
+        self._flush_soon()
 
     def on_confirmed(self, link: Link, confirmed: Confirmed) -> None:
         self._report(self._own.on_confirmed(link.node, confirmed, self._now_s()))
@@ -146,8 +136,6 @@ class InterestDriver:
 
     def on_down(self, link: Link, *, has_left: bool) -> None:
         """The peer may have skipped what it has not confirmed. If it is lost, it may still do so."""
-        if not link.account.peer.greets:
-            return
         unconfirmed = self._own.on_down(link.node)
         if has_left:
             self._report(each for each in unconfirmed if each.scope in link.account.received)
@@ -161,14 +149,6 @@ class InterestDriver:
             routes = self._scheduler.routes.get(scope)
             if routes is not None:
                 self._scheduler.context.copy().run(routes.report_skipped, wanted)
-
-    def warn_if_unrouted(self, link: Link) -> None:
-        if link.account.peer.greets or link.is_hidden:
-            return
-        for scope in sorted(self._routed_scopes):
-            text = "%s: %s runs release 0.4, so it sends all of its broadcasts in %r, whether they are wanted or not"
-            log.warning(text, self._scheduler.node, link.node, scope.partition(":")[2])
-        self._routed_scopes.clear()
 
     # --- what the peers want
 

@@ -329,25 +329,22 @@ class Link(BroadcastLink):
     # --- first broadcasts and notices
 
     def send_kept(self, kept: KeptBroadcast, uptime_ms: int) -> None:
-        """Send one of the node's first broadcasts, after the direct messages that were sent before it."""
+        """Send one of the node's first broadcasts, after the direct messages that were sent before it.
+
+        The peer discards it unless it has run for ``uptime_ms``, which precedes the head.
+        """
         self.totals[kept.scope] += 1
         self.connection.send_pending(kept.number)
-        self.connection.send_broadcast(self._condition(uptime_ms) + kept.content, kept.sender)
+        self.connection.send_broadcast(encode(uptime_ms) + kept.content, kept.sender)
         self.last_count = self.connection.sent_count
 
     def end_kept(self, scope: str, uptime_ms: int) -> None:
-        """Report a gap after the kept broadcasts of each publisher."""
-        content = self._condition(uptime_ms) + encode(Dropped(scope, None, 1))
+        """Report a gap after the kept broadcasts of each publisher, if the peer has run for ``uptime_ms``."""
+        content = encode(uptime_ms) + encode(Dropped(scope, None, 1))
         for publisher in [ALL_PUBLISHERS, *self.connection.queued_senders()]:
             self.totals[scope] += 1
             self.connection.send_broadcast_notice(content, publisher)
         self.last_count = self.connection.sent_count
-
-    def _condition(self, uptime_ms: int) -> bytes:
-        """Return the prefix of an envelope that the node discards unless it has run for ``uptime_ms``."""
-        if self.account.peer.greets:
-            return encode(uptime_ms)
-        return b""
 
     def notify(self, notice: Notice, publisher: int | None = None) -> None:
         """Send a notice after the waiting broadcasts of ``publisher``. Without one, no later broadcast passes it."""

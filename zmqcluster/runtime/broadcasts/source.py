@@ -6,18 +6,15 @@ from collections.abc import Callable
 from math import ceil, inf
 from typing import Any
 
-from zmqcluster.core import BroadcastSource, Encoded, current_scheduler, encode, message
-from zmqcluster.frozen import frozen
-from zmqcluster.ids import Pid
+from zmqcluster.core import BroadcastSource, current_scheduler, encode
 from zmqcluster.native.long_payload import Payload
 from zmqcluster.protocol.replication.keys import Key
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import Discarding, Greeting, Listening
 from zmqcluster.runtime.broadcasts.publishing import RECENT_S
-from zmqcluster.runtime.remote.service import NodeMessage
 
-__all__ = ["Fanout", "Source"]
+__all__ = ["Source"]
 
 LISTENING_S = RECENT_S / 6  # between two notices that broadcasts have a receiver here
 
@@ -45,7 +42,7 @@ class Source(BroadcastSource):
     def on_discarded(self) -> None:
         """Many bytes of broadcasts have had no receiver here. If the node has any, the next ones may be for that."""
         is_receiver = any(routes.has_receivers() for routes in current_scheduler().routes.values())
-        if not is_receiver and self._link.account.peer.greets:
+        if not is_receiver:
             self._link.notify(Discarding())
 
     def on_undecodable(self, scope: str, key: Key, error: Exception) -> None:
@@ -62,19 +59,3 @@ class Source(BroadcastSource):
         for scope, routes in list(current_scheduler().routes.items()):
             if encode(scope) in beginning:
                 routes.report_unknown_key()
-
-
-@message(tag="fanout")
-@frozen
-class Fanout(NodeMessage):
-    """A broadcast of a client of 0.4 that is still connecting. ``key`` is the name of a scope and a key in it."""
-
-    key: tuple[str, Any]
-    message: Any
-    skipped: Pid | None = None
-
-    def on_arrival(self) -> None:
-        scope, key = self.key
-        routes = current_scheduler().routes.get(scope)
-        if routes is not None:
-            routes.deliver(key, Encoded.of(self.message), self.skipped)

@@ -197,6 +197,4 @@ class Stopping:
 
 def _has_named_its_peers(link: Link) -> bool:
     """Return whether the node has listed its peers. Any data from it proves that."""
-    if link.is_hidden or link.connection.received_bytes > 0:
-        return True
-    return not link.account.peer.greets and link.connection.acked_bytes > 0
+    return link.is_hidden or link.connection.received_bytes > 0

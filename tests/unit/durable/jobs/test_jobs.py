@@ -12,10 +12,13 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
+from zmqcluster.durable.commit.pending_rows import LIFE
 from zmqcluster.durable.jobs import host, pool, steps
-from zmqcluster.durable.jobs.listing import saved_jobs
+from zmqcluster.durable.jobs.listing import info_of, job_rows, with_steps
+from zmqcluster.durable.jobs.record import records_in
 from zmqcluster.durable.jobs.replay import fingerprint
 from zmqcluster.durable.jobs.saved_errors import decode_error, encode_error
+from zmqcluster.durable.rows.collection import RowReader
 from zmqcluster.durable.state.state_format import entry_of
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.monitoring.metrics import METRICS
@@ -111,6 +114,17 @@ async def kill(after_s: float = 1.0) -> None:
     await asyncio.sleep(0.01)
 
 
+async def saved_jobs(node):
+    """Return the unfinished jobs of the worker with their steps, as the store has them."""
+    state, _ = await stored(node)
+    reader = RowReader(node.store, KEY, entry_of(state, LIFE) or 0)
+    jobs = []
+    for job_id, record in records_in(state).items():
+        rows = [row async for row in job_rows(reader, job_id, record)]
+        jobs.append(with_steps(info_of(job_id, record), rows))
+    return jobs
+
+
 async def stored(node):
     (saved,) = await node.store.load([KEY])
     rows = [row async for row in node.store.rows_of(KEY, entry_of(saved.state, "zc.life") or 1)]
@@ -129,7 +143,7 @@ async def test_a_job_resumes_without_its_finished_steps_and_leaves_only_its_outc
 
     job_id = await begin(body)
     await asyncio.sleep(100)
-    (job,) = await saved_jobs(node.store, KEY, (await stored(node))[0])
+    (job,) = await saved_jobs(node)
     assert (job.id, job.status, [step.name for step in job.steps]) == (job_id, "running", ["a", "b"])
     assert [(each.id, each.attempt) for each in await desk.work.list()] == [(job_id, 1)]
     await kill()
@@ -165,9 +179,9 @@ async def test_only_the_first_small_rows_of_few_jobs_are_inline(desk, node, argu
     BODIES.append(body)
     job_id = await desk.begin(argument)
     await asyncio.sleep(1)
-    state, rows = await stored(node)
+    _, rows = await stored(node)
     assert rows == ["zc.jobs"] * rows_count
-    assert [step.name for step in (await saved_jobs(node.store, KEY, state))[-1].steps] == names
+    assert [step.name for step in (await saved_jobs(node))[-1].steps] == names
     await kill()
     assert await desk.work.result(job_id) == RAN == sizes
     assert (await stored(node))[1] == ["zc.jobs.ended"]
@@ -368,7 +382,7 @@ async def test_a_job_that_a_release_cannot_run_waits_and_says_so(desk, node, mon
         patch.setattr(Desk, "work", work)
         await kill()
         await asyncio.sleep(100)
-        (job,) = await saved_jobs(node.store, KEY, (await stored(node))[0])
+        (job,) = await saved_jobs(node)
         assert job.status == "waiting"
         assert text in job.problem
         assert text in caplog.text

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import pytest
-
 from tests.support.running import arriving, run
 from zmqcluster.core import current_scheduler
 from zmqcluster.runtime.broadcasts.routes import ScopeRoutes
-from zmqcluster.runtime.broadcasts.source import Fanout
 from zmqcluster.runtime.process import forever, self, spawn
 from zmqcluster.runtime.subscribers import Subscribers
 
@@ -33,14 +30,5 @@ def test_deliver_skips_one_and_repeats_per_occurrence() -> None:
         routes.deliver("g", "no", self())
         routes.deliver("g", "twice", spawn(forever))
         assert await arriving() == ["twice", "twice"]
-
-    run(main)
-
-
-@pytest.mark.parametrize("name", ["zmqcluster.groups:none", "zmqcluster.pubsub:none", "nonsense"])
-def test_fanout_when_no_replica_runs_on_the_node_then_nothing_happens(name: str) -> None:
-    async def main() -> None:
-        Fanout((name, "g"), "message").on_arrival()
-        assert await arriving() == []
 
     run(main)

@@ -58,7 +58,6 @@ class Peer(NamedTuple):
 
     node: str
     incarnation: int
-    greets: bool = True  # it reads all notices, and compares its uptime with that of a kept broadcast
     is_meshed: bool = True  # both nodes connect to all others, so they should have the same peers
     is_hidden: bool = False
 
@@ -220,7 +219,7 @@ class Ledger:
             # A node that will not report the gap gets nothing from before it.
             needed_s = max(now_s - kept.time_s, gaps_s.get(kept.scope, 0.0))
             # A flood is not sent in vain to a node that seems too young. If it is not, it reports the gap anyway.
-            is_left_to_peer = account.peer.greets and kept.scope not in gaps_s
+            is_left_to_peer = kept.scope not in gaps_s
             if is_left_to_peer or now_s - account.started_s >= needed_s:
                 sends.append(SendKept(node, kept, _ms(needed_s)))
             else:  # if the estimate of its start is wrong, the peer reports this
@@ -265,7 +264,7 @@ class Ledger:
     def on_goodbye(self, node: str, now_s: float) -> list[Effect]:
         account = self.up.pop(node)
         for lost in self._lost.values():
-            hears_of_departure = lost.peer.greets and lost.peer.is_meshed and account.peer.is_meshed
+            hears_of_departure = lost.peer.is_meshed and account.peer.is_meshed
             if not hears_of_departure:
                 lost.foreign_gaps.update(account.received)
         return _reports(node, account.doubted_scopes) + self._depart(account, now_s, now_s, is_final=True)
@@ -395,7 +394,7 @@ class Ledger:
             for lost in self._lost.values():
                 if lost.lost_s <= oldest.noted_s:
                     lost.foreign_gaps.update(oldest.scopes)
-        peers = [node for node, account in self.up.items() if account.peer.greets and account.peer.is_meshed]
+        peers = [node for node, account in self.up.items() if account.peer.is_meshed]
         peers.sort(key=lambda node: (node < self._name, node))
         return [Tell(node, departure.notice(now_s)) for node in peers[:TOLD_PEERS_MAX]]
 

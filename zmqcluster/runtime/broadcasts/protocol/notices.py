@@ -1,7 +1,6 @@
 """Notices about broadcasts. Each is the head of a BROADCAST envelope that has no payload.
 
 The head of a broadcast itself is the tuple (name of the scope, key, skipped pid or None).
-A node without the capability ``greets``, such as one of 0.4, reads only ``Listening``, ``Dropped`` and ``Total``.
 """
 
 from __future__ import annotations
@@ -188,15 +187,13 @@ Notice = (
 )
 
 
-def is_well_formed(notice: object, *, greets: bool) -> bool:
-    """Return whether what a peer has sent is a notice that it may send, with fields of the right types."""
+def is_well_formed(notice: object) -> bool:
+    """Return whether what a peer has sent is a notice, with fields of the right types."""
     match notice:
         case Listening() | Total(str(), int(), int()):
             return True
         case Dropped(str(), str() | bytes() | None, count):
             return _is_count(count)
-        case _ if not greets:
-            return False
         case Discarding() | Mark(int(), bool()) | Retaining(str()) | RetainedWanted(str(), int(), str(), bool()):
             return True
         case MarkReached(int(), count) | Handled(int(), count):
