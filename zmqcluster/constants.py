@@ -64,10 +64,12 @@ QUEUE_DELAY_NS = 50_000_000  # the window shrinks when acknowledgements exceed t
 RTT_PROBE_NS = 30_000_000_000  # interval between measurements of the minimum round-trip time
 BUSY_BYTES = 1024 * 1024  # a sender is paused when more is queued for a peer. Source: Erlang, dist_buf_busy_limit
 BUFFER_BYTES_MAX = 32 * 1024 * 1024  # limit for a peer that reads nothing or is not yet up; then send raises LinkBusy
+REPLIES_BYTES_MAX = 2 * MESSAGE_BYTES_MAX  # queued for a peer; above it even the reply to a call that ran is dropped
 INTERNAL_BYTES_MAX = 16 * 1024 * 1024  # unsent messages of our own processes; then those that can wait for room do
 UNACKED_MESSAGES_MAX = 2**20  # the same for tiny messages, which take about MAILBOX_BYTES_MAX once the peer has them
 SETUP_MS_MAX = 7_000  # for a handshake. Source: OTP net_setuptime
 
 assert ACK_BYTES <= FRAME_BYTES_FLUSH < WINDOW_BYTES_MIN < WINDOW_BYTES_MAX < BUFFER_BYTES_MAX
+assert 2 * BUFFER_BYTES_MAX + MESSAGE_BYTES_MAX < REPLIES_BYTES_MAX  # calls are refused before replies are dropped
 assert ACK_BYTES < WINDOW_BYTES_MIN and BUSY_BYTES < BUFFER_BYTES_MAX
 assert CONTROL_BYTES_MAX < FRAME_BYTES_FLUSH < PAYLOADS_BYTES_FLUSH

@@ -72,6 +72,7 @@ def figures() -> dict[str, list[float]]:
             of("constants.BUFFER_BYTES_MAX") / MIB,
             of("constants.UNACKED_MESSAGES_MAX"),
         ],
+        "replies that wait for": [of("constants.BUFFER_BYTES_MAX") / MIB, of("constants.REPLIES_BYTES_MAX") / MIB],
         "broadcasts of one publisher": [
             of("constants.BUSY_BYTES") / MIB,
             of("runtime.broadcasts.link.PUBLISHER_BYTES_MAX") / MIB,
@@ -229,9 +230,7 @@ def figures() -> dict[str, list[float]]:
         "holders of a": [of("durable.limits.settings.HOLDERS_MAX"), of("durable.limits.settings.SHOWN_HOLDERS_MAX")],
         "jobs that keep their group": [of("durable.limits.settings.HOLDERS_MAX")],
         "the backlog of a limit": [of("durable.limits.backlog.ENTRIES_MAX")],
-        "requests of one job": [
-            of(f"durable.limits.permits.{name}") for name in ("ASKED_MAX", "ASKED_IN_ALL_MAX")
-        ],
+        "requests of one job": [of(f"durable.limits.permits.{name}") for name in ("ASKED_MAX", "ASKED_IN_ALL_MAX")],
         "the terms of a": [of("durable.limits.limit.GROUP_LENGTH_MAX"), of("durable.limits.backlog.PRIORITY_MAX")],
         "priorities that remember": [of("durable.limits.backlog.CURSORS_MAX")],
         "outcomes of ended jobs": [of("durable.jobs.outcomes.KEPT_MS") / 1000],

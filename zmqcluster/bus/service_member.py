@@ -3,7 +3,7 @@
     call with the encoded arguments ──> queue ──> a task or thread ──> the encoded result, or a RemoteError's fields
     call with LOAD ───────────────────> the fields of a Load, at once
 
-Invariant: a request that fails with ``Overloaded`` or ``NoProcessError`` did not run, and never will.
+Invariant: a request that fails with ``Overloaded``, ``NoProcessError`` or ``LinkBusy`` did not run, and never will.
 Rules: each request is a deferred reply, which is what the drain of groups waits for. It begins only after the turn in
 which it has arrived, so that it does not overtake messages. A task or thread that has finished one takes the next.
 """
@@ -52,7 +52,12 @@ class ServiceMember(SystemServer):
         self._loop = self._scheduler.loop
         self._context = self._scheduler.context.copy()
         self._now_s = clock_of(self._loop)
-        self._queue = ServiceQueue(function.concurrency, self._now_s, partial(self._call_on_loop, self._time_out))
+        self._queue = ServiceQueue(
+            function.concurrency,
+            self._now_s,
+            on_late=partial(self._call_on_loop, self._time_out),
+            on_no_room=partial(self._call_on_loop, Call.refuse_as_busy),
+        )
         self._tasks: dict[asyncio.Task[None], Request | None] = {}  # with the request that each has to answer
         self._is_dispatching = False
         self._expiry: asyncio.TimerHandle | None = None

@@ -15,7 +15,7 @@ cdef class Request:
 cdef class ServiceQueue:
     cdef readonly object waiting
     cdef dict _running
-    cdef object _concurrency, _now_s, _on_late
+    cdef object _concurrency, _now_s, _on_late, _on_no_room
     cdef ReentrantLock _lock
     cdef long long _waiting_bytes, _added_count, _released_count
     cdef double _mean_s

@@ -37,14 +37,24 @@ class Request:
 
 
 class ServiceQueue:
-    """``on_late`` gets the caller of each request that ``take`` skips, in the thread that takes."""
+    """``take`` skips a request that is late, or has no room for its reply.
 
-    def __init__(self, concurrency: int, now_s: Callable[[], float], on_late: Callable[[Call], None]) -> None:
+    It passes the caller to ``on_late`` or ``on_no_room``, in the thread that takes.
+    """
+
+    def __init__(
+        self,
+        concurrency: int,
+        now_s: Callable[[], float],
+        on_late: Callable[[Call], None],
+        on_no_room: Callable[[Call], None],
+    ) -> None:
         self.waiting: deque[Request] = deque()
         self._running: dict[Request, None] = {}  # the oldest first
         self._concurrency = concurrency
         self._now_s = now_s
         self._on_late = on_late
+        self._on_no_room = on_no_room
         self._lock = ReentrantLock()
         self._waiting_bytes = 0
         self._added_count = 0
@@ -90,10 +100,13 @@ class ServiceQueue:
                 self.waiting.popleft()
                 self._waiting_bytes -= request.size_bytes
                 request.began_s = self._now_s()
-                if request.began_s < request.deadline_s and not request.caller.done():
+                if request.began_s >= request.deadline_s or request.caller.done():
+                    self._on_late(request.caller)
+                elif not request.caller.has_room_for_reply:
+                    self._on_no_room(request.caller)
+                else:
                     self._running[request] = None
                     return request
-                self._on_late(request.caller)
             return None
         finally:
             self._lock.release()

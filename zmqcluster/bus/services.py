@@ -147,7 +147,7 @@ class Services:
             began_s: the time of the loop from which the timeout counts, by default now.
             failed: the call of ``call_only_member``, if that has ended without a result.
         Raises:
-            RemoteError: the function has raised, or its arguments or its result do not fit.
+            RemoteError: the function has raised, its arguments do not fit, or its result cannot be sent.
             NoMember, Overloaded, FrameTooLarge: the request did not run.
             CallTimeout, NoConnectionError, ServerExited: it may have run.
         """

@@ -141,7 +141,7 @@ async def call(
     Raises:
         RemoteError, RemoteExit, NoConnectionError, CallTimeout, NotExported, RemoteBusy: see the module.
         EncodeError, FrameTooLarge: an argument cannot be sent. ConfigError: the function has no name. Nothing was sent.
-        LinkBusy: the buffer to the other node is full; its text says whether the request or the reply was not sent.
+        LinkBusy: the connection to the other node is full. Nothing was sent.
     Source: erpc:call/5, which has no time limit by default.
     """
     return await send_request(node, function, *arguments, timeout_s=timeout_s, **keywords)

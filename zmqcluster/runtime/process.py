@@ -15,7 +15,7 @@ from typing import Any, Literal, NoReturn, TypeVarTuple, cast, overload
 
 from zmqcluster import core
 from zmqcluster.core import Scheduler, message
-from zmqcluster.errors import ConfigError, LinkBusy, MailboxOverloaded, ProcessExit
+from zmqcluster.errors import ConfigError, ProcessExit
 from zmqcluster.frozen import frozen
 from zmqcluster.ids import Destination, Pid, Ref, Via
 from zmqcluster.runtime.fairness import count_await
@@ -82,17 +82,8 @@ async def asend(dest: Destination, message: Any) -> None:
         MailboxOverloaded: the receiver has not read for so long that its node has no room left.
     Source: erlang:send/3 without nosuspend.
     """
-    while True:
-        try:
-            send(dest, message)
-        except MailboxOverloaded:
-            raise
-        except LinkBusy as busy:
-            if not core.pause_until_writable(busy.node):
-                raise
-            await asyncio.sleep(0)
-        else:
-            break
+    while not core.send_or_pause(dest, message):
+        await asyncio.sleep(0)
     if core.is_paused() or count_await(core.current_scheduler()):
         await asyncio.sleep(0)
 

@@ -51,6 +51,7 @@ from zmqcluster.errors import (
     NotRegistered,
     NotSaved,
     ServerExited,
+    UnsendableReply,
     UsageError,
 )
 from zmqcluster.otp.server.job_info import JobInfo
@@ -73,7 +74,7 @@ RETRY_S = 0.25  # between two calls for an outcome that fail
 # NoSuchMethod: the worker runs on a node whose release of its class has no jobs.
 IN_FAILOVER = (
     *(CallTimeout, ConnectionFailed, NoMember, NoProcessError, NoQuorum),
-    *(NoSuchMethod, NotRegistered, NotSaved, ServerExited),
+    *(NoSuchMethod, NotRegistered, NotSaved, ServerExited, UnsendableReply),
 )
 BEGIN_TURNS = 8  # of the event loop, within which a new task begins its command, also through wait_for
 STREAMING_CALLS = 10  # so many calls of one method in one step cause a warning

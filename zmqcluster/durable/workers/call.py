@@ -87,6 +87,8 @@ from zmqcluster.errors import (
     ClusterError,
     ConnectionFailed,
     DecodeError,
+    LinkBusy,
+    MailboxFull,
     NoConnectionError,
     NoProcessError,
     NoSuchMethod,
@@ -210,6 +212,7 @@ speed_up_calls(WorkerCall, call_worker, WorkerVia, STEP)
 ENDED_PAUSE_S = 0.05
 REFUSAL_DELAY_S = 0.001  # a caller that retries without a pause must not hold the loop
 LAST_REFUSED: NodeKey[int] = NodeKey("workers.last_refused")  # the id of a task or process
+NOT_TAKEN = (LinkBusy, MailboxFull, NoSuchMethod)  # as NOT_DONE, but they are not retried
 NOT_REPEATED = "It was not retried, because the worker no longer stores replies that old: it could count twice."
 
 
@@ -308,7 +311,8 @@ class CallRetries:
             raise unsure from None
         if unsure is not None and isinstance(error, Overloaded):
             raise CallTimeout(via, timeout_s) from error  # an earlier try may have run
-        if unsure is not None and is_ours and is_not_done and not isinstance(error, CallTimeout):
+        is_not_taken = isinstance(error, NOT_TAKEN) or (is_ours and is_not_done and not isinstance(error, CallTimeout))
+        if unsure is not None and is_not_taken:
             raise unsure from error  # the last error would say that nothing was done
         if is_ours and isinstance(error, NoProcessError):  # there is no time for the retry
             raise CallTimeout(via, timeout_s) from error

@@ -64,6 +64,7 @@ from zmqcluster.errors import (
     Overloaded,
     ServerExited,
     StateUnreachable,
+    UnsendableReply,
     UsageError,
 )
 from zmqcluster.ids import Pid
@@ -343,7 +344,7 @@ class WorkerRoute:
         if isinstance(error, NOT_DONE):
             self._ended = self._pid
             self._keep(outgoing)
-        elif error is None or isinstance(error, LinkBusy):  # LinkBusy: only the receipt could not be sent
+        elif error is None or isinstance(error, UnsendableReply):  # a node of 0.5 had no room for the receipt
             self._tries_count = 0
             self._count(outgoing, -1)
         else:
@@ -438,7 +439,7 @@ class WorkerRoute:
             await self._start_in_slot()
         except NoMember as error:
             self._no_member = error
-        except (*NOT_DONE, NoConnectionError, LinkBusy):
+        except (*NOT_DONE, NoConnectionError, LinkBusy, UnsendableReply):
             pass  # the next try may succeed
         except (NoQuorum, StateUnreachable) as error:
             self._fail_waiting(error, keeps_casts=True)

@@ -139,7 +139,7 @@ class WorkersSupervisor(Supervisor):
                     calls.append(scheduler.call_internal(registry, (), self._limit_s, "$get_statistics"))
         try:
             for call in calls:
-                with suppress(ClusterError):  # that node stops too, is lost, or has no room for the reply
+                with suppress(ClusterError):  # that node stops too, or is lost
                     await call
         finally:
             for call in calls:

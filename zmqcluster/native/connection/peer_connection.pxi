@@ -21,6 +21,10 @@
 # deferred_encoding.pxi. Signals (LINK, EXIT, DOWN, ...) are always accepted: a process could wait forever for a lost
 # one, and their number is limited by that of links and monitors.
 #
+# LinkBusy promises that a call did not run, so it never takes the place of a reply. While a connection is full, servers
+# begin none of the peer's calls: those fail with LinkBusy. The replies to calls that have begun are accepted up to
+# REPLIES_BYTES_MAX. Above that the caller gets UnsendableReply, unless the reply is as short as that error.
+#
 # A process that has sent UNLINK ignores each LINK from the other process until that has answered with UNLINKED. Such a
 # LINK was sent before the UNLINK arrived, which removes it. Without the answer, two processes that link and unlink at
 # the same time could disagree forever on whether they are linked. Source: UNLINK_ID and UNLINK_ID_ACK of Erlang's
@@ -29,6 +33,7 @@
 cdef enum:
     DATA = 1
     HEADER_BYTES = 33
+    SHORT_REPLY_BYTES = 128
 
 cdef enum Kind:
     SEND = 1
@@ -60,6 +65,7 @@ cdef enum ConnectionStatus:
     CONNECTION_DOWN
 
 cdef uint64_t BUFFER_BYTES_MAX = constants.BUFFER_BYTES_MAX
+cdef uint64_t REPLIES_BYTES_MAX = constants.REPLIES_BYTES_MAX
 cdef uint64_t FRAME_BYTES_FLUSH = constants.FRAME_BYTES_FLUSH
 cdef uint64_t FRAME_BYTES_FIRST = constants.FRAME_BYTES_FIRST
 cdef uint64_t PAYLOADS_BYTES_FLUSH = constants.PAYLOADS_BYTES_FLUSH
@@ -167,6 +173,12 @@ cdef class PeerConnection:
             return True
         return self.queued_bytes > 0 and is_queue_full(self, kind)
 
+    cdef int refuse_send(self, str problem) except -1:
+        """Raise LinkBusy. It is reported as a refusal, unless the sender waits and tries again."""
+        if not self.scheduler.sender_waits:
+            self.scheduler.call_hook("on_overload", ("send_refused", self.node, 1))
+        raise LinkBusy(self.node, problem)
+
     # --- writing envelopes
     cdef Py_ssize_t begin_envelope(self, int kind, object dest) except -1:
         """Begin an envelope to a Pid, a Ref or (name, node). Returns its offset, for discard_envelope."""
@@ -176,8 +188,7 @@ cdef class PeerConnection:
         if self.writing:                            # called by the __str__ or __repr__ of a value that is being encoded
             raise LinkBusy(self.node, "a value sent a message while it was encoded")
         if kind <= CAST_METHOD and self.is_full(kind) and not self.scheduler.is_calling_internally:
-            self.scheduler.call_hook("on_overload", ("send_refused", self.node, 1))
-            raise LinkBusy(self.node, f"{self.buffered_bytes} bytes wait")
+            self.refuse_send(f"{self.buffered_bytes} bytes wait")
         if self.out.used == 0:
             reserve(&self.out, HEADER_BYTES)
             self.out.used = HEADER_BYTES
@@ -377,23 +388,23 @@ cdef class PeerConnection:
                 return self.send_refusal(sender, call, call.value.queue_length, call.value.cause,
                                          call.value.store_problem)
             return self.send_failure(sender, call.number, call.failure(), call.is_refused, call.is_declared)
-        if self.is_full(REPLY):
-            self.scheduler.call_hook("on_overload", ("send_refused", self.node, 1))
-            busy = LinkBusy(self.scheduler.node, "there is no room for the reply")
-            return self.send_failure(sender, call.number, busy)
         try:
-            return self.send_reply(sender, call.number, call.value)
+            return self.send_reply(sender, call)
         except Exception as error:
             self.scheduler.call_hook("on_unsendable_reply", (call.server, error))
             return self.send_failure(sender, call.number, unsendable_reply(call.server, error))
 
-    cdef int send_reply(self, uint64_t sender, uint64_t number, object value) except -1:
+    cdef int send_reply(self, uint64_t sender, Call call) except -1:
         cdef Py_ssize_t mark = self.begin_envelope(REPLY, None)
-        put_varint(&self.out, number)
+        put_varint(&self.out, call.number)
         cdef Py_ssize_t start = self.out.used
-        self.put(mark, value)
+        self.put(mark, call.value)
+        if self.shared_bytes + self.queued_bytes > REPLIES_BYTES_MAX and self.out.used - start > SHORT_REPLY_BYTES:
+            self.discard_envelope(mark)
+            self.scheduler.call_hook("on_overload", ("send_refused", self.node, 1))
+            return self.send_failure(sender, call.number, UnsendableReply(call.server, REPLY_DROPPED))
         if self.must_defer(mark):
-            return defer_envelope(self, sender, mark, start, None, (value,), None)
+            return defer_envelope(self, sender, mark, start, None, (call.value,), None)
         return self.end_envelope_of(sender, mark, None)
 
     cdef int send_failure(self, uint64_t sender, uint64_t number, object error, bint is_refusal=False,

@@ -133,8 +133,7 @@ cdef int refuse_burst(PeerConnection connection) except -1:
         count = connection.sent_count - connection.acked_count
     if count < UNACKED_MESSAGES_MAX or (running is not None and running.bits.never_paused):
         return 0
-    connection.scheduler.call_hook("on_overload", ("send_refused", connection.node, 1))
-    raise LinkBusy(connection.node, f"{count} messages wait")
+    return connection.refuse_send(f"{count} messages wait")
 
 
 cdef int press_remote(PeerConnection connection, object dest, object message) except -1:

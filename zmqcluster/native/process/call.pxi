@@ -111,7 +111,21 @@ cdef class Call(Runnable):
             return
         if not self.is_promise and may_show_state(self) and hold_reply(self, Refusal(error)):
             return
-        self.fail_for_server(error)
+        if not self.is_promise and is_passed_on(error):
+            self.refuse_with(Refusal(error))
+        else:
+            self.fail_for_server(error)
+
+    @property
+    def has_room_for_reply(self):
+        """False while the connection to the caller's node is full: then the call must not begin. In any thread."""
+        return not lacks_room_for_reply(self)
+
+    def refuse_as_busy(self):
+        """Fail a call that has not begun, because it had no room for its reply."""
+        if self.connection is not None:
+            self.scheduler.call_hook("on_overload", ("send_refused", self.connection.node, 1))
+        self.fail_with(LinkBusy(self.scheduler.node, "it has no room for a reply, so the call did not run"))
 
     cdef int begin_reply(self) except -1:
         """The running process replies explicitly. Return 1 in another thread, where the loop must do it instead."""
@@ -444,3 +458,15 @@ cdef PySendResult resume_call(PyObject* awaited, PyObject* sent, PyObject** resu
 
 
 zc_set_resume(<PyTypeObject*>Call, resume_call)
+
+
+cdef inline bint lacks_room_for_reply(Call call) except -1:
+    return call.incoming and call.connection is not None and call.connection.is_full(REPLY)
+
+
+cdef bint is_passed_on(object error) except -1:
+    """Whether ``error`` is about another process, and would tell the caller that its own call did not run.
+
+    A server that sheds load fails a call with a new Overloaded. One that was raised is that of another call.
+    """
+    return type(error) is NoProcessError or (type(error) is Overloaded and error.__traceback__ is not None)

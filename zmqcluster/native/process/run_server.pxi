@@ -107,6 +107,9 @@ cdef inline int handle(Process process, object message) except -1:
     """Call the handler for ``message``, and handle its result."""
     cdef PyObject* result
     cdef Behaviour behaviour = process.behaviour    # held: the handler may become another, or end its node
+    if type(message) is Call and lacks_room_for_reply(<Call>message) and may_refuse_as_busy(process, <Call>message):
+        (<Call>message).refuse_as_busy()
+        return 0
     if behaviour.is_durable:
         message = take_durable(process, message)
         if message is NOTHING:                      # it was refused
@@ -137,6 +140,12 @@ cdef inline int handle(Process process, object message) except -1:
             process.exiting or process.flags or process.behaviour.is_durable):
         return 0                                    # nobody asks for this result
     return handle_result(process, message, value)
+
+
+cdef bint may_refuse_as_busy(Process process, Call call) except -1:
+    """The package's own calls always run. So do casts with a receipt: 0.5 takes LinkBusy for their receipt."""
+    return (call.callee is None and not is_system_call(call) and not is_receipted(call)
+            and getattr(type(process.server), "_sheds_load", False))
 
 
 cdef PyObject* invoke_as_worker(Behaviour behaviour, Process process, WorkerContext entered, object message) noexcept:

@@ -404,17 +404,26 @@ def is_paused():
     return running is not None and running.pause_count > 0
 
 
-def pause_until_writable(str node not None):
-    """Pause the running process, from its next await on, until the connection to ``node`` has room.
+def send_or_pause(dest, message):
+    """As ``send``. If the connection is full, return False, and pause the running process until it has room.
 
-    Returns False in a plain task, which cannot be paused.
+    The pause begins at its next await. A plain task cannot be paused, and gets LinkBusy.
     """
+    cdef Scheduler scheduler = require_scheduler("send()")
     cdef PeerConnection connection
-    if running is None or running.id == 0:
+    cdef bint may_wait = running_id() != 0
+    scheduler.sender_waits = may_wait
+    try:
+        send_to(scheduler, dest, message)
+    except LinkBusy as busy:
+        if not may_wait or isinstance(busy, MailboxFull):
+            raise
+        connection = scheduler.connections.get(busy.node)
+        if connection is not None:
+            pause_sender(connection, running)
         return False
-    connection = running.scheduler.connections.get(node)
-    if connection is not None:
-        pause_sender(connection, running)
+    finally:
+        scheduler.sender_waits = False
     return True
 
 

@@ -75,6 +75,7 @@ cdef class Scheduler(FrameReceiver):
     cdef uint64_t tick_due              # its tick
     cdef dict timers                    # Ref -> SendAfter
     cdef bint is_calling_internally     # inside ``call_internal``
+    cdef bint sender_waits              # inside ``send_or_pause``
 
     # process_table.pxi and names_aliases.pxi
     cdef Table table
@@ -359,7 +360,7 @@ cdef class Scheduler(FrameReceiver):
             deliver_unpaused(self, dest, message)
 
     def call_internal(self, dest, request, timeout_s, str method):
-        """Send a call of the package, which a full connection accepts too. Its reply may still be LinkBusy."""
+        """Send a call of the package, which a full connection accepts too."""
         self.is_calling_internally = True
         try:
             return self.call(dest, request, timeout_s, method)

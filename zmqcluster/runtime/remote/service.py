@@ -115,7 +115,7 @@ class RemoteService:
                 name, arguments = request
                 self._call(call, name, arguments, keywords or {})
             else:
-                call.fail(NoProcessError(None))
+                call.fail(NoProcessError(current_scheduler().node))
         except ClusterError as error:
             call.fail(error)
         except Exception as error:

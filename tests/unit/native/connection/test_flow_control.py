@@ -12,7 +12,7 @@ import zmqcluster as zc
 from tests.support.native.scheduler_network import Echo, Recorder, RunFunction, SchedulerNetwork, outcome, start_echo
 from zmqcluster import _core as core
 from zmqcluster import constants
-from zmqcluster.errors import LinkBusy, ServerExited
+from zmqcluster.errors import LinkBusy, ServerExited, UnsendableReply
 from zmqcluster.exits import Kill, Killed, NoProcess
 from zmqcluster.native.frame_io import CallableFrameSender
 from zmqcluster.runtime.process import asend
@@ -31,6 +31,10 @@ def send_all(dest: Any, messages: Iterable[Any]) -> list[Exception | None]:
         except LinkBusy as error:
             results.append(error)
     return results
+
+
+def refusals_count(network: SchedulerNetwork) -> int:
+    return network.hooks["a"].named("on_overload").count(("send_refused", "b", 1))
 
 
 def test_full_window_then_sending_stops_until_acknowledgements_arrive(connected: SchedulerNetwork) -> None:
@@ -365,13 +369,28 @@ def test_asend_in_a_plain_task_when_the_connection_is_full_then_link_busy(connec
         with pytest.raises(LinkBusy):
             await asend(receiver.pid, 1)
 
+    refusals_before = refusals_count(connected)
     connected.loop.run_until_complete(connected["a"].context.copy().run(connected.loop.create_task, run()))
+    assert refusals_count(connected) == refusals_before + 1
+
+
+def test_asend_waits_for_a_full_connection_then_no_refusal_is_reported(connected: SchedulerNetwork) -> None:
+    receiver, filler = Recorder(connected["b"]), Recorder(connected["a"])
+    connected.block("a", "b")
+    filler.run(send_all, receiver.pid, [SHORT] * 700)
+    refusals_before = refusals_count(connected)
+    connected["a"].spawn(asend(receiver.pid, "last"))
+    connected.turn()
+    connected.unblock("a", "b")
+    connected.run()
+    assert receiver.messages[-1] == "last"
+    assert refusals_count(connected) == refusals_before
 
 
 # --- limits and errors
 
 
-def test_full_buffer_then_messages_are_refused_and_signals_are_not(connected: SchedulerNetwork) -> None:
+def test_full_buffer_then_messages_are_refused_and_signals_and_replies_are_not(connected: SchedulerNetwork) -> None:
     near, far = Recorder(connected["a"]), Recorder(connected["b"])
     watched = Recorder(connected["a"], trap=False)
     ref = far.run(core.monitor, watched.pid)
@@ -385,7 +404,7 @@ def test_full_buffer_then_messages_are_refused_and_signals_are_not(connected: Sc
     late = Recorder(connected["a"])
     assert isinstance(late.run(connected["a"].call, far.pid, 1, None), LinkBusy)
     assert isinstance(late.run(connected["a"].cast, far.pid, 1), LinkBusy)
-    echo.held[0].reply("no room")
+    echo.held[0].reply("a reply")
     late.run(core.link, far.pid)
     connected["a"].exit(near.pid, watched.pid, "ended")
     connected.turn()
@@ -395,8 +414,25 @@ def test_full_buffer_then_messages_are_refused_and_signals_are_not(connected: Sc
     assert len(far.messages) == sent + 2
     ends = [message for message in far.messages if message != SHORT]
     assert ends == [core.Exit(watched.pid, "ended"), core.Down(ref, watched.pid, "ended")]
-    assert isinstance(outcome(call), LinkBusy)
+    assert outcome(call) == "a reply"
     assert near.run(core.send, far.pid, 1) is None
+
+
+def test_replies_above_their_bound_then_only_short_ones_are_sent(connected: SchedulerNetwork) -> None:
+    replies = [bytearray(constants.REPLIES_BYTES_MAX * 3 // 8)] * 3 + [SHORT, "short"]
+    echoes = [Echo() for _ in replies]
+    calls = [connected["b"].call(start_echo(connected["a"], echo), "hold", None) for echo in echoes]
+    connected.run()
+    for echo, reply in zip(echoes, replies, strict=True):
+        echo.held[0].reply(reply)
+    for _ in range(3):
+        connected.turn()
+        connected.transfer()
+    *long, dropped, short = calls
+    assert all(call.cancel() for call in long)  # their replies are on their way
+    assert isinstance(outcome(dropped), UnsendableReply)
+    assert "handled the request" in str(outcome(dropped))
+    assert outcome(short) == "short"
 
 
 def test_full_buffer_of_a_pending_connection_then_messages_are_refused(network: SchedulerNetwork) -> None:

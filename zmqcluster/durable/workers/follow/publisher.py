@@ -116,7 +116,7 @@ class Publisher(GenServer):
             left_bytes = left_bytes - bytes_of(page.values)
             if left_bytes < 0:
                 break
-        caller.reply(reply)  # if the connection has no room for it, the caller gets LinkBusy, and asks again
+        caller.reply(reply)
 
     # --- who follows what
 
