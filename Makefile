@@ -6,6 +6,7 @@ INPUT ?=
 ARGS ?=
 BASE ?=
 RELEASED_PYTHON ?=
+FOURTH_PYTHON ?=
 THIRD_PYTHON ?=
 SECOND_PYTHON ?=
 FIRST_PYTHON ?=
@@ -19,8 +20,9 @@ pip := $(python) -m pip install --quiet --disable-pip-version-check
 pytest_of = exec $(1) -I -S benchmarks/harness/reaper.py --foreground $$PPID $(1) -m pytest
 pytest = $(call pytest_of,$(python))
 lowest := build/lowest
-# The commits of the last release, 0.4.0, and of 0.3.0, 0.2.0 and 0.1.0.
-released := b57d7293
+# The commits of the last release, 0.5.0, and of 0.4.0, 0.3.0, 0.2.0 and 0.1.0.
+released := 2c7c1638
+fourth := b57d7293
 third := 766d7015
 second := d605f86e
 first := d315de1f
@@ -97,10 +99,12 @@ test-failover: $(venv)/.built  ## kill, freeze and cut off a PostgreSQL primary 
 test-overload: $(venv)/.built  ## a minute of each flood and of a store outage, with figures: [RELEASED_PYTHON=path]
 	@$(pytest) -m soak -s tests/cluster/nodes/test_overload.py $(ARGS)
 
-test-upgrade: $(venv)/.built $(call build_of,$(released),$(RELEASED_PYTHON)) $(call build_of,$(third),$(THIRD_PYTHON))
+test-upgrade: $(venv)/.built $(call build_of,$(released),$(RELEASED_PYTHON))
+test-upgrade: $(call build_of,$(fourth),$(FOURTH_PYTHON)) $(call build_of,$(third),$(THIRD_PYTHON))
 test-upgrade: $(call build_of,$(second),$(SECOND_PYTHON)) $(call build_of,$(first),$(FIRST_PYTHON))
-test-upgrade:  ## upgrade from 0.4.0 under load, roll back, and open the stores of all earlier releases
+test-upgrade:  ## upgrade from 0.5.0 under load, roll back, and open the stores of all earlier releases
 	@RELEASED_PYTHON="$(call python_of,$(released),$(RELEASED_PYTHON))" \
+		FOURTH_PYTHON="$(call python_of,$(fourth),$(FOURTH_PYTHON))" \
 		THIRD_PYTHON="$(call python_of,$(third),$(THIRD_PYTHON))" \
 		SECOND_PYTHON="$(call python_of,$(second),$(SECOND_PYTHON))" \
 		FIRST_PYTHON="$(call python_of,$(first),$(FIRST_PYTHON))" \

@@ -40,7 +40,6 @@ ROUTED = ("routed_node", "routed_client")
 class Life:
     """One OS process of a member."""
 
-    is_old: bool
     started_s: float
     meshed_s: float = inf  # by then it was connected to all other members
 
@@ -89,18 +88,17 @@ class Campaign:
         self.check_journals(None)
         eventually(self.check_recovery)
         for member in ROUTED:
-            for publisher in ("routed_node", "plain_node", *CLIENTS[:2]):
+            for publisher in MEMBERS:
                 if publisher != member:
                     eventually(partial(self.check_traffic, publisher, member))
 
     def start(self, member: str) -> None:
         journal = f"{member}.{self.seed}.{len(self.lives)}"
-        life = Life(member.startswith("old"), time.monotonic())
         self.journals[member] = journal
-        self.lives[journal] = life
+        self.lives[journal] = Life(time.monotonic())
         name = dict(zip(NODES, self.site.nodes, strict=True)).get(member, "client")
         mode = "routed" if member in ROUTED else "plain"
-        python = OLD if life.is_old else NEW
+        python = OLD if member.startswith("old") else NEW
         self.site.spawn(member, [python], "tests.support.bus.routing_program", journal, mode, name, *self.site.nodes)
 
     def await_mesh(self) -> None:
@@ -180,11 +178,10 @@ class Campaign:
                 reception.check_end(healthy_s)
 
     def owes_from_s(self, publisher: str, receiver: str) -> float:
-        """A publisher owes even its first broadcast to those that ran before it. 0.4.0 does not promise that."""
+        """A publisher owes even its first broadcast to those that ran before it."""
         source = self.lives[publisher]
         target = self.lives[receiver]
-        are_new = not source.is_old and not target.is_old
-        if source is target or (are_new and target.meshed_s < source.started_s):
+        if source is target or target.meshed_s < source.started_s:
             return -inf
         return max(source.meshed_s, target.meshed_s)
 

@@ -1,4 +1,4 @@
-"""A node converts the arguments of ``call`` and ``spawn`` for a command without the classes, also beside 0.4.0."""
+"""A node converts the arguments of ``call`` and ``spawn`` for a command without the classes, across releases too."""
 
 from __future__ import annotations
 

@@ -26,15 +26,17 @@ from tests.support.node_process import ROOT, free_name
 from tests.support.postgres_server import new_database
 from tests.support.releases import (
     FIRST,
+    FOURTH,
     NEW,
     OLD,
     SECOND,
     THIRD,
     needs_first_release,
+    needs_fourth_release,
     needs_release,
     needs_second_release,
     needs_third_release,
-    second_and_third,
+    second_to_fourth,
 )
 from tests.support.running import run_real
 from tests.support.upgrade import upgrade_node
@@ -271,7 +273,7 @@ def test_a_store_is_not_migrated_beside_a_node_that_is_too_old(site: Site, pytho
     asyncio.run(main())
 
 
-@second_and_third
+@second_to_fourth
 @pytest.mark.parametrize("site", ["sqlite"], indirect=True)
 def test_a_rolling_upgrade_that_skips_a_release_stops_before_it_loses_the_copies(site: Site, python: str) -> None:
     site.store = "copies"
@@ -412,6 +414,7 @@ def test_shards_stay_through_an_upgrade_and_a_rollback(site: Site) -> None:
     [
         pytest.param(NEW, OLD, id="rollback", marks=needs_release),
         pytest.param(OLD, NEW, id="upgrade", marks=needs_release),
+        pytest.param(FOURTH, NEW, id="0.4.0", marks=needs_fourth_release),
         pytest.param(THIRD, NEW, id="0.3.0", marks=needs_third_release),
     ],
 )

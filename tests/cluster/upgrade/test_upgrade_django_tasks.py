@@ -11,7 +11,7 @@ import pytest
 from tests.cluster.upgrade import test_upgrade_expiry
 from tests.cluster.upgrade.test_upgrade_expiry import until
 from tests.support.node_process import free_name
-from tests.support.releases import NEW, OLD, THIRD, needs_release, needs_third_release
+from tests.support.releases import FOURTH, NEW, OLD, THIRD, needs_fourth_release, needs_release, needs_third_release
 
 pytestmark = pytest.mark.cluster
 
@@ -43,12 +43,18 @@ def check_listed(node: Any, tasks: dict[str, tuple[bool, bool]]) -> None:
     assert {name for name, _ in node("open_jobs").values()} == {"tests.support.upgrade.tasks_node.work"}
 
 
-@needs_third_release
+@pytest.mark.parametrize(
+    ("python", "commits_count"),
+    [
+        pytest.param(THIRD, COMMITS_OF_0_3, id="0.3.0", marks=needs_third_release),
+        pytest.param(FOURTH, COMMITS, id="0.4.0", marks=needs_fourth_release),
+    ],
+)
 @pytest.mark.parametrize("start", ["sqlite"], indirect=True)
-def test_tasks_that_0_3_has_left_are_finished(start: Any, tmp_path: Path) -> None:
+def test_tasks_of_an_earlier_release_are_finished(start: Any, tmp_path: Path, python: str, commits_count: int) -> None:
     (tmp_path / "broken").touch()
-    with start(THIRD, free_name("old"), program="tasks_node") as old:
-        tasks = leave_after_each_commit(old, COMMITS_OF_0_3)
+    with start(python, free_name("old"), program="tasks_node") as old:
+        tasks = leave_after_each_commit(old, commits_count)
     with start(NEW, free_name("new"), program="tasks_node") as new:
         finish(new, tasks)
         check_listed(new, tasks)

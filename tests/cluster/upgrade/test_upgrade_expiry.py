@@ -17,7 +17,7 @@ from tests.support.cookie import COOKIE
 from tests.support.durable.quick_expiry import LAST
 from tests.support.node_process import ROOT, free_name
 from tests.support.postgres_server import new_database
-from tests.support.releases import NEW, OLD, SECOND, needs_release, needs_second_release, second_and_third
+from tests.support.releases import NEW, OLD, SECOND, needs_release, needs_second_release, second_to_fourth
 
 pytestmark = pytest.mark.cluster
 
@@ -105,7 +105,7 @@ def test_rows_that_0_2_has_written_expire(start: Any) -> None:
         check_last_replies(new, "old", 2 * MANY)
 
 
-@second_and_third
+@second_to_fourth
 def test_a_refused_node_on_a_migrated_store_loses_no_call(start: Any, python: str, capfd) -> None:
     """Each side runs the worker, as in a partition, and the store refuses the commit of the stale instance."""
     old_name, new_name = free_name("old"), free_name("new")

@@ -9,16 +9,16 @@ import pytest
 from tests.cluster.upgrade import test_upgrade_expiry
 from tests.cluster.upgrade.test_upgrade_expiry import until
 from tests.support.node_process import free_name
-from tests.support.releases import NEW, OLD, THIRD, needs_release, needs_third_release
+from tests.support.releases import NEW, OLD, needs_release, third_and_fourth
 
 pytestmark = pytest.mark.cluster
 
 start = test_upgrade_expiry.start
 
 
-@needs_third_release
-def test_index_that_0_3_has_built_is_continued(start: Any) -> None:
-    with start(THIRD, free_name("old"), program="index_node") as old:
+@third_and_fourth
+def test_index_that_an_earlier_release_has_built_is_continued(start: Any, python: str) -> None:
+    with start(python, free_name("old"), program="index_node") as old:
         assert old("mark", "x", "paid") is None
         until(lambda: old("find", "paid") == ["x"])
         catalog = old("catalog")

@@ -84,7 +84,7 @@ def test_each_release_lists_cancels_and_awaits_the_jobs_of_the_other(run: Any, t
 
 
 @pytest.mark.parametrize("phases", [["begin"], ["begin", "continue"]])
-def test_the_last_release_finishes_jobs_with_fields_that_it_lacks(phases: list[str], tmp_path: Path) -> None:
+def test_the_last_release_finishes_jobs_with_all_optional_fields(phases: list[str], tmp_path: Path) -> None:
     """They have excused losses, a full fingerprint and declined grants, and then tickets that keep an earlier place."""
     def effects_of(python: str, phase: str) -> list[str]:
         program = Path(__file__).parents[2] / "support" / "upgrade" / "troubled_jobs.py"

@@ -15,7 +15,7 @@ import pytest
 import zmqcluster as zc
 from tests.cluster.upgrade import test_upgrade
 from tests.cluster.upgrade.test_upgrade import KEYS, WITHIN_S, Site
-from tests.support.releases import NEW, OLD, SECOND, THIRD, needs_release, needs_second_release, needs_third_release
+from tests.support.releases import NEW, OLD, SECOND, needs_release, needs_second_release, third_and_fourth
 from tests.support.upgrade.payments_node import KIND, Payer
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
@@ -147,10 +147,10 @@ def test_jobs_and_letters_that_0_2_has_left_take_effect_once(site: Site) -> None
     site.run(main)
 
 
-@needs_third_release
+@third_and_fourth
 @pytest.mark.parametrize("site", ["sqlite", "postgres"], indirect=True)
-def test_jobs_letters_and_permits_that_0_3_has_left_take_effect_once(site: Site) -> None:
-    leave_jobs(site, THIRD)
+def test_jobs_letters_and_permits_of_an_earlier_release_take_effect_once(site: Site, python: str) -> None:
+    leave_jobs(site, python)
 
     async def main() -> None:
         await resume_jobs(site)
