@@ -24,7 +24,7 @@ from zmqcluster.native.long_payload import Payload
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.ledger import Account
 from zmqcluster.runtime.broadcasts.protocol.notices import RetainedWanted
-from zmqcluster.runtime.broadcasts.protocol.patterns import matches
+from zmqcluster.runtime.broadcasts.protocol.topic_index import TopicIndex
 
 __all__ = ["Retained", "RetainedValues", "TopicReceiver"]
 
@@ -45,6 +45,9 @@ class RetainedValues:
     def __init__(self) -> None:
         self.is_used = False
         self._values: dict[str, Retained] = {}
+        self._index = TopicIndex()
+        self._numbers: dict[str, int] = {}  # by topic, the place of its value in the order of publication
+        self._next_number = 0
         self._size_bytes = 0
 
     def __contains__(self, topic: object) -> bool:
@@ -61,21 +64,30 @@ class RetainedValues:
             )
 
     def put(self, topic: str, value: Retained) -> None:
-        self.remove(topic)
+        if topic in self._values:
+            self._size_bytes -= len(self._values[topic].payload)
+        else:
+            self._index.add(topic)
         self._values[topic] = value
+        self._numbers[topic] = self._next_number
+        self._next_number += 1
         self._size_bytes += len(value.payload)
 
     def remove(self, topic: str) -> None:
         if topic in self._values:
             self._size_bytes -= len(self._values.pop(topic).payload)
+            self._index.remove(topic)
+            del self._numbers[topic]
 
     def remove_those_of(self, owner: object) -> None:
         for topic in [topic for topic, value in self._values.items() if value.owner is owner]:
             self.remove(topic)
 
     def matching(self, text: str, *, is_pattern: bool) -> dict[str, Retained]:
+        """Return the values of a topic or pattern, the oldest first."""
         if is_pattern:
-            return {topic: value for topic, value in self._values.items() if matches(text, topic)}
+            topics = sorted(self._index.matching(text), key=self._numbers.__getitem__)
+            return {topic: self._values[topic] for topic in topics}
         if text in self._values:
             return {text: self._values[text]}
         return {}

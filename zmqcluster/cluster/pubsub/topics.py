@@ -10,6 +10,7 @@ A change of a subscription, here or on a peer, invalidates only the routes that 
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from math import inf
 from typing import Any
 
@@ -24,7 +25,7 @@ from zmqcluster.runtime.broadcasts.addressing import GAP, addressing_of
 from zmqcluster.runtime.broadcasts.protocol.conflation import Held
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
-from zmqcluster.runtime.broadcasts.protocol.topic_index import TopicIndex
+from zmqcluster.runtime.broadcasts.protocol.topic_index import LazyTopicIndex
 from zmqcluster.runtime.broadcasts.publishing import Publishing
 from zmqcluster.runtime.broadcasts.routes import ScopeRoutes
 from zmqcluster.runtime.subscribers import Subscribers
@@ -53,7 +54,7 @@ class Topics(ScopeRoutes):
         self._addressing = addressing_of(scheduler)
         self._sinks = Sinks()
         self._has_bus = False
-        self._cached_topics = TopicIndex()
+        self._cached_topics = LazyTopicIndex()
         self._members_s: dict[str, float] = {}  # by the text of an enum's member, its latest broadcast
         self._uncached_s = self._latest_s()  # no other broadcast whose route is not in the cache was later
 
@@ -137,7 +138,7 @@ class Topics(ScopeRoutes):
     def clear_cache(self) -> None:
         super().clear_cache()
         self._uncached_s = self._latest_s()
-        self._cached_topics = TopicIndex()
+        self._cached_topics = LazyTopicIndex()
 
     def _invalidate_matches(self, changed: Filter) -> None:
         topics = self._cached_candidates(changed)
@@ -154,7 +155,7 @@ class Topics(ScopeRoutes):
         else:
             self._invalidate_matches(changed)
 
-    def _cached_candidates(self, wanted: Filter) -> list[str]:
+    def _cached_candidates(self, wanted: Filter) -> Collection[str]:
         text, is_pattern, _ = wanted
         if is_pattern:
             return self._cached_topics.candidates(text)

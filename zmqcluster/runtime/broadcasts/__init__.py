@@ -13,7 +13,7 @@
     protocol/own_interest.py      the topics that this node wants, and who has confirmed them
     protocol/peer_interest.py     the topics that one peer wants
     protocol/patterns.py          finds the patterns that match a topic
-    protocol/topic_index.py       finds the topics that a pattern may match
+    protocol/topic_index.py       finds the topics that a pattern matches
     protocol/queue_table.py       the members of queues, and the choice among them
     protocol/conflation.py        what is held back for a node that wants only the latest broadcast
     protocol/pacing.py            which nodes may slow the publishers down

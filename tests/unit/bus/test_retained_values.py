@@ -1,0 +1,69 @@
+"""The retained values of one node: what a subscription finds among them, and at what cost."""
+
+from __future__ import annotations
+
+import cProfile
+import pstats
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from zmqcluster.bus.retained import Retained, RetainedValues
+from zmqcluster.runtime.broadcasts.protocol.patterns import matches
+from zmqcluster.runtime.broadcasts.protocol.topic_index import TOKENS_MAX
+
+VALUE = Retained(b"value", sender=0, owner=None)
+
+TOPICS = st.lists(st.sampled_from(["a", "b", "", "*", ">"]), min_size=1, max_size=3).map(".".join)
+PATTERNS = st.builds(
+    lambda tokens, last: ".".join([*tokens, last]),
+    st.lists(st.sampled_from("ab*"), max_size=2),
+    st.sampled_from("ab*>"),
+)
+CHANGES = st.lists(st.tuples(TOPICS, st.none() | st.binary(max_size=2)), max_size=30)
+
+
+def calls_to_find(pattern: str, wanted: str, others: list[str], others_count: int) -> int:
+    values = RetainedValues()
+    values.put(wanted, VALUE)
+    for number in range(others_count):
+        for other in others:
+            values.put(other.format(number), VALUE)
+    with cProfile.Profile() as profile:
+        found = values.matching(pattern, is_pattern=True)
+    assert list(found) == [wanted]
+    return pstats.Stats(profile).total_calls
+
+
+@pytest.mark.parametrize(
+    ("pattern", "wanted", "others"),
+    [
+        pytest.param("oven.>", "oven.heat", ["kiln.{}"], id="other beginning"),
+        pytest.param("*.alarm", "oven.alarm", ["{}.heat"], id="other end"),
+        pytest.param("oven.*", "oven.heat", ["oven.{}.heat"], id="longer"),
+        pytest.param("*.*.>", "oven.top.heat", ["oven.{}"], id="shorter"),
+        pytest.param("oven.*.alarm", "oven.top.alarm", ["oven.{}.heat", "kiln.{}.alarm"], id="one token each"),
+    ],
+)
+def test_values_that_a_pattern_does_not_match_cost_it_no_calls(pattern: str, wanted: str, others: list[str]) -> None:
+    assert calls_to_find(pattern, wanted, others, 500) <= calls_to_find(pattern, wanted, others, 5)
+
+
+@pytest.mark.parametrize("beginning", ["", "deep." * (TOKENS_MAX - 1)], ids=["short", "beyond the index"])
+@given(changes=CHANGES, pattern=PATTERNS)
+def test_pattern_finds_what_a_scan_finds_the_oldest_first(
+    beginning: str, changes: list[tuple[str, bytes | None]], pattern: str
+) -> None:
+    values = RetainedValues()
+    model: dict[str, Retained] = {}
+    for end, payload in changes:
+        topic = beginning + end
+        model.pop(topic, None)
+        if payload is None:
+            values.remove(topic)
+        else:
+            model[topic] = VALUE._replace(payload=payload)
+            values.put(topic, model[topic])
+    expected = [(topic, value) for topic, value in model.items() if matches(beginning + pattern, topic)]
+    assert list(values.matching(beginning + pattern, is_pattern=True).items()) == expected
