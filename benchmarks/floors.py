@@ -3,12 +3,14 @@
 The checkout, usually the last release, is measured against the baselines in several runs, each with new processes.
 ``floor_of`` is the rule. The floors are printed, and only ``--record`` writes them to floors.json and the tables.
 ``--new`` is for new rows of this checkout: a single run gives their figures, and its rounds give their floors.
+``--history FIRST LAST``, in place of a checkout, measures nothing: it reads the runs that these commits have recorded.
 """
 
 from __future__ import annotations
 
 import argparse
 import json
+import subprocess
 import sys
 from collections.abc import Sequence
 
@@ -20,10 +22,7 @@ RUNS_COUNT = 3
 NEW_ROWS_PACE = run.Pace(rounds_count=3, row_s=25.0, is_careful=False)
 NOISE_FACTOR = 4 / 3  # a few runs do not show the worst that a healthy build does
 SLOWDOWN_MAX = 2.0  # however noisy a row is, this much is a regression
-# 0.3.0 always paces the garbage collector. Today that is off by default, and jobs take up to 19 % more CPU time.
-PACED_RELEASE = "0.3.0"
-UNPACED_FACTOR = 1.19
-JOB_RATES = ("jobs.three_steps", "jobs.repair", "limits.queue", "served.jobs")
+RECORDED_FILE = "benchmarks/latest.json"
 
 
 def can_have_floor(name: str, ratios: Sequence[float]) -> bool:
@@ -31,13 +30,11 @@ def can_have_floor(name: str, ratios: Sequence[float]) -> bool:
     return "_p99_" not in name and min(ratios) > 0
 
 
-def floor_of(name: str, ratios: Sequence[float], *, is_paced: bool) -> float:
+def floor_of(name: str, ratios: Sequence[float]) -> float:
     """Return the floor of a figure, given its ratios to one baseline in several runs, the newest last."""
     is_rate = KINDS[name] == RATE
     costs = [1 / ratio if is_rate else ratio for ratio in ratios]
     cost_max = min(max(costs) * NOISE_FACTOR, costs[-1] * SLOWDOWN_MAX)
-    if is_paced and name.startswith(JOB_RATES):
-        cost_max *= UNPACED_FACTOR
     return rounded(1 / cost_max if is_rate else cost_max)
 
 
@@ -61,7 +58,9 @@ def write_floors(floors: dict[Pair, float], ratios: dict[Pair, list[float]]) -> 
 
 def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="benchmarks.floors", description=(__doc__ or "").splitlines()[0])
-    parser.add_argument("checkout", type=run.built_checkout, metavar="FOLDER", help="the built checkout to measure")
+    source = parser.add_mutually_exclusive_group(required=True)
+    source.add_argument("checkout", nargs="?", type=run.built_checkout, metavar="FOLDER", help="measure this checkout")
+    source.add_argument("--history", nargs=2, metavar=("FIRST", "LAST"), help="read the runs of a range of commits")
     parser.add_argument("--only", nargs="+", help="set only the floors of rows that begin with one of these")
     length = parser.add_mutually_exclusive_group()
     length.add_argument("--runs", type=run.positive_count, default=RUNS_COUNT, help="by default %(default)s")
@@ -72,7 +71,9 @@ def main(arguments: list[str]) -> int:
     run.refuse_quick_record(parser, options)
     if options.new and (options.checkout != figures.ROOT.resolve() or not options.only):
         parser.error("--new is for some rows of this checkout: name its folder, and the rows with --only")
-    release, requests = releases.describe(options.checkout)
+    if options.history:
+        return set_from_history(parser, options)
+    _, requests = releases.describe(options.checkout)
     measures = run.chosen_measures(parser, options.only, requests)
     if options.new:
         return add_new_rows(measures, options)
@@ -87,8 +88,42 @@ def main(arguments: list[str]) -> int:
             return 1
         for row in rows:
             ratios.setdefault((row["name"], row["baseline_name"]), []).append(rounded(row["ratio"]))
-    set_floors(ratios, is_paced=release == PACED_RELEASE, is_recorded=options.record)
+    set_floors(ratios, is_recorded=options.record)
     return 0
+
+
+def set_from_history(parser: argparse.ArgumentParser, options: argparse.Namespace) -> int:
+    measures = run.chosen_measures(parser, options.only, None)
+    names = {name for measure in measures for name in measure.figures()}
+    try:
+        recorded = recorded_ratios(*options.history)
+    except subprocess.CalledProcessError as error:
+        parser.error(f"--history needs two commits of this clone that have {RECORDED_FILE}: {error.stderr.strip()}")
+    ratios = {(name, baseline): found for (name, baseline), found in recorded.items() if name in names}
+    set_floors(ratios, is_recorded=options.record)
+    return 0
+
+
+def recorded_ratios(first: str, last: str) -> dict[Pair, list[float]]:
+    """Return the ratios of the rows of the commit ``last``, from the commit ``first`` on, the newest last.
+
+    A commit that keeps a row unchanged has not measured it again.
+    """
+    later = git("rev-list", "--reverse", f"{first}..{last}", "--", RECORDED_FILE).split()
+    ratios: dict[Pair, list[float]] = {}
+    newest: dict[Pair, float] = {}
+    for commit in (first, *later):
+        rows = json.loads(git("show", f"{commit}:{RECORDED_FILE}"))
+        previous = newest
+        newest = {(row["name"], row["baseline_name"]): row["ratio"] for row in rows}
+        for pair, ratio in newest.items():
+            if ratio != previous.get(pair):
+                ratios.setdefault(pair, []).append(rounded(ratio))
+    return {pair: ratios[pair] for pair in newest}
+
+
+def git(*arguments: str) -> str:
+    return subprocess.run(["git", *arguments], cwd=figures.ROOT, check=True, capture_output=True, text=True).stdout
 
 
 def add_new_rows(measures: list[Measure], options: argparse.Namespace) -> int:
@@ -100,14 +135,14 @@ def add_new_rows(measures: list[Measure], options: argparse.Namespace) -> int:
         ratios[pair] = [rounded(ratio) for ratio in (*summary.round_ratios[pair], row["ratio"])]
     if options.record:
         run.record(rows)
-    set_floors(ratios, is_paced=False, is_recorded=options.record)
+    set_floors(ratios, is_recorded=options.record)
     print(summary)
     return 1 if summary.failed else 0
 
 
-def set_floors(ratios: dict[Pair, list[float]], *, is_paced: bool, is_recorded: bool) -> None:
+def set_floors(ratios: dict[Pair, list[float]], *, is_recorded: bool) -> None:
     floors = {
-        (name, baseline): floor_of(name, found, is_paced=is_paced)
+        (name, baseline): floor_of(name, found)
         for (name, baseline), found in ratios.items()
         if can_have_floor(name, found)
     }

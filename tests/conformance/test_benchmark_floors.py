@@ -163,20 +163,49 @@ def test_new_rows_of_another_checkout_are_refused(copy: Path, release: str) -> N
     assert ended.returncode == 2 and "rows of this checkout" in ended.stderr
 
 
+def test_floors_from_the_history_count_each_run_of_the_range_once(copy: Path) -> None:
+    def git(*arguments: str) -> None:
+        identity = ("-c", "user.name=test", "-c", "user.email=test@example.com", "-c", "commit.gpgsign=false")
+        subprocess.run(["git", *identity, *arguments], cwd=copy, check=True, capture_output=True)
+
+    def record(ratios: dict[str, float]) -> None:
+        rows = [{**row, "baseline_name": baseline, "ratio": ratio} for baseline, ratio in ratios.items()]
+        latest.write_text(json.dumps(rows))
+        git("add", str(latest))
+        git("commit", "-m", "Record a run")
+
+    latest = copy / "benchmarks/latest.json"
+    row = next(each for each in json.loads(latest.read_text()) if each["name"] == "local.call")
+    git("init")
+    record({"beam": 1})  # before the range
+    record({"beam": 8, "casty": 1})
+    record({"beam": 8, "asyncio_queue": 40})
+    record({"beam": 12, "asyncio_queue": 40})
+    record({"beam": 2})  # after it
+    ended = python(copy, "-m", "benchmarks.floors", "--history", "HEAD~3", "HEAD~1", "--record")
+    assert (ended.returncode, ended.stderr) == (0, "")
+    before, after = (json.loads((folder / "benchmarks/floors.json").read_text()) for folder in (ROOT, copy))
+    assert [each for each in after if each not in before] == [
+        {"name": "local.call", "baseline": "asyncio_queue", "floor": 30, "ratios": [40]},
+        {"name": "local.call", "baseline": "beam", "floor": 6, "ratios": [8, 12]},
+    ]
+
+    ended = python(copy, "-m", "benchmarks.floors", "--history", "absent", "HEAD")
+    assert ended.returncode == 2 and "needs two commits of this clone" in ended.stderr
+
+
 RULE = """
 from benchmarks.floors import floor_of
 
-print(floor_of("local.call", [8, 12, 10], is_paced=True))  # a rate: a quarter below the lowest
-print(floor_of("detect.kill9_ms", [3, 2, 2.5], is_paced=True))  # a time: a third above the highest
-print(floor_of("local.call", [1, 10], is_paced=True))  # at most twice the time of the newest run
-print(floor_of("jobs.repair", [8], is_paced=False))
-print(floor_of("jobs.repair", [8], is_paced=True))
+print(floor_of("local.call", [8, 12, 10]))  # a rate: a quarter below the lowest
+print(floor_of("detect.kill9_ms", [3, 2, 2.5]))  # a time: a third above the highest
+print(floor_of("local.call", [1, 10]))  # at most twice the time of the newest run
 """
 
 
 def test_floor_is_the_worst_run_less_the_noise(copy: Path) -> None:
     ended = python(copy, "-c", RULE)
-    assert ended.stdout.split() == ["6.0", "4.0", "5.0", "6.0", "5.04"], ended.stderr
+    assert ended.stdout.split() == ["6.0", "4.0", "5.0"], ended.stderr
 
 
 COMMANDS = """
