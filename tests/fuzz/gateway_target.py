@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from zmqcluster.bus.checks import checked_filter
 from zmqcluster.bus.values import Decoder, encode_value
 from zmqcluster.errors import EncodeError
 from zmqcluster.gateway.counts import Refused
 from zmqcluster.gateway.formats import FORMATS
-from zmqcluster.gateway.frames import name_of, pattern_for_prefix, split_envelope
+from zmqcluster.gateway.frames import FRAMINGS, Framing
 from zmqcluster.gateway.meter import Meter
-from zmqcluster.runtime.broadcasts.protocol.patterns import check_pattern, matches
+from zmqcluster.runtime.broadcasts.protocol.patterns import matches
 
 ALLOWED = (">", "a.>", "a.*.c", "a.b")
 GREETING = (b"\xff" + bytes(8) + b"\x7f\x03").ljust(64, b"\0")
@@ -18,20 +19,35 @@ GREETING = (b"\xff" + bytes(8) + b"\x7f\x03").ljust(64, b"\0")
 
 def check_frames(frames: list[bytes]) -> None:
     _check_meter(frames)
-    envelope, request = split_envelope([b"routing id", *frames])
-    assert envelope[1:] + request == frames
-    for allowed in ALLOWED:
-        with suppress(Refused):
-            assert matches(allowed, name_of(request, allowed))
-        for frame in frames:
-            with suppress(Refused):
-                assert matches(allowed, check_pattern(pattern_for_prefix(frame, allowed)))
+    for framing in FRAMINGS.values():
+        _check_framing(framing, frames)
     for frame in frames:
         for kind in FORMATS.values():
             with suppress(Refused, EncodeError):
                 value = kind(4_096).decode(frame)
                 _check_plain(value)
                 kind(4_096).encode(Decoder().decode(encode_value(value)))
+
+
+def _check_framing(framing: Framing, frames: list[bytes]) -> None:
+    """Nothing outside the pattern passes. What passes is split without loss, and a SUB of its first frame gets it."""
+    envelope, request = framing.split_envelope([b"routing id", *frames])
+    assert envelope[1:] + request == frames
+    for allowed in ALLOWED:
+        for frame in frames:
+            with suppress(Refused):
+                text, _ = checked_filter(framing.pattern_for(frame, allowed))
+                assert matches(allowed, text)
+        try:
+            name, payload = framing.split(request, allowed)
+        except Refused:
+            continue
+        assert matches(allowed, name)
+        assert framing.join(name.encode(), payload) == request
+        assert matches(framing.pattern_for(request[0], allowed), name)
+        for kind in FORMATS.values():
+            with suppress(Refused):
+                assert type(framing.arguments(payload, kind(4_096))) is list
 
 
 def _check_meter(chunks: list[bytes]) -> None:

@@ -168,6 +168,9 @@ def gateway_messages() -> dict[str, bytes]:
         "extension": with_parts(b"a.b", encode([(1,), PID])),
         "request": with_parts(b"7", b"", b"a.b", b"[[[]]]"),
         "prefix": with_parts("a..é.".encode()),
+        "spaced": with_parts(b'a.b {"a.*": [1, 2]}'),
+        "spaced_request": with_parts(b"7", b"", b"a..c [1]"),
+        "bare": with_parts(b"", b'{"a":1}'),
     }
 
 

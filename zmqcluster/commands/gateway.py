@@ -26,10 +26,13 @@ from zmqcluster.commands.command import (
 )
 from zmqcluster.discovery.static import Static
 from zmqcluster.errors import ConfigError
+from zmqcluster.gateway.addresses import CONNECT
 from zmqcluster.gateway.bridge import Settings
 from zmqcluster.gateway.curve import load_curve
+from zmqcluster.gateway.dialing import Dialer
 from zmqcluster.gateway.formats import FORMATS
-from zmqcluster.gateway.listening import endpoint_of, listen
+from zmqcluster.gateway.frames import FRAMINGS
+from zmqcluster.gateway.listening import Listener
 from zmqcluster.gateway.server import Endpoint, Gateway
 from zmqcluster.monitoring.hidden_node import full_name_of
 from zmqcluster.runtime.broadcasts.protocol.patterns import check_pattern
@@ -45,14 +48,18 @@ ENDPOINT_OPTIONS = {
     "in-pub": "the same for PUB sockets, which lose their first messages",
     "requests": "let REQ and DEALER sockets call the matching services",
 }
+FRAMES_HELP = "a name and a payload as two frames, as one frame with a space, or the payload alone; default: two"
+EPILOG = "An ENDPOINT such as tcp://127.0.0.1:5556 is bound. If the peer binds, write connect:tcp://127.0.0.1:5556."
 
 
 def _configure(options: argparse.ArgumentParser) -> None:
+    options.epilog = EPILOG
     add = options.add_argument
     add("scope", type=utf_8_text, help="the name of the Bus")
     for name, about in ENDPOINT_OPTIONS.items():
         add(f"--{name}", dest=name, nargs=2, action="append", default=[], metavar=("ENDPOINT", "PATTERN"), help=about)
     add("--format", choices=list(FORMATS), default="json", help="of the payloads; default: json")
+    add("--frames", choices=list(FRAMINGS), default="two", help=FRAMES_HELP)
     add("--sequence", action="store_true", help="give SUB sockets a third frame: the message's number in its topic")
     add("--max-bytes", type=non_negative_int, default=PAYLOAD_BYTES, metavar="N", help="of a payload; default: 1 MiB")
     add("--timeout", type=non_negative, default=REQUEST_TIMEOUT_S, metavar="SECONDS", help="of a request; default: 5")
@@ -70,9 +77,8 @@ def _perform(options: Options) -> None:
         endpoints = []
         for option in ENDPOINT_OPTIONS:
             for address, pattern in getattr(options, option):
-                checked_filter(check_pattern(pattern))
-                listener = listen(address, settings.curve is not None, stack)
-                endpoints.append(Endpoint(option, endpoint_of(listener), pattern, listener))
+                _check_pattern(pattern, option, options.frames)
+                endpoints.append(Endpoint(option, _source_of(address, settings.curve is not None, stack), pattern))
         if not endpoints:
             raise ConfigError("name an endpoint with --out, --in or --requests, as in --out tcp://127.0.0.1:5556 '>'")
         asyncio.run(Gateway(bus, endpoints, settings, _report).run())
@@ -81,17 +87,37 @@ def _perform(options: Options) -> None:
         print(to_json({"option": each.option, "endpoint": each.address, "counts": counts}))
 
 
+def _check_pattern(pattern: str, option: str, frames: str) -> None:
+    _, has_wildcard = checked_filter(check_pattern(pattern))
+    if frames == "bare" and option != "out" and has_wildcard:
+        raise ConfigError(
+            f"with --frames bare a message has no name, so --{option} takes one topic or service, "
+            f"not the pattern {pattern!r}"
+        )
+    if frames == "spaced" and " " in pattern:
+        raise ConfigError(f"with --frames spaced a name ends at the first space, so none can match {pattern!r}")
+
+
+def _source_of(endpoint: str, has_curve: bool, stack: ExitStack) -> Listener | Dialer:
+    if endpoint.startswith(CONNECT):
+        return Dialer(endpoint, has_curve)
+    return Listener(endpoint, has_curve, stack)
+
+
 def _settings_of(options: Options) -> Settings:
     if not 1 <= options.max_bytes <= PAYLOAD_BYTES_MAX:
         raise ConfigError(f"--max-bytes must be between 1 and {PAYLOAD_BYTES_MAX}")
     if options.timeout == 0:
         raise ConfigError("--timeout must be more than 0")
+    if options.sequence and options.frames != "two":
+        raise ConfigError(f"--sequence adds a frame, but with --frames {options.frames} a message has only one")
     if (options.curve_key is None) != (options.curve_clients is None):
         raise ConfigError("CURVE needs both --curve-key and --curve-clients")
     curve = None
     if options.curve_key is not None:
         curve = load_curve(options.curve_key, options.curve_clients)
-    return Settings(FORMATS[options.format](options.max_bytes), curve, options.sequence, options.timeout)
+    payload_format = FORMATS[options.format](options.max_bytes)
+    return Settings(payload_format, FRAMINGS[options.frames], curve, options.sequence, options.timeout)
 
 
 def _bus_of(options: Options) -> AsyncBus:

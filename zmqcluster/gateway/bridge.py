@@ -9,6 +9,7 @@ from zmqcluster.bus.asynchronous import AsyncBus
 from zmqcluster.gateway.async_socket import AsyncSocket
 from zmqcluster.gateway.curve import Curve
 from zmqcluster.gateway.formats import Format
+from zmqcluster.gateway.frames import Framing
 from zmqcluster.gateway.relay import Relay
 
 __all__ = ["Bridge", "Settings"]
@@ -19,6 +20,7 @@ class Settings:
     """What applies to all endpoints."""
 
     format: Format
+    framing: Framing
     curve: Curve | None
     has_sequence: bool
     timeout_s: float
@@ -35,6 +37,7 @@ class Bridge:
         self._pattern = pattern
         self._settings = settings
         self._format = settings.format
+        self._framing = settings.framing
 
     async def start(self, tasks: asyncio.TaskGroup) -> None:
         raise NotImplementedError

@@ -24,12 +24,20 @@ class Counts:
 
     def add(self, reason: str, detail: str, count: int = 1) -> None:
         self.problems[reason] += count
-        self._unreported[reason] = detail
+        self.note(reason, detail)
+
+    def note(self, subject: str, detail: str) -> None:
+        """Report an event without counting it. ``subject`` is one of a few fixed words."""
+        self._unreported.pop(subject, None)  # so that the lines are in the order of their latest cases
+        self._unreported[subject] = detail
 
     def take_news(self) -> list[str]:
-        """Return one line for each reason that has occurred since the last call."""
+        """Return one line for each reason or subject that has occurred since the last call."""
         lines = []
-        for reason, detail in self._unreported.items():
-            lines.append(f"{reason} ({self.problems[reason]:,} so far): {detail:.400}")
+        for subject, detail in self._unreported.items():
+            count = ""
+            if subject in self.problems:
+                count = f" ({self.problems[subject]:,} so far)"
+            lines.append(f"{subject}{count}: {detail:.400}")
         self._unreported.clear()
         return lines

@@ -32,7 +32,8 @@ class Format:
         try:
             return self._decode(payload)
         except CODEC_ERRORS as error:
-            raise Refused("malformed", f"the payload cannot be decoded: {type(error).__name__}: {error}") from None
+            problem = f"the payload cannot be decoded: {type(error).__name__}: {error}"
+            raise Refused("malformed", f"{problem}. For plain text or bytes, use --format raw") from None
 
     def decode_arguments(self, payload: bytes) -> list[Any]:
         arguments = self.decode(payload)

@@ -7,7 +7,6 @@ import asyncio
 from zmqcluster.errors import EncodeError, FrameTooLarge
 from zmqcluster.gateway.bridge import Bridge
 from zmqcluster.gateway.counts import Refused
-from zmqcluster.gateway.frames import name_of
 
 __all__ = ["Inbound"]
 
@@ -33,8 +32,8 @@ class Inbound(Bridge):
     async def _publish(self, messages: list[list[bytes]]) -> None:
         for frames in messages:
             try:
-                topic = name_of(frames, self._pattern)
-                await self._bus.publish(topic, self._format.decode(frames[1]))
+                topic, payload = self._framing.split(frames, self._pattern)
+                await self._bus.publish(topic, self._format.decode(payload))
             except Refused as refusal:
                 self._counts.add(refusal.reason, refusal.detail)
             except (EncodeError, FrameTooLarge) as error:

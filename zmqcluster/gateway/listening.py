@@ -1,38 +1,51 @@
-"""Binds the endpoints of the gateway. Without CURVE, only loopback addresses and ipc are allowed."""
+"""A bound endpoint: it accepts the connections of peers, and gives them to its relay."""
 
 from __future__ import annotations
 
+import asyncio
 import errno
-import ipaddress
-import re
 import socket
 from contextlib import ExitStack
 from pathlib import Path
 
 from zmqcluster.errors import ConfigError
+from zmqcluster.gateway.addresses import IpcAddress, TcpAddress, parse_address
+from zmqcluster.gateway.relay import Relay
 
-__all__ = ["endpoint_of", "listen"]
+__all__ = ["Listener"]
 
-TCP = re.compile(r"tcp://\[?(?P<host>[^\[\]]+)\]?:(?P<port>[0-9]{1,5}|\*)")
-HOSTS = {"*": "0.0.0.0", "localhost": "127.0.0.1"}
-EXAMPLES = "write tcp://127.0.0.1:5556, tcp://*:5556 or ipc:///run/factory/out"
-
-
-def listen(endpoint: str, has_curve: bool, stack: ExitStack) -> socket.socket:
-    """Return a listening socket, which ``stack`` closes. Raises ConfigError."""
-    try:
-        if endpoint.startswith("ipc://"):
-            listener = _bind_ipc(endpoint.removeprefix("ipc://"), stack)
-        else:
-            listener = stack.enter_context(_bind_tcp(endpoint, has_curve))
-        listener.listen(socket.SOMAXCONN)
-    except OSError as error:
-        raise ConfigError(f"{endpoint} cannot be bound: {error.strerror or error}") from None
-    listener.setblocking(False)
-    return listener
+ACCEPT_RETRY_S = 0.1
 
 
-def endpoint_of(listener: socket.socket) -> str:
+class Listener:
+    """Binds ``endpoint`` at once, and ``stack`` closes it. Raises ConfigError."""
+
+    def __init__(self, endpoint: str, has_curve: bool, stack: ExitStack) -> None:
+        address = parse_address(endpoint, has_curve)
+        try:
+            if isinstance(address, IpcAddress):
+                self._socket = _bind_ipc(address.path, stack)
+            else:
+                self._socket = stack.enter_context(_bind_tcp(address))
+            self._socket.listen(socket.SOMAXCONN)
+        except OSError as error:
+            raise ConfigError(f"{endpoint} cannot be bound: {error.strerror or error}") from None
+        self._socket.setblocking(False)
+        self.endpoint = _endpoint_of(self._socket)
+
+    async def run(self, relay: Relay, tasks: asyncio.TaskGroup) -> None:
+        loop = asyncio.get_running_loop()
+        while True:
+            try:
+                outer, address = await loop.sock_accept(self._socket)
+                await relay.admit(outer, address, tasks)
+            except OSError as error:
+                relay.counts.add("overloaded", f"a connection was not accepted: {error}")
+                await asyncio.sleep(ACCEPT_RETRY_S)
+            await asyncio.sleep(0)
+
+
+def _endpoint_of(listener: socket.socket) -> str:
     address = listener.getsockname()
     if listener.family == socket.AF_UNIX:
         return f"ipc://{address}"
@@ -41,27 +54,13 @@ def endpoint_of(listener: socket.socket) -> str:
     return f"tcp://{address[0]}:{address[1]}"
 
 
-def _bind_tcp(endpoint: str, has_curve: bool) -> socket.socket:
-    found = TCP.fullmatch(endpoint)
-    if found is None:
-        raise ConfigError(f"{endpoint!r} is not an endpoint: {EXAMPLES}")
-    port = int(found["port"].replace("*", "0"))
-    if port > 65_535:
-        raise ConfigError(f"the port of {endpoint!r} is above 65535")
-    try:
-        host = ipaddress.ip_address(HOSTS.get(found["host"], found["host"]))
-    except ValueError:
-        raise ConfigError(f"{endpoint!r} has no IP address: {EXAMPLES}") from None
-    if not host.is_loopback and not has_curve:
-        raise ConfigError(f"other hosts can reach {endpoint}, so it needs CURVE: add --curve-key and --curve-clients")
-    if host.version == 6:
-        return socket.create_server((str(host), port), family=socket.AF_INET6)
-    return socket.create_server((str(host), port))
+def _bind_tcp(address: TcpAddress) -> socket.socket:
+    if ":" in address.host:
+        return socket.create_server((address.host, address.port), family=socket.AF_INET6)
+    return socket.create_server((address.host, address.port))
 
 
 def _bind_ipc(name: str, stack: ExitStack) -> socket.socket:
-    if name in ("", "*") or name.startswith("@"):
-        raise ConfigError(f"ipc://{name} does not name a file: {EXAMPLES}")
     path = Path(name)
     if path.is_socket() and _is_stale(name):
         path.unlink()

@@ -12,7 +12,6 @@ from zmqcluster.bus.values import Decoder
 from zmqcluster.errors import DecodeError
 from zmqcluster.gateway.bridge import Bridge
 from zmqcluster.gateway.counts import Refused
-from zmqcluster.gateway.frames import pattern_for_prefix
 from zmqcluster.gateway.merged import MergedSubscription
 from zmqcluster.gateway.relay import Connection
 from zmqcluster.gateway.sequences import Sequences
@@ -23,6 +22,7 @@ __all__ = ["Outbound"]
 SUBSCRIBE = b"\x01"
 UNSUBSCRIBE = b"\x00"
 PREFIXES_MAX = 1_000  # with more, the gateway subscribes to the endpoint's whole pattern
+DEFAULT_SNDHWM = 1_000  # a SUB silently drops the subscriptions that exceed its own limit
 PEER_PREFIXES_MAX = 10_000
 PEER_PREFIX_BYTES_MAX = 256 * 1024  # libzmq needs a node of its trie for each byte
 
@@ -81,6 +81,8 @@ class Outbound(Bridge):
         elif action == SUBSCRIBE and prefix not in subscriber.patterns:
             subscriber.patterns[prefix] = self._add_pattern(prefix)
             subscriber.size_bytes += len(prefix)
+            if len(subscriber.patterns) == DEFAULT_SNDHWM:
+                self._warn_of_dropped_prefixes(connection)
         elif action == UNSUBSCRIBE and prefix in subscriber.patterns:
             self._remove_pattern(subscriber.patterns.pop(prefix))
             subscriber.size_bytes -= len(prefix)
@@ -88,13 +90,18 @@ class Outbound(Bridge):
             rule = f"a SUB has at most {PEER_PREFIXES_MAX:,} prefixes, with {PEER_PREFIX_BYTES_MAX:,} bytes in all"
             connection.refuse(Refused("overloaded", rule))
 
+    def _warn_of_dropped_prefixes(self, connection: Connection) -> None:
+        """The gateway cannot know whether the SUB has dropped any, or which."""
+        risk = "ZeroMQ drops further ones in the peer, unless its SUB sets sndhwm to 0 before it connects or binds"
+        self._counts.note("warning", f"{connection.name} has subscribed to {DEFAULT_SNDHWM:,} prefixes. {risk}")
+
     def _on_closed(self, connection: Connection) -> None:
         for pattern in self._subscribers.pop(connection, Subscriber()).patterns.values():
             self._remove_pattern(pattern)
 
     def _add_pattern(self, prefix: bytes) -> str | None:
         try:
-            pattern = pattern_for_prefix(prefix, self._pattern)
+            pattern = self._framing.pattern_for(prefix, self._pattern)
         except Refused as refusal:
             self._counts.add(refusal.reason, refusal.detail)
             return None
@@ -127,15 +134,16 @@ class Outbound(Bridge):
                 self._sequences.skip_all()
                 continue
             topic = item[0]
-            frames = [topic.encode(), b""]
+            sequence = []
             if self._settings.has_sequence:  # a refused message uses up its number
-                frames.append(b"%d" % self._sequences.next(topic))
+                sequence.append(b"%d" % self._sequences.next(topic))
             try:
-                frames[1] = self._format.encode(self._decoder.decode(item[1]))
+                payload = self._format.encode(self._decoder.decode(item[1]))
+                frames = self._framing.join(topic.encode(), payload)
             except Refused as refusal:
                 self._counts.add(refusal.reason, f"a message to {topic!r}: {refusal.detail}")
             except DecodeError as error:
                 self._counts.add("unencodable", f"a message to {topic!r}: {error}")
             else:
-                messages.append(frames)
+                messages.append(frames + sequence)
         return messages

@@ -27,7 +27,6 @@ __all__ = ["Connection", "Limits", "Relay"]
 
 CHUNK_BYTES = 256 * 1024
 UNSENT_BYTES_MAX = 64 * 1024 * 1024  # for all peers of an endpoint
-ACCEPT_RETRY_S = 0.1
 QUIET_S = 0.1  # at a stop, a peer that is silent for so long has nothing more in transit
 INPUT_S_MAX = 5.0  # at a stop, for peers that continue to send
 OUTPUT_S_MAX = 5.0  # for a peer to read the end of its connection
@@ -48,33 +47,20 @@ class Limits:
 class Relay:
     """``messages`` is the socket that is bound to ``path``. Read it only through the relay."""
 
-    def __init__(
-        self, listener: socket.socket, messages: AsyncSocket, path: str, limits: Limits, counts: Counts
-    ) -> None:
+    def __init__(self, messages: AsyncSocket, path: str, limits: Limits, counts: Counts) -> None:
         self.counts = counts
         self.limits = limits
         self.messages = messages
         self.is_closing = False
         self.on_closed: Callable[[Connection], None] | None = None
-        self._listener = listener
         self._path = path
         self._connections: dict[Connection, asyncio.Task[None]] = {}
         self._by_inner_path: dict[str, Connection] = {}
         self._accepted_count = 0
         self._unchecked_bytes = 0
 
-    async def accept(self, tasks: asyncio.TaskGroup) -> None:
-        loop = asyncio.get_running_loop()
-        while True:
-            try:
-                outer, address = await loop.sock_accept(self._listener)
-                await self._admit(outer, address, tasks)
-            except OSError as error:
-                self.counts.add("overloaded", f"a connection was not accepted: {error}")
-                await asyncio.sleep(ACCEPT_RETRY_S)
-            await asyncio.sleep(0)
-
-    async def _admit(self, outer: socket.socket, address: object, tasks: asyncio.TaskGroup) -> None:
+    async def admit(self, outer: socket.socket, address: object, tasks: asyncio.TaskGroup) -> None:
+        """Take over the connection to the peer at ``address``, or close it. Raises OSError."""
         with ExitStack() as stack:
             stack.enter_context(outer)
             connections_max = self.limits.connections_max
@@ -162,6 +148,10 @@ class Relay:
 
     async def wait_closed(self) -> None:
         self.is_closing = True
+        await self.wait_for_connections()
+
+    async def wait_for_connections(self) -> None:
+        """Wait until the present connections have ended."""
         if self._connections:
             await asyncio.wait(self._connections.values())
 

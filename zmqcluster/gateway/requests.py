@@ -11,7 +11,6 @@ from collections import Counter
 from zmqcluster.errors import ClusterError, EncodeError, RemoteError
 from zmqcluster.gateway.bridge import Bridge
 from zmqcluster.gateway.counts import Refused
-from zmqcluster.gateway.frames import name_of, split_envelope
 from zmqcluster.shown_text import encodable, masked_text
 
 __all__ = ["Requests"]
@@ -44,14 +43,14 @@ class Requests(Bridge):
     async def _read(self) -> None:
         while True:
             for frames in await self._relay.receive():
-                envelope, request = split_envelope(frames)
+                envelope, request = self._framing.split_envelope(frames)
                 try:
-                    name = name_of(request, self._pattern)
+                    name, payload = self._framing.split(request, self._pattern)
                     slots_count = self._take_slots(frames)
                 except Refused as refusal:
                     await self._reply(envelope, self._refuse(refusal))
                     continue
-                task = self._tasks.create_task(self._answer(envelope, name, request[1], slots_count))
+                task = self._tasks.create_task(self._answer(envelope, name, payload, slots_count))
                 self._running.add(task)
                 task.add_done_callback(self._running.discard)
 
@@ -76,7 +75,7 @@ class Requests(Bridge):
 
     async def _outcome(self, name: str, payload: bytes) -> list[bytes]:
         try:
-            arguments = self._format.decode_arguments(payload)
+            arguments = self._framing.arguments(payload, self._format)
             if len(arguments) > ARGUMENTS_MAX:
                 raise Refused("oversized", f"a request has at most {ARGUMENTS_MAX} arguments")
             result = await self._bus.request(name, *arguments, timeout_s=self._settings.timeout_s)
@@ -93,7 +92,7 @@ class Requests(Bridge):
         except Refused as refusal:
             return self._refuse(Refused("unencodable", f"the result of {name!r}: {refusal.detail}"))
         self._counts.passed += 1
-        return [b"ok", encoded]
+        return self._framing.join(b"ok", encoded)
 
     def _refuse(self, refusal: Refused) -> list[bytes]:
         self._counts.add(refusal.reason, refusal.detail)
@@ -104,7 +103,7 @@ class Requests(Bridge):
         return self._error(kind, masked_text(message[:ERROR_LENGTH_MAX]))
 
     def _error(self, kind: str, message: str) -> list[bytes]:
-        return [b"error", self._format.encode_error(kind, encodable(message[:ERROR_LENGTH_MAX]))]
+        return self._framing.join(b"error", self._format.encode_error(kind, encodable(message[:ERROR_LENGTH_MAX])))
 
     async def _reply(self, envelope: list[bytes], reply: list[bytes]) -> None:
         try:

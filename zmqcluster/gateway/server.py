@@ -8,14 +8,15 @@ import tempfile
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
-from socket import socket
 
 from zmqcluster.bus.asynchronous import AsyncBus
 from zmqcluster.errors import UsageError
 from zmqcluster.gateway.async_socket import AsyncSocket
 from zmqcluster.gateway.bridge import Bridge, Settings
 from zmqcluster.gateway.counts import Counts
+from zmqcluster.gateway.dialing import Dialer
 from zmqcluster.gateway.inbound import Inbound
+from zmqcluster.gateway.listening import Listener
 from zmqcluster.gateway.outbound import Outbound
 from zmqcluster.gateway.relay import Limits, Relay
 from zmqcluster.gateway.requests import Requests
@@ -49,10 +50,13 @@ KINDS = {
 @dataclass(frozen=True, slots=True)
 class Endpoint:
     option: str  # a key of KINDS
-    address: str
+    source: Listener | Dialer  # of its connections
     pattern: str
-    listener: socket
     counts: Counts = field(default_factory=Counts)
+
+    @property
+    def address(self) -> str:
+        return self.source.endpoint
 
 
 class Gateway:
@@ -109,14 +113,14 @@ class Gateway:
         with ExitStack() as stack:
             failures = stack.enter_context(closing(AsyncSocket(sockets.failed_handshakes(bound))))
             messages = stack.enter_context(closing(AsyncSocket(bound)))
-            relay = Relay(endpoint.listener, messages, path, limits, endpoint.counts)
+            relay = Relay(messages, path, limits, endpoint.counts)
             bridge = kind.bridge(self._bus, messages, relay, endpoint.pattern, self._settings)
             await bridge.start(tasks)
             stack.callback(tasks.create_task(self._count_handshakes(endpoint, failures)).cancel)
-            accepting = tasks.create_task(relay.accept(tasks))
+            admitting = tasks.create_task(endpoint.source.run(relay, tasks))
             self._report(f"--{endpoint.option} {endpoint.address} is ready for {endpoint.pattern!r}")
             await self._stopping.wait()
-            accepting.cancel()
+            admitting.cancel()
             await bridge.finish_input()
             await self._inputs_finished.wait()  # SUBs also get what this gateway has just published
             await bridge.finish_output()

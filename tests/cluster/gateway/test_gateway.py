@@ -193,6 +193,23 @@ def test_only_current_prefixes_count_towards_their_limit(site: Site, has_curve: 
     assert changing.recv_multipart() == [b"a.x.1", b"1"]
 
 
+def test_subscriber_is_warned_of_its_own_limit_and_gets_all_prefixes_without_it(site: Site) -> None:
+    site.start()
+    topics = [b"a.x.%05d" % number for number in range(PEER_PREFIXES_MAX - 1)]
+    with site.context.socket(zmq.SUB) as limited:
+        limited.linger = 0
+        for topic in topics[:2_000]:
+            limited.subscribe(topic)
+        limited.connect(site.endpoints["out"])
+        await_text(site.log, "1,000 prefixes. ZeroMQ drops further ones in the peer, unless its SUB sets sndhwm to 0")
+    subscriber = site.subscriber(*(topic.decode() for topic in topics), sndhwm=0)
+    push = site.connect(zmq.PUSH)
+    for topic in topics[::100]:
+        push.send_multipart([topic, b"1"])
+        assert subscriber.recv_multipart() == [topic, b"1"]
+    assert list(site.stop()["out"]) == ["passed"]
+
+
 def test_handshakes_of_strangers_give_way(site: Site) -> None:
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     with ExitStack() as stack:
@@ -287,6 +304,9 @@ def test_stop_sends_waiting_messages_and_replies(site: Site) -> None:
         ("--out ipc://{}/s a.>.b", "continues after"),
         ("--out ipc://{}/file >", "cannot be bound"),
         ("--out ipc://{}/s > --in ipc://{}/s >", "cannot be bound"),
+        ("--in connect:tcp://127.0.0.1:* >", "must name the peer's host and port"),
+        ("--in ipc://{}/s a.* --frames bare", "--in takes one topic or service"),
+        ("--out ipc://{}/s > --frames spaced --sequence", "--sequence adds a frame"),
         ("--curve-key {}/file", "needs both"),
         ("--curve-key {}/file --curve-clients {}", "not a certificate"),
     ],

@@ -83,16 +83,22 @@ class Site:
         return program
 
     def start(
-        self, *options: str, has_curve: bool = False, ipc: bool = False, pattern: str = "a.>", **limits: float
+        self, *options: str, has_curve: bool = False, ipc: bool = False, pattern: str = "a.>", **limits: Any
     ) -> None:
         """``limits`` replace constants of the relay."""
-        if has_curve:
-            options += self._make_certificates()
         for name in set(OPTIONS.values()):
             options += (f"--{name}", f"ipc://{self.folder}/{name}" if ipc else "tcp://127.0.0.1:*", pattern)
+        self.start_with(*options, has_curve=has_curve, **limits)
+
+    def start_with(self, *options: str, has_curve: bool = False, **limits: float) -> None:
+        """Start a gateway that has only the endpoints in ``options``."""
+        if has_curve:
+            options += self._make_certificates()
         command = ("-c", WITH_OTHER_LIMITS.format(limits=limits)) if limits else ("-m", "zmqcluster")
         self.gateway = self.python(*command, "gateway", "factory", "--timeout", "30", *options)
-        await_text(self.log, "--requests ")
+        for name in set(OPTIONS.values()):
+            if f"--{name}" in options:
+                await_text(self.log, f"--{name} ")
         self.endpoints = dict(re.findall(r"--(\S+) (\S+) is ready", self.log.read_text()))
 
     def _make_certificates(self) -> tuple[str, ...]:
@@ -105,10 +111,20 @@ class Site:
         return "--curve-key", own, "--curve-clients", str(clients)
 
     def connect(self, kind: Any, option: str = "", **options: Any) -> Any:
+        peer = self._open(kind, options)
+        peer.connect(self.endpoints[option or OPTIONS[kind]])
+        return peer
+
+    def bind(self, kind: Any, option: str = "", **options: Any) -> Any:
+        """Return a socket at the address of a ``connect:`` endpoint."""
+        peer = self._open(kind, options)
+        peer.bind(self.endpoints[option or OPTIONS[kind]].removeprefix("connect:"))
+        return peer
+
+    def _open(self, kind: Any, options: dict[str, Any]) -> Any:
         peer = self.stack.enter_context(self.context.socket(kind))
         for name, value in {"linger": 0, "rcvtimeo": 30_000, "sndtimeo": 30_000, **self.keys, **options}.items():
             setattr(peer, name, value)
-        peer.connect(self.endpoints[option or OPTIONS[kind]])
         return peer
 
     def subscriber(self, *prefixes: str, **options: Any) -> Any:

@@ -1,4 +1,4 @@
-"""The gateway's prefixes, formats and sequence numbers."""
+"""The gateway's prefixes, framings, formats and sequence numbers."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import pytest
 from tests.fuzz.gateway_target import GREETING
 from zmqcluster.gateway.counts import Refused
 from zmqcluster.gateway.formats import FORMATS
-from zmqcluster.gateway.frames import pattern_for_prefix
+from zmqcluster.gateway.frames import FRAMINGS
 from zmqcluster.gateway.meter import Meter
 from zmqcluster.gateway.sequences import TOPICS_MAX, Sequences
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
@@ -26,11 +26,28 @@ def test_prefix_gets_all_of_its_allowed_topics_and_no_forbidden_one(allowed: str
     for prefix in {topic.encode()[:length] for topic in TOPICS for length in range(12)}:
         wanted = {topic for topic in permitted if topic.encode().startswith(prefix)}
         if wanted:
-            pattern = pattern_for_prefix(prefix, allowed)
+            pattern = FRAMINGS["two"].pattern_for(prefix, allowed)
             assert wanted <= {topic for topic in TOPICS if matches(pattern, topic)} <= permitted
         else:
             with pytest.raises(Refused, match="forbidden"):
-                pattern_for_prefix(prefix, allowed)
+                FRAMINGS["two"].pattern_for(prefix, allowed)
+
+
+@pytest.mark.parametrize(
+    ("framing", "prefix", "pattern"),
+    [("spaced", b"a.b", "a.>"), ("spaced", b"a.b ", "a.b"), ("spaced", b"a.b 1.*", "a.b"), ("bare", b'{"b.*', "a.>")],
+)
+def test_prefix_may_reach_into_the_payload(framing: str, prefix: bytes, pattern: str) -> None:
+    assert FRAMINGS[framing].pattern_for(prefix, "a.>") == pattern
+
+
+@pytest.mark.parametrize(
+    ("frames", "reason"),
+    [([b"a.b"], "malformed"), ([b" 1"], "malformed"), ([b"a.b 1", b"1"], "malformed"), ([b"b a.b"], "forbidden")],
+)
+def test_spaced_message_needs_an_allowed_name_and_a_space(frames: list[bytes], reason: str) -> None:
+    with pytest.raises(Refused, match=reason):
+        FRAMINGS["spaced"].split(frames, "a.>")
 
 
 def test_json_has_substitutes_for_other_types() -> None:
@@ -56,6 +73,11 @@ def test_json_takes_only_finite_numbers(payload: bytes) -> None:
     with pytest.raises(Refused, match="malformed"):
         FORMATS["json"](100).decode(payload)
     assert FORMATS["json"](100).decode(b'[1e308, -0.5, "1e999"]') == [1e308, -0.5, "1e999"]
+
+
+def test_text_that_is_not_json_names_its_format() -> None:
+    with pytest.raises(Refused, match="use --format raw"):
+        FORMATS["json"](100).decode(b"72 40")
 
 
 def test_encrypted_heartbeat_is_held_until_its_answer() -> None:
