@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from zmqcluster.bus.checks import checked_filter
 from zmqcluster.bus.values import Decoder, encode_value
 from zmqcluster.errors import EncodeError
 from zmqcluster.gateway.counts import Refused
 from zmqcluster.gateway.formats import FORMATS
 from zmqcluster.gateway.frames import FRAMINGS, Framing
 from zmqcluster.gateway.meter import Meter
-from zmqcluster.runtime.broadcasts.protocol.patterns import matches
+from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST, check_pattern, matches
 
 ALLOWED = (">", "a.>", "a.*.c", "a.b")
 GREETING = (b"\xff" + bytes(8) + b"\x7f\x03").ljust(64, b"\0")
@@ -36,8 +35,10 @@ def _check_framing(framing: Framing, frames: list[bytes]) -> None:
     for allowed in ALLOWED:
         for frame in frames:
             with suppress(Refused):
-                text, _ = checked_filter(framing.pattern_for(frame, allowed))
-                assert matches(allowed, text)
+                pattern = framing.pattern_for(frame, allowed)
+                assert matches(allowed, pattern)
+                if ONE in pattern or REST in pattern:  # otherwise it is a topic, which may have an empty token
+                    check_pattern(pattern)
         try:
             name, payload = framing.split(request, allowed)
         except Refused:
