@@ -85,7 +85,7 @@ def watched_reasons(simulation: Simulation, names: str = "abcde") -> list[str]:
     return reasons
 
 
-def test_node_that_stops_then_left_and_no_suspicion_and_no_dial(five: Simulation) -> None:
+def test_node_that_stops_then_left_and_no_suspicion(five: Simulation) -> None:
     suspicions = heard_events("zmqcluster.node.suspect")
     reasons = watched_reasons(five, "bcde")
     five.stop("a")
@@ -94,7 +94,6 @@ def test_node_that_stops_then_left_and_no_suspicion_and_no_dial(five: Simulation
     assert reasons == ["left"] * 4
     five.run_ms(10 * T)
     assert suspicions == []
-    assert not any(five.node(name).is_wanted(five.full_name("a")) for name in "bcde")
 
 
 def heard_events(event: str) -> list[str]:

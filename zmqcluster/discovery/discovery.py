@@ -7,7 +7,7 @@ Rules:
 - A ``find`` that fails or finds nothing closes no connection.
 - A missing node is retried for as long as it is found, after 1, 2, 4 ... times ``retry_ms`` with jitter, at most
   ``retry_ms_max``. All missing nodes are tried at the same time, so one that does not answer delays no other.
-- A node that left gracefully is not retried for ``rejoin_ms``.
+- A node that left gracefully is retried too, unless ``find`` still returns the incarnation that has left.
 Source: libcluster, whose strategies connect one by one in the polling process, and disconnect all on a failed lookup.
 """
 

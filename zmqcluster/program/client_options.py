@@ -8,7 +8,6 @@ from __future__ import annotations
 import socket
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import replace
 
 from zmqcluster.discovery.local import Local
 from zmqcluster.discovery.multicast import Multicast
@@ -16,7 +15,6 @@ from zmqcluster.discovery.static import Static
 from zmqcluster.ids import NodeName
 from zmqcluster.program.run import SERVICES
 from zmqcluster.program.settings import complete
-from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.node_identity import unique_name
 from zmqcluster.runtime.node_options import NodeOptions, checked_options
 from zmqcluster.runtime.topologies import Topology
@@ -40,8 +38,6 @@ def client_options(given: NodeOptions, label: str | None = None) -> tuple[NodeOp
     options["name"] = unique_name("client", host)
     if label is not None:
         options["name"] = unique_name(f"{label}-client", host)
-    if not all(isinstance(each, Local) for each in topologies):  # a node that restarts does not find its clients
-        options["timing"] = replace(found.get("timing") or Timing.lan(), rejoin_ms=0)
     if found.get("store") == COPIES:
         options["store"] = None
     return options, program.shutdown_s

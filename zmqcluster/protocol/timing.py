@@ -58,7 +58,8 @@ class Timing:
         retry_ms: the delay before the first retry of a connect; doubled at each failure, with jitter.
         retry_ms_max: the longest wait between attempts. silence_ms, at most 5 s, so that the end of a partition is
             detected about as fast as its start.
-        rejoin_ms: how long topologies do not connect to a node after its graceful shutdown.
+        rejoin_ms: for this long after a node's graceful shutdown, topologies connect only to its next incarnation, and
+            its absence is not logged.
     """
 
     beat_ms: int

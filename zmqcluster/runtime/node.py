@@ -499,7 +499,7 @@ class Node:
         self.keyring.set_cookie(NodeName.parse(node), cookie)
 
     def is_wanted(self, node: str, incarnation: int | None = None) -> bool:
-        """Return whether a topology should connect to ``node``; False for a while after it has left."""
+        """Return whether a topology should connect to ``node``; False for an incarnation that has just left."""
         return self.links is not None and self.links.is_wanted(node, incarnation)
 
     async def joined(self, min_nodes: int, timeout_s: float) -> None:

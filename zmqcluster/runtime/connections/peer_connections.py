@@ -104,7 +104,14 @@ class PeerConnections:
         self._counters = counters
         self._transport = transport
         self._driver = SessionDriver(
-            own, self.peers, scheduler, transport, observer, counters, is_everywhere=is_everywhere
+            own,
+            self.peers,
+            scheduler,
+            transport,
+            observer,
+            counters,
+            is_everywhere=is_everywhere,
+            rejoin_ms=timing.rejoin_ms,
         )
         self.now_ms = self._driver.now_ms
         self._loop = asyncio.get_running_loop()
@@ -237,7 +244,8 @@ class PeerConnections:
             endpoints = await self._resolve(NodeName.parse(peer.name))
         except (OSError, ClusterError) as error:
             peer.refusal = error.problem if isinstance(error, ConnectionFailed) else str(error)
-            self._driver.warn((peer.name, "resolve"), "%s can't dial %s: %s", self.own.name, peer.name, error)
+            if not self._driver.has_just_left(peer):  # the name of a container resolves only while it runs
+                self._driver.warn((peer.name, "resolve"), "%s can't dial %s: %s", self.own.name, peer.name, error)
         finally:
             peer.resolving = None
         self._driver.handle(peer, ConnectRequested(endpoints))
@@ -252,17 +260,13 @@ class PeerConnections:
     def is_wanted(self, node: str, incarnation: int | None) -> bool:
         """Return whether topologies should connect to ``node``.
 
-        False for ``rejoin_ms`` after its graceful shutdown, unless it is back with another incarnation. A client does
-        not wait that long if the incarnation is unknown, because the node will not dial it.
+        False only for an incarnation that has just shut down. A name alone may stand for the next one, which need not
+        know this node.
         """
         peer = self.peers.get(node)
-        if peer is None or not peer.session.has_left or peer.session.offers.last is None:
+        if peer is None or peer.session.offers.last is None or incarnation != peer.session.offers.last[0]:
             return True
-        if incarnation is None and self.relay.tunnels and not peer.is_transient:
-            return True
-        if incarnation is not None and incarnation != peer.session.offers.last[0]:
-            return True
-        return self.now_ms() - peer.left_ms >= self._timing.rejoin_ms
+        return not self._driver.has_just_left(peer)
 
     def lost_nodes(self) -> list[str]:
         """Return the visible nodes whose session ended without a goodbye; they may connect again."""

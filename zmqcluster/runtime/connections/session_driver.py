@@ -111,6 +111,7 @@ class SessionDriver:
         own: this node.
         counters: the node's counters, for refusals and malformed frames.
         is_everywhere: see ``transport.interface.Endpoints``.
+        rejoin_ms: see ``Timing``.
     """
 
     def __init__(
@@ -123,6 +124,7 @@ class SessionDriver:
         counters: Counter[str],
         *,
         is_everywhere: bool,
+        rejoin_ms: int,
     ) -> None:
         self.up: dict[str, NodeDescription] = {}
         self.tunnels: Tunnels | None = None  # if this node only dials
@@ -137,6 +139,7 @@ class SessionDriver:
         self._observer = observer
         self._counters = counters
         self._is_everywhere = is_everywhere
+        self._rejoin_ms = rejoin_ms
         self._loop = asyncio.get_running_loop()
         self._actions: deque[tuple[PeerRecord, session_events.Action]] = deque()
         self._is_performing = False
@@ -145,6 +148,10 @@ class SessionDriver:
 
     def now_ms(self) -> int:
         return int(self._loop.time() * 1000)
+
+    def has_just_left(self, peer: PeerRecord) -> bool:
+        """Return whether ``peer`` has shut down gracefully within ``rejoin_ms``, so that its absence is no fault."""
+        return peer.session.has_left and self.now_ms() - peer.left_ms < self._rejoin_ms
 
     # --- inputs
 
@@ -350,7 +357,7 @@ class SessionDriver:
         self.problems[peer.name], self._failing_ms[peer.name] = problem, since_ms
         if len(self.problems) > PROBLEMS_MAX:
             self.forget_problem(next(iter(self.problems)))
-        if not is_logged:
+        if not is_logged and not self.has_just_left(peer):
             self._log_unreachable(peer.name, problem, self.now_ms() - since_ms)
         self.fail_attempt(peer, problem)
 

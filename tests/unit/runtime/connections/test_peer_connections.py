@@ -157,21 +157,32 @@ def test_repeated_hello_then_dialled_back_once_a_second(
 # --- leaving
 
 
-def test_stop_then_node_down_left_and_not_dialled_until_rejoin_ms(cluster: MemoryCluster) -> None:
+def test_node_that_lists_nobody_is_found_soon_after_a_graceful_restart(
+    cluster: MemoryCluster, caplog: pytest.LogCaptureFixture
+) -> None:
     one, other = cluster.node(A, topologies=[Static([B])]), cluster.node(B)
     cluster.loop.run_ms(100)
     pid, inbox = cluster.inbox(one)
     one.monitor_nodes(pid)
     cluster.run(other.stop())
-    dials: list[str] = []
-    dial = one._transport.dial  # type: ignore[union-attr]
-    one._transport.dial = lambda endpoint, *rest: dials.append(endpoint) or dial(endpoint, *rest)  # type: ignore
-    cluster.loop.run_ms(TIMING.rejoin_ms - 1_000)
-    assert inbox == [NodeDown(B, nodedown_reasons.LEFT)] and dials == []
-    assert not one.is_wanted(B) and one.is_wanted(B, incarnation=99)
+    cluster.loop.run_ms(TIMING.rejoin_ms // 2)
+    assert inbox == [NodeDown(B, nodedown_reasons.LEFT)]
+    assert not one.is_wanted(B, other.incarnation) and one.is_wanted(B, other.incarnation + 1)
     cluster.node(B)
-    cluster.loop.run_ms(10_000)
+    cluster.loop.run_ms(2 * TIMING.retry_ms_max)
     assert one.nodes() == [B]
+    assert "cannot connect" not in caplog.text
+
+
+def test_listed_node_that_does_not_return_after_its_goodbye_is_logged(
+    cluster: MemoryCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    cluster.node(A, topologies=[Static([B])])
+    other = cluster.node(B)
+    cluster.loop.run_ms(100)
+    cluster.run(other.stop())
+    cluster.loop.run_ms(TIMING.rejoin_ms + 2 * TIMING.retry_ms_max)
+    assert f"cannot connect to {B}" in caplog.text
 
 
 def test_stop_then_earlier_messages_arrive(cluster: MemoryCluster, pair: tuple[Node, Node]) -> None:
