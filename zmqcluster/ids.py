@@ -11,11 +11,12 @@ from collections.abc import Awaitable
 from functools import lru_cache
 from typing import Any, Protocol, runtime_checkable
 
+from zmqcluster.constants import DEFAULT_PORT
 from zmqcluster.core import register_str
 from zmqcluster.errors import ConfigError
 from zmqcluster.native.ids import Pid, Ref
 
-__all__ = ["Addressee", "Destination", "NodeName", "Pid", "Ref", "Via", "is_name"]
+__all__ = ["Addressee", "Destination", "NodeName", "Pid", "Ref", "Via", "is_name", "other_spelling"]
 
 NAME_CHARS_MAX = 255  # the wire format has one byte for the length
 
@@ -77,6 +78,17 @@ class NodeName(str):
 
 
 register_str(NodeName)  # the receiver of a message gets a plain str
+
+
+def other_spelling(name: str) -> str | None:
+    """Return a node's name without the default port if it has that, and with it if it has none; else None.
+
+    The two are different names, but lead to the same address.
+    """
+    port = _split_address(name.partition("@")[2])[1]
+    if port is None:
+        return f"{name}:{DEFAULT_PORT}"
+    return name.removesuffix(f":{port}") if port == str(DEFAULT_PORT) else None
 
 
 def _split_address(address: str) -> tuple[str, str | None]:

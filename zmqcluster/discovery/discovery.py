@@ -8,6 +8,7 @@ Rules:
 - A missing node is retried for as long as it is found, after 1, 2, 4 ... times ``retry_ms`` with jitter, at most
   ``retry_ms_max``. All missing nodes are tried at the same time, so one that does not answer delays no other.
 - A node that left gracefully is retried too, unless ``find`` still returns the incarnation that has left.
+- A node that is found only by its name may have that name with or without the default port.
 Source: libcluster, whose strategies connect one by one in the polling process, and disconnect all on a failed lookup.
 """
 
@@ -25,10 +26,11 @@ from typing import Protocol, TypedDict, Unpack
 from zmqcluster import telemetry
 from zmqcluster.discovery.address import Address, Host
 from zmqcluster.errors import ConfigError
-from zmqcluster.ids import NodeName
+from zmqcluster.ids import NodeName, other_spelling
 from zmqcluster.node_log import RateLimit
 from zmqcluster.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.protocol.session import nodedown_reasons
+from zmqcluster.protocol.session.handshake import is_spelled_otherwise
 from zmqcluster.protocol.timing import Timing
 
 __all__ = ["Discovery", "DiscoveryOptions"]
@@ -173,7 +175,7 @@ class Discovery(ABC):
         """Return a message that says why no other node was found; empty if there is nothing to report."""
         if self._find_problem is not None:
             return f"{self.label} failed to discover nodes: {self._find_problem}"
-        is_alone = self.expects_peers and all(name == self._node.name for name in self._known)
+        is_alone = self.expects_peers and all(self._node.name in self._names(each) for each in self._known.values())
         return f"{self.label} finds no other node" if is_alone else ""
 
     # --- called by the node
@@ -203,7 +205,7 @@ class Discovery(ABC):
 
     def knows(self, node: str) -> bool:
         """Return whether the last answer had ``node``."""
-        return node in self._known
+        return self._address_of(node) is not None
 
     def unreached(self, connected: Set[str]) -> set[str]:
         """Return the other nodes of the last answer that are not connected.
@@ -212,7 +214,17 @@ class Discovery(ABC):
         """
         if not connected and self._may_miss_nodes and self.nobody():
             return {self.label}
-        return self._known.keys() - connected - {self._node.name}
+        reached = {*connected, self._node.name}
+        return {node for node, address in self._known.items() if reached.isdisjoint(self._names(address))}
+
+    def _names(self, address: Address) -> tuple[str, ...]:
+        """Return the names that the node at ``address`` may have."""
+        other = None if address.endpoints else other_spelling(address.node)
+        return (address.node,) if other is None or other in self._known else (address.node, other)
+
+    def _address_of(self, node: str) -> Address | None:
+        address = self._known.get(node) or self._known.get(other_spelling(node) or node)
+        return address if address and node in self._names(address) else None
 
     # --- finding
 
@@ -251,15 +263,16 @@ class Discovery(ABC):
             del self._absences[node]
         for node in [node for node, count in self._absences.items() if count >= prune_after]:
             del self._absences[node]
-            others = (each for each in self._node.topologies if isinstance(each, Discovery))
-            if node in self._connected() and not any(other.knows(node) for other in others):
-                log.info("%s disconnects %s, which %s no longer finds", self._node.name, node, self.label)
-                (self._disconnect or self._node.disconnect)(node)
+            searches = [self, *(each for each in self._node.topologies if isinstance(each, Discovery))]
+            for name in (node, other_spelling(node)):
+                if name and name in self._connected() and not any(each.knows(name) for each in searches):
+                    log.info("%s disconnects %s, which %s no longer finds", self._node.name, name, self.label)
+                    (self._disconnect or self._node.disconnect)(name)
 
     # --- connecting
 
     def _on_event(self, event: NodeUp | NodeDown) -> None:
-        address = self._known.get(event.node)
+        address = self._address_of(event.node)
         if address and isinstance(event, NodeDown) and event.reason != nodedown_reasons.DISCONNECT:
             self._connect_if_missing(address, pause_s=self._random.random() * self._node.timing.retry_ms / 1000)
 
@@ -267,11 +280,8 @@ class Discovery(ABC):
         return list(self._list_nodes()) if self._list_nodes else self._node.nodes()
 
     def _is_missing(self, address: Address) -> bool:
-        return (
-            address.node != self._node.name
-            and address.node not in self._connected()
-            and self._node.is_wanted(address.node, address.incarnation)
-        )
+        is_reached = not {self._node.name, *self._connected()}.isdisjoint(self._names(address))
+        return not is_reached and self._node.is_wanted(address.node, address.incarnation)
 
     def _connect_if_missing(self, address: Address, pause_s: float = 0.0) -> None:
         if address.node in self._connecting or not self._is_missing(address):
@@ -298,10 +308,9 @@ class Discovery(ABC):
     async def _try_connect(self, address: Address) -> bool:
         error: object = None
         try:
-            if self._connect:
-                is_connected = await self._connect(address.node)
-            else:
-                is_connected = await self._node.connect(address.node, endpoints=address.endpoints)
+            is_connected = await self._dial(address.node, address.endpoints)
+            if not is_connected and is_spelled_otherwise(address.node, self._node.last_problem(address.node) or ""):
+                is_connected = await self._dial(self._names(address)[-1], address.endpoints)
         except Exception as raised:
             is_connected, error = False, raised
         if not is_connected:
@@ -309,6 +318,11 @@ class Discovery(ABC):
             fields = {"node": self._node.name, "peer": address.node, "topology": self.label}
             telemetry.emit("zmqcluster.discovery.failed", **fields, error=error)
         return is_connected
+
+    async def _dial(self, node: str, endpoints: tuple[str, ...]) -> bool:
+        if self._connect:
+            return await self._connect(node)
+        return await self._node.connect(node, endpoints=endpoints)
 
 
 def _address(found: Address | str) -> Address:

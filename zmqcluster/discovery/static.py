@@ -8,7 +8,7 @@ from typing import Unpack
 from zmqcluster.discovery.address import Host
 from zmqcluster.discovery.discovery import Discovery, DiscoveryOptions
 from zmqcluster.errors import ConfigError
-from zmqcluster.ids import NodeName
+from zmqcluster.ids import NodeName, other_spelling
 
 __all__ = ["Static"]
 
@@ -32,7 +32,8 @@ class Static(Discovery):
         self.names = tuple(NodeName.parse(name) for name in names)
 
     async def announce(self, host: Host) -> None:
-        self.expects_peers = any(name != host.name for name in self.names)  # else a cluster of one is intended
+        own = (host.name, other_spelling(host.name))
+        self.expects_peers = any(name not in own for name in self.names)  # else a cluster of one is intended
 
     async def find(self) -> Collection[str]:
         return self.names

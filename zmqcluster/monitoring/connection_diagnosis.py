@@ -204,6 +204,7 @@ async def _check_listener(name: NodeName, findings: list[str]) -> None:
     run_dirs = RunDirectories()
     run_dirs.open()
     endpoints = await dial_endpoints(node().name, run_dirs, name)
+    failures = []
     for endpoint in endpoints:
         try:
             async with asyncio.timeout(DIAL_S_MAX):
@@ -211,13 +212,14 @@ async def _check_listener(name: NodeName, findings: list[str]) -> None:
         except TimeoutError:
             raise CheckFailed(FIREWALL, f"{endpoint} does not answer: packets to it are dropped") from None
         except OSError as error:
-            if endpoint is endpoints[-1]:
-                raise _dial_failure(name, endpoint, error) from None
+            if tcp_address(endpoint):
+                failures.append(_dial_failure(name, endpoint, error))
             continue
         with closing(writer):
             await _check_greeting(endpoint, reader, writer)
         findings.append(f"a node listens at {endpoint}")
         return
+    raise failures[0]
 
 
 def _open(endpoint: str) -> Awaitable[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:

@@ -22,6 +22,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from zmqcluster.frozen import frozen
+from zmqcluster.ids import other_spelling
 
 __all__ = [
     "VERSION_MAX",
@@ -39,9 +40,11 @@ __all__ = [
     "Welcome",
     "common_version",
     "has_required",
+    "is_spelled_otherwise",
     "is_too_old",
     "local_endpoints",
     "terms",
+    "wrong_name",
 ]
 
 VERSION_MIN = 1
@@ -207,6 +210,17 @@ def has_required(node: NodeDescription) -> bool:
 def is_too_old(problem: str) -> bool:
     """Whether a refusal's detail, or the problem of a failed connection, says that a node predates OLDEST_RELEASE."""
     return TOO_OLD in problem
+
+
+def wrong_name(own: str, dialled: str) -> str:
+    """Return the detail of WRONG_NAME. Peers read it, so its words stay as they are."""
+    return f"this is {own}, not {dialled}"
+
+
+def is_spelled_otherwise(dialled: str, problem: str) -> bool:
+    """Whether a refusal's detail, or the problem of a failed connection, names the other spelling of ``dialled``."""
+    actual = other_spelling(dialled)
+    return actual is not None and wrong_name(actual, dialled) in problem
 
 
 def common_version(ours: tuple[int, int], theirs: tuple[int, int]) -> int | None:

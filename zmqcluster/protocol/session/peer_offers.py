@@ -14,6 +14,7 @@ from zmqcluster.protocol.session.handshake import (
     Welcome,
     common_version,
     has_required,
+    wrong_name,
 )
 
 __all__ = ["PeerOffers", "other_address"]
@@ -41,7 +42,7 @@ class PeerOffers:
         is_replaced = their.incarnation in self.replaced
         checks = (
             (WRONG_CLUSTER, their.cluster == own.cluster, f"this is cluster {own.cluster!r}, not {their.cluster!r}"),
-            (WRONG_NAME, offer.to == own.name, f"this is {own.name}, not {offer.to}"),
+            (WRONG_NAME, offer.to == own.name, wrong_name(own.name, offer.to)),
             (OWN_NAME, their.name != own.name, f"{own.name} is the name of this node itself"),
             (
                 NO_COMMON_VERSION,

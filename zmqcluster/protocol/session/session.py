@@ -218,6 +218,8 @@ class Session:
         """Return the actions that refuse ``offer``, none for a stale one. Return None if it is accepted."""
         if reason := self.offers.refusal(offer):
             refused = Refused(offer.epoch, *reason)
+            if handshake.is_spelled_otherwise(offer.to, refused.detail):  # a topology then dials the right name
+                return [SendBack(source, refused)]
             return [SendBack(source, refused), LogRefusal(refused, by_peer=False)]
         if self._is_earlier_incarnation(offer):
             return [SendBack(source, Refused(offer.epoch, handshake.STALE))]
@@ -358,6 +360,10 @@ class Session:
     def _refused(self, refused: Refused, _: bytes) -> list[Action]:
         if refused.epoch not in (self._attempt.half, self.epoch):
             return []
+        is_other_node = refused.reason == handshake.WRONG_NAME and self.state is State.HELLO_SENT
+        if is_other_node and self._attempt.endpoints and not handshake.is_spelled_otherwise(self.peer, refused.detail):
+            self.state = State.DIALING
+            return [LogRefusal(refused, by_peer=True), *self._dial_next(f"refused: {refused.detail}")]
         log = [LogRefusal(refused, by_peer=True)] if refused.reason in handshake.FAULTS else []
         self.has_left = self.has_left or refused.reason == handshake.LEAVING
         self._become_idle()

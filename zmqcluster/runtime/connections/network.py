@@ -39,7 +39,7 @@ from zmqcluster.runtime.connections.peer_connections import PeerConnections
 from zmqcluster.runtime.connections.ticker import Ticker
 from zmqcluster.runtime.loop_lag import LoopLag
 from zmqcluster.runtime.loop_watchdog import Watchdog
-from zmqcluster.transport.addresses import resolve, tcp_endpoint
+from zmqcluster.transport.addresses import free_ports, is_loopback, resolve, tcp_endpoint
 from zmqcluster.transport.interface import Endpoints, Transport
 from zmqcluster.transport.name_lock import tcp_endpoint_of
 from zmqcluster.transport.run_directory import RunDirectories, is_of_this_host, local_endpoint
@@ -269,6 +269,9 @@ class Network:
 async def dial_endpoints(own: NodeName, run_dirs: RunDirectories | None, node: NodeName) -> tuple[str, ...]:
     """Return the endpoints of ``node`` that follow from its name: its ipc socket on this host first, then tcp.
 
+    A node on loopback without a port in its name may have taken any. If it is not in the run directories, as that of
+    another user, it is sought at the default port, and then at the one that it tries first.
+
     Args:
         own: the node that dials.
         run_dirs: where nodes of this host have their sockets; None: use tcp only.
@@ -276,7 +279,13 @@ async def dial_endpoints(own: NodeName, run_dirs: RunDirectories | None, node: N
         ConnectionFailed: its host name can't be resolved.
     """
     local = local_endpoint(node, run_dirs.paths, own.host) if run_dirs else None
-    tcp = tcp_endpoint(await resolve(node.host), node.port or DEFAULT_PORT)
+    address = await resolve(node.host)
+    tcp = tcp_endpoint(address, node.port or DEFAULT_PORT)
     if run_dirs and node.port is None and is_of_this_host(node, own.host):
         tcp = tcp_endpoint_of(run_dirs.paths, node) or tcp  # it may have any port
-    return (local, tcp) if local else (tcp,)
+    if local:
+        return local, tcp
+    if run_dirs and is_loopback(address) and tcp == tcp_endpoint(address, DEFAULT_PORT):
+        first_free = next(free_ports(node.removesuffix(f":{DEFAULT_PORT}"), "links"))
+        return tcp, tcp_endpoint(address, first_free)
+    return (tcp,)

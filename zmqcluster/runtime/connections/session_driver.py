@@ -24,6 +24,7 @@ from zmqcluster import telemetry
 from zmqcluster.constants import ACCEPTED
 from zmqcluster.core import Scheduler
 from zmqcluster.errors import ClusterError, ConfigError, DecodeError
+from zmqcluster.ids import other_spelling
 from zmqcluster.node_log import RateLimit, log_fields
 from zmqcluster.protocol.failure_detector.probes import Probe
 from zmqcluster.protocol.session import handshake, nodedown_reasons, session_events
@@ -321,6 +322,7 @@ class SessionDriver:
         self.up[peer.name] = up.node
         self.all_down.clear()
         self.forget_problem(peer.name)
+        self.forget_problem(other_spelling(peer.name) or peer.name)
         peer.is_transient = HIDDEN in up.node.capabilities or CLIENT in up.node.capabilities
         peer.refusal = None
         peer.unanswered_until_ms = 0
@@ -420,7 +422,10 @@ class SessionDriver:
     def _report_refusal(self, peer: PeerRecord, text: str, reason: str, detail: str, *, by_peer: bool) -> None:
         fields = {"node": self._name, "peer": peer.name, "reason": reason, "detail": detail, "by_peer": by_peer}
         extra = log_fields("node.refused", **fields)
-        self.warn((peer.name, reason, by_peer), text, self._name, peer.name, detail, extra=extra)
+        if peer.connection is None and handshake.is_spelled_otherwise(peer.name, detail):  # no message is lost
+            log.info(text, self._name, peer.name, detail, extra=extra)
+        else:
+            self.warn((peer.name, reason, by_peer), text, self._name, peer.name, detail, extra=extra)
         telemetry.emit("zmqcluster.node.refused", **fields)
 
 
@@ -432,6 +437,8 @@ def _with_advice(refused: Refused, peer: str) -> str:
     """Return the detail of a refusal by ``peer``, with the way out if NAT may be the cause."""
     if refused.reason == handshake.UNREACHABLE:
         return f"{refused.detail}; {DIAL_BACK_ADVICE}"
+    if handshake.is_spelled_otherwise(peer, refused.detail):
+        return f"{refused.detail}; only a topology finds a node both with and without the default port"
     short_name = peer.partition("@")[0]
     if refused.reason == handshake.WRONG_NAME and refused.detail.startswith(f"this is {short_name}@"):
         return f"{refused.detail}; dial its own name, or, {published_ports_advice(peer)}"

@@ -21,7 +21,9 @@ from bisect import bisect_right
 from collections.abc import Callable, Mapping, Set
 from contextvars import Context, copy_context
 
+from zmqcluster.constants import DEFAULT_PORT
 from zmqcluster.errors import NameInUse
+from zmqcluster.ids import NodeName
 from zmqcluster.native.lease_table import ACK_PREFIX_BYTES, LeaseTable
 from zmqcluster.transport.interface import DialEvent, Endpoints, Handler
 from zmqcluster.transport.memory.answer import MemoryAnswer
@@ -124,6 +126,8 @@ class MemoryTransport:
 
     def __init__(self, network: MemoryNetwork, name: str, cookie: bytes) -> None:
         address = name.rpartition("@")[2]
+        if "@" in name and NodeName(name).port is None:
+            address += f":{DEFAULT_PORT}"
         self.network = network
         self.name = name
         self.cookie = cookie

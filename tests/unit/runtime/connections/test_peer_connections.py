@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.nodes.memory_cluster import TIMING, A, B, MemoryCluster, as_process
+from tests.support.nodes.memory_cluster import TIMING, A, B, C, MemoryCluster, as_process
 from tests.support.nodes.memory_cluster import cluster as cluster
 from tests.support.nodes.memory_cluster import pair as pair
 from zmqcluster.constants import CONTROL_BYTES_MAX
@@ -45,6 +45,47 @@ def test_connect_to_a_malformed_name_then_config_error(name: Any, cluster: Memor
     node = cluster.node(A)
     with pytest.raises(ConfigError):
         cluster.run(node.connect(name))
+
+
+# --- the default port
+
+SHORT = B.removesuffix(":7100")
+both_spellings = pytest.mark.parametrize(("actual", "listed"), [(B, SHORT), (SHORT, B)])
+
+
+@both_spellings
+def test_topology_finds_a_node_with_or_without_the_default_port(
+    actual: str, listed: str, cluster: MemoryCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    other = cluster.node(actual, topologies=[Static([listed])])  # it lists itself
+    one = cluster.node(A, topologies=[Static([listed])])
+    cluster.loop.run_ms(100)
+    assert one.nodes() == [actual]
+    cluster.loop.run_ms(60_000)
+    for node in (one, other):
+        assert (node.unreached_nodes(), node.reasons_to_be_alone()) == (set(), [])
+    assert caplog.text == ""
+
+    cluster.run(other.stop())
+    cluster.node(listed)
+    cluster.loop.run_ms(2 * TIMING.retry_ms_max)
+    assert one.nodes() == [listed]
+
+
+@both_spellings
+def test_message_to_the_other_spelling_is_refused_with_the_right_name(
+    actual: str, listed: str, cluster: MemoryCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    one, _ = cluster.node(A), cluster.node(actual)
+    as_process(one, lambda: send(("inbox", listed), 1))
+    cluster.loop.run_ms(100)
+    assert f"this is {actual}, not {listed}; only a topology finds" in caplog.text
+
+
+def test_endpoint_of_another_node_then_the_next_one_is_dialled(cluster: MemoryCluster) -> None:
+    one, wanted, other = cluster.node(A), cluster.node(B), cluster.node(C)
+    assert cluster.run(one.connect(B, endpoints=(*other.endpoints, *wanted.endpoints)))
+    assert one.nodes() == [B]
 
 
 # --- first use
