@@ -4,57 +4,18 @@ from __future__ import annotations
 
 import os
 import re
-import subprocess
 import sys
-import time
 from contextlib import ExitStack
 from pathlib import Path
 
 from tests.support.cookie import COOKIE
-from tests.support.netlab import Host, Lab
+from tests.support.logged_program import Program
+from tests.support.netlab import Lab
 from tests.support.node_process import ROOT
 
-WITHIN_S = 40
 GRADED = r"reading \d+ is (fine|too hot)"
 FRAME = "the frame is"
 GAP = "has lagged, and may have lost messages"
-
-
-class Program:
-    """A program of the example, with its output and its log in one file."""
-
-    def __init__(self, host: Host, command: str, environment: dict[str, str], log: Path) -> None:
-        self.log = log
-        self._seen_count = 0
-        with log.open("wb") as output:
-            self.process = subprocess.Popen(
-                ["ip", "netns", "exec", host.namespace, sys.executable, *command.split()],
-                cwd=ROOT / "examples/factory",
-                env=environment,
-                stdout=output,
-                stderr=output,
-            )
-
-    def output(self) -> str:
-        return self.log.read_text(encoding="utf-8")
-
-    def skip_output(self) -> None:
-        self._seen_count = len(self.output())
-
-    def expect(self, pattern: str) -> None:
-        deadline_s = time.monotonic() + WITHIN_S
-        while not re.search(pattern, self.output()[self._seen_count :]):
-            assert self.process.poll() is None, self.output()
-            assert time.monotonic() < deadline_s, f"no {pattern!r} in {self.log}:\n{self.output()}"
-            time.sleep(0.05)
-
-    def expect_new(self, pattern: str) -> None:
-        self.skip_output()
-        self.expect(pattern)
-
-    def kill(self) -> None:
-        self.process.kill()
-        self.process.wait()
 
 
 def test_factory_survives_a_cut_and_a_kill(tmp_path: Path) -> None:
@@ -68,7 +29,8 @@ def test_factory_survives_a_cut_and_a_kill(tmp_path: Path) -> None:
                 "ZMQCLUSTER_RUN_DIR": str(lab.run_dir / host),
                 "ZMQCLUSTER_TOPOLOGIES": f'[{{type = "Static", names = ["{hub}"]}}]',
             }
-            program = Program(lab[host], command, environment, tmp_path / f"{len(programs)}.log")
+            words = ["ip", "netns", "exec", lab[host].namespace, sys.executable, *command.split()]
+            program = Program(words, ROOT / "examples/factory", environment, tmp_path / f"{len(programs)}.log")
             stack.callback(program.kill)
             programs.append(program)
             return program

@@ -6,7 +6,8 @@ import re
 from collections.abc import Mapping
 from difflib import get_close_matches
 
-from zmqcluster.discovery.local import AnnounceOnly, Local
+from zmqcluster.discovery.discovery import Discovery
+from zmqcluster.discovery.local import AnnounceOnly, Local, LocalBuses
 from zmqcluster.discovery.multicast import Multicast
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName
@@ -16,9 +17,9 @@ from zmqcluster.program.settings import complete
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_identity import of_client
 from zmqcluster.runtime.node_options import OPTIONS, NodeOptions
-from zmqcluster.transport.addresses import is_loopback
+from zmqcluster.transport.run_directory import is_of_this_host
 
-__all__ = ["BusOptions", "check_options", "comparable", "has_addresses", "own_node"]
+__all__ = ["BusOptions", "check_options", "comparable", "has_addresses", "own_node", "unreached_addresses"]
 
 LABEL = re.compile(r"[A-Za-z0-9_.-]{1,40}")
 DEPTH_MAX = 8
@@ -66,7 +67,7 @@ def own_node(given: BusOptions) -> Node:
 
 def _client_node(given: NodeOptions, health: str | None) -> Node:
     label = given.pop("name", None)
-    options = client_options(given, label)[0]
+    options = _with_local_buses(client_options(given, label)[0])
     if health:
         from zmqcluster.monitoring.health import health_service  # its HTTP server is slow to import
 
@@ -74,17 +75,42 @@ def _client_node(given: NodeOptions, health: str | None) -> Node:
     return Node(**options)
 
 
-def _listening_node(options: NodeOptions, health: str | None) -> Node:
-    if not complete(options)[0].get("topologies"):
+def _listening_node(given: NodeOptions, health: str | None) -> Node:
+    options = complete(given)[0]
+    if not options.get("topologies"):
         local = Local()
-        local.any_port = is_loopback(NodeName.parse(str(options.get("name"))).host)  # other hosts know only its name
+        local.any_port = is_of_this_host(NodeName.parse(str(given.get("name"))))  # other hosts know only its name
         options["topologies"] = [local]
-    return Node(**completed_options(options, health, None)[0])
+    return Node(**completed_options(_with_local_buses(options), health, None)[0])
+
+
+def _with_local_buses(options: NodeOptions) -> NodeOptions:
+    """Add the search for the Buses of this host, unless a topology has an entry in the run directories already."""
+    topologies = options.get("topologies")
+    if not isinstance(topologies, list | tuple) or options.get("transport") is not None:
+        return options
+    if any(isinstance(each, Local | AnnounceOnly) for each in topologies):
+        return options
+    return {**options, "topologies": [LocalBuses(), *topologies]}  # first, so that a peer is dialled over ipc
 
 
 def has_addresses(node: Node) -> bool:
     """Return whether the program has said where other nodes are, so that it is a failure to reach none."""
     return not all(isinstance(each, Local | AnnounceOnly | Multicast) for each in node.topologies)
+
+
+def unreached_addresses(node: Node) -> list[str]:
+    """Return the nodes that the program has listed, if it has met none of them, but at most Buses of its own host."""
+    local, *others = node.topologies
+    if node.links is None or not isinstance(local, LocalBuses) or not has_addresses(node):
+        return []
+    if not all(map(local.knows, node.nodes_without_clients())):
+        return []
+    lists = [each for each in others if isinstance(each, Discovery)]
+    met = [peer for peer in node.nodes("known") if peer in node.links.up or node.links.has_had_session(peer)]
+    if any(each.knows(peer) for each in lists for peer in met):
+        return []
+    return sorted({name for each in lists for name in each.unreached(set())})
 
 
 def comparable(value: object, depth: int = 0) -> object:

@@ -19,7 +19,7 @@ from functools import partial
 from typing import Any, cast
 
 from zmqcluster.bus.outbox import settle
-from zmqcluster.bus.own_node import BusOptions, check_options, comparable, has_addresses, own_node
+from zmqcluster.bus.own_node import BusOptions, check_options, comparable, has_addresses, own_node, unreached_addresses
 from zmqcluster.bus.session import OWN_LOOP, Session
 from zmqcluster.core import Scheduler, current_scheduler
 from zmqcluster.errors import SeveralNodes, UsageError
@@ -125,6 +125,7 @@ class SharedNode:
         async with running_node(self.node, None, (), self._shutdown_s) as node:
             stopping = node.scheduler.node_local[BROADCAST_DRIVER].stopping
             stopping.may_be_alone = not has_addresses(node)
+            stopping.unreached_addresses = partial(unreached_addresses, node)
             await wait_until(lambda: not stopping.is_joining(), JOIN_S_MAX)
             with OWN_NODES.lock:
                 self._joined = node.scheduler

@@ -32,6 +32,7 @@ from zmqcluster.errors import (
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.otp.server.start import start_server
+from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, SHUTDOWN_S
 from zmqcluster.runtime.remote.remote_errors import remote_error, restored
@@ -199,7 +200,8 @@ class Services:
             if left_s <= 0:
                 if members:
                     raise CallTimeout(name, 0.0)
-                raise NoMember(f"nobody serves {name!r} on the Bus {self._scope!r}; the request did not run")
+                problem = f"nobody serves {name!r} on the Bus {self._scope!r}; the request did not run"
+                raise NoMember("; ".join([problem, *node().reasons_to_be_alone()]))
             if member is None:
                 for refusal in refusals.values():
                     if isinstance(refusal, Overloaded):

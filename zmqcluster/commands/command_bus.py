@@ -13,7 +13,7 @@ from zmqcluster.cluster.pubsub.handle import KIND
 from zmqcluster.commands.command import Options, add_security, print_remark, security_of
 from zmqcluster.commands.running_scopes import check_scope, nodes_of_this_host
 from zmqcluster.core import current_scheduler
-from zmqcluster.discovery.local import Local
+from zmqcluster.discovery.local import AnnounceOnly, Local
 from zmqcluster.discovery.node_entries import list_entries
 from zmqcluster.discovery.static import Static
 from zmqcluster.errors import ClusterError, UsageError
@@ -24,6 +24,8 @@ from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.runtime.topologies import Topology
+from zmqcluster.transport.run_directory import OTHER_USERS
 
 __all__ = ["CommandBus", "add_bus_options"]
 
@@ -40,12 +42,12 @@ def add_bus_options(options: argparse.ArgumentParser) -> None:
     add_security(options)
 
 
-def _topology_of(name: str) -> Local | Static:
-    """Return a topology that finds this node. ``Local`` finds only those that use it themselves."""
+def _topologies_of(name: str) -> list[Topology]:
+    """Return topologies that find this node. ``Local`` finds only those that use it themselves."""
     peer = str(full_name_of(name))
     if any(entry.name == peer and entry.is_alive and entry.joins for entry in list_entries()):
-        return Local()  # it may be a client, or listen at any port
-    return Static([peer])
+        return [Local()]  # it may be a client, or listen at any port
+    return [Static([peer]), AnnounceOnly()]  # the Buses of this host are no substitute for it
 
 
 class CommandBus(Bus):
@@ -54,7 +56,7 @@ class CommandBus(Bus):
     def __init__(self, options: Options) -> None:
         arguments = security_of(options)
         if options.node is not None:
-            arguments["topologies"] = [_topology_of(options.node)]
+            arguments["topologies"] = _topologies_of(options.node)
         super().__init__(options.scope, name=options.command, **arguments)
         self._full_scope = f"{KIND}:{self.scope}"
 
@@ -109,7 +111,7 @@ def _why_alone() -> str:
         others = [name for name in nodes_of_this_host() if name != node().name]
         if others:
             return f"name one, as in --node {others[0]}"
-        return "start a program on this host, or name a running node with --node"
+        return f"start a program on this host, or name a running node with --node; {OTHER_USERS}"
     return "; ".join(f"{name}: {node().last_problem(name)}" for name in connections.problems)
 
 

@@ -8,7 +8,7 @@ from zmqcluster.cluster.pubsub.handle import KIND
 from zmqcluster.discovery.node_entries import list_entries
 from zmqcluster.errors import ClusterError, ConfigError, UsageError
 from zmqcluster.monitoring import inspect
-from zmqcluster.transport.run_directory import RunDirectories
+from zmqcluster.transport.run_directory import OTHER_USERS, RunDirectories
 
 __all__ = ["check_scope", "nodes_of_this_host", "required_nodes_of_this_host"]
 
@@ -24,7 +24,7 @@ def required_nodes_of_this_host(how_to_name: str = "with --node") -> list[str]:
     if not names:
         raise ConfigError(
             f"no node of this host runs in {run_dirs}: start one, or name one {how_to_name}. "
-            "If your programs only dial a node, name that one"
+            f"If your programs only dial a node, name that one; {OTHER_USERS}"
         )
     return names
 

@@ -1,6 +1,7 @@
 """``Local``: a topology for the nodes of one host and user. They find each other through a directory, not a daemon.
 
-``Local`` connects to the nodes that use it too. A node with ``AnnounceOnly`` is only listed for tools.
+``Local`` connects to the nodes that use it too. A Bus with other topologies gets ``LocalBuses``, so the Buses of one
+cluster and cookie always find each other. A node with ``AnnounceOnly`` is only listed for tools.
 """
 
 from __future__ import annotations
@@ -15,12 +16,14 @@ from zmqcluster.discovery.address import Address, Host
 from zmqcluster.discovery.discovery import Discovery, DiscoveryOptions
 from zmqcluster.discovery.node_entries import NodeEntries
 from zmqcluster.protocol.node_events import NodeDown, NodeUp
+from zmqcluster.transport.run_directory import OTHER_USERS
 
-__all__ = ["AnnounceOnly", "Local"]
+__all__ = ["AnnounceOnly", "Local", "LocalBuses"]
 
 MANY_NODES = 20  # with more, they are dialled one at a time
 RARE_INTERVALS = 20
 DIALS_BEHIND_MAX = 4
+STRANGERS_MAX = 3  # that one message lists
 
 
 class Local(Discovery):
@@ -77,7 +80,8 @@ class Local(Discovery):
         super()._on_event(event)
 
     async def announce(self, host: Host) -> None:
-        await self._entries.announce(host)
+        is_of_bus = getattr(host, "is_of_bus", False)
+        await self._entries.announce(host, getattr(host, "cluster", None) if is_of_bus else None)
         self._up, self._connected_at, self._has_changed = {host.name}, {}, asyncio.Event()
         self._dialling = asyncio.Lock()
 
@@ -85,8 +89,25 @@ class Local(Discovery):
         await self._entries.withdraw()
 
     def nobody(self) -> str:
-        is_alone = all(name == self._node.name for name in self._known)
-        return f"no other node has an entry in {self._entries.places}" if is_alone else ""
+        if any(name != self._node.name for name in self._known):
+            return ""
+        if strangers := list(self._entries.strangers.items())[:STRANGERS_MAX]:
+            return "; ".join(f"{name} runs on this host, but {reason}" for name, reason in strangers)
+        return f"no other node has an entry in {self._entries.places}; {OTHER_USERS}" if self.expects_peers else ""
+
+
+class LocalBuses(Local):
+    """Connects a Bus that has other topologies to the Buses of this host and user.
+
+    It leaves out other nodes, because they would join the cluster of those topologies without having asked for it.
+    """
+
+    any_port = False  # other hosts know only the node's name
+    expects_peers = False
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._entries = NodeEntries(joins=False)
 
 
 class AnnounceOnly:

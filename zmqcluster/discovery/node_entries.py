@@ -1,6 +1,6 @@
 """Entries of the nodes of one host and user in the run directories, for ``Local`` and for commands such as ``ls``.
 
-    <run directory>/nodes/orders@127.0.0.1:7101.json    name, incarnation, pid, endpoints, joins; replaced as a whole
+    <run directory>/nodes/orders@127.0.0.1:7101.json    a ``NodeEntry``; replaced as a whole
                           4c1f…9a.lock                  locked by the node's process until it ends
 
 Invariant: an entry is valid while its lock is held, and the kernel releases a lock with its process. A killed node is
@@ -17,7 +17,7 @@ import json
 import logging
 import os
 from collections.abc import Collection
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
 
@@ -28,6 +28,7 @@ from zmqcluster.transport.name_lock import NameLock, acquire_name, remove_stale_
 from zmqcluster.transport.name_locks import KEEP_S, NameLocks
 from zmqcluster.transport.node_entry import SUFFIX, NodeEntry, entry_directories, list_entries, scan
 from zmqcluster.transport.run_directory import RunDirectories
+from zmqcluster.transport.security.keyring import Keyring
 
 __all__ = ["NodeEntries", "NodeEntry", "list_entries"]
 
@@ -40,11 +41,16 @@ class NodeEntries:
     Args:
         run_dir: the run directory, instead of the user's.
         joins: whether other nodes with ``Local`` connect to the announced node.
+    Attributes:
+        strangers: the Buses that the last ``find`` has left out, each with the reason.
     """
 
     def __init__(self, run_dir: Path | None = None, *, joins: bool = True) -> None:
         self._run_dirs = RunDirectories(run_dir)
         self._joins = joins
+        self._bus_cluster: str | None = None
+        self._keyring: Keyring | None = None
+        self.strangers: dict[str, str] = {}
         self._locks: NameLocks | None = None
         self._file_name = self._text = ""  # of the entry
         self._problems: set[str] = set()  # already logged, and not fixed yet
@@ -56,48 +62,70 @@ class NodeEntries:
         return str(self._run_dirs)
 
     async def find(self, skipped: Collection[str] = ()) -> Collection[Address]:
-        """Return the live nodes, and remove the entries of those that were killed. ``skipped`` nodes are not read."""
+        """Return the nodes to connect to, and remove the entries of killed ones. ``skipped`` nodes are not read."""
         found: list[Address] = []
+        self.strangers = {}
         for directory, entry in scan(self._run_dirs, skipped):
             if not entry.is_alive:
                 _remove(directory, entry.name)
-            elif entry.joins:
+            elif self._is_sought(entry):
                 found.append(Address(NodeName(entry.name), entry.endpoints, entry.incarnation))
         return found
 
-    async def announce(self, host: Host) -> None:
+    def _is_sought(self, entry: NodeEntry) -> bool:
+        """Two nodes that both join dial each other even with different cookies, so that their logs name the mistake."""
+        both_join = self._joins and entry.joins
+        if self._bus_cluster is None or entry.bus_cluster is None:
+            return both_join
+        if entry.bus_cluster != self._bus_cluster:
+            self.strangers[entry.name] = f"is in the cluster {entry.bus_cluster!r}"
+            return False
+        own_ids = self._cookie_ids()
+        if both_join or own_ids == entry.cookie_ids or not set(own_ids).isdisjoint(entry.cookie_ids):
+            return True
+        self.strangers[entry.name] = "does not share our cookie"
+        return False
+
+    def _cookie_ids(self) -> tuple[str, ...]:
+        return self._keyring.ids() if self._keyring else ()
+
+    async def announce(self, host: Host, bus_cluster: str | None = None) -> None:
         """Write the entry of ``host``, and write it again whenever a cleanup job has removed it.
 
+        Args:
+            bus_cluster: its cluster, if a Bus has started it.
         Raises:
             NameInUse: another live process has an entry with this name.
             ConfigError: no entry can be written, because the disks are full or read-only.
         """
         self._file_name = f"{host.name}{SUFFIX}"
-        entry = NodeEntry(host.name, host.incarnation, os.getpid(), host.endpoints, True, self._joins)
-        self._text = json.dumps(asdict(entry))
+        self._bus_cluster = bus_cluster
+        self._keyring = None if bus_cluster is None else host.keyring
+        entry = NodeEntry(host.name, host.incarnation, os.getpid(), host.endpoints, True, self._joins, bus_cluster)
         locks = NameLocks(host.name, partial(entry_directories, self._run_dirs), self._files)
         await acquire_name(locks.acquire)
         self._locks = locks
-        self._write_missing(locks)
+        self._write(entry, locks)
         if not any((directory / self._file_name).exists() for directory in locks.held):
             raise ConfigError("; ".join(sorted(self._problems)))
-        self._keeping = asyncio.get_running_loop().create_task(self._keep(locks))
+        self._keeping = asyncio.get_running_loop().create_task(self._keep(entry, locks))
 
     def _files(self, directory: Path) -> list[Path]:
         return [directory / self._file_name]
 
-    async def _keep(self, locks: NameLocks) -> None:
+    async def _keep(self, entry: NodeEntry, locks: NameLocks) -> None:
         while True:
             await asyncio.sleep(KEEP_S)
             locks.keep()
-            self._write_missing(locks)
+            self._write(entry, locks)
 
-    def _write_missing(self, locks: NameLocks) -> None:
-        """Write the entry where there is none, and log each directory where that cannot be done."""
+    def _write(self, entry: NodeEntry, locks: NameLocks) -> None:
+        """Write the entry where it is missing or has outdated cookies. Log each directory where that cannot be done."""
+        before, self._text = self._text, json.dumps(asdict(replace(entry, cookie_ids=self._cookie_ids())))
         problems = {*self._run_dirs.problems, *locks.problems.values()}
         for path in (directory / self._file_name for directory in locks.held):
             try:
-                if not path.exists():
+                if self._text != before or not path.exists():
                     _replace(path, self._text)
             except OSError as error:
                 problems.add(f"run directory {path.parent}: {error.strerror}")

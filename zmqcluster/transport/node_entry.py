@@ -22,7 +22,12 @@ SUFFIX = ".json"
 
 @frozen
 class NodeEntry:
-    """The entry of one node. ``joins``: other nodes with ``Local`` connect to it."""
+    """The entry of one node.
+
+    Attributes:
+        joins: other nodes with ``Local`` connect to it.
+        bus_cluster, cookie_ids: of a node that a Bus has started. Other Buses with the same connect to it.
+    """
 
     name: str
     incarnation: int
@@ -30,6 +35,8 @@ class NodeEntry:
     endpoints: tuple[str, ...]
     is_alive: bool
     joins: bool = True
+    bus_cluster: str | None = None
+    cookie_ids: tuple[str, ...] = ()
 
 
 def list_entries(run_dirs: RunDirectories | None = None) -> list[NodeEntry]:
@@ -90,6 +97,8 @@ def _read(path: Path) -> NodeEntry | None:
             endpoints=tuple(str(endpoint) for endpoint in fields["endpoints"]),
             is_alive=_is_held(path.parent, name),
             joins=bool(fields.get("joins", True)),
+            bus_cluster=fields.get("bus_cluster"),
+            cookie_ids=tuple(str(each) for each in fields.get("cookie_ids", ())),
         )
     except (OSError, ValueError, KeyError, TypeError, ConfigError):
         return None

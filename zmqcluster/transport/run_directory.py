@@ -35,6 +35,7 @@ __all__ = [
     "FRAMES_SUFFIX",
     "GOSSIP_SUFFIX",
     "LOCK_SUFFIX",
+    "OTHER_USERS",
     "TEMPORARY_DIRECTORY",
     "RunDirectories",
     "is_in_run_directory",
@@ -53,6 +54,7 @@ SHARED_MEMORY = Path("/dev/shm")  # a service with PrivateTmp= has it too, and s
 ABSENT = (errno.EROFS, errno.EACCES, errno.EPERM, errno.ENOENT)  # expected for some candidates, so not reported
 SEARCH_S = 10.0  # interval between searches for new directories
 PID_NAMESPACE = Path("/proc/self/ns/pid")  # containers that share /dev/shm still count as separate hosts
+OTHER_USERS = "programs of another user, such as root, are found only by a name with an address, as on another host"
 
 
 class RunDirectories:

@@ -30,9 +30,11 @@ from zmqcluster.transport.run_directory import (
     FRAMES_SUFFIX,
     GOSSIP_SUFFIX,
     LOCK_SUFFIX,
+    OTHER_USERS,
     RunDirectories,
     socket_path,
 )
+from zmqcluster.transport.security.keyring import Keyring
 
 A, B = "a@127.0.0.1", "b@127.0.0.1:7102"
 
@@ -42,6 +44,7 @@ class Host:
     name: str | None
     incarnation: int = 5
     endpoints: tuple[str, ...] = ("ipc:///x", "tcp://127.0.0.1:7101")
+    keyring: Keyring | None = None
 
 
 def announced(run_dir: Path, name: str = A) -> NodeEntries:
@@ -203,7 +206,7 @@ def test_nobody_found_then_the_directory_is_named(tmp_path: Path, caplog: pytest
         return str(raised.value)
 
     error = run_real(main, name=f"a@127.0.0.1:{free_port()}", topologies=[Local(tmp_path)])
-    told = f"no other node has an entry in {tmp_path}"
+    told = f"no other node has an entry in {tmp_path}; {OTHER_USERS}"
     assert error == f"0 of 1 nodes joined within 0.1 s; {told}"
     assert told in caplog.text
 
@@ -255,3 +258,17 @@ def test_directory_is_read_rarely_only_while_all_known_nodes_are_connected(loop:
         await local.withdraw()
 
     loop.run_until_complete(main())
+
+
+def test_entry_of_a_bus_follows_a_change_of_its_cookie(loop: VirtualLoop, tmp_path: Path) -> None:
+    old, new = Host(A, keyring=Keyring("old")), Host(B, keyring=Keyring("new"))
+    rotated, started_later = NodeEntries(tmp_path, joins=False), NodeEntries(tmp_path, joins=False)
+    loop.run(rotated.announce(old, "shop"))
+    loop.run(started_later.announce(new, "shop"))
+    assert [each.node for each in loop.run(started_later.find())] == [B]
+    assert old.keyring is not None
+    old.keyring.add("new")
+    loop.run_ms(int(KEEP_S * 1000) + 1)
+    assert [each.node for each in loop.run(started_later.find())] == [A, B]
+    for entries in (rotated, started_later):
+        loop.run(entries.withdraw())

@@ -45,6 +45,7 @@ class Stopping:
     Attributes:
         unreached: after ``leave``, the nodes that may have missed a broadcast, and were not told by this node.
         may_be_alone: it is no failure to have broadcast while no other node was known.
+        unreached_addresses: returns the nodes that a client has listed, if it has reached none of them.
     """
 
     def __init__(
@@ -56,6 +57,7 @@ class Stopping:
     ) -> None:
         self.unreached: list[str] = []
         self.may_be_alone = False
+        self.unreached_addresses: Callable[[], list[str]] = list
         self._publishing = publishing
         self._links = publishing.links
         self._ledger = publishing.ledger
@@ -141,6 +143,8 @@ class Stopping:
         for link in list(self._links.values()):
             link.close_gaps(at_once=True)  # the goodbye must not pass the report
         out_of_reach = self._out_of_reach_of_client() if self._is_client else self._out_of_reach_of_node()
+        if self._is_client and self._publishing.published_s > self._publishing.heard_here_s:
+            out_of_reach += self.unreached_addresses()
         unanswered = await self._connections.leave()
         unconfirmed = [node for node in unanswered if node in self._lost and self._lost[node].was_unconfirmed]
         self.unreached = sorted({*out_of_reach, *unconfirmed})
