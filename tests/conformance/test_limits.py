@@ -82,6 +82,7 @@ def figures() -> dict[str, list[float]]:
             of("runtime.broadcasts.link.PACING_BYTES_MAX") / MIB,
             of("runtime.broadcasts.link.EXCUSED_BYTES_MAX") / MIB,
         ],
+        "a published message that": [of("constants.HUGE_BROADCAST_BYTES") / MIB],
         "first broadcasts of": [
             of("runtime.broadcasts.protocol.first_broadcasts.SCOPE_BYTES_MAX") / MIB,
             of("runtime.broadcasts.protocol.first_broadcasts.BYTES_MAX") / MIB,

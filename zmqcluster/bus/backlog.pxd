@@ -13,17 +13,20 @@ cdef class Backlog:
     cdef object _rejection
     cdef public ReentrantLock lock
     cdef public bint is_observed
-    cdef Py_ssize_t _backlog_max, _bytes_max, _live_count
-    cdef object _items, _append, _popleft, _observer
+    cdef Py_ssize_t _backlog_max, _bytes_max, _huge_bytes_min, _live_count
+    cdef object _items, _append, _popleft, _huge, _observer
     cdef dict _newest
     cdef list _wakes, _finished
 
     cpdef take(self, wake=*)
     cdef _take(self, wake)
     cpdef forget(self, wake)
+
+    @cython.locals(size_bytes=Py_ssize_t)
     cpdef put(self, tuple delivery)
+
     cdef Py_ssize_t bytes_of(self, tuple delivery) except -1
-    cdef bint _exceeds(self, Py_ssize_t bytes_max) noexcept
+    cpdef Py_ssize_t bytes_without(self, huge_id) except -1
     cdef _pop(self)
     cdef _subtract(self, tuple delivery)
     cdef _wake_readers(self)

@@ -4,6 +4,8 @@
     the node's loop ──put──> m4 m5 Lagged m9 m10 ──take──> a reader, which decodes the bytes
                              └─ when it is full, the oldest are dropped, and one Lagged counts them
 
+Its newest *huge* message does not count towards the bound in bytes, because one legal message may exceed that.
+
 Invariant: the messages and the counts of ``Lagged`` add up to what was put, unless it keeps only the latest.
 Rule: the usual ``take`` calls no interpreted code under the lock. A signal handler could run there, and close the Bus.
 
@@ -18,6 +20,7 @@ from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from zmqcluster.cluster.pubsub.sinks import Delivery
+from zmqcluster.constants import HUGE_BROADCAST_BYTES
 from zmqcluster.native.reentrant_lock import ReentrantLock
 from zmqcluster.runtime.subscribers import Lagged
 
@@ -83,6 +86,8 @@ class Backlog:
         self._append = self._items.append
         self._popleft = self._items.popleft
         self._newest: dict[str, Delivery] = {}  # with ``latest``: what stands for the item of each topic
+        self._huge_bytes_min = HUGE_BROADCAST_BYTES
+        self._huge: Delivery | None = None  # the newest huge message, while it waits
         self._live_count = 0  # retained values do not count, or one subscription could never get them all
         self._wakes: list[Callable[[], None]] = []
         self._observer: BacklogObserver | None = None
@@ -173,17 +178,27 @@ class Backlog:
             self._append((topic, b"", "", False))
         else:
             self._append(delivery)
-        self.size_bytes += self.bytes_of(delivery)
+        size_bytes = self.bytes_of(delivery)
+        self.size_bytes += size_bytes
+        if size_bytes > self._huge_bytes_min:
+            self._huge = delivery
         self.put_count += 1
         self._live_count += not is_retained
         if self._wakes:
             self._wake_readers()
-        if self._exceeds(self._bytes_max):
-            return self.shrink(self._bytes_max, kept_count=1)
+        if self._live_count > self._backlog_max or self.size_bytes > self._bytes_max:
+            return self.shrink(self._bytes_max, id(self._huge))
         return ()
 
     def bytes_of(self, delivery: Delivery) -> int:
         return ENTRY_BYTES + len(delivery[1])
+
+    def bytes_without(self, huge_id: int) -> int:
+        """Return its size, without its newest huge message if that has this ``id``."""
+        with self.lock:
+            if self._huge is None or id(self._huge) != huge_id:
+                return self.size_bytes
+            return self.size_bytes - self.bytes_of(self._huge)
 
     def put_gap(self, count: int) -> None:
         with self.lock:
@@ -195,12 +210,16 @@ class Backlog:
                 self._append(count)
             self._wake_readers()
 
-    def shrink(self, bytes_max: int, *, kept_count: int = 0) -> list[Delivery]:
-        """Replace the oldest messages by a gap until it is within its bounds, and return them."""
+    def shrink(self, bytes_max: int, huge_id: int) -> list[Delivery]:
+        """Replace the oldest messages by a gap until it is within its bounds, and return them.
+
+        Args:
+            huge_id: the ``id`` of the huge message that does not count for ``bytes_max``.
+        """
         dropped = []
         gaps = []
         with self.lock:
-            while len(self._items) > kept_count and self._exceeds(bytes_max):
+            while self._live_count > self._backlog_max or self.bytes_without(huge_id) > bytes_max:
                 item = self._pop()
                 if isinstance(item, int):
                     gaps.append(item)
@@ -229,9 +248,6 @@ class Backlog:
         with self.lock:
             return [self._pop() for _ in range(len(self._items))]
 
-    def _exceeds(self, bytes_max: int) -> bool:
-        return self._live_count > self._backlog_max or self.size_bytes > bytes_max
-
     def _pop(self) -> Delivery | int:
         item = self._popleft()
         if isinstance(item, int):
@@ -244,6 +260,8 @@ class Backlog:
     def _subtract(self, delivery: Delivery) -> None:
         self.size_bytes -= self.bytes_of(delivery)
         self._live_count -= not delivery[3]
+        if delivery is self._huge:
+            self._huge = None
 
     def _wake_readers(self) -> None:
         wakes = self._wakes

@@ -9,8 +9,8 @@ cdef Py_ssize_t REFERENCE_BYTES
 @cython.final
 cdef class Budget:
     cdef readonly dict receivers
-    cdef Py_ssize_t _until_check_bytes
-    cdef object _last_id
+    cdef Py_ssize_t _until_check_bytes, _huge_bytes_min
+    cdef object _last_id, _huge_id
 
     cdef count(self, tuple delivery, Py_ssize_t size_bytes)
     cdef bint _is_new(self, tuple delivery) except -1

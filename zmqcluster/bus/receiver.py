@@ -3,6 +3,7 @@
 
 Subscriptions with the same filter hold the same messages, so only the longest of their backlogs counts. Above the
 budget, the largest backlogs lose their oldest messages. A reader that keeps up has a small one, and loses nothing.
+The node's newest huge message counts in no backlog, or its readers would seem to be the slowest.
 
 Compiled as a part of the path of a published message: see docs/internals/decisions/compiled-code.md.
 """
@@ -14,6 +15,7 @@ from contextlib import suppress
 
 from zmqcluster.bus.backlog import Backlog, Delivery
 from zmqcluster.cluster.pubsub.topics import Topics
+from zmqcluster.constants import HUGE_BROADCAST_BYTES
 from zmqcluster.core import Scheduler, current_scheduler
 from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
@@ -96,8 +98,12 @@ class Budget:
         self.receivers: dict[Receiver, None] = {}
         self._until_check_bytes = BUDGET_BYTES // 8
         self._last_id = 0
+        self._huge_bytes_min = HUGE_BROADCAST_BYTES
+        self._huge_id = 0  # of the newest huge message: a reference would keep it in memory
 
     def count(self, delivery: Delivery, size_bytes: int) -> None:
+        if size_bytes > self._huge_bytes_min:
+            self._huge_id = id(delivery)
         self._until_check_bytes -= REFERENCE_BYTES
         if len(self.receivers) == 1 or self._is_new(delivery):
             self._until_check_bytes -= size_bytes
@@ -113,11 +119,11 @@ class Budget:
 
     def _enforce(self) -> None:
         while self._used_bytes() > BUDGET_BYTES:
-            bytes_max = max(receiver.backlog.size_bytes for receiver in self.receivers) * 3 // 4
+            bytes_max = max(receiver.backlog.bytes_without(self._huge_id) for receiver in self.receivers) * 3 // 4
             if bytes_max == 0:
                 return
             for receiver in self.receivers:
-                dropped = receiver.backlog.shrink(bytes_max)
+                dropped = receiver.backlog.shrink(bytes_max, self._huge_id)
                 if dropped:
                     receiver.on_dropped(dropped)
 
@@ -127,7 +133,7 @@ class Budget:
         for receiver in self.receivers:
             backlog = receiver.backlog
             shared_by = receiver if receiver.is_member else (backlog.scope, receiver.filter)
-            longest_bytes[shared_by] = max(backlog.size_bytes, longest_bytes.get(shared_by, 0))
+            longest_bytes[shared_by] = max(backlog.bytes_without(self._huge_id), longest_bytes.get(shared_by, 0))
             references_count += len(backlog)
         return sum(longest_bytes.values()) + REFERENCE_BYTES * references_count
 

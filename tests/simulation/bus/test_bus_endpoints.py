@@ -10,6 +10,7 @@ from tests.support.nodes.slow_links import SlowLinks
 from zmqcluster.bus import receiver, retained
 from zmqcluster.bus.backlog import Backlog
 from zmqcluster.bus.endpoint import Endpoint
+from zmqcluster.constants import HUGE_BROADCAST_BYTES
 from zmqcluster.core import Encoded
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import Greeting
@@ -99,6 +100,64 @@ def test_stuck_subscriptions_share_a_budget_and_spare_a_healthy_one(world, monke
         assert shown(healthy.take()) == bytes(10_000)
     assert sum(each.size_bytes for each in stuck) < 1_200_000
     assert all(world.read(each)[0] == "gap" for each in stuck)
+
+
+# --- huge messages
+
+
+def sizes_in(backlog):
+    return ["gap" if isinstance(item, zc.Lagged) else len(zc.decode(item[1])) for item in iter(backlog.take, None)]
+
+
+@pytest.fixture
+def huge(monkeypatch):
+    """A message that exceeds the bounds of a backlog and of a link, which are lowered."""
+    monkeypatch.setattr("zmqcluster.bus.backlog.BACKLOG_BYTES_MAX", 1_000_000)
+    monkeypatch.setattr("zmqcluster.runtime.broadcasts.link.PUBLISHER_BYTES_MAX", 1_000_000)
+    monkeypatch.setattr("zmqcluster.runtime.broadcasts.link.EXCUSED_BYTES_MAX", 1_500_000)
+    return bytes(HUGE_BROADCAST_BYTES + 1)
+
+
+@pytest.mark.parametrize("options", [{}, {"queue": "workers"}], ids=["plain", "queue"])
+def test_huge_message_and_its_small_neighbours_all_reach_idle_subscribers(world, huge, options):
+    world.start("a", "b")
+    here, there = world.subscribe("a"), world.subscribe("b", **options)
+    for _ in range(2):
+        world.publish(b"1", huge, b"22", then_ms=1_000)
+        assert sizes_in(here) == sizes_in(there) == [1, len(huge), 2]
+
+
+def test_huge_message_leaves_room_on_the_link_to_a_stalled_node(world, huge):
+    world.start("a", "b")
+    backlog = world.subscribe("b")
+    world.cluster.block("b")
+    world.publish(huge, then_ms=1_200)
+    world.publish(b"1")
+    world.cluster.resume("b")
+    world.cluster.run_ms(1_000)
+    assert sizes_in(backlog) == [len(huge), 1]
+
+
+def test_only_the_newest_huge_message_is_outside_the_bounds(world, huge):
+    world.start("a", "b")
+    here, there = world.subscribe("a"), world.subscribe("b")
+    world.publish(huge, huge + b"2", then_ms=0)
+    with pytest.raises(zc.LinkBusy):
+        world.publish(b"1")
+    world.cluster.run_ms(1_000)
+    assert sizes_in(here) == sizes_in(there) == ["gap", len(huge) + 1]
+
+
+@pytest.mark.parametrize("name", "ab")
+def test_budget_spares_a_huge_message_and_shrinks_stuck_backlogs(world, huge, monkeypatch, name):
+    monkeypatch.setattr(receiver, "BUDGET_BYTES", 1_000_000)
+    world.start("a", "b")
+    stuck = [world.subscribe(name, topic) for topic in ("old.1", "old.*")]
+    idle = [world.subscribe(name, topic) for topic in ("t.1", "t.*", "t.>")]
+    world.publish(huge, b"1", topic="t.1", then_ms=1_000)
+    world.publish(*[bytes(100_000)] * 8, topic="old.1")
+    assert [sizes_in(each) for each in idle] == [[len(huge), 1]] * 3
+    assert all(sizes_in(each)[0] == "gap" for each in stuck)
 
 
 # --- slow links and cuts

@@ -10,6 +10,10 @@
 # other. This file sets no bound on them, and pauses a publisher only while ``paces_publishers`` is set:
 # runtime/broadcasts decides both. It also holds the queues until the peer has said what it wants, because the first
 # part of a long broadcast commits the connection to all the others.
+#
+# One legal broadcast may exceed those bounds. The newest *huge* one that waits therefore does not count for them.
+
+cdef uint64_t HUGE_BROADCAST_BYTES = constants.HUGE_BROADCAST_BYTES
 
 # Broadcasts in shared frames count as direct messages. This is little enough never to keep a sender of those paused.
 cdef uint64_t SHARED_BROADCAST_BYTES_MAX = constants.BUSY_BYTES // 2 - constants.LONG_ENVELOPE_BYTES
@@ -138,6 +142,11 @@ cdef bint queue_long_broadcast(PeerConnection connection, uint64_t sender, const
 
 
 cdef inline int count_queued_broadcast(PeerConnection connection, SenderQueue queue, size_t size_bytes) except -1:
+    """Count the broadcast at the end of ``queue``."""
+    if size_bytes > HUGE_BROADCAST_BYTES:
+        connection.huge_frame = last_of(queue.envelopes)
+        connection.huge_sender = queue.sender
+        connection.huge_bytes = size_bytes
     note_writer(queue, size_bytes)
     queue.broadcast_bytes += size_bytes
     connection.broadcast_bytes += size_bytes
@@ -169,9 +178,14 @@ cdef int append_envelope(BroadcastFrame frame, const char* envelope, size_t size
     return 0
 
 
-cdef inline int subtract_broadcast(PeerConnection connection, SenderQueue queue, size_t size_bytes) except -1:
+cdef inline int subtract_broadcast(PeerConnection connection, SenderQueue queue, Frame frame,
+                                   size_t size_bytes) except -1:
     queue.broadcast_bytes -= size_bytes
     connection.broadcast_bytes -= size_bytes
+    if frame is connection.huge_frame:
+        connection.huge_bytes -= size_bytes
+        if connection.huge_bytes == 0:
+            connection.huge_frame = None
     return 0
 
 
@@ -204,7 +218,7 @@ cdef int replace_broadcast(PeerConnection connection, SenderQueue queue, Broadca
     frame.size_bytes = head_at - frame.at
     append_envelope(frame, notice, len(notice))
     store32(frame.at + HEADER_BYTES, <uint32_t>(frame.size_bytes - HEADER_BYTES - 4))
-    return subtract_broadcast(connection, queue, before_bytes - frame.size_bytes)
+    return subtract_broadcast(connection, queue, frame, before_bytes - frame.size_bytes)
 
 
 cdef uint64_t broadcast_bytes_of(PeerConnection connection, uint64_t sender) except? 0:
@@ -213,18 +227,21 @@ cdef uint64_t broadcast_bytes_of(PeerConnection connection, uint64_t sender) exc
 
 
 cdef uint64_t charged_broadcast_bytes(PeerConnection connection, uint64_t sender) except? 0:
-    """``broadcast_bytes_of``, but within the bound of one publisher if the running process is paused instead."""
+    """What counts towards the bound of one publisher. It stays within that if the running process is paused instead."""
     cdef SenderQueue queue = queue_of(connection, sender)
     if queue is None:
         return 0
+    cdef uint64_t size_bytes = queue.broadcast_bytes
+    if sender == connection.huge_sender:
+        size_bytes -= connection.huge_bytes
     if connection.paces_publishers and is_filled_by_others(queue):
-        return min(queue.broadcast_bytes, BUFFER_BYTES_MAX)
-    return queue.broadcast_bytes
+        return min(size_bytes, BUFFER_BYTES_MAX)
+    return size_bytes
 
 
 cdef inline uint64_t broadcast_memory_bytes(PeerConnection connection) except? 0:
     cdef Py_ssize_t queues_count = 0 if connection.sender_queues is None else len(connection.sender_queues)
-    return connection.broadcast_bytes + QUEUE_BYTES * queues_count
+    return connection.broadcast_bytes - connection.huge_bytes + QUEUE_BYTES * queues_count
 
 
 # --- pausing publishers

@@ -342,7 +342,7 @@ cdef Frame join_frames(list frames, size_t envelopes_bytes):
 
 cdef inline int subtract_sent(PeerConnection connection, SenderQueue queue, Frame frame, size_t size_bytes) except -1:
     if type(frame) is BroadcastFrame:
-        return subtract_broadcast(connection, queue, size_bytes)
+        return subtract_broadcast(connection, queue, frame, size_bytes)
     queue.size_bytes -= size_bytes
     connection.queued_bytes -= size_bytes
     return 0

@@ -95,6 +95,8 @@ cdef class PeerConnection:
     cdef public uint64_t encoded_bytes_max  # while queued_bytes is above it, long envelopes are deferred
     cdef uint64_t queues_turn_end_bytes     # until sent_bytes reaches it, the sender queues send before shared_frames
     cdef readonly uint64_t broadcast_bytes  # in sender_queues, and not counted in queued_bytes
+    cdef object huge_frame                  # the newest huge broadcast among them, or None: see broadcast_queues.pxi
+    cdef uint64_t huge_sender, huge_bytes   # its publisher, and what is not sent of it
     cdef readonly bint paces_publishers     # a process is paused while too many of its broadcasts wait
     cdef public bint holds_broadcasts       # sender_queues send nothing while a broadcast is among them
     cdef public BroadcastSource broadcast_source    # the peer as a publisher; None until the session is up
@@ -155,7 +157,7 @@ cdef class PeerConnection:
 
     @property
     def broadcast_memory_bytes(self):
-        """``broadcast_bytes``, and the memory of the queues in which they wait: each may hold only a few bytes."""
+        """``broadcast_bytes`` without the newest huge one, and the memory of the queues: each may hold a few bytes."""
         return broadcast_memory_bytes(self)
 
     @property
