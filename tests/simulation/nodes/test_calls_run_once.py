@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from contextlib import suppress
+from copy import copy
 from typing import Any
 
 import pytest
@@ -19,6 +20,12 @@ from zmqcluster.otp import erpc
 
 INVOICE = bytes(100_000)  # not sent in parts
 COUNT = 3 * BUFFER_BYTES_MAX // 2 // len(INVOICE)
+NESTED_ERRORS = {
+    "LinkBusy": zc.LinkBusy("c", "it is slow"),
+    "NoMember": zc.NoMember("nobody serves the ledger"),
+    "NoProcessError": zc.NoProcessError("ledger"),
+    "Overloaded": zc.Overloaded("ledger", 1.0, 9, "it is slow"),
+}
 
 runs: Counter[Any] = Counter()
 
@@ -38,22 +45,24 @@ class Office(zc.GenServer):
     def invoice(self, number: int) -> bytes:
         return invoice(number)
 
+    @zc.call
+    def pass_on(self, how: str, error_name: str) -> Any:
+        try:
+            raise copy(NESTED_ERRORS[error_name])
+        except zc.ClusterError as error:
+            if how == "raise":
+                raise zc.Refusal(error) from None
+            zc.caller().fail(error)
+        return zc.NoReply()
+
 
 class Clerk(zc.GenServer, durable="test clerks that pass errors on"):
     total: int = 0
 
     @zc.call
-    async def pass_on(self, how: str, is_overloaded: bool) -> Any:
-        runs[how] += 1
-        try:
-            raise zc.Overloaded("ledger", 1.0, 9, "it is slow") if is_overloaded else zc.NoProcessError("ledger")
-        except zc.ClusterError as error:
-            if how == "raise":
-                raise zc.Refusal(error) from None
-            if how == "fail":
-                zc.spawn(fail_later, zc.caller(), error)
-            else:
-                await erpc.call(how, refuse, zc.caller())
+    async def delegate(self, node: str) -> Any:
+        runs["delegate"] += 1
+        await erpc.call(node, refuse, zc.caller())
         return zc.NoReply()
 
     @zc.call
@@ -68,10 +77,6 @@ class Clerk(zc.GenServer, durable="test clerks that pass errors on"):
     async def book(self) -> None:
         runs["book"] += 1
         await asyncio.sleep(1)
-
-
-async def fail_later(caller: Any, error: Exception) -> None:
-    caller.fail(error)
 
 
 @zc.remote
@@ -197,38 +202,29 @@ def test_refused_retry_does_not_deny_that_the_first_try_may_have_run(pool, key, 
 
 
 @both_layouts
-@pytest.mark.parametrize("how", ["raise", "fail", "on another node"])
-def test_worker_that_passes_on_no_process_is_not_called_again(pool, key, how):
-    if how == "on another node":
-        how = pool.cluster.full_name("b")
+@pytest.mark.parametrize("node", "ab")
+def test_worker_whose_call_is_refused_with_no_process_is_not_called_again(pool, key, node):
     with pytest.raises(zc.NoProcessError, match="ledger"):
-        pool.cluster.run_on("b", lambda: clerks[key].pass_on(how, False))
-    assert runs == {how: 1}
+        pool.cluster.run_on("b", lambda: clerks[key].delegate(pool.cluster.full_name(node)))
+    assert runs == {"delegate": 1}
 
 
 @pytest.mark.parametrize("caller", "ab")
 @pytest.mark.parametrize("how", ["raise", "fail"])
-def test_overloaded_that_is_passed_on_arrives_as_a_timeout(pool, key, how, caller):
-    with pytest.raises(zc.CallTimeout) as raised:
-        pool.cluster.run_on(caller, lambda: clerks[key].pass_on(how, True))
+def test_error_that_is_passed_on_is_about_the_inner_call(pool, how, caller):
+    office = pool.cluster.run_on("a", Office.start)
+    with pytest.raises(zc.NoProcessError, match="ledger"):
+        pool.cluster.run_on(caller, lambda: office.pass_on(how, "NoProcessError"))
+    with pytest.raises(zc.CallTimeout, match="ledger") as raised:
+        pool.cluster.run_on(caller, lambda: office.pass_on(how, "Overloaded"))
     assert type(raised.value) is zc.CallTimeout
-    assert runs == {how: 1}
 
 
-@pytest.mark.parametrize(
-    "error",
-    [
-        zc.LinkBusy("c", "slow"),
-        zc.NoMember("nobody"),
-        zc.NoProcessError("ledger"),
-        zc.Overloaded("ledger", 1, 9, "slow"),
-    ],
-    ids=lambda error: type(error).__name__,
-)
+@pytest.mark.parametrize("error", NESTED_ERRORS.values(), ids=list(NESTED_ERRORS))
 def test_served_function_that_raises_such_an_error_is_not_called_again(pool, error):
     async def pay() -> None:
         runs["pay"] += 1
-        raise error
+        raise copy(error)
 
     for name in "ab":
         pool.serve(name, pay)
