@@ -10,6 +10,7 @@ from zmqcluster.gateway.counts import Refused
 from zmqcluster.gateway.formats import FORMATS
 from zmqcluster.gateway.frames import FRAMINGS, Framing
 from zmqcluster.gateway.meter import Meter
+from zmqcluster.native.json_number import Number
 from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST, check_pattern, matches
 
 ALLOWED = (">", "a.>", "a.*.c", "a.b")
@@ -72,4 +73,4 @@ def _check_plain(value: object) -> None:
         elif type(part) is list:
             parts += part
         else:
-            assert type(part) in (type(None), bool, int, float, str, bytes)
+            assert type(part) in (type(None), bool, int, float, Number, str, bytes)

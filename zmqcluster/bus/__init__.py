@@ -16,8 +16,6 @@
     retained.py      retained values, and the subscriptions that ask for them
     queue_member.py  a subscription that shares its topic with others
     values.py        payloads, and the decoder of a subscriber
-    converters.py    check and convert values by the subscriber's type
-    plain_values.py  values whose classes this program lacks
     services.py      ``serve`` and ``request``; service_balancer.py chooses a server
     service_member.py  one server, with service_queue.py and service_function.py
 

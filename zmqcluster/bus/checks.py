@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import inspect
 from functools import lru_cache
 from math import inf
 
 from zmqcluster.cluster.pubsub.subscription import text_of
 from zmqcluster.cluster.replica import replica_name
 from zmqcluster.errors import ConfigError
+from zmqcluster.native.annotations import signature
 from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST, check_pattern
 
 __all__ = [
@@ -81,7 +81,7 @@ def check_on_lagged(on_lagged: object) -> None:
     if not callable(on_lagged):
         raise ConfigError(problem)
     try:
-        inspect.signature(on_lagged, follow_wrapped=False).bind(None)
+        signature(on_lagged, follow_wrapped=False).bind(None)
     except ValueError:  # some built-in functions have no signature
         return
     except TypeError:

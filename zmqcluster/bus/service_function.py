@@ -12,14 +12,16 @@ import logging
 from collections.abc import Awaitable, Callable
 from contextvars import Context, ContextVar
 from functools import partial
-from types import CoroutineType, SimpleNamespace
-from typing import Any, get_type_hints
+from types import CoroutineType
+from typing import Any
 
 from zmqcluster.bus.values import decoder_for, encode_value
 from zmqcluster.core import THREAD_POOL, current_scheduler
 from zmqcluster.daemon_threads import DaemonThreads
 from zmqcluster.errors import DecodeError, RemoteError
+from zmqcluster.native.annotations import named_by, scope_of, signature
 from zmqcluster.runtime.remote.remote_errors import remote_error
+from zmqcluster.values.hint import Hint
 
 __all__ = ["OUTCOMES", "RUNNING_FUNCTION", "Outcome", "ServiceFunction"]
 
@@ -134,10 +136,13 @@ class ServiceFunction:
     def _decoder_of(self, parameter: inspect.Parameter) -> Decoder:
         if parameter.annotation is parameter.empty:
             return decoder_for()
+        scope = scope_of(_defining(self._function), {})
         # One at a time: another annotation may name what is only imported for type checkers.
-        annotated = SimpleNamespace(__annotations__={"kind": parameter.annotation})
+        undefined = [each for each in named_by(parameter.annotation, scope) if isinstance(each, str)]
         try:
-            return decoder_for(get_type_hints(annotated, _globals_of(self._function))["kind"])
+            if undefined:
+                raise NameError(f"name {undefined[0]!r} is not defined")
+            return decoder_for(Hint(parameter.annotation, scope))
         except Exception as error:
             text = "service %r: %r arrives unchecked, because its annotation cannot be used: %r"
             log.warning(text, self.name, parameter.name, error)
@@ -146,14 +151,13 @@ class ServiceFunction:
 
 def _parameters_of(function: Callable[..., Any]) -> list[inspect.Parameter]:
     try:
-        return list(inspect.signature(function).parameters.values())
+        return list(signature(function).parameters.values())
     except ValueError:  # some built-in functions have no signature
         return []
 
 
-def _globals_of(function: Callable[..., Any]) -> dict[str, Any]:
+def _defining(function: Callable[..., Any]) -> Any:
+    """Return the function whose module has the names in the annotations."""
     while isinstance(function, partial):
         function = function.func
-    function = inspect.unwrap(function)
-    of_module = getattr(inspect.getmodule(function), "__dict__", {})
-    return getattr(function, "__globals__", of_module)
+    return inspect.unwrap(function)

@@ -7,7 +7,7 @@ cpdef encode_value(value)
 
 @cython.final
 cdef class Decoder:
-    cdef bint _is_typed, _expects_unknown
+    cdef bint _is_typed, _has_decimal, _expects_unknown
     cdef object _convert, _cls
     cdef frozenset _exact
     cdef list _checks

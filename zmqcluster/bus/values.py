@@ -9,15 +9,21 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from zmqcluster.bus.converters import Mismatch, RecordConverter, converter_for
-from zmqcluster.bus.plain_values import plain_by_parts, unknown_record
 from zmqcluster.errors import DecodeError
 from zmqcluster.native.codec import decode, encode_declaring, encode_payload
+from zmqcluster.native.json_number import NUMBER_TAG
 from zmqcluster.native.long_payload import LongPayload, Payload
-from zmqcluster.native.notes import Undecoded
 from zmqcluster.transport.shared_memory.sharing import PROCESS
+from zmqcluster.values.converter import Misfit
+from zmqcluster.values.hint import Hint
+from zmqcluster.values.plain import Encoded, plain_by_parts, unknown_record
+from zmqcluster.values.reader import HintReader, check_message_type
+from zmqcluster.values.records import RecordConverter
+from zmqcluster.values.rules import BUS
 
 __all__ = ["Decoder", "decoder_for", "encode_published", "encode_value"]
+
+LONG_NUMBER = NUMBER_TAG.encode()
 
 
 def _allocate(size_bytes: int) -> LongPayload | None:
@@ -44,7 +50,7 @@ def decoder_for(kind: Any = None) -> Callable[[bytes], Any]:
 
 
 class Decoder:
-    """Declares the classes of the annotation ``kind``, and decodes payloads as such values.
+    """Declares the classes of ``kind``, an annotation or a Hint, and decodes payloads as such values.
 
     Without ``kind``, a class that this program lacks has its plain form.
 
@@ -55,7 +61,11 @@ class Decoder:
     def __init__(self, kind: Any = None) -> None:
         if kind is None:
             kind = Any
-        converter = converter_for(kind)
+        hint = kind if type(kind) is Hint else Hint(kind)
+        check_message_type(hint)
+        reader = HintReader(BUS)
+        converter = reader.converter(hint)
+        self._has_decimal = reader.has_decimal()
         self._is_typed = kind is not Any
         self._convert = converter.convert
         self._exact = converter.exact
@@ -64,7 +74,8 @@ class Decoder:
         self._checks = []
         if type(converter) is RecordConverter:
             self._cls = converter.cls
-            self._checks = [(name, exact, part.exact_class()) for name, exact, part in converter.checks]
+            for name, part in converter.fields.items():
+                self._checks.append((name, part.exact, part.cls if part.cls in part.exact else None))
 
     def decode(self, payload: Payload) -> Any:
         """Raises only DecodeError."""
@@ -77,9 +88,12 @@ class Decoder:
             value = decode(payload)
             if not self._is_typed or self._fits_as_it_is(value):
                 return value
-            return self._convert(value)
+            has_long_number = self._has_decimal and LONG_NUMBER in bytes(payload)  # the codec has dropped its digits
+            if not has_long_number:
+                return self._convert(value)
         except Exception:  # the codec chooses classes by their tags, but the annotations decide
-            return self._decode_by_annotations(payload)
+            pass
+        return self._decode_by_annotations(payload)
 
     def _fits_as_it_is(self, value: object) -> bool:
         """A quick test for single values, and for records of them."""
@@ -97,11 +111,11 @@ class Decoder:
     def _decode_by_annotations(self, payload: Payload) -> Any:
         try:
             if self._is_typed:
-                return self._convert(Undecoded(bytes(payload)))
+                return self._convert(Encoded(bytes(payload)))
             self._expects_unknown = True
-            return plain_by_parts(Undecoded(bytes(payload)))
-        except Mismatch as mismatch:
-            raise DecodeError(0, f"value{mismatch}") from None
+            return plain_by_parts(Encoded(bytes(payload)))
+        except Misfit as misfit:
+            raise DecodeError(0, f"value{misfit}") from None
         except DecodeError:
             raise
         except Exception as error:  # of the program's code, such as a __hash__, or a RecursionError

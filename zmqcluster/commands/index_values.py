@@ -13,7 +13,7 @@ from uuid import UUID
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.monitoring.readable_state import CLASS
-from zmqcluster.monitoring.text_values import FORMS, from_text
+from zmqcluster.values.text_forms import FORMS, from_text
 
 __all__ = ["parse_value", "readings_of"]
 

@@ -23,7 +23,6 @@ from zmqcluster.discovery.local import Local
 from zmqcluster.discovery.static import Static
 from zmqcluster.errors import ConfigError
 from zmqcluster.monitoring.typed_arguments import typed_arguments
-from zmqcluster.monitoring.typed_values import Misfit
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.own_command import python_arguments
 from zmqcluster.program.load import import_by_name, load, search_current_folder
@@ -32,6 +31,7 @@ from zmqcluster.program.settings import TIMINGS, find_settings
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.node_options import NodeOptions
 from zmqcluster.runtime.process import forever
+from zmqcluster.values.converter import Misfit
 
 __all__ = ["NODE", "perform_node"]
 

@@ -6,13 +6,13 @@ Nothing is evaluated. A word that begins like a list or a dict must be one, so t
 from __future__ import annotations
 
 import json
-import math
 import re
 from contextlib import suppress
 from typing import Any
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.monitoring.text_values import from_repr
+from zmqcluster.native.json_number import sendable_number
+from zmqcluster.values.text_forms import from_repr
 
 __all__ = ["STRICT_JSON", "typed_value"]
 
@@ -20,11 +20,11 @@ __all__ = ["STRICT_JSON", "typed_value"]
 LITERAL = re.compile(r"True|False|None|-?\.\d+|b?['\"].*['\"]|[\[{].*[\]}]|\(.*,.*\)|[\w.]+\(.*\)", re.DOTALL)
 
 
-def _finite_float(text: str) -> float:
-    number = float(text)
-    if math.isinf(number):
-        raise ConfigError(f"the number {text:.40} is too large for a float")
-    return number
+def _number(text: str) -> float:
+    try:
+        return sendable_number(text)
+    except ValueError as error:
+        raise ConfigError(str(error)) from None
 
 
 def _whole_number(text: str) -> int:
@@ -44,7 +44,7 @@ def _dict_of(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 # It raises ConfigError where ``json.loads`` would silently lose a part of the text.
-STRICT_JSON = json.JSONDecoder(parse_float=_finite_float, parse_int=_whole_number, object_pairs_hook=_dict_of)
+STRICT_JSON = json.JSONDecoder(parse_float=_number, parse_int=_whole_number, object_pairs_hook=_dict_of)
 
 
 def typed_value(word: str, *, is_text: bool = False) -> Any:

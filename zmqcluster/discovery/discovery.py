@@ -19,7 +19,6 @@ import logging
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence, Set
 from difflib import get_close_matches
-from inspect import signature
 from random import Random
 from typing import Protocol, TypedDict, Unpack
 
@@ -27,6 +26,7 @@ from zmqcluster import telemetry
 from zmqcluster.discovery.address import Address, Host
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName, other_spelling
+from zmqcluster.native.annotations import signature
 from zmqcluster.node_log import RateLimit
 from zmqcluster.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.protocol.session import nodedown_reasons

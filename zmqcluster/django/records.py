@@ -9,7 +9,6 @@ Both are plain dicts, so a release may add entries. Times are Unix seconds; argu
 
 from __future__ import annotations
 
-import inspect
 import json
 import re
 import sys
@@ -25,6 +24,7 @@ from django.utils.module_loading import import_string
 from zmqcluster.django.framework import InvalidTask, Task, TaskError, TaskResult, TaskResultStatus, normalize_json
 from zmqcluster.errors import EncodeError
 from zmqcluster.integrations.django.private_names import set_return_value
+from zmqcluster.native.annotations import signature
 
 __all__ = [
     "ID", "INDEX_PARTS", "Record",
@@ -133,7 +133,7 @@ def check_arguments(task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[s
 
 @lru_cache(SIGNATURES_MAX)
 def _check_signature(function: Callable[..., Any], count: int, *keywords: str) -> None:
-    inspect.signature(function, follow_wrapped=False).bind(*range(count), **dict.fromkeys(keywords))
+    signature(function, follow_wrapped=False).bind(*range(count), **dict.fromkeys(keywords))
 
 
 def to_json(what: str, value: object) -> str:

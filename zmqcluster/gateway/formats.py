@@ -13,6 +13,7 @@ from enum import Enum
 from typing import Any
 
 from zmqcluster.gateway.counts import Refused
+from zmqcluster.native.json_number import sendable_number
 from zmqcluster.wire.msgpack_codec import pack_plain, unpack_plain
 
 __all__ = ["FORMATS", "Format"]
@@ -88,7 +89,7 @@ class Format:
 class Json(Format):
     def __init__(self, bytes_max: int) -> None:
         super().__init__(bytes_max)
-        self._decoder = json.JSONDecoder(parse_constant=_refuse_constant, parse_float=_finite_float)
+        self._decoder = json.JSONDecoder(parse_constant=_refuse_constant, parse_float=sendable_number)
         self._encoder = json.JSONEncoder(
             separators=(",", ":"), allow_nan=False, check_circular=False, default=self._simplified
         )
@@ -120,13 +121,6 @@ class Json(Format):
 
 def _refuse_constant(name: str) -> None:
     raise ValueError(f"{name} is not JSON")
-
-
-def _finite_float(text: str) -> float:
-    value = float(text)
-    if math.isinf(value):
-        raise ValueError(f"the number {text:.40} is too large for a float")
-    return value
 
 
 class Msgpack(Format):

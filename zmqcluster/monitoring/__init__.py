@@ -34,7 +34,4 @@
     text_table.py            tables for terminals
 
     typed_arguments.py       converts the arguments of a command by the annotations of their function
-    typed_values.py          converts JSON to the type of one annotation
-    text_values.py           reads the values that JSON does not have
-    hint.py                  the structure of an annotation
 """

@@ -12,22 +12,19 @@ from zmqcluster.monitoring.masking import MASK
 from zmqcluster.native import extension_types as types
 from zmqcluster.native.codec import split_parts
 from zmqcluster.native.declarations import find_by_tag
+from zmqcluster.native.json_number import NUMBER_TAG
 from zmqcluster.native.shapes.library_shape import SECRET
+from zmqcluster.values.plain import CLASS, HEADER_BYTES, open_extension
 
 __all__ = [
     "CLASS",
-    "HEADER_BYTES",
     "KeyText",
     "has_member",
     "is_internal",
-    "open_extension",
     "readable_state",
     "readable_value",
     "shown",
 ]
-
-CLASS = "$class"
-HEADER_BYTES = {0xC7: 3, 0xC8: 4, 0xC9: 6}  # of extensions, with their type
 
 
 class KeyText(str):
@@ -90,13 +87,6 @@ def _parts(content: bytes, depth: int) -> list[Any]:
     return [_readable(part, depth + 1) for part in split_parts(content)]
 
 
-def open_extension(content: bytes) -> tuple[int, bytes]:
-    """Return type and payload of an extension."""
-    if content[0] not in HEADER_BYTES:
-        raise DecodeError(0, "not an extension")
-    return content[HEADER_BYTES[content[0]] - 1], content[HEADER_BYTES[content[0]] :]
-
-
 def _extension(content: bytes, depth: int) -> Any:
     code, payload = open_extension(content)
     if code == types.EXT_NOTED:
@@ -124,6 +114,8 @@ def _noted(content: bytes, note: list[Any], depth: int) -> Any:
     if code != types.EXT_MESSAGE:
         return _readable(content, depth + 1) if not note else f"{decode(content)}[{note[0]}]"
     tag, *values = _parts(payload, depth)
+    if tag == NUMBER_TAG and values:
+        return values[0]
     pairs = note[len(values) :]
     found = dict(zip([*note[: len(values)], *pairs[::2]], [*values, *pairs[1::2]], strict=True))
     if SECRET in found:

@@ -8,12 +8,12 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable
-from inspect import signature
 from typing import Any
 
 from zmqcluster.errors import DecodeError
 from zmqcluster.monitoring.masking import MASK, is_secret_name, masked, masked_text
 from zmqcluster.monitoring.readable_state import CLASS, readable_value
+from zmqcluster.native.annotations import signature
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.shown_text import encodable
 

@@ -9,28 +9,22 @@ the text that was typed if that does not fit, and last as a ``repr``. Without an
 from __future__ import annotations
 
 import inspect
-import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 from typing import Any, Unpack
 
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import NoProcessError, NotExported
-from zmqcluster.monitoring.hint import Hint
-from zmqcluster.monitoring.text_values import from_repr
-from zmqcluster.monitoring.typed_values import Misfit, Place, converted, field_hints, first_that_fits, parse_json
-from zmqcluster.native.annotations import annotations_of, inner_classes, scope_of
+from zmqcluster.native.annotations import annotations_of, inner_classes, scope_of, signature
 from zmqcluster.native.codec import encode_noted
 from zmqcluster.runtime.current_node import node
 from zmqcluster.shown_text import encodable
-
-if sys.version_info >= (3, 14):
-    from annotationlib import Format
-
-    _signature = partial(inspect.signature, annotation_format=Format.FORWARDREF)
-else:
-    _signature = inspect.signature
+from zmqcluster.values.converter import Misfit
+from zmqcluster.values.hint import Hint, field_hints
+from zmqcluster.values.plain import plain_copy
+from zmqcluster.values.reader import HintReader
+from zmqcluster.values.rules import SHELL
+from zmqcluster.values.text_forms import from_repr, parse_json
 
 __all__ = ["encoded_arguments", "refusal", "typed_arguments"]
 
@@ -74,7 +68,7 @@ def typed_arguments(
         hint = Hint(Any if parameter is None else annotations.get(parameter.name, Any), scope)
         if parameter is not None and parameter.kind is parameter.VAR_KEYWORD:
             hint = _hint_of_keyword(hint, name)
-        return first_that_fits(readings, partial(converted, hint=hint, place=Place(name, remark)))
+        return _first_that_fits(readings, hint, name, remark)
 
     by_position = [each for each in parameters if each.kind in (each.POSITIONAL_ONLY, each.POSITIONAL_OR_KEYWORD)]
     by_position += [each for each in parameters if each.kind is each.VAR_POSITIONAL] * len(arguments)
@@ -83,6 +77,28 @@ def typed_arguments(
     values = [typed(each, parameter, parameter.name) for each, parameter in zip(arguments, by_position, strict=False)]
     values += [typed(each, None, "an argument") for each in arguments[len(values) :]]
     return tuple(values), {name: typed(each, by_name.get(name, other_names), name) for name, each in keywords.items()}
+
+
+def _first_that_fits(readings: list[Any], hint: Hint, name: str, remark: Callable[[str], object]) -> Any:
+    """Return the first of ``readings`` that can be converted. Raises the Misfit of the first one."""
+
+    def remark_on(value: Any, type_name: str) -> None:
+        place = name if any(value is each for each in readings) else f"a part of {name}"
+        remark(
+            f"{place} is passed as {type(plain_copy(value)).__name__}, and not converted or checked: "
+            f"its type {type_name} is not defined at run time. Import it outside of TYPE_CHECKING"
+        )
+
+    converter = HintReader(SHELL, remark_on).converter(hint)
+    problems = []
+    for reading in readings:
+        try:
+            return converter.convert(reading)
+        except Misfit as misfit:
+            problems.append(str(misfit))
+        except RecursionError:
+            problems.append(" is nested too deeply")
+    raise Misfit(name + problems[0])
 
 
 def _hint_of_keyword(hint: Hint, name: str) -> Hint:
@@ -95,7 +111,7 @@ def _hint_of_keyword(hint: Hint, name: str) -> Hint:
 
 def _parameters(function: Any) -> list[inspect.Parameter]:
     try:
-        return list(_signature(function).parameters.values())
+        return list(signature(function).parameters.values())
     except (TypeError, ValueError):  # it is unknown, or built in
         return []
 

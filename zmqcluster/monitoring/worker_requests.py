@@ -17,7 +17,6 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import asdict
-from inspect import signature
 from typing import Any
 
 from zmqcluster.cluster.registry.handle import ClusterRegistry
@@ -37,11 +36,12 @@ from zmqcluster.monitoring.recent_events import RECENT_EVENTS
 from zmqcluster.monitoring.saved_worker import load_saved, saved_worker
 from zmqcluster.monitoring.shown_values import ShownValues, sendable
 from zmqcluster.monitoring.typed_arguments import refusal, typed_arguments
-from zmqcluster.monitoring.typed_values import Misfit
 from zmqcluster.monitoring.worker_counts import kind_counts
+from zmqcluster.native.annotations import signature
 from zmqcluster.native.codec import encode_noted
 from zmqcluster.runtime.current_node import node
 from zmqcluster.stores.store import Key
+from zmqcluster.values.converter import Misfit
 
 __all__ = ["answer"]
 

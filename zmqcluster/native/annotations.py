@@ -7,16 +7,17 @@ from __future__ import annotations
 
 import ast
 import builtins
+import inspect
 import sys
 from collections import ChainMap
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import InitVar
 from typing import Annotated, Any, ClassVar, Literal, TypeVar, get_args, get_origin
 
 if sys.version_info >= (3, 14):
     from annotationlib import Format, get_annotations
 
-__all__ = ["Scope", "annotations_of", "inner_classes", "local_names", "named_by", "scope_of"]
+__all__ = ["Scope", "annotations_of", "inner_classes", "local_names", "named_by", "scope_of", "signature"]
 
 Scope = Mapping[str, Any]
 
@@ -28,6 +29,13 @@ def annotations_of(defined: Any) -> dict[str, Any]:
     is_class = isinstance(defined, type)
     found = vars(defined).get("__annotations__") if is_class else getattr(defined, "__annotations__", None)
     return found if isinstance(found, dict) else {}
+
+
+def signature(function: Callable[..., Any], *, follow_wrapped: bool = True) -> inspect.Signature:
+    """``inspect.signature`` for the program's functions: the names in their annotations need not exist."""
+    if sys.version_info >= (3, 14):
+        return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
+    return inspect.signature(function, follow_wrapped=follow_wrapped)
 
 
 def scope_of(defined: Any, local: Scope) -> Scope:

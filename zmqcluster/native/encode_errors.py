@@ -71,6 +71,8 @@ def describe_problem(value: object) -> str:
         return f"{name} is a table of SQLAlchemy, whose rows belong to a session: take its key, or a model of no table"
     if isinstance(value, PurePath):
         return f"a value of type {name} cannot be encoded: take str(...) of it"
+    if name == "zmqcluster.bus.message.Message":
+        return "a Message is the envelope in which a value has arrived: take its value"
     if can_register(cls):
         return (
             f"{name} is not registered: name it in the annotation of a typed method or a durable attribute, "
@@ -95,8 +97,8 @@ def _advice(value: object, cls: type) -> str:
         return ": a subclass may hold more than its items, such as a mask; send that apart, and take numpy.asarray(...)"
     if hasattr(cls, "values_list"):  # a QuerySet of Django
         return ": take list(...) of its values()"
-    if hasattr(cls, "to_dict") and hasattr(cls, "itertuples"):  # a DataFrame of pandas, whose index may have duplicates
-        return ': take its to_dict("split")'
+    if hasattr(cls, "to_dict") and hasattr(cls, "itertuples"):  # a DataFrame of pandas: a dict of it may hold Timestamps
+        return ""
     for method in EXPORTS:
         if hasattr(cls, method):
             return f": take its {method}()"

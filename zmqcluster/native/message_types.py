@@ -7,7 +7,6 @@ the old one can still be sent. A class is registered by ``@message``, or by an a
 
 from __future__ import annotations
 
-import inspect
 import sys
 from collections.abc import Callable, Sequence
 from dataclasses import fields, is_dataclass, replace
@@ -17,8 +16,9 @@ from typing import Any, TypeVar, overload
 from zmqcluster import exits
 from zmqcluster.errors import ConfigError
 from zmqcluster.frozen import frozen, has_deferred_init
-from zmqcluster.native.annotations import Scope, local_names
+from zmqcluster.native.annotations import Scope, local_names, signature
 from zmqcluster.native.extension_types import TO_PAYLOAD
+from zmqcluster.native.json_number import NUMBER_SHAPE, NUMBER_TAG, Number
 from zmqcluster.native.notes import DETAIL, LAYOUT
 from zmqcluster.native.shapes.custom_shape import CustomShape, hook_advice
 from zmqcluster.native.shapes.dataclass_shape import DataclassShape
@@ -338,7 +338,7 @@ def _positional_type(cls: type, tag: str) -> MessageType | None:
         return None
     if has_deferred_init(cls) and names == vars(cls)["__match_args__"]:  # ``signature`` would generate the method
         return MessageType(tag, cls, names)
-    parameters = inspect.signature(cls).parameters
+    parameters = signature(cls).parameters
     required = {name for name, parameter in parameters.items() if parameter.default is parameter.empty}
     if not required <= set(names) <= parameters.keys():
         return None
@@ -358,6 +358,10 @@ def _immutable_fields(cls: Any) -> tuple[str, ...] | None:
         return tuple(cls.model_fields)
     return None
 
+
+MESSAGE_TYPES[Number] = MESSAGE_TYPES_BY_TAG[NUMBER_TAG] = MessageType(
+    NUMBER_TAG, Number, NUMBER_SHAPE.names, shape=NUMBER_SHAPE
+)
 
 for _collection in COLLECTIONS:
     register_message(_collection, f"python.{_collection.__name__}")

@@ -21,6 +21,7 @@ from zmqcluster.core import Exit, current_scheduler, receive, trap_exits
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.exits import Normal
+from zmqcluster.native.annotations import signature
 from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.lifecycle.first_process import close_at_end
 from zmqcluster.runtime.process import register
@@ -39,7 +40,7 @@ class Shared(Generic[T]):
 
     def __init__(self, function: Callable[[], Any]) -> None:
         try:
-            inspect.signature(function).bind()
+            signature(function).bind()
         except TypeError:
             raise ConfigError(f"@shared takes a function without arguments, not {function!r}") from None
         update_wrapper(self, function, updated=())

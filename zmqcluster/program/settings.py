@@ -14,7 +14,6 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import fields, replace
 from difflib import get_close_matches
-from inspect import signature
 from pathlib import Path
 from typing import Any, cast
 
@@ -22,6 +21,7 @@ from zmqcluster.discovery.discovery import Discovery, DiscoveryOptions
 from zmqcluster.errors import ConfigError
 from zmqcluster.frozen import frozen
 from zmqcluster.integrations.django.private_names import is_django_test
+from zmqcluster.native.annotations import signature
 from zmqcluster.program.load import load
 from zmqcluster.program.typed_options import flag, list_of_texts, with_types
 from zmqcluster.protocol.timing import Timing

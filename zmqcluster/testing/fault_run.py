@@ -22,6 +22,7 @@ from zmqcluster.durable.limits.settings import KIND_PREFIX
 from zmqcluster.durable.state.state_format import decode_state, is_placeholder
 from zmqcluster.durable.workers.send_queue import current_send_queue
 from zmqcluster.exits import Crashed
+from zmqcluster.native.annotations import signature
 from zmqcluster.protocol.timing import Timing
 from zmqcluster.testing.fault_injector import FaultInjector
 from zmqcluster.testing.fault_plan import Fault
@@ -200,7 +201,7 @@ def without_logs() -> Iterator[None]:
 
 def _takes_argument(function: Callable[..., object]) -> bool:
     try:
-        inspect.signature(function).bind()
+        signature(function).bind()
     except TypeError:
         return True
     except ValueError:  # a builtin without a signature, such as dict.clear

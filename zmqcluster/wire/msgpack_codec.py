@@ -77,7 +77,7 @@ def unpack_plain(payload: bytes) -> Any:
         unpacker.skip()  # finds false lengths before lists are allocated for them
     except msgpack.OutOfData:
         raise ValueError("it is incomplete") from None
-    return msgpack.unpackb(payload, max_ext_len=0, ext_hook=_refuse_extension)
+    return msgpack.unpackb(payload, strict_map_key=False, max_ext_len=0, ext_hook=_refuse_extension)
 
 
 def _refuse_extension(code: int, content: bytes) -> None:

@@ -30,7 +30,7 @@ ROWS = [
     ],
     ["private_names"],
     ["core", "daemon_threads"],
-    ["ids", "host_lookup"],
+    ["ids", "host_lookup", "values"],
     ["protocol", "transport", "etcd"],
     ["wire", "stores", "integrations"],
     ["runtime"],

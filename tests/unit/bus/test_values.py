@@ -141,7 +141,7 @@ FITTING: list[tuple[Any, Any, Any]] = [
     (Dials, {"probe": {"value": 1}}, {"probe": Probe(1)}),
     (Literal["on", 1] | None, 1, 1),
     (Quota, {"rate_max": 1}, Quota(rateMax=1)),
-    (Packed, {"firstProbe": {"value": 1}}, Packed(Probe(1))),
+    (Packed, {"firstProbe": {"value": 1.5}}, Packed(Probe(1.5))),
     (Defined, {"probe": {"value": 1}}, Defined(Probe(1))),
     (np.float32, 1.5, np.float32(1.5)),
     (np.ndarray, [1, 2], np.array([1, 2])),

@@ -15,7 +15,7 @@ import pydantic
 import pytest
 
 from zmqcluster.monitoring.typed_arguments import typed_arguments
-from zmqcluster.monitoring.typed_values import Misfit
+from zmqcluster.values.converter import Misfit
 
 if TYPE_CHECKING:
     from uuid import UUID

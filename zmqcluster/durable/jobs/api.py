@@ -57,6 +57,7 @@ from zmqcluster.errors import ConfigError, DecodeError, UsageError, find_process
 from zmqcluster.exits import Crashed
 from zmqcluster.ids import Pid
 from zmqcluster.integrations.sentry import report_job_failure
+from zmqcluster.native.annotations import signature
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.runtime.forked_child import end_child_of_loop
 from zmqcluster.runtime.process import is_duration
@@ -152,7 +153,7 @@ class JobMethod(JobFunction, Generic[P, R_co]):
 
     @cached_property
     def _signature(self) -> inspect.Signature:
-        return inspect.signature(self.function)
+        return signature(self.function)
 
     @cached_property
     def _has_defaults(self) -> bool:

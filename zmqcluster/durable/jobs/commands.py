@@ -55,6 +55,7 @@ from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_writer import awake_servers
 from zmqcluster.errors import ConfigError, DecodeError, EncodeError, NotSaved, Refusal, TooManyJobs, UsageError
+from zmqcluster.native.annotations import signature
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.stores.row_store import InboxRange, Letter
 
@@ -361,7 +362,7 @@ async def _repair(
     function = REPAIRS[command]
     check_id(job_id)
     try:
-        inspect.signature(function).bind(state, None, job_id=job_id, **keywords)
+        signature(function).bind(state, None, job_id=job_id, **keywords)
     except TypeError as error:
         raise UsageError(f"the repair {command!r} of a job did not run: {error}") from None
     if attempt is not None:

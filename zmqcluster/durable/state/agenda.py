@@ -26,7 +26,6 @@ awaits only Python's own type of coroutine, so this file must stay uncompiled.
 
 from __future__ import annotations
 
-import inspect
 import re
 from collections.abc import Awaitable, Callable, Iterator
 from functools import lru_cache
@@ -58,6 +57,7 @@ from zmqcluster.errors import (
 )
 from zmqcluster.exits import Crashed, Killed, Shutdown, Superseded, is_expected
 from zmqcluster.ids import Ref
+from zmqcluster.native.annotations import signature
 from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.runtime.process import cancel_timer, send_after
 
@@ -352,7 +352,7 @@ def misfit(method: Callable[..., object], count: int, /, *keywords: str) -> str:
     Stored work does not fit if another release of the program has stored it for a method with other parameters.
     """
     try:
-        inspect.signature(method).bind(*range(1 + count), **dict.fromkeys(keywords))
+        signature(method).bind(*range(1 + count), **dict.fromkeys(keywords))
     except TypeError as error:
         return str(error)
     return ""

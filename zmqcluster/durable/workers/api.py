@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterable
 from dataclasses import replace
-from inspect import signature
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, Unpack
 
@@ -32,6 +31,7 @@ from zmqcluster.durable.workers.switch.server import LayoutServer
 from zmqcluster.durable.workers.waker import PREFIX
 from zmqcluster.durable.workers.waker_server import WakerServer
 from zmqcluster.errors import ConfigError
+from zmqcluster.native.annotations import signature
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.server.job_info import JobInfo

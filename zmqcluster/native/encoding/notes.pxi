@@ -44,6 +44,8 @@ cdef int put_shaped(Buffer* buffer, object value, CompiledType compiled, int dep
     else:
         parts = compiled.shape.values(value)
         rank, pairs = compiled.shape.pairs(value, encode_part, depth + 1)
+        if declares_classes:
+            pairs += compiled.shape.bus_pairs
     if omits_layout:
         if rank == LAYOUT:
             return put_positional(buffer, value, compiled, parts, depth)

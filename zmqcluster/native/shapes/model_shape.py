@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from zmqcluster.native.reachable_code import assigned_names
-from zmqcluster.native.shapes.shape import Shape, not_set
+from zmqcluster.native.shapes.shape import Shape, excluded_pairs, not_set
 from zmqcluster.private_names import private_attribute
 
 __all__ = ["EXTRA", "FIELDS_SET", "PRIVATE", "UNSET", "ModelShape", "is_model"]
@@ -34,7 +34,8 @@ class ModelShape(Shape):
             private_attribute("pydantic", sys.modules["pydantic.main"].BaseModel, slot)
         self.private: dict[str, Any] = cls.__private_attributes__
         self.allows_extra = cls.model_config.get("extra") == "allow"
-        self.is_plain_model = not (self.private or self.allows_extra)
+        self.bus_pairs = excluded_pairs(cls.model_fields)
+        self.is_plain_model = not (self.private or self.allows_extra or self.bus_pairs)
         self.is_root = cls.__pydantic_root_model__
         validators = cls.__pydantic_decorators__.model_validators.values()
         self.after_validators = [each.func for each in validators if each.info.mode == "after"]

@@ -19,10 +19,11 @@ from zmqcluster.errors import DecodeError, EncodeError, FrameTooLarge
 from zmqcluster.native.newer_types import IS_BUFFER, refuses_field_classes, without_buffers
 from zmqcluster.native.notes import DETAIL, ESSENTIAL, LAYOUT, Undecoded, warn_once
 
-__all__ = ["MISSING", "PARTIAL", "EncodePart", "FieldError", "Shape", "is_partial", "not_set"]
+__all__ = ["EXCLUDED", "MISSING", "PARTIAL", "EncodePart", "FieldError", "Shape", "excluded_pairs", "is_partial", "not_set"]
 
 MISSING: Final[Any] = object()
 PARTIAL = "#partial"  # an attribute was left out, because it cannot be encoded
+EXCLUDED = "#excluded"  # the fields that the class leaves out when it is exported, which the gateway does too
 OPTIONAL_DEPTH_MAX = 4  # of attributes that may be left out, within each other: more are a cycle, as of parent links
 REPORTED_MAX = 100  # attributes of one class that the log names as left out
 IMMUTABLE = frozenset((type(None), bool, int, float, str, bytes))
@@ -46,6 +47,12 @@ def is_partial(encoded: bytes) -> bool:
     return b"\xa8#partial\xc3" in encoded
 
 
+def excluded_pairs(fields: dict[str, Any]) -> tuple[object, ...]:
+    """Return the ``bus_pairs`` of a class with these fields of pydantic."""
+    names = [name for name, field in fields.items() if field.exclude]
+    return (EXCLUDED, names) if names else ()
+
+
 def not_set(name: str) -> EncodeError:
     return EncodeError("message", f"its field {name!r} is not set")
 
@@ -64,6 +71,8 @@ class Shape:
     plain_size: int | None = None
     has_dict_fields = False  # to read a field from __dict__ gives the same as getattr
     is_plain_model = False  # the codec reads the fields from __dict__, and the note depends only on which were set
+    # Further pairs of the note, only on a Bus: what is saved, and the hashes of arguments, must not change.
+    bus_pairs: tuple[object, ...] = ()
     # ``numpy.empty`` in the shape of arrays. The codec makes most arrays itself, and passes a bytearray for the others.
     new_array: Callable[..., Any] | None = None
 

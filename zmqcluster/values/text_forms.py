@@ -1,4 +1,4 @@
-"""Values from their text: the inverse of ``shown`` in readable_state.py, for the values that JSON does not have.
+"""Values from their text: the inverse of ``shown`` in monitoring/readable_state.py, for what JSON does not have.
 
 Each form takes what the commands print, and what a person would type instead, such as ``0x00ff`` for ``b'\\x00\\xff'``.
 Nothing is evaluated. The functions of this file raise only ValueError.
@@ -7,6 +7,8 @@ Nothing is evaluated. The functions of this file raise only ValueError.
 from __future__ import annotations
 
 import ast
+import base64
+import json
 import math
 import re
 from collections.abc import Callable
@@ -16,7 +18,9 @@ from typing import Any, NamedTuple
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
-__all__ = ["FORMS", "from_repr", "from_text"]
+from zmqcluster.native.json_number import Number
+
+__all__ = ["FORMS", "from_base64", "from_repr", "from_text", "parse_json"]
 
 NUMBER = r"[-+]?((\d+\.?\d*|\.\d+)(e[-+]?\d+)?|inf(inity)?|s?nan)"
 DAY = r"\d{4}-\d\d-\d\d"
@@ -92,6 +96,22 @@ def from_text(cls: type[Any], text: str) -> Any:
         return parse(text)
     except (ArithmeticError, SyntaxError, LookupError, OSError):  # the last two for an unknown zone
         raise ValueError(text) from None
+
+
+def from_base64(text: str) -> bytes:
+    """Return the bytes that the gateway writes as exactly this text."""
+    content = base64.b64decode(text, validate=True)
+    if base64.b64encode(content).decode() != text:
+        raise ValueError(text)
+    return content
+
+
+def parse_json(text: str) -> Any:
+    """Return ``text`` as JSON whose numbers keep their digits, or unchanged if it is not JSON."""
+    try:
+        return json.loads(text, parse_float=Number, parse_constant=Number)
+    except (ValueError, RecursionError):
+        return text
 
 
 def from_repr(text: str) -> Any:

@@ -3,28 +3,61 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any
 
 from zmqcluster.constants import DEPTH_MAX
 from zmqcluster.errors import DecodeError
-from zmqcluster.monitoring.readable_state import HEADER_BYTES, open_extension
 from zmqcluster.native import extension_types as types
 from zmqcluster.native.codec import decode, split_parts
 from zmqcluster.native.declarations import find_by_tag
-from zmqcluster.native.notes import Undecoded
+from zmqcluster.native.json_number import NUMBER_TAG, Number
+from zmqcluster.native.message_types import MESSAGE_TYPES_BY_TAG
 from zmqcluster.native.shapes.custom_shape import ENCODED
+from zmqcluster.native.shapes.library_shape import COLLECTIONS
 from zmqcluster.native.shapes.numpy_shapes import NUMPY_PREFIX
+from zmqcluster.native.shapes.shape import EXCLUDED, MISSING
 
-__all__ = ["SentMember", "SentObject", "opened", "plain", "plain_by_parts", "unknown_record"]
+__all__ = [
+    "CLASS",
+    "HEADER_BYTES",
+    "IS_EXPORTING",
+    "Encoded",
+    "SentMember",
+    "SentObject",
+    "bare_name",
+    "class_name",
+    "open_extension",
+    "opened",
+    "opened_collection",
+    "plain",
+    "plain_by_parts",
+    "plain_copy",
+    "unknown_record",
+]
 
-COLLECTIONS: dict[int, Any] = {types.EXT_TUPLE: tuple, types.EXT_SET: set, types.EXT_FROZENSET: frozenset}
+CLASS = "$class"  # the key under which the commands print the tag of an object
+HEADER_BYTES = {0xC7: 3, 0xC8: 4, 0xC9: 6}  # of extensions, with their type
+BUILT_IN: dict[int, Any] = {types.EXT_TUPLE: tuple, types.EXT_SET: set, types.EXT_FROZENSET: frozenset}
 SENT_AS_TEXT = ("pathlib", "ipaddress:", "pydantic.networks:")  # beginnings of tags
+# Set by the gateway, whose values leave the cluster: a plain form lacks the fields that its class excludes.
+IS_EXPORTING = ContextVar("zmqcluster.exporting", default=False)
 
 
-@dataclass(slots=True)
+class Encoded:
+    """The bytes of one value. It is opened only once, so its parts are the same objects for all that look at it."""
+
+    __slots__ = ("content", "outer")
+
+    def __init__(self, content: bytes) -> None:
+        self.content = content
+        self.outer: Any = MISSING
+
+
+@dataclass(slots=True, eq=False)
 class SentObject:
-    """An object as it was sent. Its ``parts`` are Undecoded, and have the names of native/shapes/shape.py."""
+    """An object as it was sent. Its ``parts`` are Encoded, and have the names of native/shapes/shape.py."""
 
     tag: str
     parts: dict[str, Any]
@@ -33,7 +66,7 @@ class SentObject:
         return {name: part for name, part in self.parts.items() if not name.startswith((".", "#"))}
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class SentMember:
     """The member of an enum, as it was sent."""
 
@@ -41,14 +74,54 @@ class SentMember:
     name: str
 
 
+def bare_name(name: str) -> str:
+    """Return ``Page`` for ``shop.models:Outer.Page[int]``."""
+    return name.partition("[")[0].rpartition(":")[2].rpartition(".")[2]
+
+
+def class_name(tag: str) -> str | None:
+    """Return the bare name of the class with ``tag``; None for a chosen tag that this program does not know."""
+    if tag in MESSAGE_TYPES_BY_TAG:
+        return bare_name(MESSAGE_TYPES_BY_TAG[tag].cls.__name__)
+    if ":" in tag:
+        return bare_name(tag)
+    return None
+
+
+def open_extension(content: bytes) -> tuple[int, bytes]:
+    """Return type and payload of an extension."""
+    if content[0] not in HEADER_BYTES:
+        raise DecodeError(0, "not an extension")
+    return content[HEADER_BYTES[content[0]] - 1], content[HEADER_BYTES[content[0]] :]
+
+
 def opened(value: Any) -> Any:
-    """Decode only the outermost level of an Undecoded. An object becomes a SentObject, and a member a SentMember.
+    """Decode only the outermost level of an Encoded. An object becomes a SentObject, and a member a SentMember.
 
     Any other value is returned as it is. Raises DecodeError.
     """
-    if type(value) is not Undecoded:
+    if type(value) is not Encoded:
         return value
-    content = value.content
+    if value.outer is MISSING:
+        value.outer = _opened(value.content)
+    return value.outer
+
+
+def opened_collection(value: Any) -> Any:
+    """As ``opened``, also for a deque or another class of ``collections``."""
+    value = opened(value)
+    if type(value) is not SentObject:
+        return value
+    known = MESSAGE_TYPES_BY_TAG.get(value.tag)
+    if known is None or known.shape is None or known.cls not in COLLECTIONS:
+        return value
+    try:
+        return known.shape.by_name({name: opened(part) for name, part in value.parts.items()})
+    except Exception as error:
+        raise DecodeError(0, known.build_problem(error)) from None
+
+
+def _opened(content: bytes) -> Any:
     if not content:
         raise DecodeError(0, "it is empty")
     first = content[0]
@@ -69,14 +142,14 @@ def _check_length(content: bytes) -> None:
         raise DecodeError(0, "the length of an extension is wrong")
 
 
-def _elements(content: bytes) -> list[Undecoded]:
-    return [Undecoded(part) for part in split_parts(content)]
+def _elements(content: bytes) -> list[Encoded]:
+    return [Encoded(part) for part in split_parts(content)]
 
 
 def _opened_extension(content: bytes) -> Any:
     code, payload = open_extension(content)
-    if code in COLLECTIONS:
-        return COLLECTIONS[code](_elements(payload))
+    if code in BUILT_IN:
+        return BUILT_IN[code](_elements(payload))
     note: list[bytes] = []
     if code == types.EXT_NOTED:
         _, inner, encoded_note = split_parts(b"\x93" + payload)
@@ -92,8 +165,10 @@ def _opened_extension(content: bytes) -> Any:
     has_names = 0 <= count <= len(note) and len(pairs) % 2 == 0
     if not has_names or _text(elements[0]).startswith(NUMPY_PREFIX):
         return decode(content)
+    if _text(elements[0]) == NUMBER_TAG and count == 2:
+        return Number(_text(elements[2]))
     names = map(_text, note[:count] + pairs[::2])
-    parts = map(Undecoded, elements[1:] + pairs[1::2])
+    parts = map(Encoded, elements[1:] + pairs[1::2])
     return SentObject(_text(elements[0]), dict(zip(names, parts, strict=True)))
 
 
@@ -105,8 +180,8 @@ def _text(content: bytes) -> str:
 
 
 def plain(value: Any, depth: int = 0) -> Any:
-    """Decode an Undecoded, with plain forms where this program lacks the class. Raises DecodeError."""
-    if type(value) is not Undecoded:
+    """Decode an Encoded, with plain forms where this program lacks the class. Raises DecodeError."""
+    if type(value) is not Encoded:
         return value
     if depth > DEPTH_MAX:
         raise DecodeError(0, f"nested deeper than {DEPTH_MAX}")
@@ -115,8 +190,19 @@ def plain(value: Any, depth: int = 0) -> Any:
     return plain_by_parts(value, depth)
 
 
+def plain_copy(value: Any) -> Any:
+    """As ``plain``, but with new lists and dicts, whose parts may be Encoded. A Number becomes a float."""
+    if type(value) is list:
+        return [plain_copy(each) for each in value]
+    if type(value) is dict:
+        return {plain(key): plain_copy(each) for key, each in value.items()}
+    if type(value) in BUILT_IN.values():
+        return plain_by_parts(value)
+    return float(value) if type(value) is Number else plain(value)
+
+
 def plain_by_parts(value: Any, depth: int = 0) -> Any:
-    """``plain`` for an Undecoded that the codec has refused. Each attempt with an unknown tag is slow."""
+    """``plain`` for an Encoded that the codec has refused. Each attempt with an unknown tag is slow."""
     value = opened(value)
     if type(value) is SentObject:
         return _plain_object(value, depth + 1)
@@ -185,4 +271,5 @@ def _plain_object(sent: SentObject, depth: int) -> Any:
         return parts[ENCODED]
     if sent.tag.startswith(SENT_AS_TEXT) and "text" in parts:
         return parts["text"]
-    return {name: parts[name] for name in sent.fields()}
+    excluded = parts.get(EXCLUDED, ()) if IS_EXPORTING.get() else ()
+    return {name: parts[name] for name in sent.fields() if name not in excluded}

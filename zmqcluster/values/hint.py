@@ -17,10 +17,10 @@ from types import MappingProxyType, UnionType
 from typing import Annotated, Any, LiteralString, NamedTuple, TypeVar, Union, get_args, get_origin
 from uuid import UUID
 
-from zmqcluster.native.annotations import Scope, scope_of
+from zmqcluster.native.annotations import Scope, annotations_of, scope_of
 from zmqcluster.native.declarations import find_by_name
 
-__all__ = ["Hint", "Undefined"]
+__all__ = ["Hint", "Undefined", "field_hints"]
 
 # What a name stands for that a module imports only ``if TYPE_CHECKING``, unless a declared class has it.
 STANDARD_NAMES: dict[str, Any] = {
@@ -47,34 +47,73 @@ class Hint(NamedTuple):
     scope: Scope = NOTHING
     variables: Mapping[Any, Hint] = NOTHING
 
-    def split(self) -> tuple[Any, list[Hint]]:
-        """Return the class, or else Union, Literal or Any, and its arguments. Aliases and qualifiers are removed."""
+    def unwrapped(self) -> Hint:
+        """Return what a text, a type variable, an alias or a qualifier stands for. ``Annotated`` stays."""
         hint = self.annotation
         text = getattr(hint, "__forward_arg__", hint)
         if isinstance(text, str):
             module = sys.modules.get(getattr(hint, "__forward_module__", None) or "")  # of an inherited TypedDict
             scope = self.scope if module is None else vars(module)
-            return Hint(_evaluated(text, scope), scope, self.variables).split()
-        if isinstance(hint, TypeVar):
-            if hint in self.variables:
-                return self.variables[hint].split()
-            return Union, [self._of(each) for each in hint.__constraints__ or [hint.__bound__ or Any]]
-        origin, arguments = get_origin(hint) or hint, [self._of(each) for each in get_args(hint)]
-        if origin is Annotated or any(str(origin).endswith(f".{each}") for each in QUALIFIERS):
-            return arguments[0].split() if arguments else (Any, [])
+            if local := getattr(hint, "__extra_names__", None):  # of a ForwardRef of Python 3.14
+                scope = {**scope, **local}
+            return Hint(_evaluated(text, scope), scope, self.variables).unwrapped()
+        if isinstance(hint, TypeVar) and hint in self.variables:
+            return self.variables[hint].unwrapped()
+        origin = get_origin(hint) or hint
+        if origin is Annotated:
+            return self
+        arguments = [self._of(each) for each in get_args(hint)]
+        if any(str(origin).endswith(f".{each}") for each in QUALIFIERS):
+            return arguments[0].unwrapped() if arguments else Hint(Any)
         if isinstance(hint, dataclasses.InitVar):
-            return self._of(hint.type).split()
+            return self._of(hint.type).unwrapped()
         if hasattr(hint, "__supertype__"):  # a NewType
-            return self._of(hint.__supertype__).split()
+            return self._of(hint.__supertype__).unwrapped()
         if type(origin).__name__ == "TypeAliasType":
             variables = dict(zip(origin.__type_params__, arguments, strict=False))
-            return Hint(_evaluated("alias.__value__", {"alias": origin}), scope_of(origin, {}), variables).split()
+            return Hint(_evaluated("alias.__value__", {"alias": origin}), scope_of(origin, {}), variables).unwrapped()
+        return self
+
+    def split(self) -> tuple[Any, list[Hint]]:
+        """Return the class, or else Union, Literal or Any, and its arguments."""
+        inner = self.unwrapped()
+        hint = inner.annotation
+        if isinstance(hint, TypeVar):
+            return Union, [inner._of(each) for each in hint.__constraints__ or [hint.__bound__ or Any]]
+        origin = get_origin(hint) or hint
+        arguments = [inner._of(each) for each in get_args(hint)]
+        if origin is Annotated:
+            return arguments[0].split() if arguments else (Any, [])
         if origin is None:
             return type(None), []
         return Union if origin is UnionType else str if origin is LiteralString else origin, arguments
 
+    def metadata(self) -> tuple[Any, ...]:
+        """Return that of ``Annotated``."""
+        return getattr(self.unwrapped().annotation, "__metadata__", ())
+
+    def evaluated(self) -> Any:
+        """Return the annotation for another library, with the values of its type variables."""
+        hint = self.unwrapped()
+        variables = getattr(hint.annotation, "__parameters__", ()) if get_origin(hint.annotation) else ()
+        if not variables:
+            return hint.annotation
+        return hint.annotation[tuple(hint._of(each).evaluated() for each in variables)]
+
     def _of(self, annotation: Any) -> Hint:
         return self._replace(annotation=annotation)
+
+
+def field_hints(cls: type[Any], arguments: list[Hint], local: Scope | None = None) -> dict[str, Hint]:
+    """Return the fields of a class and of its bases. ``arguments`` are the values of its type variables."""
+    scope = scope_of(cls, {**(local or {}), cls.__name__: cls})
+    variables = dict(zip(getattr(cls, "__parameters__", ()), arguments, strict=False))
+    generic_bases = dict(Hint(each, scope, variables).split() for each in vars(cls).get("__orig_bases__", ()))
+    hints: dict[str, Hint] = {}
+    for base in reversed(cls.__bases__):
+        hints |= field_hints(base, generic_bases.get(base, []), local)
+    annotations = dict.fromkeys(vars(cls).get("_fields", ()), Any) | annotations_of(cls)
+    return hints | {name: Hint(annotation, scope, variables) for name, annotation in annotations.items()}
 
 
 def _evaluated(text: str, scope: Scope) -> Any:

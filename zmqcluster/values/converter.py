@@ -1,0 +1,143 @@
+"""Converter: checks values against one annotation, and converts those that have another form.
+
+A converter takes a decoded value, an ``Encoded`` or the JSON of the shell, and has two operations:
+
+- ``convert`` returns the value with the annotated type. A decoded value that fits is returned as the same object.
+- ``prepare`` returns the input for the parser of a class around the value. It leaves the checks to that parser.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, NamedTuple, Protocol
+
+from zmqcluster.errors import DecodeError
+from zmqcluster.native.codec import decode
+from zmqcluster.native.shapes.shape import FieldError
+from zmqcluster.values.hint import Hint
+from zmqcluster.values.plain import CLASS, SentMember, SentObject, opened_collection, plain, plain_copy
+from zmqcluster.values.rules import Rules
+
+__all__ = ["BASIC", "Converter", "Misfit", "Plan", "Reader", "refused"]
+
+BASIC: frozenset[type] = frozenset((type(None), bool, int, float, str, bytes))
+
+
+class Misfit(Exception):
+    """A value does not fit. The text follows the name of the value, as in ``.lines[0] must be int, not str``."""
+
+
+class Plan(NamedTuple):
+    """What ``prepare`` changes in a plain value, besides the names of fields, which become their aliases."""
+
+    knows: Callable[[type], bool]  # whether the parser can make a record of this class
+    names_members: bool
+    converts: bool  # all that a converter can
+    decodes_bytes: bool = True
+    is_guarded: bool = False  # the program's own code gets the value before it is checked
+
+    def guarded(self, *, decodes_bytes: bool) -> Plan:
+        """Return the plan below such code, which may give 1999 another meaning than ``Decimal(1999)``."""
+        return self._replace(converts=False, is_guarded=True, decodes_bytes=self.decodes_bytes and decodes_bytes)
+
+
+class Reader(Protocol):
+    """What a converter needs of reader.py."""
+
+    remark: Callable[[Any, str], object]
+
+    def converter(self, hint: Hint) -> Converter: ...
+    def field_converter(self, hint: Hint, *, of_object: bool) -> Converter: ...
+    def fresh(self, rules: Rules) -> Reader: ...
+
+
+def refused(cls: Any, error: Exception, rules: Rules) -> Misfit:
+    """Return the Misfit for an error of the code that makes a ``cls``."""
+    if rules.is_printed:
+        return Misfit(f": {type(error).__name__}: {error}")
+    if isinstance(error, FieldError):
+        return Misfit(f": {error}")
+    return Misfit(f" is refused by {getattr(cls, '__name__', cls)}: {type(error).__name__}: {str(error)!r:.500}")
+
+
+class Converter:
+    """Base of converters, and that of ``Any``."""
+
+    exact: frozenset[type] = frozenset()  # all values of these types fit
+
+    def __init__(self, cls: Any, rules: Rules) -> None:
+        self.cls = cls
+        self.rules = rules
+        if type(self) is Converter:
+            self.exact = BASIC
+
+    def read(self, arguments: list[Hint], reader: Reader) -> None:
+        """Make the converters of the parts. They may refer to this one."""
+
+    def convert(self, value: Any) -> Any:
+        """Raises Misfit, or DecodeError for an Encoded."""
+        if self.rules.is_printed:
+            return plain_copy(value)
+        return plain(value)
+
+    def prepare(self, value: Any, plan: Plan) -> Any:
+        """Return a copy, because a parser may change its input. Raises Misfit only for what a parser cannot see."""
+        outer = opened_collection(value)
+        if type(outer) in (SentObject, SentMember):
+            return self._prepare_object(value, outer, plan)
+        if self.rules.is_printed and type(outer) is dict and CLASS in outer:
+            return self.convert(value)
+        if self.has_parts(outer):
+            return self.prepare_parts(outer, plan)
+        if self.is_planned(outer, plan):
+            with suppress(Misfit):
+                return self.convert(value)
+        return plain_copy(value)
+
+    def _prepare_object(self, value: Any, outer: SentObject | SentMember, plan: Plan) -> Any:
+        try:
+            return self.convert(value)
+        except Misfit:
+            if plan.is_guarded and type(outer) is SentObject:
+                return plain(value)
+            with suppress(DecodeError):  # a parser may take an object of another class, if this program has that
+                return decode(value.content)
+            raise
+
+    def has_parts(self, outer: Any) -> bool:
+        """Whether an opened value has the structure of the annotation."""
+        return False
+
+    def prepare_parts(self, outer: Any, plan: Plan) -> Any:
+        raise NotImplementedError
+
+    def is_planned(self, outer: Any, plan: Plan) -> bool:
+        """Whether ``prepare`` converts an opened value without such parts."""
+        return plan.converts
+
+    def part(self, value: Any, step: str, name: object, plan: Plan | None = None) -> Any:
+        """Convert a part of another value, or prepare it by ``plan``. ``step`` is the format of its place."""
+        if type(value) in self.exact:
+            return value
+        try:
+            if plan is None:
+                return self.convert(value)
+            return self.prepare(value, plan)
+        except Misfit as misfit:
+            raise Misfit(f"{step.format(name)}{misfit}") from None
+
+    def distance(self, outer: Any) -> int | None:
+        """Return how badly an opened value matches, for the choice in a union; None if it is not meant."""
+        return 0
+
+    def wrong(self, value: Any, example: str, name: str | None = None) -> Misfit:
+        """Return the Misfit for a value of the wrong kind. ``example`` tells a person what to type instead."""
+        return Misfit(self.rules.wording(name or self.cls.__name__, example, value))
+
+    def made(self, make: Callable[..., Any], *arguments: Any) -> Any:
+        """Return the result of a class's own code, which may refuse its arguments with any exception."""
+        try:
+            return make(*arguments)
+        except Exception as error:
+            raise refused(self.cls, error, self.rules) from None

@@ -1,0 +1,136 @@
+"""Layout: how a class of the program takes a dict. It hides the differences between the libraries from records.py."""
+
+from __future__ import annotations
+
+import dataclasses
+from types import GenericAlias, UnionType
+from typing import Any, cast
+
+from zmqcluster.native.annotations import local_names, scope_of
+from zmqcluster.native.shapes.model_shape import is_model
+from zmqcluster.native.shapes.record_fields import has_fields, init_name, is_attrs, is_struct, record_fields
+from zmqcluster.values.hint import Hint, field_hints
+from zmqcluster.values.parsers import Parser, has_own_code, msgspec_parser, pydantic_fields, pydantic_parser
+
+__all__ = ["Layout", "is_record"]
+
+
+def is_record(cls: type[Any]) -> bool:
+    """Whether ``cls`` is a dataclass, a class of attrs, a Struct, a model or a NamedTuple."""
+    return has_fields(cls) or is_model(cls) or (issubclass(cls, tuple) and hasattr(cls, "_fields"))
+
+
+class Layout:
+    """``arguments`` are the values of the type variables of ``cls``."""
+
+    def __init__(self, cls: Any, arguments: list[Hint]) -> None:
+        self.hints: dict[str, Hint] = {}  # by the names of the fields
+        self.required: set[str] = set()
+        self.keys: dict[str, str] = {}  # the name of the field for each key that the class itself takes
+        self.paths: set[str] = set()  # other keys that it reads
+        self.positions: list[str] | None = None  # the names of the items, if it takes a list
+        self.tag: tuple[str, object] | None = None  # a key and its value
+        self.parser: Parser | None = None
+        self.guarded_fields: set[str] = set()  # the class's own code gets them before their types are checked
+        self.converters: dict[str, Any] = {}  # that code, in attrs
+        self.is_guarded = False  # such code gets the whole dict, or each field
+        self.ignores_unknown = True  # keys
+        self.takes_unknown = False
+        self.is_root = getattr(cls, "__pydantic_root_model__", False)
+        if not is_model(cls):
+            self._read_fields(cls, arguments)
+        annotation = cls
+        if arguments and not is_model(cls):
+            annotation = cls[tuple(each.evaluated() for each in arguments)]
+        if (fields := pydantic_fields(cls)) is not None:
+            self._read_pydantic(cls, annotation, fields)
+        elif is_struct(cls):
+            self._read_struct(cls, annotation)
+        elif is_attrs(cls):
+            self.converters = {each.name: each.converter for each in cls.__attrs_attrs__ if each.converter is not None}
+            self.guarded_fields = set(self.converters)
+        self.names = {name: name for name in self.hints} | self.keys  # a field's name may stand for its alias
+
+    def _add(self, name: str, hint: Hint, default: object, *, is_required: bool) -> None:
+        if default is None:  # as in ``note: str = None``
+            hint = hint._replace(annotation=GenericAlias(cast(type, UnionType), (hint.annotation, None)))
+        self.hints[name] = hint
+        if is_required:
+            self.required.add(name)
+
+    def _read_fields(self, cls: Any, arguments: list[Hint]) -> None:
+        hints = field_hints(cls, arguments, local_names(cls))
+        for field in record_fields(cls):
+            has_default = field.default is not dataclasses.MISSING or field.default_factory is not dataclasses.MISSING
+            hint = hints.get(field.name, Hint(field.type or Any))
+            self._add(field.name, hint, field.default, is_required=field.init and not has_default)
+            self.keys[init_name(field)] = field.name
+        for name, hint in hints.items():
+            if "InitVar" in str(hint.annotation):
+                self._add(name, hint, getattr(cls, name, dataclasses.MISSING), is_required=not hasattr(cls, name))
+                self.keys[name] = name
+        if issubclass(cls, tuple) and is_record(cls):
+            self.positions = list(getattr(cls, "_fields", ()))
+            defaults = getattr(cls, "_field_defaults", {})
+            for name in self.positions:
+                self._add(name, hints[name], defaults.get(name, dataclasses.MISSING), is_required=name not in defaults)
+                self.keys[name] = name
+
+    def _read_struct(self, cls: Any, annotation: Any) -> None:
+        config = cls.__struct_config__
+        self.parser = msgspec_parser(annotation)
+        self.keys = dict(zip(cls.__struct_encode_fields__, cls.__struct_fields__, strict=True))
+        self.ignores_unknown = not config.forbid_unknown_fields
+        if config.tag_field is not None:
+            self.tag = (config.tag_field, config.tag)
+            self.paths.add(config.tag_field)
+        if config.array_like:
+            self.positions = [*self.paths, *cls.__struct_fields__]
+
+    def _read_pydantic(self, cls: Any, annotation: Any, fields: dict[str, Any]) -> None:
+        config = cls.model_config if is_model(cls) else getattr(cls, "__pydantic_config__", {})
+        self.parser = pydantic_parser(annotation, is_strict=config.get("strict", False))
+        self.ignores_unknown = config.get("extra") in (None, "ignore")
+        self.takes_unknown = config.get("extra") == "allow"
+        self.keys = {}
+        self.required = set()
+        scope = scope_of(cls, local_names(cls))
+        for name, field in fields.items():
+            hint = Hint(field.annotation, scope) if is_model(cls) else self.hints.get(name, Hint(Any))
+            has_path = self._read_aliases(name, field.validation_alias or field.alias, config)
+            self._add(name, hint, field.default, is_required=field.is_required() and not has_path)
+            if has_own_code(field.metadata):
+                self.guarded_fields.add(name)
+        decorators = cls.__pydantic_decorators__
+        for validator in decorators.field_validators.values():
+            if validator.info.mode != "after":
+                self.guarded_fields.update(validator.info.fields)
+        for validator in decorators.validators.values():  # in the style of pydantic 1
+            if validator.info.mode == "before":
+                self.guarded_fields.update(validator.info.fields)
+        of_model = [*decorators.model_validators.values(), *decorators.root_validators.values()]
+        has_validator = "*" in self.guarded_fields or any(each.info.mode != "after" for each in of_model)
+        self.is_guarded = has_validator or getattr(cls, "__pydantic_custom_init__", False)
+
+    def _read_aliases(self, name: str, alias: Any, config: dict[str, Any]) -> bool:
+        """Return whether the field may also stand within another value."""
+        choices = getattr(alias, "choices", [alias])
+        if alias is None or not config.get("validate_by_alias", True):
+            choices = [name]
+        elif config.get("populate_by_name") or config.get("validate_by_name"):
+            choices = [*choices, name]
+        paths = [each.path[0] for each in choices if not isinstance(each, str)]
+        self.paths.update(paths)
+        for each in choices:
+            if isinstance(each, str):
+                self.keys.setdefault(each, name)
+        return bool(paths)
+
+    def with_aliases(self, given: dict[str, Any]) -> dict[str, Any]:
+        """Return ``given`` with aliases in place of the names of fields that the class would not take by name."""
+        unread = [key for key in given if key in self.hints and key not in self.keys and key not in self.paths]
+        if not unread:
+            return given
+        present = {self.keys[key] for key in given if key in self.keys}
+        alias_of = {name: key for key, name in reversed(self.keys.items()) if name in unread and name not in present}
+        return {alias_of.get(key, key): part for key, part in given.items()}

@@ -1,0 +1,210 @@
+"""Converters of values without annotated parts, such as a number, a time, a path, an array or a member of an enum."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import suppress
+from datetime import timedelta
+from decimal import Decimal
+from functools import cached_property
+from typing import Any
+
+from zmqcluster.errors import DecodeError
+from zmqcluster.native.codec import decode
+from zmqcluster.native.json_number import Number
+from zmqcluster.native.message_types import MessageType
+from zmqcluster.native.shapes.library_shape import library_shape
+from zmqcluster.shown_text import MASK
+from zmqcluster.values.converter import BASIC, Converter, Misfit, Plan, Reader
+from zmqcluster.values.hint import Hint
+from zmqcluster.values.plain import CLASS, SentMember, class_name, opened, plain, plain_copy
+from zmqcluster.values.rules import SHELL
+from zmqcluster.values.text_forms import FORMS, from_text
+
+__all__ = ["EnumConverter", "LiteralConverter", "SingleConverter", "UndefinedConverter", "single"]
+
+BYTES = (bytes, bytearray)
+NUMBERS = (int, float, Number)
+
+
+def single(value: Any) -> Any:
+    """As ``plain``, but a number keeps its digits, and the name of a member does not pass for a text."""
+    outer = opened(value)
+    if type(outer) is SentMember:
+        try:
+            return decode(value.content)
+        except DecodeError:
+            raise Misfit(
+                f" is {outer.name!r:.80} of the enum {outer.tag!r:.100}, whose value this program does not know: "
+                "send the member's value, or annotate it with the enum"
+            ) from None
+    if type(outer) is Number or type(outer) in BASIC:
+        return outer
+    return plain(value)
+
+
+class UndefinedConverter(Converter):
+    """A name that is not defined at run time. Any value may fit it."""
+
+    def read(self, arguments: list[Hint], reader: Reader) -> None:
+        self._remark = reader.remark
+        if not self.rules.is_printed:
+            self.exact = BASIC
+
+    def convert(self, value: Any) -> Any:
+        self._remark(value, self.cls.__name__)
+        return super().convert(value)
+
+
+class SingleConverter(Converter):
+    def read(self, arguments: list[Hint], reader: Reader) -> None:
+        promoted = {float: [int], complex: [int, float]}.get(self.cls, [])
+        if self.cls is float and self.rules.takes_subclasses:
+            promoted.append(bool)
+        self.exact = frozenset((self.cls, *promoted))
+        self._is_of_pydantic = self.cls.__module__.startswith("pydantic")
+        self._base = next((each for each in self.cls.__mro__ if each in FORMS), None)  # it has a form as text
+
+    def convert(self, value: Any) -> Any:
+        cls = self.cls
+        value = single(value)
+        if type(value) is Number and float in self.exact:
+            return float(value)
+        if type(value) in self.exact or self._is_instance(value):
+            return super().convert(value)
+        if type(value).__module__ == "numpy" and value.shape == () and type(value.item()) in self.exact:
+            return value.item()
+        if cls.__module__ == "numpy" and type(value) in (list, bool, *NUMBERS):
+            return self._of_numpy(plain_copy(value))
+        if self._is_of_pydantic or library_shape(cls) is not None:
+            return self._of_library(value)
+        if self._base is None:
+            raise self.wrong(value, "null" if cls is type(None) else f"a {cls.__name__}, which has no form in JSON")
+        return self._of_form(value, self._base)
+
+    def _is_instance(self, value: Any) -> bool:
+        if self._base is not None and not self.rules.takes_subclasses:
+            return False
+        try:
+            return isinstance(value, self.cls)
+        except TypeError:  # a protocol that cannot be checked
+            return True
+
+    def _of_form(self, value: Any, base: type[Any]) -> Any:
+        if type(value) is base:
+            return value
+        if base is float and type(value) in NUMBERS:
+            return plain_copy(value)
+        if base is bytes and type(value) is bytearray:
+            return bytes(value)
+        with suppress(ValueError, OverflowError):
+            if base is Decimal and type(value) in NUMBERS:
+                return from_text(Decimal, value.text if type(value) is Number else repr(value))
+            if base is timedelta and type(value) in NUMBERS and self.rules.takes_seconds:
+                return timedelta(seconds=value)
+            if type(value) is str and base is bytes:
+                return self.rules.bytes_from_text(value)
+            if type(value) is str and (base not in BASIC or self.rules.parses_numbers):
+                return from_text(base, value)
+        if type(value) is str and base not in BASIC:  # a programmer needs the example too
+            raise Misfit(SHELL.wording(base.__name__, FORMS[base].example, value))
+        raise self.wrong(value, FORMS[base].example)
+
+    def _of_numpy(self, value: Any) -> Any:
+        numpy = sys.modules["numpy"]
+        with suppress(ValueError, TypeError, OverflowError):  # such as for rows of different lengths
+            array = numpy.array(value)[()]
+            if isinstance(array, self.cls) and not array.dtype.hasobject:
+                return array
+            is_number = type(value) is int or (type(value) is float and issubclass(self.cls, numpy.inexact))
+            if is_number and issubclass(self.cls, numpy.number):
+                return self.cls(value)
+        raise self.wrong(value, f"a {self.cls.__name__}")
+
+    def _of_library(self, value: Any) -> Any:
+        """Return a value such as a path or a URL, from its printed parts or from what its class is called with."""
+        cls = self.cls
+        shape = library_shape(cls)
+        is_printed = self.rules.is_printed and type(value) is dict
+        if is_printed and shape is not None and value.keys() == {CLASS, *shape.names}:
+            parts = plain_copy(value)
+            if cls is bytearray:
+                parts["bytes"] = self._of_form(value["bytes"], bytes)
+            return self.made(shape.assemble, parts, {}, False)
+        if self._is_of_pydantic:
+            self._refuse_mask(value)
+            return self.made(lambda: self._adapter.validate_python(plain_copy(value)))
+        return self.made(cls, self._of_form(value, bytes if cls is bytearray else str))
+
+    @cached_property
+    def _adapter(self) -> Any:
+        return sys.modules["pydantic"].TypeAdapter(self.cls)
+
+    def _refuse_mask(self, value: Any) -> None:
+        if self._is_of_pydantic and type(value) is str and value == MASK:
+            raise Misfit(f" takes the secret itself, not {MASK}")
+
+    def is_planned(self, outer: Any, plan: Plan) -> bool:
+        self._refuse_mask(outer)
+        if self.cls in BYTES and type(outer) is str:
+            return plan.decodes_bytes
+        return plan.converts or (self.cls is Decimal and type(outer) is Number)
+
+
+class LiteralConverter(Converter):
+    def read(self, arguments: list[Hint], reader: Reader) -> None:
+        self._choices = [(each.annotation, reader.converter(Hint(type(each.annotation)))) for each in arguments]
+
+    def convert(self, value: Any) -> Any:
+        outer = opened(value)
+        for choice, _ in self._choices:
+            if type(choice) is type(outer) and choice == outer:
+                return outer
+        for choice, converter in self._choices:
+            with suppress(Misfit):
+                found = converter.convert(value)
+                if found == choice:
+                    return found
+        single(value)  # raises for a member whose value is not known
+        choices = ", ".join(repr(choice) for choice, _ in self._choices)
+        raise self.wrong(outer, f"one of {choices:.300}", f"one of [{choices}]")
+
+    def is_planned(self, outer: Any, plan: Plan) -> bool:
+        return any(converter.is_planned(outer, plan) for _, converter in self._choices)
+
+
+class EnumConverter(Converter):
+    """A name comes before a value, because members are sent and printed by name."""
+
+    def read(self, arguments: list[Hint], reader: Reader) -> None:
+        self.exact = frozenset((self.cls,))
+        self._reader = reader
+
+    def convert(self, value: Any) -> Any:
+        cls = self.cls
+        value = opened(value)
+        if isinstance(value, cls):
+            return value
+        if type(value) is SentMember and class_name(value.tag) in (None, cls.__name__):
+            value = value.name
+        if type(value) not in (*BASIC, Number) and not self.rules.is_printed:
+            raise self.wrong(value, f"a {cls.__name__}")
+        if type(value) is str and value in cls.__members__:
+            return cls.__members__[value]
+        if type(value) in (str, int) and (flags := MessageType("", cls, None).flags_of(str(value))) is not None:
+            return flags
+        with suppress(Misfit):
+            written = self._values.convert(value)
+            return self.made(cls, written)
+        raise Misfit(SHELL.wording(cls.__name__, f"one of {', '.join(cls.__members__):.300}", value))
+
+    @cached_property
+    def _values(self) -> Converter:
+        values = LiteralConverter(self.cls, SHELL)
+        values.read([Hint(member.value) for member in self.cls], self._reader.fresh(SHELL))
+        return values
+
+    def is_planned(self, outer: Any, plan: Plan) -> bool:
+        if type(outer) is str and self.rules is not SHELL and any(outer == member.value for member in self.cls):
+            return plan.converts and outer not in self.cls.__members__  # a parser takes a value before a name
+        return plan.converts or (plan.names_members and type(outer) is str)
