@@ -22,6 +22,7 @@ from zmqcluster.gateway.relay import Limits, Relay
 from zmqcluster.gateway.requests import Requests
 from zmqcluster.transport.run_directory import TEMPORARY_DIRECTORY
 from zmqcluster.transport.zeromq.sockets import PUB, PULL, ROUTER, SUB, GatewaySockets
+from zmqcluster.values.plain import IS_EXPORTING
 
 __all__ = ["Endpoint", "Gateway"]
 
@@ -73,6 +74,7 @@ class Gateway:
         self._inputs_finished = asyncio.Barrier(len(endpoints))
 
     async def run(self) -> None:
+        IS_EXPORTING.set(True)
         try:
             async with self._bus:
                 with (

@@ -16,6 +16,7 @@ from tests.support.native.values import (
     Limit,
 )
 from zmqcluster import exits
+from zmqcluster.bus.message import Message
 from zmqcluster.errors import EncodeError
 from zmqcluster.native.encode_errors import describe_problem
 from zmqcluster.otp.gen_server import GenServer
@@ -119,7 +120,7 @@ def test_encode_error_has_the_reason_and_an_advice(codec: Any, value: object, pr
 @pytest.mark.parametrize(
     ("methods", "ending"),
     [
-        ("to_dict itertuples", 'take its to_dict("split"), or'),
+        ("to_dict itertuples", "cannot be encoded:"),
         ("to_dict to_dicts", "take its to_dicts(), or"),
         ("to_pydict", "take its to_pydict(), or"),
         ("", "cannot be encoded:"),
@@ -129,3 +130,7 @@ def test_encode_error_has_the_reason_and_an_advice(codec: Any, value: object, pr
 def test_the_advice_for_a_table_keeps_its_values(methods: str, ending: str) -> None:
     table = type("Table", (), dict.fromkeys(["__iter__", *methods.split()], print))
     assert describe_problem(table()).endswith(f"{ending} register it with zc.message(Table, encode=..., decode=...)")
+
+
+def test_the_advice_for_a_received_message_is_its_value() -> None:
+    assert describe_problem(Message("ticks", 1)).endswith("take its value")

@@ -9,7 +9,7 @@ from typing import Any
 
 from zmqcluster.native.reachable_code import assigned_names
 from zmqcluster.native.shapes.record_fields import init_name, record_fields
-from zmqcluster.native.shapes.shape import IMMUTABLE, MISSING, Shape
+from zmqcluster.native.shapes.shape import IMMUTABLE, MISSING, Shape, excluded_pairs
 
 __all__ = ["DataclassShape"]
 
@@ -31,7 +31,8 @@ class DataclassShape(Shape):
         self.has_hooks = any(hooks)
         self.derived_names = assigned_names(cls, hooks)
         is_simple = self.base is object and all(field.init and field.compare for field in self.fields.values())
-        if is_simple and not self.other_slots and self.derived_names <= self.all_names:
+        self.bus_pairs = excluded_pairs(getattr(cls, "__pydantic_fields__", {}))
+        if is_simple and not (self.other_slots or self.bus_pairs) and self.derived_names <= self.all_names:
             self.plain_size = len(self.all_names - slots) if cls.__dictoffset__ else -1
             members = [vars(each).get(name) for each in classes for name in self.names]
             has_descriptor = any(map(inspect.isdatadescriptor, members))

@@ -19,7 +19,9 @@ from zmqcluster.errors import DecodeError, EncodeError, FrameTooLarge
 from zmqcluster.native.newer_types import IS_BUFFER, refuses_field_classes, without_buffers
 from zmqcluster.native.notes import DETAIL, ESSENTIAL, LAYOUT, Undecoded, warn_once
 
-__all__ = ["EXCLUDED", "MISSING", "PARTIAL", "EncodePart", "FieldError", "Shape", "excluded_pairs", "is_partial", "not_set"]
+__all__ = [
+    "EXCLUDED", "MISSING", "PARTIAL", "EncodePart", "FieldError", "Shape", "excluded_pairs", "is_partial", "not_set",
+]
 
 MISSING: Final[Any] = object()
 PARTIAL = "#partial"  # an attribute was left out, because it cannot be encoded

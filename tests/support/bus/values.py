@@ -1,0 +1,38 @@
+"""The ways of a value to a subscriber, without a node."""
+
+from __future__ import annotations
+
+from contextvars import copy_context
+from typing import Any
+
+from zmqcluster.bus.values import decoder_for, encode_value
+from zmqcluster.gateway.formats import FORMATS
+from zmqcluster.values.plain import IS_EXPORTING
+
+BYTES_MAX = 2**20
+
+
+def received(kind: Any, value: object) -> Any:
+    """Return what a subscriber in the publisher's program gets."""
+    return decoder_for(kind)(encode_value(value))
+
+
+def foreign(value: object, *classes: type) -> bytes:
+    """Return the payload of ``value`` as if ``classes`` had other names, so that this program lacks them."""
+    payload = encode_value(value)
+    for cls in classes:
+        name = f":{cls.__qualname__}".encode()
+        payload = payload.replace(name, name.swapcase())
+    return payload
+
+
+def exported(payload: bytes, format_name: str = "json") -> bytes:
+    """Return what the gateway sends to its peers."""
+    context = copy_context()
+    context.run(IS_EXPORTING.set, True)
+    return FORMATS[format_name](BYTES_MAX).encode(context.run(decoder_for(), payload))
+
+
+def imported(kind: Any, frame: bytes, format_name: str = "json") -> Any:
+    """Return what a subscriber gets of a peer's frame."""
+    return received(kind, FORMATS[format_name](BYTES_MAX).decode(frame))
