@@ -167,7 +167,7 @@ KEYS: dict[Any, st.SearchStrategy[Any]] = {
 }
 SINGLES = KEYS | {
     Shade: st.from_type(Shade),
-    Right: st.from_type(Right),
+    Right: st.integers(0, 3).map(Right),
     Pair: st.builds(Pair, KEYS[int], st.binary()),
     PurePosixPath: st.text("a/.", max_size=4).map(PurePosixPath),
 }

@@ -8,7 +8,7 @@ from operator import is_
 from typing import Any
 
 from zmqcluster.native.annotations import local_names
-from zmqcluster.native.shapes.library_shape import COLLECTIONS, FACTORIES, library_shape
+from zmqcluster.native.shapes.library_shape import FACTORIES, library_shape
 from zmqcluster.values.converter import Converter, Misfit, Plan, Reader
 from zmqcluster.values.hint import Hint, field_hints
 from zmqcluster.values.plain import CLASS, SentObject, opened, opened_collection, plain
@@ -34,8 +34,8 @@ def by_name(value: dict[Any, Any]) -> dict[str, Any]:
 
 def _opened(converter: Converter, value: Any) -> Any:
     """As ``opened_collection``, also for a deque or another class of ``collections`` as a command prints it."""
-    shape = library_shape(converter.cls) if converter.rules.is_printed and converter.cls in COLLECTIONS else None
-    if shape is not None and type(value) is dict and value.keys() == {CLASS, *shape.names}:
+    shape = library_shape(converter.cls) if converter.names_class(value) else None
+    if shape is not None and value.keys() == {CLASS, *shape.names}:
         return converter.made(shape.assemble, value, {}, False)
     return opened_collection(value)
 

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple, Protocol
 
 from zmqcluster.errors import DecodeError
 from zmqcluster.native.codec import decode
+from zmqcluster.native.shapes.library_shape import COLLECTIONS
 from zmqcluster.native.shapes.shape import FieldError
 from zmqcluster.values.hint import Hint
 from zmqcluster.values.plain import CLASS, SentMember, SentObject, opened_collection, plain, plain_copy
@@ -86,9 +87,10 @@ class Converter:
         outer = opened_collection(value)
         if type(outer) in (SentObject, SentMember):
             return self._prepare_object(value, outer, plan)
-        if self.rules.is_printed and type(outer) is dict and CLASS in outer:
+        if self.names_class(outer):
             return self.convert(value)
-        if self.has_parts(outer):
+        is_opaque = plan.converts and self.cls in COLLECTIONS  # msgspec does not look into a deque
+        if self.has_parts(outer) and not is_opaque:
             return self.prepare_parts(outer, plan)
         if self.is_planned(outer, plan):
             with suppress(Misfit):
@@ -104,6 +106,10 @@ class Converter:
             with suppress(DecodeError):  # a parser may take an object of another class, if this program has that
                 return decode(value.content)
             raise
+
+    def names_class(self, outer: Any) -> bool:
+        """Whether an opened value is an object as the commands print it."""
+        return self.rules.is_printed and type(outer) is dict and CLASS in outer
 
     def has_parts(self, outer: Any) -> bool:
         """Whether an opened value has the structure of the annotation."""

@@ -1,4 +1,4 @@
-"""The parsers of pydantic and msgspec. A parser goes first, gets the plain value, and has the last word.
+"""The parsers of pydantic and msgspec. A parser goes first, and gets the plain value.
 
     first attempt    the plain value, with Base64 decoded and the names of fields replaced by their aliases
     second attempt   also with the conversions of this package, such as from a member's name or a list to an array
@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 
 from zmqcluster.native.notes import warn_once
 from zmqcluster.native.shapes.model_shape import is_model
-from zmqcluster.native.shapes.record_fields import has_fields, is_struct
+from zmqcluster.native.shapes.record_fields import has_fields
 from zmqcluster.values.converter import Converter, Plan
 from zmqcluster.values.hint import Hint
 
@@ -83,12 +83,7 @@ def msgspec_parser(annotation: Any) -> Parser | None:
         msgspec.msgpack.Decoder(annotation)
     except (TypeError, NameError):
         return None
-    return Parser(partial(msgspec.convert, type=annotation), _is_known_to_msgspec)
-
-
-def _is_known_to_msgspec(cls: Any) -> bool:
-    """A dict for an array-like class is the form in which the gateway has sent it, but msgspec takes only a list."""
-    return has_fields(cls) and not (is_struct(cls) and cls.__struct_config__.array_like)
+    return Parser(partial(msgspec.convert, type=annotation), has_fields)
 
 
 def library_of(metadata: Sequence[Any]) -> str | None:

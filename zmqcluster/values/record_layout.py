@@ -20,6 +20,10 @@ def is_record(cls: type[Any]) -> bool:
     return has_fields(cls) or is_model(cls) or (issubclass(cls, tuple) and hasattr(cls, "_fields"))
 
 
+def _subscripted(cls: Any, arguments: list[Hint]) -> Any:
+    return cls[tuple(each.evaluated() for each in arguments)] if arguments else cls
+
+
 class Layout:
     """``arguments`` are the values of the type variables of ``cls``."""
 
@@ -39,13 +43,10 @@ class Layout:
         self.is_root = getattr(cls, "__pydantic_root_model__", False)
         if not is_model(cls):
             self._read_fields(cls, arguments)
-        annotation = cls
-        if arguments and not is_model(cls):
-            annotation = cls[tuple(each.evaluated() for each in arguments)]
         if (fields := pydantic_fields(cls)) is not None:
-            self._read_pydantic(cls, annotation, fields)
+            self._read_pydantic(cls, _subscripted(cls, arguments), fields)
         elif is_struct(cls):
-            self._read_struct(cls, annotation)
+            self._read_struct(cls, _subscripted(cls, arguments))
         elif is_attrs(cls):
             self.converters = {each.name: each.converter for each in cls.__attrs_attrs__ if each.converter is not None}
             self.guarded_fields = set(self.converters)

@@ -14,7 +14,7 @@ from zmqcluster.native.message_types import MESSAGE_TYPES, MESSAGE_TYPES_BY_TAG
 from zmqcluster.native.notes import warn_once
 from zmqcluster.native.shapes.custom_shape import CustomShape
 from zmqcluster.native.shapes.model_shape import is_model
-from zmqcluster.native.shapes.record_fields import construct
+from zmqcluster.native.shapes.record_fields import construct, is_struct
 from zmqcluster.native.shapes.shape import MISSING
 from zmqcluster.values.containers import by_name
 from zmqcluster.values.converter import Converter, Misfit, Plan, Reader
@@ -24,6 +24,8 @@ from zmqcluster.values.record_layout import Layout, is_record
 from zmqcluster.values.singles import LiteralConverter
 
 __all__ = ["RecordConverter"]
+
+AS_SENT = Plan(is_record, names_members=False, converts=False).guarded(decodes_bytes=False)
 
 
 class RecordConverter(Converter):
@@ -50,17 +52,21 @@ class RecordConverter(Converter):
         if type(outer) is SentObject:
             cls = self._class_of(outer)
             return self._restored(outer) if cls is self.cls else self._of_class(cls).convert(value)
-        if self.rules.is_printed and type(outer) is dict and CLASS in outer:
+        if self.names_class(outer):
             return self._of_printed(outer)
         layout = self._layout
         if not layout.is_root and not self.has_parts(outer) and not layout.is_guarded:
             raise self.wrong(outer, f"a JSON object with the fields of {self.cls.__name__}")
-        is_dict_for_array = layout.positions is not None and isinstance(outer, dict)
-        if layout.parser is not None and not is_dict_for_array:
+        if layout.parser is None:
+            return self._constructed(outer)
+        try:
             return layout.parser.run(self, value)
-        if not isinstance(outer, dict):
-            outer = dict(zip(layout.positions or (), outer, strict=False))
-        return self._constructed(by_name(outer))
+        except Misfit:
+            # msgspec lacks some of our types and forms. All its rules are known, so ``_constructed`` applies them.
+            if is_struct(self.cls):
+                with suppress(Misfit):
+                    return self._constructed(outer)
+            raise
 
     def _of_class(self, cls: type[Any]) -> Converter:
         if cls is self.cls:
@@ -114,8 +120,14 @@ class RecordConverter(Converter):
 
     # --- dicts
 
-    def _constructed(self, given: dict[str, Any]) -> Any:
+    def _constructed(self, outer: Any) -> Any:
         layout = self._layout
+        if not isinstance(outer, dict):
+            names = layout.positions or []
+            if len(outer) > len(names):
+                raise Misfit(f" must have at most {len(names)} items, not {len(outer)}")
+            outer = dict(zip(names, outer, strict=False))
+        given = by_name(outer)
         if self._has_other_tag(given):
             raise Misfit(f" does not have the tag of {self.cls.__name__}")
         unknown = self._unknown_keys(given)
@@ -124,10 +136,9 @@ class RecordConverter(Converter):
         if unknown and len(unknown) == len(given):
             raise Misfit(f" has none of the fields of {self.cls.__name__}: {', '.join(self.fields)}")
         parts = {layout.names[key]: part for key, part in given.items() if key in layout.names}
-        plain_plan = Plan(is_record, names_members=False, converts=False).guarded(decodes_bytes=False)
         fields = {}
         for name, part in parts.items():
-            fields[name] = self._inputs[name].part(part, ".{}", name, plain_plan if name in layout.converters else None)
+            fields[name] = self._inputs[name].part(part, ".{}", name, AS_SENT if name in layout.converters else None)
         if layout.converters:
             value = self._constructed_by_attrs(fields, parts)
         else:
@@ -192,13 +203,13 @@ class RecordConverter(Converter):
         if layout.is_root:
             return self._inputs["root"].has_parts(outer) or self._root_of(outer) is not outer
         if layout.positions is not None and type(outer) in (list, tuple):
-            return len(outer) <= len(layout.positions) or layout.parser is not None
+            return True
         return self._has_fields and isinstance(outer, dict)
 
     def prepare(self, value: Any, plan: Plan) -> Any:
         layout = self._layout
         outer = opened(value)
-        if plan.converts and not plan.knows(self.cls) and (layout.parser is None or isinstance(outer, dict)):
+        if plan.converts and not plan.knows(self.cls):
             with suppress(Misfit):
                 return self.convert(value)
             plan = plan._replace(converts=False)
@@ -237,7 +248,7 @@ class RecordConverter(Converter):
 
     def _plan_of(self, name: str, plan: Plan) -> Plan:
         layout = self._layout
-        if layout.parser is not None and plan.knows(self.cls):
+        if layout.parser is not None:
             plan = plan._replace(knows=layout.parser.knows)
         if name in layout.guarded_fields:  # its code may read a text in another way than as Base64
             return plan.guarded(decodes_bytes=False)
@@ -247,11 +258,9 @@ class RecordConverter(Converter):
 
     def distance(self, outer: Any) -> int | None:
         layout = self._layout
-        if type(outer) is not dict or layout.is_root:
+        if type(outer) is not dict or layout.is_root or self.names_class(outer):
             return 0
         given = {key if type(key := opened(each)) is str else "": part for each, part in outer.items()}
-        if self.rules.is_printed and CLASS in given:
-            return 0
         unknown = given.keys() - layout.names.keys() - layout.paths
         if not layout.is_guarded and not self._is_meant(given, unknown):
             return None
@@ -269,4 +278,4 @@ class RecordConverter(Converter):
                     self._inputs[name].convert(parts[name])
         except Misfit:
             return False
-        return True
+        return layout.required <= parts.keys()

@@ -25,6 +25,7 @@ __all__ = ["EnumConverter", "LiteralConverter", "SingleConverter", "UndefinedCon
 
 BYTES = (bytes, bytearray)
 NUMBERS = (int, float, Number)
+PROMOTED: dict[type, tuple[type, ...]] = {float: (int,), complex: (int, float)}  # as type checkers do
 
 
 def single(value: Any) -> Any:
@@ -58,10 +59,9 @@ class UndefinedConverter(Converter):
 
 class SingleConverter(Converter):
     def read(self, arguments: list[Hint], reader: Reader) -> None:
-        promoted = {float: [int], complex: [int, float]}.get(self.cls, [])
+        self.exact = frozenset((self.cls, *PROMOTED.get(self.cls, ())))
         if self.cls is float and self.rules.takes_subclasses:
-            promoted.append(bool)
-        self.exact = frozenset((self.cls, *promoted))
+            self.exact |= {bool}
         self._is_of_pydantic = self.cls.__module__.startswith("pydantic")
         self._base = next((each for each in self.cls.__mro__ if each in FORMS), None)  # it has a form as text
 
@@ -125,16 +125,19 @@ class SingleConverter(Converter):
         """Return a value such as a path or a URL, from its printed parts or from what its class is called with."""
         cls = self.cls
         shape = library_shape(cls)
-        is_printed = self.rules.is_printed and type(value) is dict
-        if is_printed and shape is not None and value.keys() == {CLASS, *shape.names}:
+        if self.names_class(value) and shape is not None and value.keys() == {CLASS, *shape.names}:
             parts = plain_copy(value)
             if cls is bytearray:
                 parts["bytes"] = self._of_form(value["bytes"], bytes)
             return self.made(shape.assemble, parts, {}, False)
-        if self._is_of_pydantic:
+        if self._is_of_pydantic and (self.rules.is_printed or type(value) in (*BASIC, Number)):
             self._refuse_mask(value)
             return self.made(lambda: self._adapter.validate_python(plain_copy(value)))
-        return self.made(cls, self._of_form(value, bytes if cls is bytearray else str))
+        if cls is bytearray:
+            return bytearray(self._of_form(value, bytes))
+        if type(value) is not str:
+            raise self.wrong(value, "a text")
+        return self.made(cls, value)
 
     @cached_property
     def _adapter(self) -> Any:
@@ -205,6 +208,10 @@ class EnumConverter(Converter):
         return values
 
     def is_planned(self, outer: Any, plan: Plan) -> bool:
-        if type(outer) is str and self.rules is not SHELL and any(outer == member.value for member in self.cls):
-            return plan.converts and outer not in self.cls.__members__  # a parser takes a value before a name
-        return plan.converts or (plan.names_members and type(outer) is str)
+        if type(outer) is not str:
+            return plan.converts
+        if self.rules.names_members_first:
+            return True
+        if any(outer == member.value for member in self.cls):  # a parser takes a value before a name
+            return plan.converts and outer not in self.cls.__members__
+        return plan.names_members

@@ -14,7 +14,7 @@ from typing import Any
 from zmqcluster.native.json_number import Number
 from zmqcluster.values.converter import BASIC, Converter, Misfit, Plan, Reader
 from zmqcluster.values.hint import Hint
-from zmqcluster.values.plain import CLASS, SentMember, SentObject, opened, plain_copy
+from zmqcluster.values.plain import CLASS, SentMember, SentObject, opened, opened_collection, plain_copy
 from zmqcluster.values.records import RecordConverter
 from zmqcluster.values.singles import EnumConverter, UndefinedConverter
 
@@ -135,24 +135,27 @@ class UnionConverter(Converter):
         return found[0]
 
     def has_parts(self, outer: Any) -> bool:
-        return type(outer) not in self.exact  # so the members decide
+        return any(member.has_parts(outer) for member in self._members)
 
-    def prepare_parts(self, outer: Any, plan: Plan) -> Any:
+    def prepare(self, value: Any, plan: Plan) -> Any:
         """Follow one member only. The parser still chooses among all of them."""
-        unchanged = type(outer)
-        if unchanged is Number:
-            unchanged = float
-        if unchanged in self.exact:
-            return plain_copy(outer)
-        distances = {each: each.distance(outer) for each in self._members if each.has_parts(outer)}
-        meant = {member: distance for member, distance in distances.items() if distance is not None}
-        if distances:
-            closest = [each for each in meant if meant[each] == min(meant.values())] or list(distances)
+        outer = opened_collection(value)
+        if type(outer) in (SentObject, SentMember) or self.names_class(outer):
+            return super().prepare(value, plan)
+        if closest := self._closest(outer):
             if len(closest) > 1 and not plan.converts:  # another member may take a text as it is
                 plan = plan._replace(decodes_bytes=False)
-            return closest[0].prepare(outer, plan)
-        for member in self._members:
-            found = member.prepare(outer, plan)
-            if type(found) is not unchanged:
-                return found
-        return plain_copy(outer)
+            return closest[0].prepare(value, plan)
+        unchanged = plain_copy(value)
+        if type(unchanged) not in self.exact:
+            for member in self._members:
+                found = member.prepare(value, plan)
+                if type(found) is not type(unchanged):
+                    return found
+        return unchanged
+
+    def _closest(self, outer: Any) -> list[Converter]:
+        """Return the members that have the structure of an opened value, and match it best."""
+        distances = {each: each.distance(outer) for each in self._members if each.has_parts(outer)}
+        least = min((each for each in distances.values() if each is not None), default=None)
+        return [member for member, distance in distances.items() if distance == least]

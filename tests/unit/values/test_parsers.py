@@ -2,11 +2,12 @@
 
 import re
 import sys
+from collections import OrderedDict
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
-from enum import Enum, StrEnum
+from enum import Enum, Flag, StrEnum
 from pathlib import Path
 from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeVar
 
@@ -118,7 +119,7 @@ class Box(msgspec.Struct, Generic[T]):
     item: T
 
 
-class Row(msgspec.Struct, array_like=True):
+class Row(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     count: Annotated[int, msgspec.Meta(gt=0)]
 
 
@@ -130,6 +131,18 @@ class Either(msgspec.Struct, tag=True):
 
 class Spot(NamedTuple):
     x: int
+
+
+class Right(Flag):
+    READ = 1
+    WRITE = 2
+
+
+class Grant(msgspec.Struct):
+    """msgspec does not take these forms."""
+
+    rights: Right = Right.READ
+    spots: OrderedDict[str, Spot] | None = None
 
 
 @attrs.define
@@ -167,6 +180,8 @@ PRICE = Decimal("19.99")
         (Start | Stop, {"type": "Start", "mode": "FAST"}, Start()),
         (Script, {"all_steps": [{"type": "Stop"}], "folder": "a"}, Script([Stop()], Path("a"))),
         (Box[Decimal], {"item": "19.99"}, Box(PRICE)),
+        (Grant, {"rights": "READ|WRITE"}, Grant(Right.READ | Right.WRITE)),
+        (Grant, {"spots": {"a": [1]}}, Grant(spots=OrderedDict(a=Spot(1)))),
         (Row, [1], Row(1)),
         (Row, {"count": 1}, Row(1)),
         (Either, {"type": "Either", "value": "19.99"}, Either(PRICE)),
@@ -196,7 +211,9 @@ def test_plain_value_becomes_what_its_class_makes_of_it(kind: Any, sent: Any, ex
         (Start | Stop, {"speed": 1}, "value.type is missing"),
         (Start | Stop, {"type": "Pause"}, "Invalid value"),
         (Script, {"allSteps": [], "other": 1}, "unknown field"),
-        (Row, {"count": 0}, ">= 1"),
+        (Row, [0], ">= 1"),
+        (Row, [1, 2], "at most length 1"),
+        (Row, {"count": 0}, "refused by Row"),
         (Either, {"type": "Stop", "value": "1"}, "does not have the tag of Either"),
         (Refund, {"amount": 50}, "must be >= 1"),
         (bytes, "no Base64", "must be bytes, not str"),
