@@ -46,7 +46,7 @@ class Releases:
             message_types.COMPILED_TYPES.pop(cls, None)
             message_types.MESSAGE_TYPES_BY_TAG.pop(tag, None)
             message_types.COMPILED_TYPES_BY_TAG.pop(tag, None)
-        for classes in declarations._in_order():
+        for classes in (*declarations._in_order(), declarations._of_stores):
             for cls in [each for each in classes.declared if each.__module__.startswith(PACKAGE)]:
                 del classes.declared[cls]
             classes.moved.clear()

@@ -34,13 +34,17 @@ from libc.string cimport memchr, memcpy, memmove
 from zmqcluster.native.ids cimport Pid, Ref, new_pid, new_ref
 from zmqcluster.native.long_payload cimport LongPayload, adopt_memory
 
+import collections
 import decimal
 import sys
 import uuid
 
 from zmqcluster.native import declarations, message_types, newer_types, notes
-from zmqcluster.native.declarations import check_field_class, find_by_class, find_by_tag, unknown_tag
-from zmqcluster.native.encode_errors import describe_problem, path_to_problem
+from zmqcluster.native.declarations import (
+    check_field_class, declare_stored, declare_stored_factory, find_by_class, find_by_tag, find_stored, is_storable,
+    unknown_tag,
+)
+from zmqcluster.native.encode_errors import describe_problem, not_registered, path_to_problem
 from zmqcluster.native.extension_types import FROM_PAYLOAD, TO_PAYLOAD
 from zmqcluster.native.message_types import message, register_message, register_str
 from zmqcluster.native.newer_types import check_newer_type
@@ -51,8 +55,9 @@ from zmqcluster.constants import BUFFER_BYTES_MAX, DEPTH_MAX, LONG_ENVELOPE_BYTE
 from zmqcluster.errors import DecodeError, EncodeError, FrameTooLarge
 
 __all__ = [
-    "decode", "decode_varint", "encode", "encode_declaring", "encode_noted", "encode_payload", "encode_varint",
-    "join_notes", "message", "register_message", "register_str", "split_notes", "split_parts", "without_notes",
+    "decode", "decode_stored", "decode_varint", "encode", "encode_declaring", "encode_noted", "encode_payload",
+    "encode_stored", "encode_varint", "join_notes", "message", "register_message", "register_str", "split_notes",
+    "split_parts", "without_notes",
 ]
 
 
@@ -148,6 +153,7 @@ cdef list refusing_calls = newer_types.REFUSING_CALLS
 cdef dict copies_by_tag = declarations.COPIES_BY_TAG
 cdef dict message_types_by_tag = message_types.MESSAGE_TYPES_BY_TAG
 cdef list unread_messages = message_types.UNREAD_MESSAGES
+cdef object defaultdict = collections.defaultdict
 cdef object Undecoded = notes.Undecoded
 cdef str UNSET = model_shape.UNSET
 cdef str FIELDS_SET = model_shape.FIELDS_SET
@@ -198,6 +204,7 @@ cdef class CompiledType:
     cdef bint has_own_fields
     cdef bint has_entries
     cdef bint is_of_field
+    cdef bint may_be_unstorable  # until ``is_storable`` has accepted it. Always of a defaultdict, which names a class
     cdef object shape  # None for the package's own classes, and for an enum
     cdef bytes names  # of the fields, each as a str: the start of every note
     cdef bytes plain_note  # the note that has only them
@@ -227,6 +234,7 @@ cdef CompiledType compile_type(object message_type):
     compiled.by_keyword = message_type.by_keyword
     compiled.has_entries = message_type.has_entries
     compiled.is_of_field = message_type.is_of_field
+    compiled.may_be_unstorable = message_type.may_be_of_bus or message_type.cls is defaultdict
     compiled.has_own_fields = issubclass(message_type.cls, OwnFields)
     if compiled.field_names is None:
         compiled.members = message_type.cls._member_map_

@@ -1,58 +1,88 @@
 """Declarations: a class needs no ``@message`` if the annotation of a durable attribute or a typed method names it.
 
 The classes that its own fields name, and its subclasses, are declared too. Annotations are read when a class or a tag
-is first missed, because then the names in them are defined. Only numpy is imported for a tag, and no other
-class is ever built.
+is first missed, because then the names in them are defined. Only numpy is imported for a tag, and a message
+never builds another class.
 
 A tag that no class has stands for the one declared class of the same name: that class has moved to another module.
 
 The fields of a class with ``@message`` declare classes too. These are kept apart and searched last, because what
 release 0.4.0 has saved depends on the others alone: which class has moved, and the fingerprints of steps. So are
 the classes that a Bus sends or expects.
+
+A class that only a Bus has declared counts as *undeclared* for stores and fingerprints, because the next OS process may
+not have met it yet. Release 0.5.0 did store such classes. So a stored tag also finds a class of an imported module, and
+that class can then be stored again.
 """
 
 from __future__ import annotations
 
 import sys
 import threading
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import suppress
 from datetime import date
-from typing import Any
+from itertools import chain
+from typing import Any, TypeVar
 
 from zmqcluster.errors import EncodeError
 from zmqcluster.lazy_imports import import_all, import_common
 from zmqcluster.native.annotations import Scope, local_names
-from zmqcluster.native.declared_classes import DeclaredClasses
+from zmqcluster.native.declared_classes import DeclaredClasses, class_in
 from zmqcluster.native.extension_types import TO_PAYLOAD
 from zmqcluster.native.message_types import (
     MESSAGE_TYPES,
     MESSAGE_TYPES_BY_TAG,
     UNREAD_MESSAGES,
     MessageType,
+    can_register,
     register_declared,
     register_numpy,
 )
-from zmqcluster.native.newer_types import check_newer_type, refuses_field_classes
+from zmqcluster.native.newer_types import REFUSING_CALLS, check_newer_type, refuses_field_classes
+from zmqcluster.native.notes import warn_once
 from zmqcluster.native.shapes.library_shape import LibraryShape
 from zmqcluster.native.shapes.numpy_shapes import NUMPY_PREFIX
-from zmqcluster.native.wire_names import wire_name
+from zmqcluster.native.wire_names import imported_module, wire_name
 
 __all__ = [
     "COPIES_BY_TAG",
     "check_field_class",
     "declare",
     "declare_received",
+    "declare_stored",
+    "declare_stored_factory",
     "find_by_class",
     "find_by_name",
     "find_by_tag",
+    "find_stored",
+    "is_storable",
     "unknown_tag",
+    "without_undeclared",
 ]
+
+T = TypeVar("T")
+
+STORED_UNDECLARED = (
+    "a stored value has the class {}, which this program does not declare. It was read, but a node that has read no "
+    "such value cannot store one: name the class in the annotation of a typed method or a durable attribute, or "
+    "decorate it with @message"
+)
+
+
+class _Undeclared(threading.local):
+    """The running call of ``without_undeclared`` in this thread."""
+
+    refused: dict[type[Any], None] | None = None  # None outside of one
+    allowed: Container[type[Any]] = ()
+
 
 _lock = threading.RLock()
 _of_servers = DeclaredClasses(is_of_field=False)
 _of_messages = DeclaredClasses(is_of_field=True)
 _of_buses = DeclaredClasses(is_of_field=True)
+_of_stores = DeclaredClasses(is_of_field=True)
+_undeclared = _Undeclared()
 COPIES_BY_TAG = _of_buses.moved  # this program's copies of the classes of other programs, as far as they were found
 
 
@@ -82,11 +112,13 @@ def find_by_class(cls: type[Any], *, declares: bool = False) -> MessageType | No
     with _lock:
         if cls.__module__ == "numpy":
             register_numpy()
-        for classes in _in_order():
+        for classes in chain(_in_order(), [_of_stores]):
             if cls not in MESSAGE_TYPES:
                 classes.reaches(cls)
-        if declares:
+        if declares or cls in _undeclared.allowed:
             register_declared(cls, is_of_field=True)
+    if _undeclared.refused is not None and cls not in MESSAGE_TYPES and can_register(cls):
+        _undeclared.refused[cls] = None
     return MESSAGE_TYPES.get(cls)
 
 
@@ -116,6 +148,58 @@ def find_by_tag(tag: str) -> MessageType | None:
     return MESSAGE_TYPES_BY_TAG.get(tag)
 
 
+def find_stored(tag: str) -> MessageType | None:
+    """As ``find_by_tag``, and then among the classes of the imported modules. Nothing is imported."""
+    found = find_by_tag(tag)
+    if found is not None:
+        return found
+    module, _, name = tag.partition(":")
+    cls = class_in(imported_module(module), name.partition("[")[0])  # Page[Item] is a subclass of Page
+    if cls is None or not can_register(cls):
+        return None
+    declare_stored(cls)
+    with _lock:
+        return _of_stores.find_by_tag(tag)
+
+
+def declare_stored(cls: type[Any]) -> None:
+    """Let a class that was read from a store be stored again."""
+    with _lock:
+        if _is_declared(cls) or _of_stores.reaches(cls):
+            return
+        _of_stores.declare_class(cls, {})
+    warn_once(STORED_UNDECLARED.format(wire_name(cls)))
+
+
+def declare_stored_factory(name: object) -> None:
+    """As ``declare_stored``, for the class that a stored defaultdict calls."""
+    if isinstance(name, str) and ":" in name and (found := find_stored(name)) is not None:
+        declare_stored(found.cls)
+
+
+def is_storable(cls: Any) -> bool:
+    """Return False for a registered class that only a Bus has declared."""
+    with _lock:
+        return cls not in MESSAGE_TYPES or _is_declared(cls) or _of_stores.reaches(cls)
+
+
+def without_undeclared(function: Callable[[], T], allowed: Container[type[Any]] = ()) -> tuple[T, list[type[Any]]]:
+    """Call ``function``, in which the encoder refuses undeclared classes, whatever a Bus or a store has declared.
+
+    Returns its result, and the classes that were refused. The ``allowed`` ones are encoded, as after a ``publish``.
+    """
+    before = _undeclared.refused, _undeclared.allowed
+    refused: dict[type[Any], None] = {}
+    _undeclared.refused = refused
+    _undeclared.allowed = allowed
+    REFUSING_CALLS.append(None)
+    try:
+        return function(), list(refused)
+    finally:
+        _undeclared.refused, _undeclared.allowed = before
+        REFUSING_CALLS.pop()
+
+
 def find_by_name(name: str) -> type[Any] | None:
     """Return the declared class with this bare name, if there is exactly one."""
     with _lock:
@@ -136,11 +220,24 @@ def unknown_tag(tag: str) -> str:
 
 
 def check_field_class(cls: type[Any]) -> None:
-    """Raise EncodeError within ``without_field_classes``, if ``cls`` is a field class."""
-    if refuses_field_classes():
-        with _lock:
-            if MESSAGE_TYPES[cls].is_newer or not _of_servers.reaches(cls):
-                raise EncodeError("message", f"a value of type {cls.__name__} is left out here")
+    """Raise EncodeError if a running call of ``without_field_classes`` or ``without_undeclared`` refuses ``cls``."""
+    with _lock:
+        if refuses_field_classes():
+            is_refused = MESSAGE_TYPES[cls].is_newer or not _of_servers.reaches(cls)
+        elif _undeclared.refused is not None and cls not in _undeclared.allowed and not _is_declared(cls):
+            is_refused = True
+            _undeclared.refused[cls] = None
+        else:
+            is_refused = False
+    if is_refused:
+        raise EncodeError("message", f"a value of type {cls.__name__} is left out here")
+
+
+def _is_declared(cls: type[Any]) -> bool:
+    """Whether every OS process of this program knows ``cls``: it has ``@message``, or an annotation reaches it."""
+    if cls in MESSAGE_TYPES and not MESSAGE_TYPES[cls].may_be_of_bus:
+        return True
+    return any(classes.reaches(cls) for classes in _in_order() if classes is not _of_buses)
 
 
 def _in_order() -> Iterator[DeclaredClasses]:

@@ -23,7 +23,7 @@ from zmqcluster.native.shapes.model_shape import is_model
 from zmqcluster.native.shapes.record_fields import is_attrs, record_fields
 from zmqcluster.native.wire_names import wire_name
 
-__all__ = ["DeclaredClasses"]
+__all__ = ["DeclaredClasses", "class_in"]
 
 MOVED_MAX = 1_000
 # A field of one of their classes, such as BaseModel or Enum, does not declare all its subclasses.
@@ -115,7 +115,7 @@ class DeclaredClasses:
         if not name:
             return []
         self._declare_late_classes()
-        there = _class_in(module, name)
+        there = class_in(sys.modules.get(module), name)
         if there is not None and there.__name__ in self._undefined:
             self._add(there, {})
             self.read()
@@ -173,8 +173,9 @@ class DeclaredClasses:
                 yield cls
 
 
-def _class_in(module: str, name: str) -> type[Any] | None:
-    found: Any = sys.modules.get(module)
+def class_in(module: object, name: str) -> type[Any] | None:
+    """Return the class with a qualified name. No code of the module runs."""
+    found = module
     for part in name.split("."):
         found = getattr(found, "__dict__", {}).get(part)
     return found if isinstance(found, type) else None

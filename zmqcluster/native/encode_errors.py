@@ -16,7 +16,7 @@ from zmqcluster.errors import EncodeError
 from zmqcluster.native.message_types import MESSAGE_TYPES, can_register, is_mapped
 from zmqcluster.native.shapes.custom_shape import hook_advice
 
-__all__ = ["describe_problem", "path_to_problem"]
+__all__ = ["describe_problem", "not_registered", "path_to_problem"]
 
 ROOT = "message"
 STEPS_MAX = 16  # a message that contains itself has an endless path
@@ -66,7 +66,7 @@ def describe_problem(value: object) -> str:
     from pathlib import PurePath  # a seventh of the time of ``import zmqcluster``
 
     cls: Any = type(value)
-    name = cls.__qualname__ if cls.__module__ == "builtins" else f"{cls.__module__}.{cls.__qualname__}"
+    name = _name_of(cls)
     if is_mapped(cls):
         return f"{name} is a table of SQLAlchemy, whose rows belong to a session: take its key, or a model of no table"
     if isinstance(value, PurePath):
@@ -74,10 +74,7 @@ def describe_problem(value: object) -> str:
     if name == "zmqcluster.bus.message.Message":
         return "a Message is the envelope in which a value has arrived: take its value"
     if can_register(cls):
-        return (
-            f"{name} is not registered: name it in the annotation of a typed method or a durable attribute, "
-            "or decorate the class with @message"
-        )
+        return not_registered(cls)
     problem = f"a value of type {name} cannot be encoded"
     advice = _advice(value, cls)
     is_standard = cls.__module__.partition(".")[0] in (*sys.stdlib_module_names, "zmqcluster")
@@ -86,6 +83,18 @@ def describe_problem(value: object) -> str:
     if advice:
         return f"{problem}{advice}, or {hook_advice(cls)}"
     return f"{problem}: {hook_advice(cls)}"
+
+
+def not_registered(cls: type) -> str:
+    """Return the problem of a class that lacks only a declaration."""
+    return (
+        f"{_name_of(cls)} is not registered: name it in the annotation of a typed method or a durable attribute, "
+        "or decorate the class with @message"
+    )
+
+
+def _name_of(cls: type) -> str:
+    return cls.__qualname__ if cls.__module__ == "builtins" else f"{cls.__module__}.{cls.__qualname__}"
 
 
 def _advice(value: object, cls: type) -> str:

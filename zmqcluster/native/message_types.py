@@ -71,6 +71,11 @@ class MessageType:
         """Whether release 0.4.0 cannot encode the class, however it is declared."""
         return self.shape is not None and self.shape.is_newer
 
+    @property
+    def may_be_of_bus(self) -> bool:
+        """Whether only a Bus or a store may have declared the class: declarations.py knows."""
+        return self.is_declared and self.is_of_field
+
     def build(self, values: Sequence[object]) -> object:
         """Return the value with these fields, by position. The ``__init__`` of a class without a shape checks them."""
         if self.shape is not None:

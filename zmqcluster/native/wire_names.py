@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import os
 import sys
+from types import ModuleType
 from typing import Any
 
-__all__ = ["present_module", "wire_name"]
+__all__ = ["imported_module", "present_module", "wire_name"]
 
 MAIN = ("__main__", "__mp_main__")  # the second in an OS process that multiprocessing has spawned
 
@@ -36,6 +37,12 @@ def present_module(path: str) -> str:
         if released_path == path:
             return module
     return path
+
+
+def imported_module(path: str) -> ModuleType | None:
+    """Return the module whose classes have ``path`` in their wire names, if this OS process has imported it."""
+    is_main = path == _importable("__main__")
+    return sys.modules.get("__main__" if is_main else path)
 
 
 def _importable(module: str) -> str:

@@ -25,7 +25,7 @@ from pydantic_ai import RunContext, UserPromptPart
 from zmqcluster.core import encode
 from zmqcluster.durable.jobs.api import current_steps, step
 from zmqcluster.durable.jobs.attempt import Attempt
-from zmqcluster.durable.jobs.replay import fingerprint
+from zmqcluster.durable.jobs.fingerprints import fingerprint
 from zmqcluster.durable.jobs.tries import STEP
 from zmqcluster.errors import UsageError
 from zmqcluster.pydantic_ai.idle_runs import IdleRuns

@@ -12,10 +12,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from zmqcluster.core import decode
 from zmqcluster.durable.jobs.record import ENDED, JOBS, Outcome, StepRecord, Tries, records_in, step_name
 from zmqcluster.durable.jobs.signals import signal_of
 from zmqcluster.durable.jobs.tries import RunningStep
+from zmqcluster.native.codec import decode_stored
 from zmqcluster.stores.row_store import RowChange
 from zmqcluster.stores.store import Change, Key
 from zmqcluster.testing.simulated_store import Commit, Failure
@@ -73,7 +73,7 @@ class JobBoundaries:
             place = f"after {ended[0]} has ended, and before its outcome is saved"
             self.boundaries.append(Boundary("kill before", commit.number, place))
         for worker, job_id, (method, status, value, *_) in ends:
-            details = [decode(value)] if status == "done" else value or []
+            details = [decode_stored(value)] if status == "done" else value or []
             self.outcomes[self._name(worker, job_id, method)] = (status, *details)
             if status == "failed":
                 self._failed.add(job_id)

@@ -11,7 +11,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.program_releases import Releases
 from tests.support.program_releases import release as release
-from zmqcluster.durable.jobs.replay import fingerprint
+from zmqcluster.durable.jobs.fingerprints import fingerprint
 from zmqcluster.durable.once.kept_replies import hash_of_arguments
 
 PARTS = """

@@ -13,7 +13,7 @@ import pytest
 
 import zmqcluster as zc
 from zmqcluster.bus.values import decoder_for, encode_value
-from zmqcluster.durable.jobs.replay import fingerprint
+from zmqcluster.durable.jobs.fingerprints import fingerprint
 from zmqcluster.durable.once.kept_replies import hash_of_arguments
 from zmqcluster.native.data_copies import copy_data
 

@@ -18,7 +18,7 @@ from collections.abc import Callable
 from functools import cached_property
 from typing import Any
 
-from zmqcluster.core import decode, encode
+from zmqcluster.core import encode
 from zmqcluster.durable.commit.committer import Committer
 from zmqcluster.durable.commit.pending_rows import LIFE, WriteSet
 from zmqcluster.durable.indexes.server_entries import job_entries
@@ -34,7 +34,7 @@ from zmqcluster.durable.state.state_format import (
     noted_entries,
     split_entries,
 )
-from zmqcluster.native.codec import encode_noted
+from zmqcluster.native.codec import decode_stored, encode_noted
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.stores.index_store import IndexStore
 from zmqcluster.stores.row_store import IndexedChange, RowChange
@@ -96,7 +96,7 @@ class StoredState:
         """Add those of these entries that the state has to ``entries``, and return that dict. Raises DecodeError."""
         for name in names:
             if name in self._contents and name not in self._unedited:
-                stored = decode(self._noted_contents[name])
+                stored = decode_stored(self._noted_contents[name])
                 self._unedited[name] = encode(stored)
                 self.entries.setdefault(name, stored)
         return self.entries

@@ -13,13 +13,14 @@ from types import SimpleNamespace
 from typing import Any
 from uuid import UUID
 
-from zmqcluster.core import CommitTracker, decode, dictionary
+from zmqcluster.core import CommitTracker, dictionary
 from zmqcluster.durable.commit.committer import Committer
 from zmqcluster.durable.rows.declarations import changing_code
 from zmqcluster.durable.state.fields import convert
 from zmqcluster.durable.state.saved_state import DRY_RUN, SavedState
 from zmqcluster.durable.state.state_format import NOTES, decode_entries, split_entries
 from zmqcluster.errors import DecodeError, ProcessExit, ServerExited
+from zmqcluster.native.codec import decode_stored
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.runtime.process import spawn
 from zmqcluster.stores.store import Key, Saved
@@ -70,7 +71,7 @@ def _plain_states(fields: Any, states: Sequence[tuple[str, Saved]]) -> list[Attr
     version = fields.version
     names = fields.names_set
     try:
-        found: list[Any] = [decode(saved.state or b"") for _, saved in states if saved.version >= version]
+        found: list[Any] = [decode_stored(saved.state or b"") for _, saved in states if saved.version >= version]
     except DecodeError:
         return None  # it is raised again with the key, or belongs to an attribute that the class does not know
     plain = [each for each in found if type(each) is dict and NOTES not in each and each.keys() >= names]

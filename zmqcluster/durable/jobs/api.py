@@ -20,7 +20,7 @@ from types import CoroutineType
 from typing import Any, Concatenate, Generic, NamedTuple, NoReturn, ParamSpec, Protocol, TypeVar, TypeVarTuple, overload
 
 from zmqcluster import telemetry
-from zmqcluster.core import CallMethod, decode, dictionary, new_tuple, running_state, send_as_worker, set_label
+from zmqcluster.core import CallMethod, dictionary, new_tuple, running_state, send_as_worker, set_label
 from zmqcluster.core import self as current_pid
 from zmqcluster.durable.jobs import commands
 from zmqcluster.durable.jobs.attempt import (
@@ -58,6 +58,7 @@ from zmqcluster.exits import Crashed
 from zmqcluster.ids import Pid
 from zmqcluster.integrations.sentry import report_job_failure
 from zmqcluster.native.annotations import signature
+from zmqcluster.native.codec import decode_stored
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.runtime.forked_child import end_child_of_loop
 from zmqcluster.runtime.process import is_duration
@@ -166,7 +167,7 @@ class JobMethod(JobFunction, Generic[P, R_co]):
         """
         if isinstance(self.limit, Terms):
             return self.limit
-        decoded: Any = decode(encoded)
+        decoded: Any = decode_stored(encoded)
         arguments, keywords = decoded[:2]
         if keywords or self._has_defaults:
             bound = self._signature.bind(None, *arguments, **keywords)
@@ -204,7 +205,7 @@ class JobMethod(JobFunction, Generic[P, R_co]):
             await end_if_cancelled(attempt)
         try:
             encoded, rows = (origin, {}) if isinstance(origin, bytes) else await _load(attempt, origin)
-            decoded: Any = decode(encoded)
+            decoded: Any = decode_stored(encoded)
             arguments, keywords = decoded[:2]
             history = History(attempt, rows)
         except DecodeError as error:

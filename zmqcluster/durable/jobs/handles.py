@@ -23,7 +23,7 @@ from functools import partial
 from types import MethodType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, NoReturn, ParamSpec, TypeVar, cast
 
-from zmqcluster.core import THREAD_POOL, CallMethod, CastMethod, current_scheduler, decode
+from zmqcluster.core import THREAD_POOL, CallMethod, CastMethod, current_scheduler
 from zmqcluster.durable.jobs import commands
 from zmqcluster.durable.jobs.attempt import CALL, Attempt, JobFunction
 from zmqcluster.durable.jobs.commands import CANCEL, LIST
@@ -54,11 +54,13 @@ from zmqcluster.errors import (
     UnsendableReply,
     UsageError,
 )
+from zmqcluster.native.codec import decode_stored
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.otp.streams.method import StreamMethod
 from zmqcluster.runtime.introspection import is_dropped, is_dropped_or_tested
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import is_duration
+from zmqcluster.stores.store import Key
 
 if TYPE_CHECKING:
     from zmqcluster.durable.jobs.command_types import (  # pyright: ignore[reportMissingModuleSource]
@@ -226,6 +228,11 @@ class BoundJob(Generic[P, R_co]):
 
     # --- for callers
 
+    @property
+    def called_worker(self) -> Key | None:
+        """None unless this is an attribute of a worker's handle."""
+        return None if self._bind is None else getattr(self._bind(CANCEL), "called_worker", None)
+
     async def list(self) -> builtins.list[JobInfo]:
         """Return the jobs of this method that have not ended, the oldest first. Handlers use ``unfinished``."""
         name = self._method.name
@@ -271,7 +278,7 @@ class BoundJob(Generic[P, R_co]):
             raise JobFailed(self._method.name, job_id, *value)
         if status == "cancelled":
             raise JobCancelled(self._method.name, job_id)
-        return decode(value)  # type: ignore[return-value]
+        return decode_stored(value)  # type: ignore[return-value]
 
     async def _wait_within(self, job_id: str, timeout_s: float) -> Any:
         if not is_duration(timeout_s):
@@ -518,6 +525,10 @@ class JobCall:
         self._timeout_s = timeout_s
         self._once_key = once_key
 
+    @property
+    def called_worker(self) -> Key:
+        return self._attempt.key
+
     def within(self, timeout_s: float | None) -> JobCall:
         return JobCall(self._attempt, self._method, timeout_s, self._once_key)
 
@@ -552,6 +563,11 @@ class JobCast(partial[None]):
 
     def __new__(cls, attempt: Attempt, name: str) -> JobCast:
         return super().__new__(cls, _cast, attempt, name)
+
+    @property
+    def called_worker(self) -> Key:
+        attempt: Attempt = self.args[0]
+        return attempt.key
 
     def on_commit(self, /, *_: object, **__: object) -> NoReturn:
         raise UsageError(NO_MAIL.format(self.args[1], "on_commit"))

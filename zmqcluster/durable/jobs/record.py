@@ -62,7 +62,7 @@ from zmqcluster.durable.jobs.signals import SIGNALS, Signals, awaited_in
 from zmqcluster.durable.state.agenda import backoff_ms, spread_backoff_ms
 from zmqcluster.durable.state.state_format import JOBS, NEVER_MS, entry_of, split_entries
 from zmqcluster.errors import ConfigError, DecodeError, EncodeError
-from zmqcluster.native.codec import encode_noted
+from zmqcluster.native.codec import encode_stored
 
 __all__ = [
     "COUNT", "ENDED", "FAILED", "FAILURES", "INLINE_BYTES_MAX", "INLINE_JOBS_MAX", "JOBS", "NEVER_MS",
@@ -813,7 +813,10 @@ class StepRecord(NamedTuple):
     seen: int = -1  # the number of the last end that the job had seen when it asked
     expired: tuple[bool, ...] = ()  # of a cancelled one: which of the asyncio timeouts around it had expired
     trace: str = ""  # of the sender of a signal
-    full_fingerprint: int = 0  # also of the arguments that ``fingerprint`` leaves out; 0 if there is none
+    # The further fingerprints: see fingerprints.py. Each is 0 if there is none.
+    full_fingerprint: int = 0  # also of the arguments that ``fingerprint`` leaves out
+    declared_fingerprint: int = 0  # in its place, if it leaves out an undeclared class
+    callee_fingerprint: int = 0  # of the worker or the object whose method it has called
 
     @property
     def has_ended(self) -> bool:
@@ -958,7 +961,7 @@ def row_range(job_id: str) -> tuple[bytes, bytes]:
 def encode_bounded(what: str, name: str, value: object) -> bytes:
     """Encode a value for a row. If that fails or it is too large, the EncodeError calls it ``what.format(name)``."""
     try:
-        encoded = encode_noted(value)[0]
+        encoded = encode_stored(value)[0]
     except EncodeError as error:
         raise EncodeError(error.path.replace("message", what.format(name), 1), error.problem) from None
     if len(encoded) > VALUE_BYTES_MAX:

@@ -7,16 +7,6 @@ Each saved step is a *row*: an encoded StepRecord under the step's name. Rows ar
 were made. The attempt's server commits them. A row that need not be committed before the job continues stays *unsaved*,
 and goes with the next commit.
 
-The arguments of a step are not stored, only their *fingerprint*, which a later attempt compares. Fingerprints are a
-stored format, with these rules:
-
-- A fingerprint is the same in every OS process, whatever the order of a dict or a set.
-- It leaves out fields that have their default, so a deploy may add a field to a class.
-- It leaves out what cannot be encoded, such as a client or a handle.
-- It leaves out what release 0.3.0 cannot encode, such as an array: a job that began there must find it unchanged.
-- A step with such arguments, or with a ``partial``, also has a *full fingerprint*, which includes them. It is a further
-  field of the row, which release 0.4.0 ignores. In memory it is the bits of the fingerprint above FINGERPRINT_BITS.
-
 A resumed job gets the ends of its steps in the order in which its first attempt got them:
 
     a step ends ──> it is saved, with the next number ──> its turn ──> the job reacts ──> the next turn
@@ -36,44 +26,29 @@ on them, and a change of a rule or a constant can send such a job down another b
 from __future__ import annotations
 
 import asyncio
-import dataclasses
 import math
-import sys
 from asyncio import current_task
 from bisect import bisect_left
 from collections.abc import Awaitable, Container
-from functools import lru_cache, partial
 from heapq import heappop, heappush
 from itertools import accumulate, compress
 from typing import Any
 
-from zmqcluster.core import decode, encode, hash64
+from zmqcluster.core import decode, encode
 from zmqcluster.durable.jobs.attempt import SAVE, SAVE_ALL, Attempt, OpenSteps, Step
 from zmqcluster.durable.jobs.awaited_tasks import Timer, awaits_only, gathering_of, timers_around
+from zmqcluster.durable.jobs.fingerprints import FurtherFingerprints
 from zmqcluster.durable.jobs.record import StepRecord, Tries, encode_name, row_name, step_name
-from zmqcluster.errors import EncodeError, ProcessExit
-from zmqcluster.native.message_types import MESSAGE_TYPES
-from zmqcluster.native.newer_types import refuses_field_classes, without_newer_types
-from zmqcluster.native.shapes.custom_shape import CustomShape
+from zmqcluster.errors import ProcessExit
 from zmqcluster.runtime.introspection import is_handling
 
-__all__ = [
-    "DeliveryOrder", "History", "Turn",
-    "awaits_only_steps", "fingerprint", "full_fingerprint", "has_same_arguments", "step_fingerprint",
-]
+__all__ = ["DeliveryOrder", "History", "Turn", "awaits_only_steps"]
 
-# --- the history, and fingerprints
+# --- the history
 
 Turn = tuple[float, int]  # sorts the ends of steps in the order in which the job gets them
-
-PLAIN = frozenset((type(None), bool, int, float, str, bytes))
-DEPTH_MAX = 16  # what is nested more deeply is not compared
-CLASSES_MAX = 256  # whose defaults are cached
-EMPTY: dict[object, object] = {list: [], dict: {}, set: set(), tuple: ()}  # the defaults that common factories make
-NO_DEFAULT = object()
-LEFT_OUT = b"?"  # stands for a value that cannot be encoded
-FINGERPRINT_BITS = 63
-FINGERPRINT_MAX = (1 << FINGERPRINT_BITS) - 1
+# Of the fields of a StepRecord between its value and its further fingerprints.
+DEFAULTS_BEFORE_FURTHER = tuple(StepRecord._field_defaults.values())[:-3]
 
 
 class History:
@@ -148,14 +123,22 @@ class History:
         """Return the record of a step that the job asks for, and forget it."""
         return self.steps.pop(name, None)
 
-    def new_row(self, status: str, fingerprint: int, value: bytes, others: tuple[object, ...] = ()) -> bytes:
+    def new_row(
+        self,
+        status: str,
+        fingerprint: int,
+        value: bytes,
+        others: tuple[object, ...] = (),
+        further: FurtherFingerprints | None = None,
+    ) -> bytes:
         """Return an encoded StepRecord with the next number. ``others`` are its fields after ``value``."""
         self.number += 1
         self.size_bytes += len(value)
         first = (status, self.number, fingerprint, self._attempt.writer.clock.unix_ms(), value)
-        if fingerprint > FINGERPRINT_MAX:
-            return _row_with_both_fingerprints(first + others)
-        return encode(first + others)
+        fields = first + others
+        if further is not None:
+            fields += DEFAULTS_BEFORE_FURTHER[len(others) :] + further.stored()
+        return encode(fields)
 
     def save_result(self, name: str, row: bytes) -> Awaitable[None]:
         """Commit the end of a step that has a function."""
@@ -213,127 +196,6 @@ class History:
 def _int_in(record: StepRecord) -> int:
     number: Any = decode(record.value)
     return int(number)
-
-
-# --- fingerprints
-
-
-def fingerprint(arguments: tuple[Any, ...]) -> int:
-    """Return the fingerprint of a step's arguments. It is never negative: such numbers mark sleeps and waits."""
-    return step_fingerprint(None, arguments) & FINGERPRINT_MAX
-
-
-def step_fingerprint(function: Any, arguments: tuple[Any, ...]) -> int:
-    """As ``fingerprint``, with the full fingerprint in the higher bits if the step needs one."""
-    if type(function) is partial and _binds_arguments(function):
-        return _with_full(fingerprint(arguments), function.args + arguments, function.keywords)
-    if PLAIN.issuperset(map(type, arguments)):
-        try:
-            return hash64(encode(arguments)) >> 1
-        except EncodeError:
-            pass  # the other arguments are compared below
-    canonical = without_newer_types(_canonical, arguments, DEPTH_MAX)
-    if LEFT_OUT in canonical:
-        return _with_full(hash64(canonical) >> 1, arguments, {})
-    return hash64(canonical) >> 1
-
-
-def _binds_arguments(function: partial[Any]) -> bool:
-    """The cast of a worker is a ``partial`` too, but what it binds is not the program's."""
-    return not hasattr(function, "enqueue")
-
-
-def _with_full(fingerprint: int, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> int:
-    full = full_fingerprint((*arguments, keywords)) >> 1
-    return full << FINGERPRINT_BITS | fingerprint
-
-
-def _row_with_both_fingerprints(fields: tuple[Any, ...]) -> bytes:
-    record = StepRecord(*fields)
-    both = record.fingerprint
-    return encode(tuple(record._replace(fingerprint=both & FINGERPRINT_MAX, full_fingerprint=both >> FINGERPRINT_BITS)))
-
-
-def has_same_arguments(step: Step, saved: StepRecord) -> bool:
-    """Return whether a step fits its record. Full fingerprints count only if both have one."""
-    if step.fingerprint <= FINGERPRINT_MAX:
-        return step.fingerprint == saved.fingerprint
-    if step.fingerprint & FINGERPRINT_MAX != saved.fingerprint:
-        return False
-    return saved.full_fingerprint in (0, step.fingerprint >> FINGERPRINT_BITS)
-
-
-def full_fingerprint(arguments: tuple[Any, ...]) -> int:
-    """Return a fingerprint that includes all that this release can encode, and the arguments of a ``partial``."""
-    return hash64(_canonical(arguments, DEPTH_MAX))
-
-
-def _canonical(value: Any, depth: int) -> bytes:
-    """Return bytes that are equal for equal values."""
-    cls: Any = type(value)
-    if not depth:
-        return b""
-    if cls is tuple or cls is list:
-        return b"[" + b",".join([_canonical(each, depth - 1) for each in value]) + b"]"
-    if cls is dict or cls is set or cls is frozenset:
-        items = value.items() if cls is dict else value
-        return b"{" + b",".join(sorted([_canonical(each, depth - 1) for each in items])) + b"}"
-    try:
-        encoded = encode(value)
-    except EncodeError:
-        if cls is partial and _binds_arguments(value) and not refuses_field_classes():
-            return _canonical((value.args, value.keywords), depth - 1)
-        return LEFT_OUT
-    if cls in PLAIN or (defaults := _defaults(cls)) is None:
-        return encoded
-    fields = {name: _canonical(getattr(value, name, None), depth - 1) for name in defaults}
-    for name, default in defaults.items():
-        if default is not NO_DEFAULT and fields[name] == _canonical(default, depth - 1):
-            del fields[name]
-    return encode(sorted(fields.items()))
-
-
-@lru_cache(CLASSES_MAX)
-def _defaults(cls: Any) -> dict[str, Any] | None:
-    """Return the default of each field of a class, such as a dataclass; None for a class without fields."""
-    registered = MESSAGE_TYPES.get(cls)
-    if registered is not None and isinstance(registered.shape, CustomShape):  # its ``encode`` says what counts
-        return None
-    if dataclasses.is_dataclass(cls):
-        return {
-            each.name: EMPTY.get(each.default_factory, NO_DEFAULT)
-            if each.default is dataclasses.MISSING
-            else each.default
-            for each in dataclasses.fields(cls)
-        }
-    if hasattr(cls, "_field_defaults"):
-        return {name: cls._field_defaults.get(name, NO_DEFAULT) for name in cls._fields}
-    if hasattr(cls, "model_fields"):
-        return {
-            name: EMPTY.get(each.default_factory, NO_DEFAULT)
-            if each.is_required() or each.default_factory
-            else each.default
-            for name, each in cls.model_fields.items()
-        }
-    if registered is None or not registered.is_newer:
-        return None
-    if hasattr(cls, "__attrs_attrs__"):
-        return {each.name: _default_of(each.default, sys.modules["attr"].NOTHING) for each in cls.__attrs_attrs__}
-    if hasattr(cls, "__struct_fields__"):
-        defaults = dict.fromkeys(cls.__struct_fields__, NO_DEFAULT)
-        for name, default in zip(reversed(cls.__struct_fields__), reversed(cls.__struct_defaults__), strict=False):
-            defaults[name] = _default_of(default, sys.modules["msgspec"].NODEFAULT)
-        return defaults
-    return None
-
-
-def _default_of(default: Any, missing: object) -> Any:
-    """Return the value of a default of attrs or msgspec."""
-    if default is missing:
-        return NO_DEFAULT
-    if type(default).__name__ == "Factory":
-        return EMPTY.get(default.factory, NO_DEFAULT)
-    return default
 
 
 # --- the order of delivery
@@ -445,15 +307,17 @@ class DeliveryOrder:
 
     # --- a step ends
 
-    def save_end(self, step: Step, status: str, value: bytes) -> Awaitable[None]:
+    def save_end(
+        self, step: Step, status: str, value: bytes, further: FurtherFingerprints | None = None
+    ) -> Awaitable[None]:
         """Commit the end of a step. Then call ``deliver_if_alone``, and else ``take_turn``."""
         history = self._history
         has_function = step.fingerprint >= 0
         if step.is_alone and has_function:
-            row = history.new_row(status, step.fingerprint, value)
+            row = history.new_row(status, step.fingerprint, value, (), further)
         else:
             after, lag_ms = self._asked_before_end(step)
-            row = history.new_row(status, step.fingerprint, value, ("ended", after, lag_ms, step.seen))
+            row = history.new_row(status, step.fingerprint, value, ("ended", after, lag_ms, step.seen), further)
         step.end(status, history.number)
         self._open.start_work(step)
         if not step.is_alone:

@@ -35,6 +35,7 @@ from zmqcluster.durable.jobs.attempt import Attempt, OpenSteps, Pause, Permits, 
 from zmqcluster.durable.jobs.awaited_tasks import errors_around, gathering_of, timers_around
 from zmqcluster.durable.jobs.backoff import chosen_delay_ms, retry_after_ms
 from zmqcluster.durable.jobs.cancel_letters import end_if_cancelled
+from zmqcluster.durable.jobs.fingerprints import FurtherFingerprints, fingerprint, step_fingerprints
 from zmqcluster.durable.jobs.record import (
     SLEEP,
     WAIT,
@@ -45,7 +46,7 @@ from zmqcluster.durable.jobs.record import (
     encode_name,
     encode_result,
 )
-from zmqcluster.durable.jobs.replay import DeliveryOrder, History, has_same_arguments, step_fingerprint
+from zmqcluster.durable.jobs.replay import DeliveryOrder, History
 from zmqcluster.durable.jobs.saved_errors import decode_error, encode_error, text_of
 from zmqcluster.durable.jobs.signals import NAME_LENGTH_MAX, wait_name
 from zmqcluster.durable.jobs.timeout_check import TimeoutCheck
@@ -56,6 +57,7 @@ from zmqcluster.durable.state.agenda import backoff_ms
 from zmqcluster.durable.state.state_format import NEVER_MS
 from zmqcluster.errors import ConfigError, DecodeError, ProcessExit, UsageError, find_process_exit
 from zmqcluster.integrations.sentry import WORK_SCOPE, StepScope
+from zmqcluster.native.codec import decode_stored
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 
 __all__ = ["STEPS", "Steps"]
@@ -72,10 +74,12 @@ HALF_FULL = (
     "%s %r: the job %s (%s) has %d steps with %d bytes, and fails at %d steps or %d bytes. Let a loop start a new job "
     "as its last step, and keep large results elsewhere: see the recipe for an endless poll"
 )
-OTHER_ARGUMENTS = (
-    "its step {0!r} has finished with other arguments than it has now. Roll back, or accept the saved result with "
-    "`jobs --accept`. What may change between attempts, such as the time, belongs in a step of its own"
+ROLL_BACK = (
+    "Roll back, or accept the saved result with `jobs --accept`. What may change between attempts, such as the time, "
+    "belongs in a step of its own"
 )
+OTHER_ARGUMENTS = "its step {0!r} has finished with other arguments than it has now. " + ROLL_BACK
+OTHER_CALLEE = "its step {0!r} has called another worker, or an object with other fields, than now. " + ROLL_BACK
 NOT_CANCELLED = "it had cancelled its step {0!r}, and now waits for it. Roll back, or accept, so that the step runs"
 
 STEPS: ContextVar[Steps | None] = ContextVar("zmqcluster.steps", default=None)
@@ -144,14 +148,15 @@ class Steps:
 
     async def run(self, name: str, call: StepFunction) -> Any:
         """Return the result of a step, or raise its error: the saved one, or else that of its last try."""
-        step = self._open_step(_checked(name), step_fingerprint(call.function, call.arguments))
+        first, further = step_fingerprints(call.function, call.arguments)
+        step = self._open_step(_checked(name), first)
         if call.terms is not None and self._permits is None:
             self._permits = self.attempt.writer.limits.permits_of_attempt(self.attempt, self._record)
         if step.saved is None and self.attempt.pool.is_new_step(self.attempt, name):
             self._check_timeouts(step)
         traceback = None
         try:
-            if step.saved is not None and await self._replay(step, step.saved):
+            if step.saved is not None and await self._replay(step, step.saved, further):
                 status = step.saved.status
                 value = step.saved.value
             else:
@@ -164,7 +169,7 @@ class Steps:
                     value = encode_error(error, self.attempt.cls)
                     status = "failed"
                     traceback = error.__traceback__
-                await self.order.save_end(step, status, value)
+                await self.order.save_end(step, status, value, further)
                 if not self.order.deliver_if_alone(step):
                     await self.order.take_turn(step)
             if status == "failed":
@@ -181,7 +186,7 @@ class Steps:
             traceback = None  # it refers to this frame
             self._close_step(step)
         try:
-            return decode(value)
+            return decode_stored(value)
         except DecodeError as error:
             await self.hold(f"the result of its step {name!r} cannot be read: {error}")
 
@@ -189,7 +194,7 @@ class Steps:
         """As ``run``, for a step after which the job ends without an ``await``. The job's end stands for the step's."""
         if name in self.history.steps:
             return await self.run(name, call)
-        step = self._open_step(name, step_fingerprint(call.function, call.arguments))
+        step = self._open_step(name, fingerprint(call.arguments))
         try:
             return await self._run_tries(step, call)
         finally:
@@ -344,7 +349,7 @@ class Steps:
         if taken is None:
             raise _raised_by(step.name, TimeoutError(f"the signal {signal!r} has not come in time"))
         try:
-            value = decode(taken.value)
+            value = decode_stored(taken.value)
         except DecodeError as error:
             await self.hold(f"the value of its signal {signal!r} cannot be read: {error}")
         self.attempt.on_signal_received(step.name)
@@ -499,7 +504,7 @@ class Steps:
         running = STEP.get()
         return None if running is None else self.open.get(running.name)
 
-    async def _replay(self, step: Step, saved: StepRecord) -> bool:
+    async def _replay(self, step: Step, saved: StepRecord, further: FurtherFingerprints | None = None) -> bool:
         """Wait for the turn of a step's saved end, and return True. Return False if the step has yet to run or to end.
 
         The job is held if the record does not fit the code, unless an operator has accepted that.
@@ -508,8 +513,11 @@ class Steps:
         was_cancelled = saved.status == "cancelled"
         both_have_functions = saved.fingerprint >= 0 and step.fingerprint >= 0
         may_differ = was_cancelled or (is_accepted and both_have_functions)
-        if saved.fingerprint != step.fingerprint and not may_differ and not has_same_arguments(step, saved):
-            await self.hold(OTHER_ARGUMENTS.format(step.name))
+        if not may_differ:
+            if saved.fingerprint != step.fingerprint or (further is not None and further.has_other_arguments(saved)):
+                await self.hold(OTHER_ARGUMENTS.format(step.name))
+            if further is not None and further.has_other_callee(saved):
+                await self.hold(OTHER_CALLEE.format(step.name))
         if step.phase != "replaying":
             return False
         await self.order.take_saved_turn(step, saved)

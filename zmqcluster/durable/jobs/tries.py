@@ -27,7 +27,7 @@ from typing import Any, NamedTuple
 from zmqcluster.core import DEFAULT_TIMEOUT_S, THREAD_POOL, BoundCall, current_scheduler
 from zmqcluster.durable.jobs.attempt import Terms
 from zmqcluster.durable.jobs.backoff import Backoff
-from zmqcluster.durable.jobs.replay import full_fingerprint
+from zmqcluster.durable.jobs.fingerprints import full_fingerprint
 from zmqcluster.durable.once.kept_replies import STEP_KEY
 from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.agenda import spread_backoff_ms

@@ -34,7 +34,7 @@ from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_format import SENT
 from zmqcluster.errors import CallRefused, ConfigError, DecodeError, EncodeError
 from zmqcluster.native.brief_text import brief_call
-from zmqcluster.native.codec import encode_noted
+from zmqcluster.native.codec import decode_stored, encode_stored
 from zmqcluster.stores.row_store import Letter, Stage
 from zmqcluster.stores.store import Key
 
@@ -104,7 +104,7 @@ class Body:
 
     def decoded_arguments(self) -> tuple[tuple[Any, ...], dict[str, Any]]:
         """Return the arguments and the keywords. Raises DecodeError, for example if this release lacks a class."""
-        found: Any = decode(self.arguments)
+        found: Any = decode_stored(self.arguments)
         if type(found) is not tuple or len(found) != 2 or type(found[0]) is not tuple or type(found[1]) is not dict:
             raise DecodeError(0, "a letter has malformed arguments")
         return found
@@ -147,7 +147,7 @@ def encode_arguments(method: str, arguments: tuple[Any, ...], keywords: dict[str
 
     Raises EncodeError if a value cannot be stored, or all exceed STATE_BYTES_MAX.
     """
-    encoded = encode_noted((arguments, keywords))[0]
+    encoded = encode_stored((arguments, keywords))[0]
     if len(encoded) > STATE_BYTES_MAX:
         problem = f"{len(encoded)} bytes are more than the limit of {STATE_BYTES_MAX}"
         raise EncodeError(f"the arguments of {method}", problem)

@@ -23,6 +23,7 @@ from zlib import crc32
 from zmqcluster.core import copy_value, encode, hash64
 from zmqcluster.durable.state.state_format import REPLIES
 from zmqcluster.errors import EncodeError
+from zmqcluster.native.declarations import without_undeclared
 from zmqcluster.native.newer_types import without_field_classes
 
 __all__ = [
@@ -76,9 +77,10 @@ def hash_of_arguments(arguments: tuple[Any, ...], keywords: dict[str, Any]) -> i
 def full_hash_of_arguments(arguments: tuple[Any, ...], keywords: dict[str, Any]) -> int:
     """As ``hash_of_arguments``, also for the classes that release 0.4.0 cannot encode."""
     try:
-        return crc32(encode((arguments, sorted(keywords.items()))))
+        encoded, _ = without_undeclared(lambda: encode((arguments, sorted(keywords.items()))))
     except EncodeError:
         return 0
+    return crc32(encoded)
 
 
 def encoded_text(text: str) -> bytes:

@@ -157,7 +157,7 @@ def _repeat_reply(state: SavedState, call: OnceCall, found: Found, run: Run, row
 
 def _has_other_full_hash(call: OnceCall, rows: RowsOfKey) -> bool:
     _, record = rows.find(call.method + FULL_HASH, call.key)
-    return record is not None and record.arguments not in (0, abs(call.arguments))
+    return record is not None and call.arguments != 0 and record.arguments not in (0, abs(call.arguments))
 
 
 def _report_skipped(state: SavedState, call: OnceCall, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> None:

@@ -52,7 +52,7 @@ from zmqcluster.durable.state.agenda import Feature
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_format import REPLIES, decode_or_keep
 from zmqcluster.errors import EncodeError, StateNotEncodable, StateTooLarge
-from zmqcluster.native.codec import encode_noted
+from zmqcluster.native.codec import encode_stored
 from zmqcluster.native.notes import warn_once
 from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.process import is_duration
@@ -205,7 +205,7 @@ class ReplyRows(Feature):
 
     def _put(self, generations: Generations, key: str, record: ReplyRecord, reply: Any) -> None:
         try:
-            encoded, _ = encode_noted(reply)
+            encoded, _ = encode_stored(reply)
         except EncodeError as error:
             raise StateNotEncodable(error.path.replace("message", f"{REPLIES}[{key!r}]", 1), error.problem) from None
         if len(encoded) > STATE_BYTES_MAX:

@@ -40,7 +40,7 @@ from zmqcluster.errors import (
     UsageError,
 )
 from zmqcluster.exits import Superseded
-from zmqcluster.native.codec import encode_noted
+from zmqcluster.native.codec import encode_stored
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.stores.row_store import Page, RowRange, RowStore
 from zmqcluster.stores.store import Key
@@ -254,7 +254,7 @@ class Collection:
 
     def _encoded(self, value: object) -> bytes:
         try:
-            encoded = encode_noted(value)[0]
+            encoded = encode_stored(value)[0]
         except EncodeError as error:
             raise StateNotEncodable(error.path.replace("message", f"{self._place}[…]", 1), error.problem) from None
         if len(encoded) > VALUE_BYTES_MAX:

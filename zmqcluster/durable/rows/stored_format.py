@@ -34,7 +34,7 @@ from zmqcluster.core import decode
 from zmqcluster.durable.commit.pending_rows import LIFE
 from zmqcluster.durable.state.state_format import noted_entries
 from zmqcluster.errors import DecodeError, UsageError
-from zmqcluster.native.codec import encode_noted
+from zmqcluster.native.codec import decode_stored, encode_stored
 
 __all__ = [
     "AFTER_ALL_KEYS",
@@ -130,12 +130,12 @@ def position_key(position: int) -> bytes:
 
 def encode_value(value: object) -> bytes:
     """Return the bytes of an item or a value, with the names of its fields. Raises EncodeError."""
-    return encode_noted(value)[0]
+    return encode_stored(value)[0]
 
 
 def decode_value(encoded: bytes) -> Any:
     """Return what ``encode_value`` was given, in the classes of this program. Raises DecodeError."""
-    return decode(encoded)
+    return decode_stored(encoded)
 
 
 def encode_table_key(key: object) -> bytes:

@@ -29,6 +29,7 @@ from zmqcluster.core import decode, encode
 from zmqcluster.durable.state.state_format import decode_entries, encode_state
 from zmqcluster.errors import ConfigError, DecodeError, EncodeError, StateNotEncodable, StateTooLarge, UsageError
 from zmqcluster.native.annotations import annotations_of
+from zmqcluster.native.codec import encode_stored
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.native.reachable_code import mentioned_names
 from zmqcluster.native.shapes.library_shape import EMPTY_WHEN_CALLED
@@ -224,7 +225,7 @@ class DurableFields:
             return UsageError(f"{self.cls.__qualname__}.{missing} has no value: give it one, or a default{advice}")
         for name in self.names:
             try:
-                encode(attributes.get(name))
+                encode_stored(attributes.get(name))
             except EncodeError as of_field:
                 path = of_field.path.replace("message", f"{self.cls.__qualname__}.{name}", 1)
                 is_whole_value = of_field.path == "message" and "cannot be encoded" in of_field.problem

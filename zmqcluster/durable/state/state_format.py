@@ -34,7 +34,7 @@ from zlib import crc32
 
 from zmqcluster.core import decode, encode
 from zmqcluster.errors import DecodeError
-from zmqcluster.native.codec import encode_noted, join_notes, split_notes, split_parts
+from zmqcluster.native.codec import decode_stored, encode_noted, encode_stored, join_notes, split_notes, split_parts
 from zmqcluster.native.notes import Undecoded
 
 __all__ = [
@@ -90,7 +90,7 @@ _JOB_DUE_MS = 4  # the only position in the record of a job that is known outsid
 
 def encode_state(state: dict[str, Any]) -> bytes:
     """Return the bytes to save for the attributes of a server and its extra fields."""
-    encoded, has_notes = encode_noted(state)
+    encoded, has_notes = encode_stored(state)
     if not has_notes:
         return encoded
     notes: dict[str, object] = {}
@@ -116,7 +116,7 @@ def decode_entries(encoded: bytes) -> dict[str, Any]:
     """As ``decode_state``, with an Undecoded for an entry or a kept reply whose class this program lacks or refuses."""
     if encoded.find(_NOTES_TEXT) < 0:  # ``in`` first tries it as an int, and builds a TypeError
         try:
-            return decode(encoded)  # type: ignore[return-value]
+            return decode_stored(encoded)  # type: ignore[return-value]
         except DecodeError:
             pass  # it is raised again below, or belongs to one entry
     state = {name: decode_or_keep(content) for name, content in noted_entries(encoded).items()}
@@ -155,7 +155,7 @@ def split_entries(encoded: bytes) -> dict[str, bytes]:
 def decode_or_keep(content: bytes) -> object:
     """Return the decoded value, or an Undecoded with the reason."""
     try:
-        return decode(content)
+        return decode_stored(content)
     except DecodeError as error:
         return Undecoded(content, error.with_traceback(None))
 
@@ -165,7 +165,7 @@ def entry_of(state: bytes | None, name: str) -> Any:
     if state is None or name.encode() not in state:
         return None
     content = noted_entries(state).get(name)
-    return None if content is None else decode(content)
+    return None if content is None else decode_stored(content)
 
 
 def with_entries(state: bytes, changed: Mapping[str, object], removed: tuple[str, ...] = ()) -> bytes:

@@ -143,6 +143,11 @@ class WorkerCall:
         self._method = method
         self._lookup_key = starter.directory_key
 
+    @property
+    def called_worker(self) -> Key:
+        dest = self._method.dest
+        return Key(dest.scope, dest.key)
+
     def within(self, timeout_s: float | None) -> WorkerCall:
         """Return the same method with another timeout in seconds."""
         return WorkerCall(self._starter, self._method.within(timeout_s))
@@ -162,7 +167,7 @@ class WorkerCall:
     def enqueue(self) -> Enqueue:
         """The same message without a reply, committed to the worker's inbox from outside a durable server."""
         method = self._method
-        to = Key(method.dest.scope, method.dest.key)
+        to = self.called_worker
         return Enqueue(to, getattr(self._starter.server, method.name), 0.0, method.once_key, method.timeout_s)
 
     async def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
@@ -547,6 +552,11 @@ class WorkerCast(partial[None]):
     """A cast method of one worker. It is a ``partial``, which is faster to make and to call than an object of ours."""
 
     __slots__ = ()
+
+    @property
+    def called_worker(self) -> Key:
+        _, handle = self.args
+        return Key(handle._starter.kind, handle._key)
 
     @property
     def on_commit(self) -> OnCommit:

@@ -62,6 +62,10 @@ class Enqueue:
         self._once_key = once_key
         self._timeout_s = timeout_s
 
+    @property
+    def called_worker(self) -> Key:
+        return self._to
+
     def after(self, delay_s: float) -> Enqueue:
         """Return the same method with a delay in seconds, which counts from the send."""
         return Enqueue(self._to, self._method, checked_delay(delay_s), self._once_key, self._timeout_s)

@@ -7,6 +7,13 @@ Order of checks, the same in tests/reference: number or length after the tag, de
 cdef list key_cache = [None] * KEY_SLOTS
 
 
+cdef extern from *:
+    """
+    static __thread int zc_reads_store;
+    """
+    bint reads_store "zc_reads_store"  # this thread is within decode_stored()
+
+
 def decode(data):
     """Return the value whose bytes ``data`` is.
 
@@ -27,6 +34,17 @@ def decode(data):
     if cursor.at != cursor.end:
         raise_decode_error(&cursor, cursor.at, f"{cursor.end - cursor.at} bytes after the value")
     return value
+
+
+def decode_stored(data):
+    """``decode`` for what a store has kept. Its classes need only be imported: see ``find_stored``."""
+    global reads_store
+    cdef bint before = reads_store
+    reads_store = True
+    try:
+        return decode(data)
+    finally:
+        reads_store = before
 
 
 def encode_varint(uint64_t value):
@@ -485,7 +503,7 @@ cdef inline CompiledType get_type(Cursor* payload, int code):
     if found is None:
         found = known_copy(tag)
     if found is None:
-        message_type = find_by_tag(tag)
+        message_type = find_stored(tag) if reads_store else find_by_tag(tag)
         if message_type is None:
             raise_decode_error(payload, start, unknown_tag(tag))
         found = shared_get(compiled_types_by_tag, message_type.tag)
@@ -493,6 +511,9 @@ cdef inline CompiledType get_type(Cursor* payload, int code):
             found = compile_type(message_type)
     if ((<CompiledType>found).field_names is None) != (code == 10):
         raise_decode_error(payload, start, f"{tag!r} is another kind of tag")
+    if (<CompiledType>found).may_be_unstorable and reads_store and (<CompiledType>found).cls is not defaultdict:
+        declare_stored((<CompiledType>found).cls)
+        (<CompiledType>found).may_be_unstorable = False
     return <CompiledType>found
 
 

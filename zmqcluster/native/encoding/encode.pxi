@@ -7,13 +7,18 @@ cdef object NOT_SET = object()
 # Without the GIL it stays empty.
 cdef Buffer kept_buffer
 
+cdef enum Purpose:  # decides about a class that the program does not declare
+    FOR_MESSAGE  # it is written if a Bus has met it
+    FOR_BUS      # it is written
+    FOR_STORE    # it is refused
+
 cdef extern from *:
     """
     static ZC_THREAD_LOCAL uint64_t zc_notes_count, zc_layouts_count;
     static ZC_THREAD_LOCAL void *zc_without_layout;
-    static __thread int zc_declares_classes;
+    static __thread int zc_purpose;
     """
-    bint declares_classes "zc_declares_classes"  # this thread is within encode_declaring()
+    int purpose "zc_purpose"  # of what this thread encodes: a Purpose
     # Grows with whatever may write a note; bytes without one need not be searched.
     uint64_t notes_count "zc_notes_count"
     uint64_t layouts_count "zc_layouts_count"  # the same for notes of the rank LAYOUT
@@ -42,13 +47,23 @@ def encode_noted(value):
 
 def encode_declaring(value):
     """Return the bytes of ``value`` with all notes, and declare each class in it that is not declared yet."""
-    global declares_classes
-    cdef bint before = declares_classes
-    declares_classes = True
+    return encoded_for(FOR_BUS, value)
+
+
+def encode_stored(value):
+    """``encode_noted`` for a store: a class that only a Bus has declared raises EncodeError."""
+    cdef uint64_t before = notes_count
+    return encoded_for(FOR_STORE, value), notes_count != before
+
+
+cdef bytes encoded_for(Purpose wanted, object value):
+    global purpose
+    cdef int before = purpose
+    purpose = wanted
     try:
         return encoded(value, True)
     finally:
-        declares_classes = before
+        purpose = before
 
 
 cdef bytes encoded(object value, bint keeps_layout):
@@ -196,7 +211,7 @@ cdef int put_other(Buffer* buffer, object value, object cls, int depth) except -
         return put_view(buffer, value)
     if cls is Undecoded:
         return put_undecoded(buffer, value.content)
-    if find_by_class(cls, declares=declares_classes) is not None or cls in scalar_writers:
+    if find_by_class(cls, declares=purpose == FOR_BUS) is not None or cls in scalar_writers:
         return put_other(buffer, value, cls, depth)
     return raise_encode_error(describe_problem(value))
 
@@ -529,8 +544,10 @@ cdef bytes message_header(str tag, int parts):
 
 cdef int put_message(Buffer* buffer, object value, CompiledType compiled, int depth) except -1:
     check_depth(depth)
-    if compiled.is_of_field and refusing_calls:
+    if compiled.is_of_field and refusing_calls and purpose != FOR_BUS:  # a logging handler may publish meanwhile
         check_field_class(compiled.cls)
+    if compiled.may_be_unstorable and purpose == FOR_STORE:
+        check_storable(compiled, value)
     if compiled.shape is not None:
         if compiled.new_array is not None:
             return put_array(buffer, value, compiled, depth)
@@ -538,6 +555,14 @@ cdef int put_message(Buffer* buffer, object value, CompiledType compiled, int de
     if compiled.field_names is None:
         return put_enum_member(buffer, value, compiled)
     return put_positional(buffer, value, compiled, None, depth)
+
+
+cdef int check_storable(CompiledType compiled, object value) except -1:
+    cls = value.default_factory if compiled.cls is defaultdict else compiled.cls
+    if not is_storable(cls):
+        raise_encode_error(not_registered(cls))
+    compiled.may_be_unstorable = compiled.cls is defaultdict
+    return 0
 
 
 cdef inline int put_encoded(Buffer* buffer, bytes content) except -1:

@@ -44,7 +44,7 @@ cdef int put_shaped(Buffer* buffer, object value, CompiledType compiled, int dep
     else:
         parts = compiled.shape.values(value)
         rank, pairs = compiled.shape.pairs(value, encode_part, depth + 1)
-        if declares_classes:
+        if purpose == FOR_BUS:
             pairs += compiled.shape.bus_pairs
     if omits_layout:
         if rank == LAYOUT:
@@ -198,6 +198,8 @@ cdef object get_bytearray(Cursor* cursor):
 
 
 cdef object build_by_name(Cursor* fields, const char* start, CompiledType compiled, dict found):
+    if compiled.cls is defaultdict and reads_store:
+        declare_stored_factory(found.get("factory"))
     try:
         return compiled.shape.by_name(found)
     except DecodeError:

@@ -18,22 +18,22 @@ def encode_payload(value, allocate):
     ``allocate(size_bytes)`` returns an unused LongPayload of an even length that is at least this, or None.
     It must let no code of the program run, because the encoder holds borrowed references while its buffer grows.
     """
-    global declares_classes, kept_buffer
-    cdef bint declared_before = declares_classes
+    global purpose, kept_buffer
+    cdef int purpose_before = purpose
     cdef PayloadBuffer target = PayloadBuffer(kept_buffer, <PyObject*>allocate, NULL)
     cdef Buffer* buffer = &target.buffer
     if not FREE_THREADED:
         kept_buffer = Buffer(NULL, 0, 0)
     reserve(buffer, 1)
     buffer.room -= 1
-    declares_classes = True
+    purpose = FOR_BUS
     try:
         encode_value(buffer, value, 0)
         if buffer.used <= long_bytes:
             return PyBytes_FromStringAndSize(buffer.bytes, buffer.used)
         return take_payload(&target)
     finally:
-        declares_classes = declared_before
+        purpose = purpose_before
         if not FREE_THREADED and kept_buffer.room == 0 and buffer.room < KEPT_BYTES_MAX:
             kept_buffer = Buffer(buffer.bytes, 0, buffer.room + 1)
         else:

@@ -14,9 +14,9 @@ import zmqcluster as zc
 from tests.support.layouts import both_layouts
 from zmqcluster.durable.commit.pending_rows import LIFE
 from zmqcluster.durable.jobs import host, pool, steps
+from zmqcluster.durable.jobs.fingerprints import fingerprint
 from zmqcluster.durable.jobs.listing import info_of, job_rows, with_steps
 from zmqcluster.durable.jobs.record import records_in
-from zmqcluster.durable.jobs.replay import fingerprint
 from zmqcluster.durable.jobs.saved_errors import decode_error, encode_error
 from zmqcluster.durable.rows.collection import RowReader
 from zmqcluster.durable.state.state_format import entry_of

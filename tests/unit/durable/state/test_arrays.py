@@ -10,7 +10,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.unit.durable.slow_store import SlowStore
-from zmqcluster.durable.jobs.replay import fingerprint
+from zmqcluster.durable.jobs.fingerprints import fingerprint
 
 
 class Counts(zc.GenServer, durable="test arrays"):

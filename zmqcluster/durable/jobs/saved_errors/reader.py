@@ -36,6 +36,7 @@ from zmqcluster.core import decode
 from zmqcluster.durable.jobs.saved_errors.secrets import text_of
 from zmqcluster.durable.jobs.saved_errors.writer import DETAILS, LINE_ERRORS, Part
 from zmqcluster.errors import DecodeError
+from zmqcluster.native.codec import decode_stored
 from zmqcluster.native.wire_names import present_module, wire_name
 
 __all__ = ["decode_error", "find_class"]
@@ -70,7 +71,7 @@ def decode_error(encoded: bytes) -> Exception:
     lost: dict[str, str] = {}
     for name, stored in (plain | parts).items():
         try:
-            part: Any = ("value", decode(stored)) if name in plain else decode(stored)
+            part: Any = ("value", decode_stored(stored)) if name in plain else decode_stored(stored)
             if part[0] == "lost":
                 lost[name] = part[1]
             else:

@@ -1,0 +1,209 @@
+"""Fingerprints of steps: hashes of the arguments and of the callee, which a later attempt compares with its own.
+
+The arguments themselves are not stored. Fingerprints are a stored format, with these rules:
+
+- A fingerprint is the same in every OS process, whatever the order of a dict or a set.
+- It leaves out fields that have their default, so a deploy may add a field to a class.
+- It leaves out what cannot be encoded, such as a client or a handle.
+- It leaves out *undeclared* classes, also if a Bus has sent or received them.
+
+Every step has a first fingerprint. That leaves out what release 0.3.0 cannot encode, such as an array: a job that began
+there must find it unchanged. Some steps have *further* ones, which count only if the saved step has them too. They are
+the last fields of its row, and a release ignores those that it does not know.
+
+- The *full* fingerprint also covers such arguments, and those of a ``partial``.
+- Release 0.5.0 included an undeclared class in it if its Bus had met that class. So if a step has such an argument, its
+  full fingerprint is saved in another field, and one that 0.5.0 has saved is tried with and without each such class.
+- The *callee* is the worker, or the object, whose method the step calls. The name of the method is not compared, just
+  as that of a function is not.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import sys
+from functools import lru_cache, partial
+from types import FunctionType, MethodType
+from typing import Any, NamedTuple
+
+from zmqcluster.core import encode, hash64
+from zmqcluster.durable.jobs.record import StepRecord
+from zmqcluster.errors import EncodeError
+from zmqcluster.native.declarations import without_undeclared
+from zmqcluster.native.message_types import MESSAGE_TYPES
+from zmqcluster.native.newer_types import refuses_field_classes, without_newer_types
+from zmqcluster.native.shapes.custom_shape import CustomShape
+
+__all__ = ["FurtherFingerprints", "fingerprint", "full_fingerprint", "step_fingerprints"]
+
+PLAIN = frozenset((type(None), bool, int, float, str, bytes))
+DEPTH_MAX = 16  # what is nested more deeply is not compared
+CLASSES_MAX = 256  # whose defaults are cached
+EMPTY: dict[object, object] = {list: [], dict: {}, set: set(), tuple: ()}  # the defaults that common factories make
+NO_DEFAULT = object()
+LEFT_OUT = b"?"  # stands for a value that cannot be encoded
+COMBINATIONS_MAX = 256  # of undeclared classes, that are tried: all those of eight classes
+
+
+class FurtherFingerprints(NamedTuple):
+    """Those of one step. Each is 0 if the step has none."""
+
+    full: int
+    callee: int
+    arguments: tuple[Any, ...] = ()  # that ``full`` covers
+    has_undeclared: bool = False  # among them
+
+    def stored(self) -> tuple[int, int, int]:
+        """Return the last three fields of a StepRecord."""
+        return (0, self.full, self.callee) if self.has_undeclared else (self.full, 0, self.callee)
+
+    def has_other_callee(self, saved: StepRecord) -> bool:
+        return self.callee != 0 and saved.callee_fingerprint not in (0, self.callee)
+
+    def has_other_arguments(self, saved: StepRecord) -> bool:
+        saved_full = saved.full_fingerprint or saved.declared_fingerprint
+        if self.full == 0 or saved_full in (0, self.full):
+            return False
+        return not (self.has_undeclared and saved.full_fingerprint and _fits_if_published(self.arguments, saved_full))
+
+
+def fingerprint(arguments: tuple[Any, ...]) -> int:
+    """Return the first fingerprint of a step's arguments. It is never negative: such numbers mark sleeps and waits."""
+    return _first_fingerprint(arguments)[0]
+
+
+def full_fingerprint(arguments: tuple[Any, ...]) -> int:
+    """Return a fingerprint that includes all that this release can encode, and the arguments of a ``partial``."""
+    return _full_fingerprint(arguments)[0]
+
+
+def step_fingerprints(function: Any, arguments: tuple[Any, ...]) -> tuple[int, FurtherFingerprints | None]:
+    """Return the first fingerprint of a step, and the further ones if it has any."""
+    first, is_complete = _first_fingerprint(arguments)
+    callee = 0 if type(function) is FunctionType else _callee_fingerprint(function)
+    if type(function) is partial and _binds_arguments(function):
+        arguments = (*function.args, *arguments, function.keywords)
+    elif is_complete:
+        return first, FurtherFingerprints(0, callee) if callee else None
+    else:
+        arguments = (*arguments, {})
+    full, undeclared = _full_fingerprint(arguments)
+    return first, FurtherFingerprints(full, callee, arguments, bool(undeclared))
+
+
+def _first_fingerprint(arguments: tuple[Any, ...]) -> tuple[int, bool]:
+    """Also return whether it leaves nothing out."""
+    if PLAIN.issuperset(map(type, arguments)):
+        try:
+            return hash64(encode(arguments)) >> 1, True
+        except EncodeError:
+            pass  # the other arguments are compared below
+    canonical = without_newer_types(_canonical, arguments, DEPTH_MAX)
+    return hash64(canonical) >> 1, LEFT_OUT not in canonical
+
+
+def _full_fingerprint(arguments: tuple[Any, ...], published: frozenset[type] = frozenset()) -> tuple[int, list[type]]:
+    """Also return the undeclared classes that it leaves out. It includes the ``published`` ones."""
+    canonical, undeclared = without_undeclared(lambda: _canonical(arguments, DEPTH_MAX), published)
+    return hash64(canonical) >> 1, undeclared
+
+
+def _fits_if_published(arguments: tuple[Any, ...], saved: int) -> bool:
+    """Whether release 0.5.0 gives ``arguments`` this full fingerprint once it has published some of their classes."""
+    waiting: list[frozenset[type]] = [frozenset()]
+    tried: set[frozenset[type]] = set()
+    while waiting and len(tried) < COMBINATIONS_MAX:
+        published = waiting.pop()
+        if published in tried:
+            continue
+        tried.add(published)
+        full, undeclared = _full_fingerprint(arguments, published)
+        if full == saved:
+            return True
+        waiting += [published | {cls} for cls in undeclared]
+    return False
+
+
+def _callee_fingerprint(function: Any) -> int:
+    """Return 0 for a function, and for a method of an object that cannot be encoded, such as a client."""
+    while type(function) is partial:
+        function = function.func
+    callee = function.__self__ if type(function) is MethodType else function
+    if type(callee).__module__.startswith("zmqcluster."):  # only workers count: a pid changes with each restart
+        worker = getattr(callee, "called_worker", None)
+        return 0 if worker is None else hash64(encode(tuple(worker))) >> 1
+    canonical, _ = without_undeclared(lambda: _canonical(callee, DEPTH_MAX))
+    return 0 if canonical == LEFT_OUT else hash64(canonical) >> 1
+
+
+def _binds_arguments(function: partial[Any]) -> bool:
+    """The cast of a worker is a ``partial`` too, but what it binds is not the program's."""
+    return not hasattr(function, "enqueue")
+
+
+def _canonical(value: Any, depth: int) -> bytes:
+    """Return bytes that are equal for equal values."""
+    cls: Any = type(value)
+    if not depth:
+        return b""
+    if cls is tuple or cls is list:
+        return b"[" + b",".join([_canonical(each, depth - 1) for each in value]) + b"]"
+    if cls is dict or cls is set or cls is frozenset:
+        items = value.items() if cls is dict else value
+        return b"{" + b",".join(sorted([_canonical(each, depth - 1) for each in items])) + b"}"
+    try:
+        encoded = encode(value)
+    except EncodeError:
+        if cls is partial and _binds_arguments(value) and not refuses_field_classes():
+            return _canonical((value.args, value.keywords), depth - 1)
+        return LEFT_OUT
+    if cls in PLAIN or (defaults := _defaults(cls)) is None:
+        return encoded
+    fields = {name: _canonical(getattr(value, name, None), depth - 1) for name in defaults}
+    for name, default in defaults.items():
+        if default is not NO_DEFAULT and fields[name] == _canonical(default, depth - 1):
+            del fields[name]
+    return encode(sorted(fields.items()))
+
+
+@lru_cache(CLASSES_MAX)
+def _defaults(cls: Any) -> dict[str, Any] | None:
+    """Return the default of each field of a class, such as a dataclass; None for a class without fields."""
+    registered = MESSAGE_TYPES.get(cls)
+    if registered is not None and isinstance(registered.shape, CustomShape):  # its ``encode`` says what counts
+        return None
+    if dataclasses.is_dataclass(cls):
+        return {
+            each.name: EMPTY.get(each.default_factory, NO_DEFAULT)
+            if each.default is dataclasses.MISSING
+            else each.default
+            for each in dataclasses.fields(cls)
+        }
+    if hasattr(cls, "_field_defaults"):
+        return {name: cls._field_defaults.get(name, NO_DEFAULT) for name in cls._fields}
+    if hasattr(cls, "model_fields"):
+        return {
+            name: EMPTY.get(each.default_factory, NO_DEFAULT)
+            if each.is_required() or each.default_factory
+            else each.default
+            for name, each in cls.model_fields.items()
+        }
+    if registered is None or not registered.is_newer:
+        return None
+    if hasattr(cls, "__attrs_attrs__"):
+        return {each.name: _default_of(each.default, sys.modules["attr"].NOTHING) for each in cls.__attrs_attrs__}
+    if hasattr(cls, "__struct_fields__"):
+        defaults = dict.fromkeys(cls.__struct_fields__, NO_DEFAULT)
+        for name, default in zip(reversed(cls.__struct_fields__), reversed(cls.__struct_defaults__), strict=False):
+            defaults[name] = _default_of(default, sys.modules["msgspec"].NODEFAULT)
+        return defaults
+    return None
+
+
+def _default_of(default: Any, missing: object) -> Any:
+    """Return the value of a default of attrs or msgspec."""
+    if default is missing:
+        return NO_DEFAULT
+    if type(default).__name__ == "Factory":
+        return EMPTY.get(default.factory, NO_DEFAULT)
+    return default
