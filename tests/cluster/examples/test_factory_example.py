@@ -7,7 +7,8 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
+from typing import TypedDict
 
 import pytest
 
@@ -18,6 +19,12 @@ pytestmark = pytest.mark.cluster
 
 FOLDER = ROOT / "examples/factory"
 WITHIN_S = 60
+
+
+class Numbered(TypedDict):
+    """Without a type, a reading would arrive as any class named Reading that an earlier test has declared."""
+
+    number: int
 
 
 @pytest.fixture(autouse=True)
@@ -33,6 +40,11 @@ def running(program: str, *arguments: str) -> Iterator[subprocess.Popen[str]]:
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as child:
         try:
             yield child
+        except Exception as error:
+            child.terminate()
+            _, log = child.communicate(timeout=WITHIN_S)
+            error.add_note(f"{program} has ended with {child.returncode}, and logged:\n{log}")
+            raise
         finally:
             child.terminate()
 
@@ -53,10 +65,11 @@ def test_one_command_starts_all_and_ctrl_c_ends_all() -> None:
 
 
 def test_sensor_that_starts_late_gets_its_setting() -> None:
-    with zc.Bus("factory") as bus, bus.subscribe("sensor.>") as readings:
+    """The sensor outlives the Bus, whose block raises if a subscriber is killed before it has confirmed a message."""
+    with ExitStack() as programs, zc.Bus("factory") as bus, bus.subscribe("sensor.>", Numbered) as readings:
         bus.publish("settings.interval_s", 0.01, retain=True)
-        with running("sensor.py"):
-            assert [readings.get(WITHIN_S).value["number"] for _ in range(3)] == [0, 1, 2]
+        programs.enter_context(running("sensor.py"))
+        assert [readings.get(WITHIN_S).value["number"] for _ in range(3)] == [0, 1, 2]
 
 
 def test_grader_survives_wrong_requests() -> None:
