@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import queue
+import sys
 import threading
 import weakref
 from collections.abc import Callable
@@ -44,8 +45,8 @@ class DaemonThreads(Executor):
 
     def __init__(self, threads_max: int, name: str) -> None:
         self._threads_max, self._name = threads_max, name
-        self._work: queue.SimpleQueue[Work | None] = queue.SimpleQueue()
-        self._idle: queue.SimpleQueue[None] = queue.SimpleQueue()  # an item for each function that has ended
+        self._work: queue.SimpleQueue[Work | None] = _new_queue()
+        self._idle: queue.SimpleQueue[None] = _new_queue()  # an item for each function that has ended
         self._lock = threading.Lock()
         self._threads_count = 0
         self._end = weakref.finalize(self, self._work.put, None)
@@ -86,6 +87,13 @@ class DaemonThreads(Executor):
                 if not self._threads_count and not is_late_thread(error):
                     raise
         return self._threads_count > 0
+
+
+def _new_queue() -> queue.SimpleQueue[Any]:
+    """gevent may have replaced the class by one that does not work between threads."""
+    monkey = sys.modules.get("gevent.monkey")
+    queue_class = queue.SimpleQueue if monkey is None else monkey.get_original("queue", "SimpleQueue")
+    return queue_class()
 
 
 def _serve(queued: queue.SimpleQueue[Work | None], idle: queue.SimpleQueue[None]) -> None:

@@ -44,7 +44,7 @@ def figures() -> dict[str, list[float]]:
             of("bus.service_queue.WAITING_MAX"),
             of("bus.service_queue.WAITING_BYTES_MAX") / MIB,
         ],
-        "requests of a server of": [of("bus.services.STOP_S_MAX")],
+        "requests of a server of": [round(100 * of("runtime.lifecycle.shutdown.DRAIN_SHARE"))],
         "unread items of a": [
             of("otp.streams.source.BUFFERED_ITEMS_MAX"),
             of("otp.streams.source.BUFFERED_BYTES_MAX") / KIB,
@@ -95,6 +95,7 @@ def figures() -> dict[str, list[float]]:
         ],
         "a topic or pattern of a Bus": [of("bus.checks.TOPIC_LENGTH_MAX")],
         "messages of one Bus": [of("bus.outbox.OUTBOX_MAX"), of("bus.outbox.OUTBOX_BYTES_MAX") / MIB],
+        "the same, from a handler": [of("bus.outbox.RESERVE_MAX"), of("bus.outbox.RESERVE_BYTES_MAX") / MIB],
         "unread messages of one sub": [of("bus.backlog.BACKLOG_MAX"), of("bus.backlog.BACKLOG_BYTES_MAX") / MIB],
         "unread messages of all Buses": [of("bus.receiver.BUDGET_BYTES") / MIB],
         "retained values of": [of("bus.retained.RETAINED_MAX"), of("bus.retained.RETAINED_BYTES_MAX") / MIB],

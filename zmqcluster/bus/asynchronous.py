@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
+from copy import copy
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
@@ -18,6 +19,7 @@ from zmqcluster.bus.checks import checked_service, checked_topic
 from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.own_node import BusOptions
 from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, PendingRequest
+from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.publisher import Publisher
 from zmqcluster.bus.reader import OnLagged
 from zmqcluster.bus.reruns import origin_of
@@ -36,8 +38,8 @@ T = TypeVar("T")
 class AsyncService:
     """What ``AsyncBus.serve`` returns."""
 
-    def __init__(self, session: Session, server: Server) -> None:
-        self._session = session
+    def __init__(self, portal: Portal, server: Server) -> None:
+        self._portal = portal
         self._server = server
 
     @mark_async
@@ -47,9 +49,9 @@ class AsyncService:
         return self._stop()
 
     async def _stop(self) -> None:
-        stopped = self._session.clean_up(self._server.stop)
+        stopped = self._portal.clean_up(self._server.stop)
         if not self._server.is_calling():
-            await self._session.outcome(stopped)
+            await self._portal.outcome(stopped)
 
 
 class AsyncBus:
@@ -97,7 +99,7 @@ class AsyncBus:
 
     async def _finish(self, session: Session | None, *, may_raise: bool) -> None:
         if session is not None and not session.is_serving_caller():
-            await session.until_done(session.closed)
+            await session.until_closed()
             self._lifetime.finish_close(session, may_raise=may_raise)
 
     @mark_async
@@ -111,7 +113,7 @@ class AsyncBus:
         topic = checked_topic(topic)
         session = self._lifetime.current
         if session is not None and session.is_open:
-            session.unretain(topic)
+            session.portal.outbox.put(session.endpoint.unretain, (topic,), confirm=True)
         return Done()
 
     @overload
@@ -161,11 +163,11 @@ class AsyncBus:
     async def _serve(self, name: str, function: Callable[..., object], concurrency: int) -> AsyncService:
         session = await self._lifetime.async_session()
         loop = None
-        if asyncio.get_running_loop() is not session.loop:
+        if asyncio.get_running_loop() is not session.portal.loop:
             loop = asyncio.get_running_loop()
         origin = origin_of(self.scope, name, function)
-        serving = session.submit(partial(session.serve, name, function, concurrency, origin, loop))
-        return AsyncService(session, await session.outcome(serving))
+        serving = session.portal.submit(partial(session.endpoint.serve, name, function, concurrency, origin, loop))
+        return AsyncService(session.portal, await session.portal.outcome(serving))
 
     @mark_async
     def request(
@@ -190,8 +192,10 @@ class AsyncBus:
         waiter = TaskWaiter()
         with calling_at_signal(waiter.wake_soon):
             session = await self._lifetime.async_session()
-            with session.calling_at_end(waiter.wake):
-                await waiter.wait(inf, session.periodic_check())
+            with session.portal.calling_at_end(waiter.wake):
+                await waiter.wait(inf, session.portal.periodic_check())
+        if session.failure is not None:
+            raise copy(session.failure)
 
     if not TYPE_CHECKING:  # a type checker reports these mistakes itself
 

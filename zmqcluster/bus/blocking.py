@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
+from copy import copy
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
@@ -14,6 +15,7 @@ from zmqcluster.bus.checks import checked_service, checked_topic
 from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.own_node import BusOptions
 from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, PendingRequest
+from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.publisher import Publisher
 from zmqcluster.bus.reader import OnLagged
 from zmqcluster.bus.reruns import origin_of
@@ -32,17 +34,17 @@ T = TypeVar("T")
 class Service:
     """What ``Bus.serve`` returns."""
 
-    def __init__(self, session: Session, server: Server) -> None:
-        self._session = session
+    def __init__(self, portal: Portal, server: Server) -> None:
+        self._portal = portal
         self._server = server
 
     def stop(self) -> None:
         """Take no more requests, and wait for those that have begun."""
         refuse_await("service.stop()")
-        self._session.check_may_block()
-        stopped = self._session.clean_up(self._server.stop)
+        self._portal.check_may_block()
+        stopped = self._portal.clean_up(self._server.stop)
         if not self._server.is_calling():
-            self._session.result(stopped)
+            self._portal.result(stopped)
 
 
 class Bus:
@@ -53,7 +55,8 @@ class Bus:
 
     Args:
         scope: the name of the bus. It shares its topics with a ``PubSub`` of that scope.
-        shutdown_s, node: as for ``zc.client``. Without ``node``, it uses the caller's node if there is one. Buses with
+        shutdown_s: the deadline of ``close``, by default 60 s.
+        node: as for ``zc.client``. Without ``node``, it uses the caller's node if there is one. Buses with
             equal arguments share a node. ``name="camera"`` is what tools show. With ``name="camera@10.0.0.5"`` it
             listens, so that other hosts can connect to it. ``health="127.0.0.1:9180"`` serves probes and metrics.
     Raises:
@@ -95,12 +98,15 @@ class Bus:
 
     def _finish(self, session: Session | None, *, may_raise: bool) -> None:
         if session is not None and not session.is_serving_caller():
-            session.check_may_block()
-            session.wait_for(session.closed)
+            session.portal.check_may_block()
+            session.wait_until_closed()
             self._lifetime.finish_close(session, may_raise=may_raise)
 
     def publish(self, topic: str, value: object, *, retain: bool = False) -> None:
         """Send ``value``, as it is now, to the subscribers of ``topic``, if any. Waits while a connection is full.
+
+        It never waits in a handler of logging, or on its node's event loop. There it drops what exceeds a reserve,
+        and the subscribers get a gap.
 
         Args:
             topic: at most 256 characters, without wildcards.
@@ -116,9 +122,9 @@ class Bus:
         refuse_await("bus.unretain(topic)")
         topic = checked_topic(topic)
         session = self._lifetime.session()
-        dropped = session.unretain(topic)
+        dropped = session.portal.outbox.put(session.endpoint.unretain, (topic,), confirm=True)
         if dropped is not None:
-            session.result(dropped)
+            session.portal.result(dropped)
 
     @overload
     def subscribe(
@@ -178,8 +184,8 @@ class Bus:
         name = checked_service(name, function, concurrency)
         session = self._lifetime.session()
         origin = origin_of(self.scope, name, function)
-        serving = session.submit(partial(session.serve, name, function, concurrency, origin))
-        return Service(session, session.result(serving))
+        serving = session.portal.submit(partial(session.endpoint.serve, name, function, concurrency, origin))
+        return Service(session.portal, session.portal.result(serving))
 
     def request(self, name: str, *arguments: object, timeout_s: float | None = REQUEST_TIMEOUT_S) -> Any:
         """Call the function of one server of ``name``, and return its result.
@@ -203,8 +209,10 @@ class Bus:
         waiter = ThreadWaiter()
         with calling_at_signal(waiter.wake):
             session = self._lifetime.session()
-            with session.calling_at_end(waiter.wake):
-                waiter.wait(inf, session.periodic_check())
+            with session.portal.calling_at_end(waiter.wake):
+                waiter.wait(inf, session.portal.periodic_check())
+        if session.failure is not None:
+            raise copy(session.failure)
 
     if not TYPE_CHECKING:  # a type checker reports these mistakes itself
 

@@ -6,13 +6,15 @@ The Buses of one scope on a node share a ``BusScope``, and with the PubSub of th
 from __future__ import annotations
 
 import asyncio
-from math import inf
-from typing import Any, Self, cast
+from collections.abc import Callable, Mapping
+from typing import Any, cast
 
 from zmqcluster.bus.backlog import Backlog, Delivery
+from zmqcluster.bus.holders import Holder, Holders, InHand
 from zmqcluster.bus.queue_member import QueueReceiver
+from zmqcluster.bus.reruns import Origin, replace_earlier
 from zmqcluster.bus.retained import Retained, RetainedValues, TopicReceiver
-from zmqcluster.bus.services import Services
+from zmqcluster.bus.services import Server, Services
 from zmqcluster.cluster.pubsub.handle import KIND
 from zmqcluster.cluster.pubsub.topics import topics_of
 from zmqcluster.cluster.replica import replica_name
@@ -21,7 +23,7 @@ from zmqcluster.native.long_payload import Payload
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.broadcasts.link import ALL_LATEST, Link
 from zmqcluster.runtime.broadcasts.protocol.notices import RetainedWanted, Retaining
-from zmqcluster.runtime.lifecycle.shutdown import DRAINS
+from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, DRAINS, SHUTDOWN_S
 
 __all__ = ["Endpoint"]
 
@@ -124,74 +126,122 @@ class BusScope:
 
 
 class Endpoint:
-    """What one Bus has on its node."""
+    """What one Bus has on the current node. It is open at once: each subscription waits for the peers by itself.
 
-    def __init__(self, scope: BusScope, services: Services) -> None:
-        self.services = services
-        self.topics = scope.topics
-        self._scope = scope
-        self._receivers: dict[Backlog, TopicReceiver | QueueReceiver] = {}
-        self._drains: dict[Backlog, asyncio.Task[None]] = {}
+    Attributes:
+        has_state: whether it has served or retained anything, which a later session of that Bus would lack.
+    """
 
-    @classmethod
-    async def open(cls, scope: str) -> Self:
-        """Open a Bus on the current node. Nothing is awaited: each subscription waits for the peers by itself."""
+    def __init__(self, scope: str, shutdown_s: float = SHUTDOWN_S) -> None:
         scheduler = current_scheduler()
         name = replica_name(f"{KIND}:", scope, "a Bus")
         shared = cast(BusScope | None, addressing_of(scheduler).addressees.get(name)) or BusScope(scheduler, name)
-        endpoint = cls(shared, Services(scope))
-        shared.add(endpoint)
-        return endpoint
+        self.scope = scope
+        self.services = Services(scope, DRAIN_SHARE * shutdown_s)
+        self.topics = shared.topics
+        self.has_state = False
+        self._shared = shared
+        self._shutdown_s = shutdown_s
+        self._receivers: dict[Backlog, TopicReceiver | QueueReceiver] = {}
+        self._holders: dict[Backlog, Holders] = {}
+        self._drains: dict[Backlog, asyncio.Task[None]] = {}
+        shared.add(self)
 
     def publish_retained(self, topic: str, payload: Payload) -> None:
         """Raises as ``topics.broadcast``, or UsageError if too much is retained. Then nobody has got it."""
-        self._scope.publish_retained(topic, payload, self)
+        self._shared.publish_retained(topic, payload, self)
+        self.has_state = True
 
     def unretain(self, topic: str) -> None:
-        self._scope.retained.remove(topic)
+        self._shared.retained.remove(topic)
 
-    async def subscribe(self, backlog: Backlog) -> None:
+    def report_unsent(self, counts: Mapping[str | None, int]) -> None:
+        """Give the subscribers a gap for the messages that this Bus has dropped, by topic. None stands for any."""
+        for topic, count in counts.items():
+            self.topics.report_unsent(topic, count)
+
+    async def serve(
+        self,
+        name: str,
+        function: Callable[..., object],
+        concurrency: int,
+        origin: Origin | None,
+        loop: asyncio.AbstractEventLoop | None = None,
+    ) -> Server:
+        server = await self.services.serve(name, function, concurrency=concurrency, loop=loop)
+        self.has_state = True
+        if origin is not None:
+            await replace_earlier(server, origin)
+        return server
+
+    async def subscribe(self, backlog: Backlog, holders: Holders | None = None) -> None:
         """Return when every later broadcast of a connected node reaches ``backlog``, or its queue."""
         receiver: TopicReceiver | QueueReceiver
         if backlog.queue is None:
-            receiver = TopicReceiver(self._scope.topics, backlog, self._scope.retained)
+            receiver = TopicReceiver(self.topics, backlog, self._shared.retained)
         else:
-            receiver = QueueReceiver(self._scope.topics, backlog, backlog.queue)
+            receiver = QueueReceiver(self.topics, backlog, backlog.queue)
+        if holders is not None:
+            self._holders[backlog] = holders
         self._receivers[backlog] = receiver
-        self._scope.receivers[receiver.number] = receiver
+        self._shared.receivers[receiver.number] = receiver
         receiver.attach()
         try:
             await receiver.begin()
         except BaseException:
-            self._end(backlog)
+            self._end(backlog, InHand.HANDLED, self._shutdown_s)
             raise
 
-    async def unsubscribe(self, backlog: Backlog) -> None:
+    async def unsubscribe(self, backlog: Backlog, in_hand: InHand = InHand.HANDLED) -> None:
         """End a subscription. The member of a queue hands over what is unread, even if this is cancelled."""
-        self._end(backlog)
+        self._end(backlog, in_hand, self._shutdown_s)
         if backlog in self._drains:
             await asyncio.wait([self._drains[backlog]])
 
+    # --- the end
+
     def leave_queues(self, limit_s: float) -> list[asyncio.Task[None]]:
-        for backlog, receiver in self._receivers.items():
-            if isinstance(receiver, QueueReceiver):
-                self._leave_queue(backlog, receiver, limit_s)
+        """The node stops. Each member gets time for its message in hand."""
+        for backlog in self._queues():
+            self._end(backlog, InHand.BUSY, limit_s)
         return list(self._drains.values())
 
-    async def close(self) -> None:
+    def end_queues(self, closer: Holder, failure: Exception | None, limit_s: float) -> list[asyncio.Task[None]]:
+        """``closer`` closes the Bus. With a ``failure``, the readers of the queues raise it."""
+        for backlog, holders in list(self._holders.items()):
+            backlog.close(failure)
+            self._end(backlog, holders.verdict(closer), limit_s)
+        return list(self._drains.values())
+
+    def unfinished_work(self) -> list[str]:
+        """Return the services and queues that have yet to stop, for the log."""
+        services = [f"the service {name!r}" for name, _, _ in self.services.server_counts()]
+        return services + [f"the queue {backlog.queue!r}" for backlog in self._drains]
+
+    def close_backlogs(self, failure: Exception | None) -> None:
+        """In any thread: end the waits of all readers. With a ``failure``, they raise it."""
         for backlog in list(self._receivers):
-            self._end(backlog)
+            backlog.close(failure)
+
+    async def close(self, failure: Exception | None = None) -> None:
+        if failure is not None:
+            self.close_backlogs(failure)
+        for backlog in list(self._receivers):
+            self._end(backlog, InHand.HANDLED, self._shutdown_s)
         if self._drains:
             drained = asyncio.gather(*self._drains.values(), return_exceptions=True)
-            drained.add_done_callback(lambda _: self._scope.remove(self))
+            drained.add_done_callback(lambda _: self._shared.remove(self))
             await asyncio.shield(drained)
-        self._scope.remove(self)
+        self._shared.remove(self)
 
-    def _end(self, backlog: Backlog) -> None:
+    def _queues(self) -> list[Backlog]:
+        return [backlog for backlog in self._receivers if backlog.queue is not None]
+
+    def _end(self, backlog: Backlog, in_hand: InHand, limit_s: float) -> None:
         receiver = self._receivers.get(backlog)
         if isinstance(receiver, QueueReceiver):
-            self._leave_queue(backlog, receiver, inf)
-            receiver.on_block_ended()
+            self._leave_queue(backlog, receiver, limit_s)
+            receiver.settle_in_hand(in_hand)
         elif receiver is not None:
             backlog.close()
             self._remove(backlog, receiver)
@@ -206,7 +256,8 @@ class Endpoint:
 
     def _remove(self, backlog: Backlog, receiver: TopicReceiver | QueueReceiver) -> None:
         self._drains.pop(backlog, None)
+        self._holders.pop(backlog, None)
         backlog.observe(None)
         del self._receivers[backlog]
-        del self._scope.receivers[receiver.number]
+        del self._shared.receivers[receiver.number]
         receiver.detach()

@@ -1,6 +1,7 @@
 """When a Bus has a session: from its first use or block, until ``close`` or the end of its last block.
 
 A forked child opens a session of its own. So does a Bus without a block whose node has ended, such as a test's.
+Rule: under its lock nobody logs or waits. A handler of logging may want that lock while it holds its own.
 """
 
 from __future__ import annotations
@@ -14,9 +15,10 @@ from weakref import WeakSet
 
 from zmqcluster.bus.checks import check_scope, checked_timeout
 from zmqcluster.bus.own_node import BusOptions
-from zmqcluster.bus.placement import OWN_NODES, Placement
+from zmqcluster.bus.placement import Placement
 from zmqcluster.bus.session import CLOSED, Session
 from zmqcluster.errors import NoConnectionError, UsageError
+from zmqcluster.program.host.node_host import HOST
 from zmqcluster.runtime.current_test import current_test
 
 __all__ = ["Lifetime"]
@@ -47,63 +49,78 @@ class Lifetime:
 
     def session(self) -> Session:
         """Return the open session, after its start if necessary."""
-        session = self._started()
-        session.check_may_block()
+        session = self.started(will_block=True)
+        session.portal.check_may_block()
         if not session.is_open:
-            session.wait_for(session.opened)
+            session.portal.wait_for(session.opened)
             self._check_start(session)
         return session
 
     async def async_session(self) -> Session:
-        session = self._started()
+        session = self.started(will_block=False)
         if not session.is_open:
-            await session.until_done(session.opened)
+            await session.portal.until_done(session.opened)
             self._check_start(session)
         return session
 
-    def _started(self) -> Session:
+    def running(self) -> Session | None:
+        """Return the session that is open or starting, if any."""
         session = self.current
-        if session is not None and session.is_open and not session.loop.is_closed():
+        if session is None:
+            return None
+        session.check()
+        return None if session.has_ended else session
+
+    def started(self, *, will_block: bool) -> Session:
+        """Return the session that is open or starting, after beginning a start if necessary."""
+        session = self.current
+        if session is not None and session.is_open and not session.portal.has_lost_loop:
             return session
-        OWN_NODES.end_daemon_thread()
+        HOST.end_daemon_thread()
+        self.running()
+        new = self._placement.new_session()
         with self._lock:
+            ended = self.current
             if self._is_closed and self._test is current_test():
                 raise UsageError(CLOSED)
-            if self.current is not None:
-                self.current.check()
-                if self.current.error is None:
-                    return self.current
-                if self.blocks_count:
-                    raise copy(self.current.error)
-                self._forget(self.current)
+            if ended is not None and ended.portal.error is None:
+                return ended
+            if ended is not None and ended.portal.error is not None and self.blocks_count and ended.was_opened:
+                raise copy(ended.portal.error)
+            was_closed = self._is_closed
             self._is_closed = False
-            self.current = self._placement.open(has_block=self.blocks_count > 0)
-            return self.current
+            self.current = new
+            has_block = self.blocks_count > 0
+        try:
+            self._placement.place(new, has_block=has_block, will_block=will_block)
+        except BaseException as error:
+            new.fail(error)
+            raise
+        if not was_closed:
+            self._warn_of_lost_state(ended)
+        return new
 
-    def _forget(self, ended: Session) -> None:
-        self.current = None
-        if ended.has_state and ended.failure is not None and not self._is_closed:
+    def _warn_of_lost_state(self, ended: Session | None) -> None:
+        if ended is not None and ended.was_opened and ended.endpoint.has_state and ended.failure is not None:
             log.warning(REOPENED, self.scope)
 
     def _check_start(self, session: Session) -> None:
         """Raise what the start has raised. The next use tries again."""
-        if session.opened.exception() is None:
-            return
-        with self._lock:
-            if self.current is session:
-                self.current = None
-        session.close()
-        OWN_NODES.stop_if_idle()
-        session.opened.result()
+        if not session.was_opened:
+            HOST.wait_if_idle(session.shutdown_s)
+            session.opened.result()
 
     def begin_block(self) -> None:
+        self.running()
+        lost = None
         with self._lock:
-            if self.current is not None and not self.blocks_count:
-                self.current.check()
-                if self._is_closed or self.current.error is not None:
-                    self._forget(self.current)
+            if self.current is not None and not self.blocks_count and (self._is_closed or self.current.has_ended):
+                if not self._is_closed:
+                    lost = self.current
+                self.current = None
             self._is_closed = False
             self.blocks_count += 1
+        self._warn_of_lost_state(lost)
 
     def end_block(self) -> Session | None:
         """As ``begin_close``, if this was the last block."""
@@ -111,22 +128,29 @@ class Lifetime:
             self.blocks_count -= 1
             if self.blocks_count:
                 return None
-            return self.begin_close()
+            session = self._mark_closed()
+        if session is not None:
+            session.close()
+        return session
 
     def begin_close(self) -> Session | None:
         """Return the session to wait for. Until its services have drained, it can still be used."""
         with self._lock:
-            self._is_closed = True
-            self._test = current_test()
-            if self.current is not None:
-                self.current.close()
-            return self.current
+            session = self._mark_closed()
+        if session is not None:
+            session.close()
+        return session
+
+    def _mark_closed(self) -> Session | None:
+        self._is_closed = True
+        self._test = current_test()
+        return self.current
 
     def finish_close(self, session: Session, *, may_raise: bool) -> None:
         with self._lock:
             if self.current is session:
                 self.current = None
-        OWN_NODES.stop_if_idle()
+        HOST.wait_if_idle(session.shutdown_s)
         unreached = session.closed.result()
         if unreached and may_raise:
             raise NoConnectionError(", ".join(unreached), "the bus has ended before its messages were confirmed")

@@ -11,7 +11,7 @@ Compiled: with this and service_queue.py as plain Python, a request within a nod
 
 from __future__ import annotations
 
-from asyncio import Task
+from asyncio import Task, get_running_loop
 from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any
@@ -57,9 +57,9 @@ class PendingRequest:
         self._wake = waiter.wake
         self._session = session
         try:
-            session.requests[self] = None
-            self._queued = session.outbox.put(self._start)
-            waiter.wait(self._limit_s, session.periodic_check())
+            session.portal.requests[self] = None
+            self._queued = session.portal.outbox.put(self._start)
+            waiter.wait(self._limit_s, session.portal.periodic_check())
         finally:
             self._withdraw()
         return self._decoded()
@@ -67,16 +67,16 @@ class PendingRequest:
     async def outcome(self, lifetime: Lifetime) -> Any:
         session = lifetime.current
         call = None
-        if session is not None and session.is_open and session.outbox.may_be_skipped():
+        if session is not None and session.is_open and session.portal.outbox.may_be_skipped():
             self._session = session
-            call = session.context.copy().run(self._call)
+            call = session.portal.context.copy().run(self._call)
         else:
             session = await lifetime.async_session()
             self._session = session
         try:
-            session.requests[self] = None
+            session.portal.requests[self] = None
             if call is None:
-                self._queued = session.outbox.put(self._start)
+                self._queued = session.portal.outbox.put(self._start)
             else:
                 try:
                     reply = await call
@@ -93,15 +93,15 @@ class PendingRequest:
         waiter = TaskWaiter()
         self._wake = waiter.wake
         if not self._is_over:  # another thread may have settled it just now
-            await waiter.wait(self._limit_s, self._session.periodic_check())
+            await waiter.wait(self._limit_s, self._session.portal.periodic_check())
 
     def _withdraw(self) -> None:
         self._is_over = True
-        self._session.requests.pop(self, None)
+        self._session.portal.requests.pop(self, None)
         if self._outcome is None:
             if self._queued is not None:
                 self._queued.cancel()
-            self._session.call_soon(self._cancel)
+            self._session.portal.call_soon(self._cancel)
 
     def _decoded(self) -> Any:
         outcome = self._outcome
@@ -125,7 +125,7 @@ class PendingRequest:
     def abandon(self, error: Exception) -> None:
         """The session has ended."""
         self._settle(error)
-        self._session.call_soon(self._cancel)
+        self._session.portal.call_soon(self._cancel)
 
     # --- on the node's loop
 
@@ -139,8 +139,9 @@ class PendingRequest:
             call.add_done_callback(self._on_call_done)
 
     def _call(self) -> Call | None:
-        self._began_s = self._session.loop.time()
-        self._work = self._session.services.call_only_member(self._name, self._arguments, self._timeout_s)
+        self._began_s = get_running_loop().time()
+        services = self._session.endpoint.services
+        self._work = services.call_only_member(self._name, self._arguments, self._timeout_s)
         return self._work
 
     def _on_call_done(self, call: Call) -> None:
@@ -157,9 +158,9 @@ class PendingRequest:
             self._start_task(call)
 
     def _start_task(self, failed: Call | None) -> None:
-        services = self._session.services
+        services = self._session.endpoint.services
         requesting = services.request(self._name, self._arguments, self._timeout_s, self._began_s, failed)
-        self._work = self._session.create_task(requesting, self._on_task_done)
+        self._work = self._session.portal.create_task(requesting, self._on_task_done)
 
     def _on_task_done(self, reply: bytes, error: BaseException | None) -> None:
         self._work = None

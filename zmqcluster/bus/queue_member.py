@@ -3,8 +3,8 @@
     joins ──> all peers know it ──> reads ──> leaving ──> what was on its way has arrived ──> left
                                                  └──────── hands over what is unread ─────────┘
 
-A node that stops also waits for the readers: a message is handled when its reader asks for the next, or ends its block.
-Invariant: a message is read by one member, or a member gets ``Lagged``, or the log says that no member was left.
+It also waits for the message that a reader has in hand: see holders.py.
+Invariant: a message is handled by one member, or a member gets ``Lagged``, or the log says that no member was left.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from dataclasses import replace
 from functools import partial
 
 from zmqcluster.bus.backlog import Backlog, Delivery
+from zmqcluster.bus.holders import InHand
 from zmqcluster.bus.receiver import Receiver
 from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.errors import LinkBusy
@@ -136,7 +137,13 @@ class QueueReceiver(Receiver):
             self._unread.extend(read.take_all())
             read.close()
 
-    def on_block_ended(self) -> None:
+    def settle_in_hand(self, in_hand: InHand) -> None:
+        """After ``stop_reading``: say what has become of the message in hand, if there is one."""
+        if in_hand is InHand.BUSY:
+            return
+        if in_hand is InHand.FAILED and self._read.in_hand:
+            self._tell_of_gap()
+            log.warning("a member of the queue %r has ended while it handled a message, which is a gap", self.queue)
         with self.backlog.lock:
             while self._read.in_hand:
                 self.on_reader_ready()
@@ -153,11 +160,9 @@ class QueueReceiver(Receiver):
                     await barrier.wait(max(0.0, step_s - CONFIRMATION_S_MAX))
             await wait_until(lambda: self._hand_over() and not self._read.in_hand, step_s)
         finally:
-            if not self._hand_over() or self._read.in_hand:
+            if not self._hand_over():
                 self._tell_of_gap()
-            if self._read.in_hand:
-                log.warning("the node stops while a member of the queue %r may still handle a message", self.queue)
-            self.on_block_ended()
+            self.settle_in_hand(InHand.FAILED)
             self._tell_publishers()  # a publisher reports what is still outstanding after the next notice
             self._addressing.announce(replace(self._notice, state=LEFT))
             lost_count = self._lost_count + len(self._unread)

@@ -7,11 +7,11 @@ from zmqcluster.bus.waiting cimport TaskWaiter, Turns
 
 
 cdef class Reader:
-    cdef readonly object session
+    cdef readonly object session, portal
     cdef readonly Backlog backlog
-    cdef public bint has_ended
+    cdef bint _has_ended
     cdef Decoder _decoder
-    cdef object _on_lagged
+    cdef object _on_lagged, _rejections
 
     cdef _take(self, wake)
     cdef _decoded(self, tuple delivery)

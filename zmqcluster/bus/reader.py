@@ -17,11 +17,12 @@ from typing import Any, Self
 
 from zmqcluster.bus.backlog import Backlog, Delivery
 from zmqcluster.bus.message import Message
-from zmqcluster.bus.placement import OWN_NODES
 from zmqcluster.bus.session import Session
 from zmqcluster.bus.values import Decoder
 from zmqcluster.bus.waiting import TaskWaiter, ThreadWaiter, Turns
 from zmqcluster.errors import DecodeError, UsageError
+from zmqcluster.node_log import RateLimit
+from zmqcluster.program.host.node_host import HOST
 from zmqcluster.runtime.subscribers import Lagged
 
 __all__ = ["OnLagged", "Reader", "TaskReader", "ThreadReader"]
@@ -30,25 +31,33 @@ OnLagged = Callable[[Lagged], object]
 
 log = logging.getLogger("zmqcluster.bus")
 
+REJECTIONS_LOGGED_MAX = 20  # in a second
 ENDED = object()
 new_object = object.__new__
 
 
 class Reader:
-    """What does not depend on how the reader waits. ``has_ended`` is set at the end of its block."""
+    """What does not depend on how the reader waits."""
 
     def __init__(self, session: Session, backlog: Backlog, decoder: Decoder, on_lagged: OnLagged | None) -> None:
         self.session = session
+        self.portal = session.portal
         self.backlog = backlog
-        self.has_ended = False
+        self._has_ended = False
         self._decoder = decoder
         self._on_lagged = on_lagged
+        self._rejections = RateLimit(1000, REJECTIONS_LOGGED_MAX)
+
+    def end(self) -> None:
+        """Its block has ended."""
+        self._has_ended = True
 
     def _take(self, wake: Callable[[], None] | None) -> Any:
         """Return a Message, a Lagged or ENDED. After None, ``wake`` is called when there is one of these."""
         if self.session.is_inherited:
             raise UsageError("this subscription belongs to the parent process: subscribe again after the fork")
-        if self.has_ended:
+        if self._has_ended:
+            self.backlog.finish()  # the end of the block may wait for the message in hand
             return ENDED
         was_closed = self.backlog.is_closed
         item = self.backlog.take(wake)
@@ -62,7 +71,7 @@ class Reader:
         if not was_closed:  # a last message may have arrived in between
             return self._take(None)
         if self.backlog.error is not None:
-            OWN_NODES.end_daemon_thread()
+            HOST.end_daemon_thread()
             raise copy(self.backlog.error)
         return ENDED
 
@@ -72,7 +81,7 @@ class Reader:
             value = self._decoder.decode(payload)
         except DecodeError as error:
             self.backlog.on_rejected(topic, publisher, error.problem)
-            log.warning("Bus(%r): a message to %r from %s is skipped: %s", self.backlog.scope, topic, publisher, error)
+            self._log_rejection(topic, publisher, error)
             return Lagged("pubsub", self.backlog.scope, self.backlog.topic, 1)
         message: Message[Any] = new_object(Message)  # its constructor would be interpreted
         message.topic = topic
@@ -80,6 +89,11 @@ class Reader:
         message.publisher = publisher
         message.retained = is_retained
         return message
+
+    def _log_rejection(self, topic: str, publisher: str, error: DecodeError) -> None:
+        """The rate is limited, because a handler of logging may publish this record to the same subscription."""
+        if self._rejections.allows(self.backlog.rejected_count, int(time.monotonic() * 1000)):
+            log.warning("Bus(%r): a message to %r from %s is skipped: %s", self.backlog.scope, topic, publisher, error)
 
     def _log_gap(self, gap: Lagged) -> None:
         if self._on_lagged is not None:  # that learns all that is known about it
@@ -120,14 +134,14 @@ class ThreadReader(Reader):
         return item
 
     def _wait(self, left_s: float, timeout_s: float) -> Any:
-        self.session.check_may_block()
+        self.portal.check_may_block()
         waiter = ThreadWaiter()
         wake = waiter.wake
         try:
             item = self._take(wake)
             if item is not None:
                 return item
-            if not waiter.wait(left_s, self.session.periodic_check()):
+            if not waiter.wait(left_s, self.portal.periodic_check()):
                 raise self._timeout(timeout_s)
         finally:
             self.backlog.forget(wake)
@@ -172,7 +186,7 @@ class TaskReader(Reader):
             item = self._take(wake)
             if item is not None:
                 return item
-            if not await waiter.wait(left_s, self.session.periodic_check()):
+            if not await waiter.wait(left_s, self.portal.periodic_check()):
                 raise self._timeout(timeout_s)
         finally:
             self.backlog.forget(wake)

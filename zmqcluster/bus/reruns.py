@@ -10,7 +10,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from types import CodeType, FrameType
-from weakref import WeakKeyDictionary
 
 from zmqcluster.bus.services import Server
 from zmqcluster.core import current_scheduler
@@ -40,13 +39,22 @@ def origin_of(scope: str, name: str, function: Callable[..., object]) -> Origin 
     return Origin((scope, name, function_name, id(frame.f_globals)), frame.f_code)
 
 
-ORIGINS: NodeKey[WeakKeyDictionary[Server, Origin]] = NodeKey("bus.origins")
+# By the key of their origin, the running servers and the code that has started each.
+RUNS: NodeKey[dict[tuple[object, ...], dict[Server, CodeType]]] = NodeKey("bus.runs")
 
 
 async def replace_earlier(server: Server, origin: Origin) -> None:
     """On the node: stop the servers that earlier runs have started in place of ``server``."""
-    origins = current_scheduler().node_local.setdefault(ORIGINS, WeakKeyDictionary())
-    origins[server] = origin
-    for other, earlier in list(origins.items()):
-        if earlier.key == origin.key and earlier.code is not origin.code:
+    runs = current_scheduler().node_local.setdefault(RUNS, {})
+    servers = runs.setdefault(origin.key, {})
+    servers[server] = origin.code
+
+    def forget(_: Server) -> None:
+        del servers[server]
+        if not servers:
+            del runs[origin.key]
+
+    server.call_when_stopped(forget)
+    for other, code in list(servers.items()):
+        if code is not origin.code:
             await other.stop()

@@ -9,6 +9,7 @@ Rule: nothing is awaited between the last look at the group and the call, becaus
 from __future__ import annotations
 
 import asyncio
+import logging
 import math
 from collections.abc import Callable
 from typing import Any, cast
@@ -16,7 +17,9 @@ from typing import Any, cast
 from zmqcluster.bus.service_balancer import Balancer
 from zmqcluster.bus.service_function import RUNNING_FUNCTION, ServiceFunction
 from zmqcluster.bus.service_member import ServiceMember
+from zmqcluster.cluster.groups.handle import KIND as GROUPS
 from zmqcluster.cluster.groups.handle import Groups, drain_member, pickable_members, start_for_node
+from zmqcluster.cluster.pubsub.handle import KIND as PUBSUB
 from zmqcluster.core import Call, Tallies, current_scheduler
 from zmqcluster.errors import (
     CallTimeout,
@@ -32,6 +35,7 @@ from zmqcluster.errors import (
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.otp.server.start import start_server
+from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, SHUTDOWN_S
@@ -39,7 +43,12 @@ from zmqcluster.runtime.remote.remote_errors import remote_error, restored
 
 __all__ = ["Server", "Services"]
 
-STOP_S_MAX = DRAIN_SHARE * SHUTDOWN_S  # as at the stop of a node
+log = logging.getLogger("zmqcluster.bus")
+
+CUT_OFF = (
+    "Bus(%r): the service %r stops before it has answered all requests, because its share of shutdown_s is over. "
+    "The callers of those that run get ServerExited"
+)
 DID_NOT_RUN = (NoProcessError, Overloaded, LinkBusy)
 RETRY_S_MIN = 0.001
 RETRY_S_MAX = 0.05
@@ -49,15 +58,18 @@ CHOICE_S_MAX = 0.5  # while no member answers, new ones are noticed after this t
 class Server:
     """The handle of one member of a service."""
 
-    def __init__(
-        self, groups: Groups, function: ServiceFunction, member: Pid, on_stopped: Callable[[Server], None]
-    ) -> None:
+    def __init__(self, scope: str, groups: Groups, function: ServiceFunction, member: Pid, stop_s: float) -> None:
+        self._scope = scope
         self._groups = groups
         self._function = function
         self._member = member
-        self._on_stopped = on_stopped
+        self._stop_s = stop_s
+        self._on_stopped: list[Callable[[Server], object]] = []
         self._scheduler = current_scheduler()
         self._stopping: asyncio.Task[None] | None = None
+
+    def call_when_stopped(self, callback: Callable[[Server], object]) -> None:
+        self._on_stopped.append(callback)
 
     def is_calling(self) -> bool:
         """In any thread: return whether the caller is its function, which cannot wait for its own end."""
@@ -70,33 +82,47 @@ class Server:
             return self._function.name, 0, 0
         return self._function.name, member.waiting_count, member.failed_count
 
-    async def stop(self) -> None:
+    async def stop(self, limit_s: float | None = None) -> None:
         """Take no further requests, and answer those that were sent. A cancellation ends only the wait for that."""
         if self._stopping is None:
-            self._stopping = asyncio.create_task(self._drain_and_exit(), context=self._scheduler.context.copy())
+            stopping = self._drain_and_exit(self._stop_s if limit_s is None else limit_s)
+            self._stopping = asyncio.create_task(stopping, context=self._scheduler.context.copy())
         if not self.is_calling():
             await asyncio.shield(self._stopping)
 
-    async def _drain_and_exit(self) -> None:
+    async def _drain_and_exit(self, limit_s: float) -> None:
         scheduler = self._scheduler
-        await drain_member(self._groups, self._function.name, self._member, STOP_S_MAX)
+        name = self._function.name
+        if not await drain_member(self._groups, name, self._member, self._possible_callers(), limit_s):
+            log.warning(CUT_OFF, self._scope, name)
         server = scheduler.server_of(self._member)
         if server is not None:
             server.refuse_waiting()
             scheduler.exit(self._member, self._member, Shutdown("the service was stopped"))
             await wait_until(lambda: scheduler.describe(self._member) is None, None)
-        self._on_stopped(self)
+        for callback in self._on_stopped:
+            callback(self)
+
+    def _possible_callers(self) -> list[str]:
+        """Return the peers that run this Bus's scope. Those of another scope must not delay the stop."""
+        links = addressing_of(self._scheduler).links
+        scopes = (f"{PUBSUB}:{self._scope}", f"{GROUPS}:{self._groups.scope}")
+        return [peer for peer, link in links.items() if any(map(link.interest.may_run, scopes)) and not link.is_hidden]
 
 
 class Services:
-    """The servers and requests of one open Bus. It is used only on the node's loop, in the node's context."""
+    """The servers and requests of one open Bus. It is used only on the node's loop, in the node's context.
 
-    def __init__(self, scope: str) -> None:
+    A server that stops has ``stop_s`` for its requests.
+    """
+
+    def __init__(self, scope: str, stop_s: float = DRAIN_SHARE * SHUTDOWN_S) -> None:
         self.requests = Tallies(current_scheduler())  # by the node of the server; "" counts the searches for one
         self._scope = scope
         self._groups = Groups(f"$services:{scope}")
         self._balancer = Balancer()
-        self._servers: list[Server] = []
+        self._stop_s = stop_s
+        self._servers: dict[Server, None] = {}
         self._is_closing = False
         self._is_closed = False
 
@@ -112,8 +138,9 @@ class Services:
         served = ServiceFunction(name, function, concurrency, loop)
         await start_for_node(self._groups)
         member = await start_server(ServiceMember, (served,), {})
-        server = Server(self._groups, served, member, self._servers.remove)
-        self._servers.append(server)
+        server = Server(self._scope, self._groups, served, member, self._stop_s)
+        self._servers[server] = None
+        server.call_when_stopped(self._servers.pop)
         if self._is_closing:
             await server.stop()
             raise UsageError(f"the Bus {self._scope!r} is closed, so it cannot serve {name!r}")
@@ -172,11 +199,11 @@ class Services:
         """Return ``Server.counts`` of each of its servers."""
         return [server.counts() for server in list(self._servers)]
 
-    async def close(self) -> None:
+    async def close(self, limit_s: float | None = None) -> None:
         """Drain and stop the servers, whose functions may still make requests meanwhile."""
         self._is_closing = True
         try:
-            await asyncio.gather(*(server.stop() for server in self._servers))
+            await asyncio.gather(*(server.stop(limit_s) for server in self._servers))
         finally:
             self._is_closed = True
 

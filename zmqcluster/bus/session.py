@@ -1,394 +1,281 @@
-"""One Bus on one node, from its start to its end. It connects callers in any thread with the parts on the node's loop.
+"""``Session``: one Bus on one node, from its start to its end. Callers reach that node through its Portal.
 
-    open ──> in use ──┬── close: drain the services, send what waits, unsubscribe ──┬──> end: every wait returns
-                      └── the node or its loop ends ────────────────────────────────┘         or raises
+    placed ──> open ──┬── close: see closing.py; then the node stops, if no other Bus uses it ──┬──> ended
+                      └── the node or its loop ends ────────────────────────────────────────────┘
+
+One deadline, ``shutdown_s`` from the call of ``close``, bounds all of the close.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import threading
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
+import time
+from collections.abc import Callable
 from concurrent.futures import Future
-from contextlib import contextmanager
 from contextvars import Context
-from copy import copy
 from functools import partial
-from math import inf
-from typing import Any, Protocol, TypeVar
+from typing import Protocol
 
-from zmqcluster.bus.backlog import Backlog
+from zmqcluster.bus.closing import finish_work, send_outbox
 from zmqcluster.bus.endpoint import Endpoint
-from zmqcluster.bus.futures import SharedFuture
-from zmqcluster.bus.outbox import Outbox, settle
-from zmqcluster.bus.reruns import Origin, replace_earlier
-from zmqcluster.bus.services import Server, Services
-from zmqcluster.bus.waiting import TaskWaiter, ThreadWaiter, Turns
-from zmqcluster.core import Scheduler, at_end
-from zmqcluster.errors import NoConnectionError, UsageError
+from zmqcluster.bus.holders import Holder, current_holder
+from zmqcluster.bus.outbox import Unsent
+from zmqcluster.bus.portal import Portal
+from zmqcluster.core import Encoded, Scheduler, at_end
+from zmqcluster.errors import UsageError
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
+from zmqcluster.native.long_payload import Payload
 from zmqcluster.node_local import NodeKey
-from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.program.host.blocked_loop import waits_for_stop
+from zmqcluster.program.host.futures import SharedFuture, settle
+from zmqcluster.runtime.broadcasts.stopping import ANY_NODE
 from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
+from zmqcluster.runtime.lifecycle.shutdown import LAST_CALLS, ShutdownTime
 from zmqcluster.runtime.process import forever
 
-__all__ = ["CLOSED", "OWN_LOOP", "Session"]
-
-T = TypeVar("T")
+__all__ = ["CLOSED", "Session"]
 
 log = logging.getLogger("zmqcluster.bus")
 
-OUTBOXES: NodeKey[set[Outbox]] = NodeKey("bus.outboxes")
+PORTALS: NodeKey[set[Portal]] = NodeKey("bus.portals")
 CLOSED = "this bus is closed: use it inside its `with` block"
-OWN_LOOP = (
-    "zc.Bus blocks, and would stop the event loop on which its node runs: "
-    "write `async with zc.AsyncBus(...) as bus:` there, or use the Bus in a thread"
+DROPPED = (
+    "Bus(%r) has dropped %d messages, which are a gap: its outbox was full, and a handler of logging or code on the "
+    "node's event loop cannot wait"
 )
+INHERITED = "this belongs to the parent process: subscribe or serve again after the fork"
 
 
-class OpenRequest(Protocol):
-    def abandon(self, error: Exception) -> None: ...
+class OwnNode(Protocol):
+    """A node that Buses have started: see shared_node.py."""
+
+    def release(self, session: Session, left_s: float, on_released: Callable[[list[str]], None]) -> None: ...
+
+    def abandon(self, session: Session) -> None: ...
 
 
 class Session:
-    """The async methods run on ``loop``, unless they say otherwise. The others are for any thread.
+    """Its public methods are for any thread.
 
     Attributes:
-        opened: done when ``endpoint``, ``services`` and ``outbox`` exist.
+        opened: done when ``endpoint`` exists, or the start has failed.
         closed: its result is the nodes that may have missed a message.
-        error: once it has ended, what a further use raises.
-        failure: the same, unless the program has closed it.
-        has_state: whether it has served or retained anything, which a later session would lack.
-        outlet: the ``Outlet`` of publisher.py, from the first message on.
-        requests: those whose callers wait.
-        release: gives up its node, and returns the nodes that this has not reached.
+        failure: why it has ended, unless the program has closed it.
     """
 
-    context: Context  # of its node
     endpoint: Endpoint
-    services: Services
-    outbox: Outbox
 
-    def __init__(self, scope: str, loop: asyncio.AbstractEventLoop, shutdown_s: float) -> None:
+    def __init__(self, scope: str, shutdown_s: float) -> None:
         self.scope = scope
-        self.loop = loop
+        self.shutdown_s = shutdown_s
+        self.portal = Portal(scope, self.check)
         self.opened: Future[None] = SharedFuture()
         self.closed: Future[list[str]] = SharedFuture()
         self.is_open = False
+        self.was_opened = False
         self.is_inherited = False
-        self.has_state = False
-        self.outlet: Any = None
-        self.error: Exception | None = None
         self.failure: Exception | None = None
-        self.release: Callable[[], Awaitable[list[str]]] | None = None
-        self.requests: dict[OpenRequest, None] = {}
-        self._waiters: list[Callable[[], None]] = []
-        self.turns = Turns(loop)
-        self._shutdown_s = shutdown_s
-        self._is_virtual = getattr(loop, "is_virtual", False)
-        self._thread: threading.Thread | None = None
-        self._thread_id: int | None = None
+        self._own_node: OwnNode | None = None
         self._scheduler: Scheduler | None = None
         self._watcher: Pid | None = None
-        self._closing: asyncio.Task[None] | None = None
-        self._backlogs: dict[Backlog, None] = {}
-        self._tasks: dict[asyncio.Task[Any], None] = {}
-        self._pending: dict[Future[Any], None] = {}
+        self._closing: asyncio.Task[list[str]] | None = None
 
-    # --- start and end
+    @property
+    def has_ended(self) -> bool:
+        return self.portal.error is not None
+
+    # --- the start
+
+    def use_own_node(self, node: OwnNode, loop: asyncio.AbstractEventLoop | None) -> None:
+        """That node calls ``open_on`` or ``fail`` when it has started. Its loop may not exist yet."""
+        self._own_node = node
+        if loop is not None:
+            self.portal.attach(loop, Context(), ends_with_loop=True)
 
     def open_on(self, scheduler: Scheduler) -> None:
         """Begin to open, and settle ``opened`` later."""
         self._scheduler = scheduler
-        self.context = scheduler.context
-        self.call_soon(self._start_task, partial(self._open, scheduler), self.opened)
+        self.portal.attach(scheduler.loop, scheduler.context, ends_with_loop=self._own_node is not None)
+        self.portal.call_soon(self._open, scheduler)
 
-    async def _open(self, scheduler: Scheduler) -> None:
-        self._thread = threading.current_thread()
-        self._thread_id = threading.get_ident()
-        self.endpoint = await Endpoint.open(self.scope)
-        self.services = self.endpoint.services
-        self.outbox = Outbox(scheduler)
-        if OUTBOXES not in scheduler.node_local:
-            outboxes = scheduler.node_local.setdefault(OUTBOXES, set())
-            finish_before_stop(lambda: not any(each.steps for each in outboxes))
-        scheduler.node_local[OUTBOXES].add(self.outbox)
-        watcher = scheduler.spawn(forever(), label=f"Bus({self.scope!r})")
-        at_end(watcher, self, self._on_node_end)
-        self._watcher = watcher
-        self.is_open = True
+    def _open(self, scheduler: Scheduler) -> None:
+        try:
+            self._watch(scheduler)
+            self.endpoint = Endpoint(self.scope, self.shutdown_s)
+        except Exception as error:
+            self.fail(error)
+            self._leave_node()
+            self.close()
+            return
+        self.was_opened = True
+        self.is_open = not self.has_ended
+        self.portal.open(scheduler)
+        settle(self.opened)
+
+    def _watch(self, scheduler: Scheduler) -> None:
+        """Have the node send the outbox before it stops, and tell of its end. Raises if it is too late for that."""
+        last_calls = scheduler.node_local.get(LAST_CALLS, [])
+        if last_calls is None:
+            raise self.portal.node_ended()
+        if PORTALS not in scheduler.node_local:
+            portals = scheduler.node_local.setdefault(PORTALS, set())
+            finish_before_stop(lambda: not any(each.outbox.steps for each in portals))
+        scheduler.node_local[PORTALS].add(self.portal)
+        if LAST_CALLS in scheduler.node_local:
+            last_calls.append(self._on_node_end)
+        else:
+            self._watcher = scheduler.spawn(forever(), label=f"Bus({self.scope!r})")
+            at_end(self._watcher, self, self._on_node_end)
+
+    def fail(self, error: BaseException) -> None:
+        """End it, because its start has failed or its node has gone."""
+        if not self.has_ended:
+            self.failure = error if isinstance(error, Exception) else self.portal.node_ended()
+            self._end()
+
+    # --- callers that cannot wait, even for the start
+
+    def publish_or_drop(self, topic: str, payload: Payload, retain: bool) -> None:
+        """Raises only if it has ended or is closing."""
+        self.portal.outbox.put_or_drop(self._publish, (topic, payload, retain), len(payload), self._report_dropped)
+
+    def _publish(self, topic: str, payload: Payload, retain: bool) -> None:
+        if retain:
+            self.endpoint.publish_retained(topic, payload)
+        else:
+            self.endpoint.topics.broadcast(topic, Encoded(payload))
+
+    def _report_dropped(self, dropped: Unsent) -> None:
+        self.endpoint.report_unsent(dropped)
+        log.warning(DROPPED, self.scope, dropped.total())
+
+    # --- the close
 
     def close(self) -> None:
         """Begin to close, and settle ``closed`` later. Idempotent."""
-        if self.error is not None and self.release is None:
-            settle(self.closed, [])
-        else:
-            self.opened.add_done_callback(lambda _: self.call_soon(self._begin_close))
+        begin = partial(self._begin_close, current_holder(), time.monotonic())
 
-    def _begin_close(self) -> None:
-        if self._closing is None:
-            self._closing = self.loop.create_task(self._close())
-            self._closing.add_done_callback(self._on_closed)
+        def on_opened(_: object) -> None:
+            if self._scheduler is None or (self.has_ended and self._own_node is None):
+                settle(self.closed, [])
+            else:
+                self.portal.call_soon(begin)
 
-    async def _close(self) -> None:
-        unreached = []
-        try:
-            if self.is_open:
-                await self.services.close()  # first, because their functions may still publish
-                self.outbox.refuse(self.failure or UsageError(CLOSED))
-                await wait_until(lambda: not self.outbox.steps, self._shutdown_s)
-                if self.outbox.steps:
-                    unreached.append("a slow subscriber")
-                if self.failure is not None:
-                    self._close_backlogs()
-                await self.endpoint.close()
-        finally:
-            self._end()
-            self._leave_node()
-            if self.release is not None:
-                unreached += await self.release()
-        settle(self.closed, unreached)
+        self.opened.add_done_callback(on_opened)
 
-    def _on_closed(self, task: asyncio.Task[None]) -> None:
+    def close_for_node(self) -> None:
+        """``close``, which the program has not asked for. So its readers raise at the end."""
+        if not self.has_ended and self._closing is None:
+            self.failure = self.portal.node_ended()
+        self.close()
+
+    def _begin_close(self, closer: Holder, asked_s: float) -> None:
+        if self._closing is not None:
+            return
+        waited_s = 0.0 if self.portal.is_virtual else time.monotonic() - asked_s
+        deadline = ShutdownTime(max(0.0, self.shutdown_s - waited_s))
+        deadline.begin()
+        self._closing = asyncio.create_task(self._close(closer, deadline))
+        self._closing.add_done_callback(partial(self._on_closed, deadline))
+
+    async def _close(self, closer: Holder, deadline: ShutdownTime) -> list[str]:
+        if not self.is_open:
+            return []
+        self.portal.outbox.flush()
+        await finish_work(self.endpoint, closer, self.failure, deadline)  # first, because that work may still publish
+        is_sent = await send_outbox(self.endpoint, self.portal.outbox, self.failure or UsageError(CLOSED), deadline)
+        await self.endpoint.close(self.failure)
+        return [] if is_sent else ["a slow subscriber"]
+
+    def _on_closed(self, deadline: ShutdownTime, closing: asyncio.Task[list[str]]) -> None:
+        def on_released(unreached: list[str]) -> None:
+            if closing.cancelled():
+                settle(self.closed, unreached)
+            elif closing.exception() is not None:
+                settle(self.closed, error=closing.exception())
+            else:
+                settle(self.closed, closing.result() + unreached)
+
         self._end()
-        if task.cancelled():
-            settle(self.closed, [])
+        self._leave_node()
+        if self._own_node is None:
+            on_released([])
         else:
-            settle(self.closed, [], task.exception())
+            self._own_node.release(self, deadline.left_s, on_released)
 
     def _leave_node(self) -> None:
-        for task in list(self._tasks):
-            task.cancel()
-        watcher = self._watcher
-        self._watcher = None
-        if self._scheduler is not None and watcher is not None:
-            self._scheduler.node_local[OUTBOXES].discard(self.outbox)
-            self._scheduler.exit(watcher, watcher, Shutdown("the bus is closed"))
-
-    def _on_node_end(self, _: Pid) -> None:
-        if self.error is None:
-            self.note_node_end()
-            self._end()
-
-    def note_node_end(self) -> None:
-        """Let its readers raise at its end, which the program has not asked for."""
-        if self.error is None:
-            self.failure = self._node_ended()
-
-    def _node_ended(self) -> Exception:
-        return NoConnectionError(f"the bus {self.scope!r}", "its node or the node's event loop has stopped")
-
-    def _end(self) -> None:
-        if self.error is not None:
+        self.portal.cancel_tasks()
+        if self._scheduler is None:
             return
-        self.error = self.failure or UsageError(CLOSED)
-        if self.is_open:
-            self.is_open = False
-            lost_count = self.outbox.abandon(self.error)
-            if lost_count:
-                log.warning("Bus(%r) has ended before %d messages were sent", self.scope, lost_count)
-        self._close_backlogs()
-        for future in [self.opened, *self._pending]:
-            settle(future, error=copy(self.error))
-        for request in list(self.requests):
-            request.abandon(copy(self.error))
-        for wake in list(self._waiters):
-            wake()
-
-    def _close_backlogs(self) -> None:
-        for backlog in list(self._backlogs):
-            backlog.close(self.failure)
-
-    def check(self) -> None:
-        """End it if its loop or its node has gone without notice."""
-        has_no_thread = self._thread is not None and not self._thread.is_alive()
-        if self.loop.is_closed() or has_no_thread:
-            self.note_node_end()
-            self._end()
-            settle(self.closed, [])
-        elif self._scheduler is not None and self._scheduler.has_left and self._closing is None:
-            self.note_node_end()
-            self._end()
-
-    def disown(self) -> None:
-        """In a forked child. Touch nothing that has a lock, which a thread of the parent may have held."""
-        self.is_open = False
-        self.is_inherited = True
-        self.error = UsageError("this belongs to the parent process: subscribe or serve again after the fork")
-
-    # --- work
-
-    def unretain(self, topic: str) -> Future[None] | None:
-        return self.outbox.put(self.endpoint.unretain, (topic,), confirm=True)
-
-    def submit(self, work: Callable[[], Coroutine[Any, Any, T]]) -> Future[T]:
-        """Run ``work`` on the node, after all that was published before. Cancelling the future cancels it."""
-        future: Future[T] = self._new_future()
-        try:
-            queued = self.outbox.put(self._start_task, (work, future))
-        except BaseException:
-            future.cancel()
-            raise
-        if queued is not None:
-            future.add_done_callback(lambda _: queued.cancel())
-        return future
-
-    def clean_up(self, work: Callable[[], Coroutine[Any, Any, None]]) -> Future[None]:
-        """Run ``work`` without waiting for a busy link. It cannot be cancelled, and the session's end replaces it."""
-        done: Future[None] = SharedFuture()
-
-        def on_done(future: Future[None]) -> None:
-            if self.error is None:
-                settle(done, error=future.exception())
-            settle(done)
-
-        def start(future: Future[None]) -> None:
-            self.outbox.flush()
-            self._start_task(work, future)
-
-        if self.error is None:
-            future = self._new_future()
-            future.add_done_callback(on_done)
-            self.call_soon(start, future)
-        if self.error is not None:
-            settle(done)
-        return done
-
-    async def serve(
-        self,
-        name: str,
-        function: Callable[..., object],
-        concurrency: int,
-        origin: Origin | None,
-        loop: asyncio.AbstractEventLoop | None = None,
-    ) -> Server:
-        server = await self.services.serve(name, function, concurrency=concurrency, loop=loop)
-        self.has_state = True
-        if origin is not None:
-            await replace_earlier(server, origin)
-        return server
-
-    async def subscribe(self, backlog: Backlog) -> None:
-        self._backlogs[backlog] = None
-        await self.endpoint.subscribe(backlog)
-
-    async def unsubscribe(self, backlog: Backlog) -> None:
-        if backlog in self._backlogs:
-            await self.endpoint.unsubscribe(backlog)
-            self._backlogs.pop(backlog, None)
-
-    def _new_future(self) -> Future[Any]:
-        future: Future[Any] = SharedFuture()
-        self._pending[future] = None
-        future.add_done_callback(self._pending.pop)
-        return future
-
-    def create_task(
-        self, work: Coroutine[Any, Any, T], on_done: Callable[[Any, BaseException | None], None]
-    ) -> asyncio.Task[T]:
-        """On the loop: start a task that ends with the session. ``on_done`` gets its result and its error."""
-
-        def on_task_done(task: asyncio.Task[T]) -> None:
-            del self._tasks[task]
-            if task.cancelled():
-                on_done(None, self._node_ended())
-            elif task.exception() is not None:
-                on_done(None, task.exception())
-            else:
-                on_done(task.result(), None)
-
-        task = self.loop.create_task(work, context=self.context.copy())
-        self._tasks[task] = None
-        task.add_done_callback(on_task_done)
-        return task
-
-    def _start_task(self, work: Callable[[], Coroutine[Any, Any, T]], future: Future[T]) -> None:
-        def on_future_done(_: object) -> None:
-            if future.cancelled():
-                self.call_soon(task.cancel)
-
-        if future.done():
-            return
-        task = self.create_task(work(), partial(settle, future))
-        future.add_done_callback(on_future_done)
-
-    def call_soon(self, function: Callable[..., object], *arguments: Any) -> None:
-        context = None
-        if self._scheduler is not None:
-            context = self._scheduler.context.copy()
-        try:
-            if asyncio._get_running_loop() is self.loop:
-                self.loop.call_soon(function, *arguments, context=context)
-            else:
-                self.loop.call_soon_threadsafe(function, *arguments, context=context)
-        except RuntimeError:
-            if not self.loop.is_closed():
-                raise
-            self.check()
-
-    # --- waiting
-
-    @contextmanager
-    def calling_at_end(self, wake: Callable[[], None]) -> Iterator[None]:
-        """Call ``wake`` if the session ends during the block. Then raise its failure, if any."""
-        self._waiters.append(wake)
-        try:
-            if self.error is not None:
-                wake()
-            yield
-        finally:
-            self._waiters.remove(wake)
-        if self.failure is not None:
-            raise copy(self.failure)
-
-    def periodic_check(self) -> Callable[[], None] | None:
-        """Return what the caller has to call now and then while it waits."""
-        if self._is_virtual or (self.release is not None and asyncio._get_running_loop() is self.loop):
-            return None
-        return self.check
+        self._scheduler.node_local.get(PORTALS, set()).discard(self.portal)
+        if self._watcher is not None:
+            self._scheduler.exit(self._watcher, self._watcher, Shutdown("the bus is closed"))
 
     def is_serving_caller(self) -> bool:
         """Return whether its close waits for the caller, who therefore cannot wait for that."""
-        return self.is_open and self.services.is_calling()
+        return self.is_open and self.endpoint.services.is_calling()
 
-    def check_may_block(self) -> None:
-        """Raise UsageError in the thread of the loop. Only the test kit runs its loop during a wait."""
-        if self._is_virtual:
+    def wait_until_closed(self) -> None:
+        """Block after ``close``. If the node's loop is blocked, give up at the deadline."""
+        portal = self.portal
+        if portal.is_virtual:
+            portal.wait_for(self.closed)
             return
-        if asyncio._get_running_loop() is None and self._thread_id != threading.get_ident():
+        for wait_s in waits_for_stop(lambda: portal.loop, self.shutdown_s):
+            if portal.wait_for(self.closed, wait_s):
+                return
+        self._abandon()
+
+    async def until_closed(self) -> None:
+        """``wait_until_closed`` on any loop."""
+        portal = self.portal
+        if portal.is_virtual or portal.is_on_loop():
+            await portal.until_done(self.closed)
             return
-        is_paused = self.is_open and not self.loop.is_running() and not self.loop.is_closed()
-        if asyncio._get_running_loop() is self.loop or (is_paused and self._thread is threading.current_thread()):
-            raise UsageError(OWN_LOOP)
+        for wait_s in waits_for_stop(lambda: portal.loop, self.shutdown_s):
+            if await portal.until_done(self.closed, wait_s):
+                return
+        self._abandon()
 
-    def wait_for(self, future: Future[Any], limit_s: float = inf) -> bool:
-        """Block until the future is done, and return whether it is."""
-        waiter = ThreadWaiter()
-        future.add_done_callback(waiter.wake)
-        return waiter.wait(limit_s, self.periodic_check())
+    def _abandon(self) -> None:
+        self._end()
+        settle(self.closed, [ANY_NODE])
+        if self._own_node is not None:
+            self._own_node.abandon(self)
 
-    async def until_done(self, future: Future[Any], limit_s: float = inf) -> bool:
-        """``wait_for`` on any loop."""
-        waiter = TaskWaiter()
-        future.add_done_callback(waiter.wake)
-        return await waiter.wait(limit_s, self.periodic_check())
+    # --- the end
 
-    def result(self, future: Future[T]) -> T:
-        """Block for the result. Ctrl-C cancels the future."""
-        try:
-            self.wait_for(future)
-            return future.result()
-        finally:
-            future.cancel()
-            del future  # its error refers to this frame, and that cycle would keep the caller's message alive
+    def check(self) -> None:
+        """End it if its loop or its node has gone without notice."""
+        if self.portal.has_lost_loop:
+            self.fail(self.portal.node_ended())
+            settle(self.closed, [])
+        elif self._scheduler is not None and self._scheduler.has_left and self._closing is None:
+            self.fail(self.portal.node_ended())
 
-    async def outcome(self, future: Future[T]) -> T:
-        """``result`` on any loop."""
-        try:
-            await self.until_done(future)
-            return future.result()
-        finally:
-            future.cancel()
-            del future
+    def _on_node_end(self, _: object = None) -> None:
+        if self.is_open and self._scheduler is not None and LAST_CALLS in self._scheduler.node_local:
+            self.portal.outbox.flush()  # the node stops gracefully, and still sends what it has
+        self.fail(self.portal.node_ended())
+
+    def _end(self) -> None:
+        if self.has_ended:
+            return
+        error = self.failure or UsageError(CLOSED)
+        was_open = self.is_open
+        self.is_open = False
+        unsent_count = self.portal.outbox.abandon(error).total()
+        if was_open:
+            self.endpoint.close_backlogs(self.failure)
+        self.portal.end(error)
+        settle(self.opened, error=error)
+        if unsent_count:
+            log.warning("Bus(%r) has ended before %d messages were sent: %s", self.scope, unsent_count, error)
+
+    def disown(self) -> None:
+        """In a forked child."""
+        self.is_open = False
+        self.is_inherited = True
+        self.portal.disown(UsageError(INHERITED))

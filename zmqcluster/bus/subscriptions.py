@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, TypeVar
 from zmqcluster.bus.awaits import MustAwait, mark_async, refuse_await, require_await
 from zmqcluster.bus.backlog import Backlog
 from zmqcluster.bus.checks import check_flag, check_on_lagged, checked_filter, checked_name, checked_timeout
+from zmqcluster.bus.holders import Holders, InHand, current_holder
 from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.message import Message
 from zmqcluster.bus.reader import OnLagged, Reader, TaskReader, ThreadReader
@@ -61,6 +62,7 @@ class BaseSubscription(Generic[R]):
             backlog_max=backlog_max,
         )  # fmt: skip
         self._reader: R | None = None
+        self._holders: Holders | None = None  # of a queue
         self._has_ended = False
 
     def _usage(self) -> str:
@@ -75,18 +77,29 @@ class BaseSubscription(Generic[R]):
         backlog = self._new_backlog()
         self._reader = reader_class(session, backlog, self._decoder, self._on_lagged)
         self._has_ended = False
-        return session.submit(partial(session.subscribe, backlog))
+        if backlog.queue is not None:
+            self._holders = Holders()
+        return session.portal.submit(partial(session.endpoint.subscribe, backlog, self._holders))
 
-    def _unsubscribe(self, reader: R) -> Future[None]:
-        reader.has_ended = True
+    def _unsubscribe(self, reader: R, error_type: object = None) -> Future[None]:
+        in_hand = InHand.HANDLED
+        if self._holders is not None:
+            in_hand = self._holders.verdict(current_holder(), has_raised=error_type is not None)
+        reader.end()
         self._has_ended = True
         self._reader = None
-        return reader.session.clean_up(partial(reader.session.unsubscribe, reader.backlog))
+        return reader.portal.clean_up(partial(reader.session.endpoint.unsubscribe, reader.backlog, in_hand))
 
     def _current_reader(self) -> R:
         reader = self._reader
         if reader is None:
             raise UsageError(f"a subscription is read inside its block: {self._usage()}")
+        return reader
+
+    def _iterated_reader(self) -> R:
+        reader = self._current_reader()
+        if self._holders is not None:
+            self._holders.add_caller()
         return reader
 
     def _ended(self) -> UsageError:
@@ -113,20 +126,20 @@ class Subscription(BaseSubscription[ThreadReader], Generic[T]):
         session = self._lifetime.session()
         self._check_unused()
         try:
-            session.result(self._subscribe(session, ThreadReader))
+            session.portal.result(self._subscribe(session, ThreadReader))
         except BaseException:
             if self._reader is not None:
                 self._unsubscribe(self._reader)
             raise
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, error_type: object = None, *_: object) -> None:
         reader = self._reader
         if reader is not None:
-            reader.session.result(self._unsubscribe(reader))
+            reader.portal.result(self._unsubscribe(reader, error_type))
 
     def __iter__(self) -> Iterator[Message[T]]:
-        return self._current_reader()
+        return self._iterated_reader()
 
     def __next__(self) -> Message[T]:
         if self._has_ended:
@@ -151,7 +164,7 @@ class AsyncSubscription(BaseSubscription[TaskReader], Generic[T]):
         session = await self._lifetime.async_session()
         self._check_unused()
         try:
-            await session.outcome(self._subscribe(session, TaskReader))
+            await session.portal.outcome(self._subscribe(session, TaskReader))
         except BaseException:
             if self._reader is not None:
                 self._unsubscribe(self._reader)
@@ -161,12 +174,12 @@ class AsyncSubscription(BaseSubscription[TaskReader], Generic[T]):
     async def __aexit__(self, error_type: object = None, *_: object) -> None:
         reader = self._reader
         if reader is not None:
-            ended = self._unsubscribe(reader)
+            ended = self._unsubscribe(reader, error_type)
             if error_type is not GeneratorExit:  # a process that is killed cannot wait
-                await reader.session.outcome(ended)
+                await reader.portal.outcome(ended)
 
     def __aiter__(self) -> AsyncIterator[Message[T]]:
-        return self._current_reader()
+        return self._iterated_reader()
 
     async def __anext__(self) -> Message[T]:
         if self._has_ended:

@@ -74,11 +74,11 @@ class CommandBus(Bus):
 
     def request_encoded(self, name: str, arguments: tuple[bytes, ...], timeout_s: float) -> bytes:
         """As ``request``, without the classes of the result."""
-        return self._on_node(partial(self._lifetime.session().services.request, name, arguments, timeout_s))
+        return self._on_node(partial(self._lifetime.session().endpoint.services.request, name, arguments, timeout_s))
 
     def _on_node(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        session = self._lifetime.session()
-        return session.result(session.submit(work))
+        portal = self._lifetime.session().portal
+        return portal.result(portal.submit(work))
 
     async def _check_scope(self) -> None:
         stopping = current_scheduler().node_local[BROADCAST_DRIVER].stopping

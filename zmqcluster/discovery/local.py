@@ -46,6 +46,11 @@ class Local(Discovery):
         self._up: set[str] = set()
         self._connected_at: dict[str, Address] = {}  # the nodes whose entries were read during their present session
 
+    @property
+    def is_joining(self) -> bool:
+        """A Bus does not wait for a program of another scope, which may be suspended."""
+        return not all(map(self._entries.is_bystander, self._untried.intersection(self._connecting)))
+
     async def find(self) -> Collection[Address]:
         """Read the entries, except those of connected nodes: they do not change during a session."""
         found = await self._entries.find(self._connected_at)

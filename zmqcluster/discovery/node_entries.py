@@ -21,12 +21,14 @@ from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
 
+from zmqcluster.core import Scheduler, hash64
 from zmqcluster.discovery.address import Address, Host
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName
+from zmqcluster.runtime.broadcasts.local_nodes import LOCAL_NODES
 from zmqcluster.transport.name_lock import NameLock, acquire_name, remove_stale_sockets
 from zmqcluster.transport.name_locks import KEEP_S, NameLocks
-from zmqcluster.transport.node_entry import SUFFIX, NodeEntry, entry_directories, list_entries, scan
+from zmqcluster.transport.node_entry import SUFFIX, NodeEntry, entry_directories, list_entries, live_entry, scan
 from zmqcluster.transport.run_directory import RunDirectories
 from zmqcluster.transport.security.keyring import Keyring
 
@@ -34,9 +36,11 @@ __all__ = ["NodeEntries", "NodeEntry", "list_entries"]
 
 log = logging.getLogger("zmqcluster.discovery")
 
+SCOPES_MAX = 32  # that an entry lists. Each new one rewrites it
+
 
 class NodeEntries:
-    """The entry of one node in the run directories, and the entries of others.
+    """The entry of one node in the run directories, and the entries of others. It is that node's ``LocalNodes``.
 
     Args:
         run_dir: the run directory, instead of the user's.
@@ -51,6 +55,9 @@ class NodeEntries:
         self._bus_cluster: str | None = None
         self._keyring: Keyring | None = None
         self.strangers: dict[str, str] = {}
+        self._directories: list[Path] = []  # they are still read after ``withdraw``, which precedes the goodbye
+        self._scope_hashes: set[int] | None = None
+        self._entry: NodeEntry | None = None
         self._locks: NameLocks | None = None
         self._file_name = self._text = ""  # of the entry
         self._problems: set[str] = set()  # already logged, and not fixed yet
@@ -104,11 +111,38 @@ class NodeEntries:
         entry = NodeEntry(host.name, host.incarnation, os.getpid(), host.endpoints, True, self._joins, bus_cluster)
         locks = NameLocks(host.name, partial(entry_directories, self._run_dirs), self._files)
         await acquire_name(locks.acquire)
+        self._entry = entry
         self._locks = locks
+        self._follow_scopes(getattr(host, "scheduler", None))
         self._write(entry, locks)
         if not any((directory / self._file_name).exists() for directory in locks.held):
             raise ConfigError("; ".join(sorted(self._problems)))
         self._keeping = asyncio.get_running_loop().create_task(self._keep(entry, locks))
+
+    def _follow_scopes(self, scheduler: Scheduler | None) -> None:
+        """Of several topologies with entries, only the first lists the node's scopes."""
+        self._scope_hashes = None
+        if scheduler is not None and scheduler.node_local.setdefault(LOCAL_NODES, self) is self:
+            self._scope_hashes = set(map(hash64, scheduler.routes))
+
+    def announce_scope(self, scope: str) -> None:
+        if self._scope_hashes is not None and hash64(scope) not in self._scope_hashes:
+            self._scope_hashes.add(hash64(scope))
+            if len(self._scope_hashes) > SCOPES_MAX:
+                self._scope_hashes = None
+            if self._entry is not None and self._locks is not None:
+                self._write(self._entry, self._locks)
+
+    def is_running(self, node: str) -> bool:
+        return live_entry(self._directories, node) is not None
+
+    def is_bystander(self, node: str) -> bool:
+        if self._bus_cluster is None or not self._scope_hashes:
+            return False
+        entry = live_entry(self._directories, node)
+        if entry is None or entry.scope_hashes is None:
+            return False
+        return self._scope_hashes.isdisjoint(entry.scope_hashes)
 
     def _files(self, directory: Path) -> list[Path]:
         return [directory / self._file_name]
@@ -120,8 +154,11 @@ class NodeEntries:
             self._write(entry, locks)
 
     def _write(self, entry: NodeEntry, locks: NameLocks) -> None:
-        """Write the entry where it is missing or has outdated cookies. Log each directory where that cannot be done."""
-        before, self._text = self._text, json.dumps(asdict(replace(entry, cookie_ids=self._cookie_ids())))
+        """Write the entry where it is missing or outdated. Log each directory where that cannot be done."""
+        hashes = None if self._scope_hashes is None else tuple(sorted(self._scope_hashes))
+        before = self._text
+        self._text = json.dumps(asdict(replace(entry, cookie_ids=self._cookie_ids(), scope_hashes=hashes)))
+        self._directories = list(locks.held)
         problems = {*self._run_dirs.problems, *locks.problems.values()}
         for path in (directory / self._file_name for directory in locks.held):
             try:

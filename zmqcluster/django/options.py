@@ -14,7 +14,7 @@ from zmqcluster.durable.jobs.api import check_tries
 from zmqcluster.durable.limits.limit import Limit
 from zmqcluster.errors import ConfigError
 from zmqcluster.integrations.django.private_names import is_django_test
-from zmqcluster.program.background import HOSTS, Background
+from zmqcluster.program.background import Background
 from zmqcluster.program.client import Client, Part
 from zmqcluster.program.settings import complete
 from zmqcluster.runtime.current_test import BACKGROUNDS, current_test
@@ -69,7 +69,7 @@ class Options:
             test.loop_with(self, partial(test.client, self.children))
 
     def check_clients(self) -> None:
-        others = [each for each in BACKGROUNDS if not isinstance(each, TasksClient) and each not in HOSTS]
+        others = [each for each in BACKGROUNDS if isinstance(each, Background) and not isinstance(each, TasksClient)]
         if isinstance(self.client, TasksClient) and others:
             raise ConfigError(SECOND_CLIENT)
 

@@ -54,19 +54,20 @@ class MergedSubscription:
 
     async def change_to(self, patterns: Set[str]) -> None:
         """Subscribe before unsubscribing, so that a topic of both the old and the new patterns has no gap."""
-        session = self._session
+        portal = self._session.portal
+        endpoint = self._session.endpoint
         changes = []
         for pattern in patterns - self.sources.keys():
             source = Backlog(self._merged.scope, pattern, is_pattern=ONE in pattern or REST in pattern)
             self.sources[pattern] = source
             self._move_from(source)
-            changes.append(session.submit(partial(session.subscribe, source)))
+            changes.append(portal.submit(partial(endpoint.subscribe, source)))
         while changes:
-            await session.outcome(changes.pop())
+            await portal.outcome(changes.pop())
         for pattern in self.sources.keys() - patterns:
-            changes.append(session.clean_up(partial(session.unsubscribe, self.sources.pop(pattern))))
+            changes.append(portal.clean_up(partial(endpoint.unsubscribe, self.sources.pop(pattern))))
         while changes:
-            await session.outcome(changes.pop())
+            await portal.outcome(changes.pop())
 
     def close(self) -> None:
         """End ``receive`` after the messages that have arrived."""

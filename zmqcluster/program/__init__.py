@@ -3,6 +3,7 @@
     run.py             ``zc.run`` and ``zc.running``: a node on the program's event loop
     background.py      ``zc.Background``: a node in a thread, for code without an event loop
     client.py          ``zc.client``: a node that calls workers and runs none
+    host/              owns the nodes of these two and of a Bus: their thread, forks and the exit
     load.py            imports the application that the command line names
 
     node_arguments.py  the arguments that the program gives, and what a test may override
@@ -14,5 +15,4 @@
     iteration.py       iterates from another thread over an async iterable of the node
     event_stream/      a stream or a followed Log as server-sent events
     web_server.py      the state of the web server that runs this process
-    child_exit.py      the end of a child process, which runs no handlers of ``atexit``
 """

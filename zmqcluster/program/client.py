@@ -100,7 +100,7 @@ class Client(Background):
         return with_lifespan
 
     async def __aenter__(self) -> Self:
-        if self._block is not None or self._node_thread is not None:
+        if self._block is not None or self._lease is not None:
             raise UsageError("this client is running already: use it in one block at a time, and before any run()")
         stack = AsyncExitStack()
         self._block = asyncio.get_running_loop(), stack

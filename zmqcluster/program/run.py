@@ -161,11 +161,11 @@ def running_with(
 
 @contextlib.asynccontextmanager
 async def running_node(
-    node: Node, tree: type[Any] | None, arguments: tuple[Any, ...], shutdown_s: float
+    node: Node, tree: type[Any] | None, arguments: tuple[Any, ...], shutdown: float | ShutdownTime
 ) -> AsyncIterator[Node]:
-    """``running`` with a node that is not started yet."""
+    """``running`` with a node that is not started yet. Its stop has these seconds, or shares this deadline."""
     _check_tree(tree)
-    time = ShutdownTime(shutdown_s)
+    time = shutdown if isinstance(shutdown, ShutdownTime) else ShutdownTime(shutdown)
     if node.name != NO_NAME:
         _import_inspector()  # before the start, after which a blocked loop is reported
     await node.start()

@@ -23,6 +23,8 @@ __all__ = [
     "loop_of_nodes",
     "nodes_on",
     "release_node",
+    "release_thread",
+    "thread_of",
 ]
 
 NO_MAIN_GUARD = (
@@ -83,6 +85,19 @@ def release_node(loop: AbstractEventLoop, node: object) -> None:
     if getattr(loop, NODES, None) == []:
         with _claiming:
             _threads.pop(loop, None)
+
+
+def release_thread(loop: AbstractEventLoop) -> None:
+    """Undo ``claim_thread`` for a loop that is about to end, as after a failed start, unless it still has a node."""
+    if not nodes_on(loop):
+        with _claiming:
+            _threads.pop(loop, None)
+
+
+def thread_of(loop: AbstractEventLoop) -> int | None:
+    """Return the identifier of the thread in which a loop runs its nodes."""
+    with _claiming:
+        return _threads.get(loop)
 
 
 def loop_of_nodes() -> AbstractEventLoop | None:

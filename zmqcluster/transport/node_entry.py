@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +14,7 @@ from zmqcluster.ids import NodeName
 from zmqcluster.transport.name_lock import NameLock
 from zmqcluster.transport.run_directory import RunDirectories, run_directory
 
-__all__ = ["SUFFIX", "NodeEntry", "entry_directories", "list_entries", "scan"]
+__all__ = ["SUFFIX", "NodeEntry", "entry_directories", "list_entries", "live_entry", "scan"]
 
 ENTRY_BYTES_MAX = 64 * 1024
 SUFFIX = ".json"
@@ -27,6 +27,7 @@ class NodeEntry:
     Attributes:
         joins: other nodes with ``Local`` connect to it.
         bus_cluster, cookie_ids: of a node that a Bus has started. Other Buses with the same connect to it.
+        scope_hashes: of all scopes of broadcasts that it has run; None if they are not known, as for a node of 0.5.
     """
 
     name: str
@@ -37,6 +38,7 @@ class NodeEntry:
     joins: bool = True
     bus_cluster: str | None = None
     cookie_ids: tuple[str, ...] = ()
+    scope_hashes: tuple[int, ...] | None = None
 
 
 def list_entries(run_dirs: RunDirectories | None = None) -> list[NodeEntry]:
@@ -61,6 +63,12 @@ def scan(run_dirs: RunDirectories, skipped: Collection[str] = ()) -> Iterator[tu
                 if entry.is_alive:
                     live.add(file_name)
                 yield directory, entry
+
+
+def live_entry(directories: Iterable[Path], name: str) -> NodeEntry | None:
+    """Return the entry of the live node with this name, if any."""
+    entries = (_read(directory / f"{name}{SUFFIX}") for directory in directories)
+    return next((entry for entry in entries if entry is not None and entry.is_alive), None)
 
 
 def _file_names(directory: Path) -> set[str]:
@@ -99,6 +107,7 @@ def _read(path: Path) -> NodeEntry | None:
             joins=bool(fields.get("joins", True)),
             bus_cluster=fields.get("bus_cluster"),
             cookie_ids=tuple(str(each) for each in fields.get("cookie_ids", ())),
+            scope_hashes=None if fields.get("scope_hashes") is None else tuple(map(int, fields["scope_hashes"])),
         )
     except (OSError, ValueError, KeyError, TypeError, ConfigError):
         return None

@@ -5,56 +5,19 @@ from __future__ import annotations
 import os
 import signal
 import socket
-import subprocess
-import sys
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing
+from contextlib import closing
 from http.client import HTTPConnection
-from pathlib import Path
 from textwrap import dedent
 
 import pytest
 
-Program = subprocess.Popen[str]
-Start = Callable[..., Program]
+from tests.support.bus.scripts import Start, output
 
-HEAD = "import asyncio, atexit, os, signal, sys, threading, time, zmqcluster as zc\nsignal.alarm(40)\n"
 READER = """
     with zc.Bus("f", {}) as bus, bus.subscribe("n") as messages:
         print("ready")
         print([messages.get().value for _ in range(2)])
 """
-
-
-@pytest.fixture
-def start(tmp_path: Path) -> Iterator[Start]:
-    environment = {name: value for name, value in os.environ.items() if not name.startswith(("ZMQCLUSTER_", "XDG_"))}
-
-    def start(source: str, *, host: str = "run") -> Program:
-        program = subprocess.Popen(
-            [sys.executable, "-u", "-Wignore::DeprecationWarning", "-c", HEAD + dedent(source)],
-            env={**environment, "HOME": str(tmp_path), "ZMQCLUSTER_RUN_DIR": str(tmp_path / host)},
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            text=True,
-        )
-        stack.enter_context(program)
-        stack.callback(program.kill)
-        if '"ready"' in source:
-            assert program.stdout is not None
-            assert program.stdout.readline() == "ready\n", program.communicate()[1]
-        return program
-
-    with ExitStack() as stack:
-        yield start
-
-
-def output(program: Program) -> str:
-    printed, logged = program.communicate()
-    assert program.returncode == 0, logged
-    assert "Traceback" not in logged, logged
-    assert "may not have reached" not in logged
-    return printed.strip()
 
 
 def free_port() -> int:

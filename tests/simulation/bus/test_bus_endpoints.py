@@ -34,7 +34,7 @@ class Endpoints:
     def start(self, *names):
         for name in names:
             self.cluster.start(name)
-            self.of[name] = self.cluster.run_on(name, lambda: Endpoint.open("bus"))
+            self.of[name] = self.cluster.run_on(name, lambda: Endpoint("bus"))
         self.cluster.run_ms(3_000)
 
     def subscribe(self, name, topic="t", **options):
@@ -192,7 +192,7 @@ def test_long_broadcast_at_the_start_of_a_session_goes_only_where_it_is_wanted(w
         world.cluster.run_on("a", publish_when_connected)
     else:
         world.cluster.start("a")
-        world.of["a"] = world.cluster.run_on("a", lambda: Endpoint.open("bus"))
+        world.of["a"] = world.cluster.run_on("a", lambda: Endpoint("bus"))
         world.publish(frame, topic="camera", then_ms=0)
         world.publish("fire", topic="alarm", then_ms=0)
     world.cluster.run_ms(2_000)

@@ -251,7 +251,7 @@ def test_ctrl_c_in_a_caller_that_waits_does_not_block_the_loop(returns_count: in
             if not left:
                 raise KeyboardInterrupt
 
-    outbox = Outbox(Mock())
+    outbox = Outbox()
     sent = outbox.put(list, confirm=True)
     assert sent is not None
     profiler = sys.getprofile()

@@ -91,14 +91,13 @@ class MemberDrain:
                 self._drained.set_result(None)
         return self._drained
 
-    async def finish_member(self, member: Pid, confirmations: dict[str, Call], limit_s: float) -> None:
-        """Wait until the peers have confirmed that ``member`` has left, and it has handled what they had sent."""
+    async def finish_member(self, member: Pid, confirmations: dict[str, Call], limit_s: float) -> bool:
+        """Wait until the peers have confirmed that ``member`` has left. Return whether it then finishes in time."""
         loop = self._scheduler.loop
         deadline_s = loop.time() + limit_s
         with Barrier(confirmations) as barrier:
             await self._wait_for_peers(barrier, limit_s, str(member))
-        if await self._finish(member, deadline_s - loop.time()) is not None:
-            log.warning("groups %r: %s stops while it is still busy", self._scope, member)
+        return await self._finish(member, deadline_s - loop.time()) is None
 
     def _members(self, groups: set[Key] | None = None) -> dict[Pid, None]:
         """Return the members on this node of ``groups``, by default of all."""

@@ -130,19 +130,18 @@ class GroupsServer(MapReplica):
             text = "pick(near=%r) chooses among all members: this node did not start Groups(%r, labels=['%s=...'])"
             log.warning(text, near, self._name.partition(":")[2], near)
 
-    async def finish_member(self, group: Key, member: Pid, limit_s: float) -> None:
+    async def finish_member(self, group: Key, member: Pid, peers: Iterable[str], limit_s: float) -> bool:
         """Drain a member that has just left ``group``. It runs outside of this server."""
-        await self._drain.finish_member(member, self._call_peers((LEAVING, group, member)), limit_s)
+        return await self._drain.finish_member(member, self._call_peers(peers, (LEAVING, group, member)), limit_s)
 
     def _announce_stop(self) -> dict[str, Call]:
         """Mark this node as stopping, here and by a call to each peer; return these calls."""
         picker, me = self._memberships.picker, self._me.node
         profile = replace(picker.profile_of(me), is_stopping=True)
         picker.set_profile(me, profile)
-        return self._call_peers(PeerMessage(me, profile))
+        return self._call_peers(self._node.nodes(), PeerMessage(me, profile))
 
-    def _call_peers(self, request: Any) -> dict[str, Call]:
-        peers = self._node.nodes()
+    def _call_peers(self, peers: Iterable[str], request: Any) -> dict[str, Call]:
         return {peer: self._scheduler.call_internal((self._name, peer), request, None, None) for peer in peers}
 
 
@@ -373,11 +372,12 @@ def pickable_members(groups: Groups, group: str) -> list[Pid]:
     return candidates[group][None].pids
 
 
-async def drain_member(groups: Groups, group: Any, member: Pid, limit_s: float) -> None:
-    """Let ``member`` leave ``group``, and wait until it has handled what was sent to it by those who had picked it."""
+async def drain_member(groups: Groups, group: Any, member: Pid, peers: Iterable[str], limit_s: float) -> bool:
+    """Let ``member`` leave ``group``. Return whether it finishes in time what this node and ``peers`` have sent."""
     replica = running_replica(current_scheduler(), groups._name)
     if isinstance(replica, GroupsServer) and groups.leave(group, member):
-        await replica.finish_member(encode_key(group), member, limit_s)
+        return await replica.finish_member(encode_key(group), member, peers, limit_s)
+    return True
 
 
 def _check_hashable(group: Any) -> None:

@@ -247,6 +247,14 @@ class Topics(ScopeRoutes):
             self._report_to_sinks(self.find_sinks(check_topic(key)), count)
         return super().report_gap(key, count)
 
+    def report_unsent(self, topic: str | None, count: int) -> None:
+        """This node has dropped messages before their broadcast. Tell their subscribers and queues on all nodes."""
+        self.report_gap(topic, count)
+        if self.driver is not None:
+            self.driver.publishing.report_unsent(self.scope, topic, count)
+        for queue in self._addressing.table.queue_names(self.scope, topic):
+            self._addressing.tell_queue_of_gap(self.scope, queue)
+
     def report_unknown_key(self) -> None:
         super().report_unknown_key()
         self._report_to_sinks(tuple(self._sinks), 0)

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterable
+from functools import partial
 from math import ceil, inf
 from typing import Any
 
@@ -23,6 +24,7 @@ from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.broadcasts.addressing import ADDRESSING, Addressing
 from zmqcluster.runtime.broadcasts.interest import InterestDriver
 from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.local_nodes import LOCAL_NODES
 from zmqcluster.runtime.broadcasts.protocol.ledger import STARTING_S, Effect, EndOfKept, Peer, Report, SendKept, Tell
 from zmqcluster.runtime.broadcasts.protocol.notices import (
     Confirmed,
@@ -59,7 +61,8 @@ class BroadcastDriver:
         self, scheduler: Scheduler, connections: PeerConnections, timing: Timing, is_searching: Callable[[], bool]
     ) -> None:
         self.publishing = Publishing(scheduler)
-        self.stopping = Stopping(self.publishing, connections, scheduler.routes, is_searching)
+        local_nodes = partial(scheduler.node_local.get, LOCAL_NODES)
+        self.stopping = Stopping(self.publishing, connections, scheduler.routes, is_searching, local_nodes)
         self.interest = InterestDriver(scheduler, self.publishing)
         self.addressing = Addressing(scheduler, self.publishing, self.stopping.is_joining)
         scheduler.node_local[ADDRESSING] = self.addressing

@@ -15,6 +15,7 @@ from math import inf
 
 from zmqcluster.core import Scheduler
 from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.local_nodes import LOCAL_NODES
 from zmqcluster.runtime.broadcasts.protocol.notices import (
     ALL_TOPICS,
     EVERYTHING,
@@ -50,6 +51,9 @@ class InterestDriver:
     # --- what this node wants
 
     def start(self, scope: str, *, is_routed: bool = False) -> None:
+        local_nodes = self._scheduler.node_local.get(LOCAL_NODES)
+        if local_nodes is not None:
+            local_nodes.announce_scope(scope)
         self._own.start(scope, self._now_s(), is_routed=is_routed)
         self._ledger.on_widened(scope, self._now_s())
         self._flush()  # at once, so that it precedes what a replica sends

@@ -170,10 +170,10 @@ class Link(BroadcastLink):
             self.notify(Dropped(scope, counted_key, 1), publisher)
         return True
 
-    def drop_unencodable(self, publisher: int, scope: str, key: Key | None) -> None:
-        """Report a broadcast that cannot be encoded. These notices have the bounds of the broadcasts themselves."""
-        self.totals[scope] += 1
-        self._send_counted(encode(Dropped(scope, key, 1)), b"", publisher, scope, key)
+    def report_unsent(self, publisher: int, scope: str, key: Key | None, count: int) -> None:
+        """Report broadcasts that have no bytes to send. These notices have the bounds of the broadcasts themselves."""
+        is_sent = self._send_counted(encode(Dropped(scope, key, count)), b"", publisher, scope, key)
+        self.totals[scope] += count if is_sent else 1
 
     def _send_counted(self, head: bytes, payload: Payload, publisher: int, scope: str, key: Key | None) -> bool:
         """Send what is counted in ``totals``, and return True; or drop it, if the link is full."""

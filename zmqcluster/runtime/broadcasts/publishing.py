@@ -18,6 +18,7 @@ from zmqcluster.constants import BUSY_BYTES
 from zmqcluster.core import Publisher, Route, Scheduler, encode, running_sender
 from zmqcluster.errors import LinkBusy
 from zmqcluster.node_log import RateLimit, log_fields
+from zmqcluster.protocol.replication.keys import Key
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol import first_broadcasts
 from zmqcluster.runtime.broadcasts.protocol.ledger import Ledger
@@ -73,7 +74,22 @@ class Publishing(Publisher):
             if node in self.links:  # an earlier notice may have found the connection broken
                 self.links[node].notify(notice)
 
+    def report_unsent(self, scope: str, topic: str | None, count: int) -> None:
+        """Count broadcasts that were dropped before they got here. They are a gap on each node that runs the scope."""
+        self.use_scope(scope)
+        self.latest_s[scope] = self.published_s = self.now_s()  # for the nodes that are not connected now
+        if self.ledger.first.is_complete(scope):
+            self._keep_gap(scope, topic, None)
+        for link in list(self.links.values()):
+            if link.account.gets_broadcasts and link.interest.may_run(scope):
+                link.report_unsent(running_sender(), scope, topic, count)
+                self.review_if_behind(link)
+
     # --- first broadcasts
+
+    def _keep_gap(self, scope: str, key: Key | None, only_to: str | None) -> None:
+        notice = encode(Dropped(scope, key, 1))
+        self.keep(scope, key, notice, len(notice), only_to)
 
     def stop_keeping(self) -> None:
         self.unkept_scopes = None
@@ -90,12 +106,11 @@ class Publishing(Publisher):
     def on_unencodable(self, scope: str, route: Route, error: Exception, only_to: str | None) -> None:
         """A broadcast cannot be encoded, and need not be: it is delivered on this node, and is a gap elsewhere."""
         if self.ledger.first.is_complete(scope):
-            notice = encode(Dropped(scope, route.key, 1))
-            self.keep(scope, route.key, notice, len(notice), only_to)
+            self._keep_gap(scope, route.key, only_to)
             if only_to is not None or not self._scheduler.routes[scope].receivers_of(route.key):
                 self._unkept_errors[scope] = str(error)
         for link in route.links:
-            link.drop_unencodable(running_sender(), scope, route.key)
+            link.report_unsent(running_sender(), scope, route.key, 1)
             self.review_if_behind(link)
 
     def full_links(self, links: Sequence[Link], is_heard_here: bool) -> list[Link]:

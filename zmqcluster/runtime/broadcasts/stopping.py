@@ -2,7 +2,7 @@
 
 A script may end before its first connection is up. If it has broadcast, it waits while it is *joining*: until its
 topologies have answered, its peers have named the other nodes, and no first attempt to connect is under way. So a node
-that is down does not prolong this.
+that is down does not prolong this, and neither does a *bystander*, which runs none of this node's scopes.
 """
 
 from __future__ import annotations
@@ -18,15 +18,24 @@ from zmqcluster.node_log import log_fields
 from zmqcluster.protocol.session import nodedown_reasons
 from zmqcluster.protocol.session.handshake import CLIENT
 from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.local_nodes import LocalNodes
 from zmqcluster.runtime.broadcasts.protocol.ledger import LOST_NODES_MAX
 from zmqcluster.runtime.broadcasts.publishing import Publishing
 from zmqcluster.runtime.connections.peer_connections import PeerConnections
 
-__all__ = ["Stopping"]
+__all__ = ["ANY_NODE", "BusRules", "Stopping"]
 
 log = logging.getLogger("zmqcluster.node")
 
 ANY_NODE = "any node"  # in place of names that are not known
+
+
+class BusRules(NamedTuple):
+    """How the stop differs for a node that Buses have started."""
+
+    may_be_alone: bool  # it is no failure to have broadcast while no other node was known
+    unreached_addresses: Callable[[], list[str]]  # the nodes that the program has listed, if it has reached none
+    time_left_s: Callable[[], float]  # of ``shutdown_s``
 
 
 class LostLink(NamedTuple):
@@ -35,6 +44,7 @@ class LostLink(NamedTuple):
     lost_s: float
     is_client: bool
     was_unconfirmed: bool
+    is_of_this_host: bool
 
 
 class Stopping:
@@ -42,10 +52,9 @@ class Stopping:
 
     Args:
         is_searching: returns whether the node has yet to try nodes that a topology or a peer names.
+        local_nodes: returns the entries of this host, if a topology has any.
     Attributes:
         unreached: after ``leave``, the nodes that may have missed a broadcast, and were not told by this node.
-        may_be_alone: it is no failure to have broadcast while no other node was known.
-        unreached_addresses: returns the nodes that a client has listed, if it has reached none of them.
     """
 
     def __init__(
@@ -54,10 +63,12 @@ class Stopping:
         connections: PeerConnections,
         running_scopes: Iterable[str],
         is_searching: Callable[[], bool],
+        local_nodes: Callable[[], LocalNodes | None],
     ) -> None:
         self.unreached: list[str] = []
-        self.may_be_alone = False
-        self.unreached_addresses: Callable[[], list[str]] = list
+        self._bus: BusRules | None = None
+        self._local_nodes = local_nodes
+        self._of_this_host: set[str] = set()  # the connected nodes that have an entry
         self._publishing = publishing
         self._links = publishing.links
         self._ledger = publishing.ledger
@@ -69,9 +80,20 @@ class Stopping:
         self._expected: dict[str, float] = {}  # the clients that are about to dial this node, and until when
         self._last_running: list[str] = []  # as far as a client knew when it last lost a peer
 
+    def use_for_bus(self, rules: BusRules) -> None:
+        """Buses have started this node."""
+        self._bus = rules
+
+    @property
+    def _may_be_alone(self) -> bool:
+        return self._bus is not None and self._bus.may_be_alone
+
     def on_up(self, node: str) -> None:
         self._lost.pop(node, None)
         self._expected.pop(node, None)
+        local_nodes = self._local_nodes()
+        if local_nodes is not None and local_nodes.is_running(node):
+            self._of_this_host.add(node)
 
     def expect(self, clients: Iterable[str], until_s: float) -> None:
         """A peer has named its clients. This node cannot dial them, but they dial it."""
@@ -81,12 +103,15 @@ class Stopping:
                 self._expected.setdefault(client, until_s)
 
     def on_down(self, link: Link, reason: str) -> None:
+        is_of_this_host = link.node in self._of_this_host
+        self._of_this_host.discard(link.node)
         if link.is_hidden:
             return
         self._last_running = [link.node, *self._connections.relay.named_nodes()]
         if reason == nodedown_reasons.LEFT or self._is_bystander(link):
             return
-        self._lost[link.node] = LostLink(self._publishing.now_s(), link.is_client, link.is_unconfirmed)
+        now_s = self._publishing.now_s()
+        self._lost[link.node] = LostLink(now_s, link.is_client, link.is_unconfirmed, is_of_this_host)
         if len(self._lost) > LOST_NODES_MAX:
             del self._lost[next(iter(self._lost))]
 
@@ -121,7 +146,7 @@ class Stopping:
         return all(map(_has_named_its_peers, self._links.values())) and self._connections.is_meshed()
 
     def _nodes_to_join(self) -> list[str]:
-        awaited = self._connections.awaited_nodes()
+        awaited = self._awaited_nodes()
         if not self._ledger.first.is_open:
             return [node for node in awaited if node in self._connections.relay.named_nodes()]
         awaited += [client for client, until_s in self._expected.items() if self._publishing.now_s() < until_s]
@@ -130,6 +155,13 @@ class Stopping:
         if self._is_searching() or not all(map(_has_named_its_peers, self._links.values())):
             return ["the other nodes"]
         return []
+
+    def _awaited_nodes(self) -> list[str]:
+        awaited = self._connections.awaited_nodes()
+        local_nodes = self._local_nodes()
+        if local_nodes is None:
+            return awaited
+        return [node for node in awaited if not local_nodes.is_bystander(node)]
 
     # --- leaving
 
@@ -143,16 +175,31 @@ class Stopping:
         for link in list(self._links.values()):
             link.close_gaps(at_once=True)  # the goodbye must not pass the report
         out_of_reach = self._out_of_reach_of_client() if self._is_client else self._out_of_reach_of_node()
-        if self._is_client and self._publishing.published_s > self._publishing.heard_here_s:
-            out_of_reach += self.unreached_addresses()
-        unanswered = await self._connections.leave()
+        listed = []
+        if self._bus is not None and self._publishing.published_s > self._publishing.heard_here_s:
+            listed = self._bus.unreached_addresses()
+        if self._is_client:  # a node that listens may have had its receivers among those that dial it, so it only warns
+            out_of_reach += listed
+        unanswered = await self._say_goodbye()
         unconfirmed = [node for node in unanswered if node in self._lost and self._lost[node].was_unconfirmed]
+        unconfirmed = [node for node in unconfirmed if not self._has_died(node)]
         self.unreached = sorted({*out_of_reach, *unconfirmed})
-        if self.unreached:
+        if missed := sorted({*self.unreached, *listed}):
             name = self._connections.own.name
-            fields = log_fields("broadcasts.unsent", node=name, peers=self.unreached)
+            fields = log_fields("broadcasts.unsent", node=name, peers=missed)
             text = "%s has stopped, and its broadcasts may not have reached %s"
-            log.warning(text, name, ", ".join(self.unreached), extra=fields)
+            log.warning(text, name, ", ".join(missed), extra=fields)
+
+    async def _say_goodbye(self) -> list[str]:
+        if self._bus is None:
+            return await self._connections.leave()
+        bystanders = {link.node for link in self._links.values() if self._is_bystander(link)}
+        return await self._connections.leave(self._bus.time_left_s(), bystanders)
+
+    def _has_died(self, node: str) -> bool:
+        """Return whether a lost node was a process of this host, and is gone. Then it is no receiver any longer."""
+        local_nodes = self._local_nodes()
+        return local_nodes is not None and self._lost[node].is_of_this_host and not local_nodes.is_running(node)
 
     def _out_of_reach_of_node(self) -> list[str]:
         """No peer tells a node which others are running. A client that is lost seldom returns."""
@@ -160,8 +207,8 @@ class Stopping:
         is_starting = self._ledger.first.is_open
         sought = []
         if is_starting and self._ledger.latest_s:
-            sought += self._connections.awaited_nodes()
-        if self._publishing.has_published_alone and not self.may_be_alone:
+            sought += self._awaited_nodes()
+        if self._publishing.has_published_alone and not self._may_be_alone:
             sought += [node for node in self._connections.problems if not self._connections.has_had_session(node)]
             if not sought and (self._is_searching() or (is_starting and self._has_fixed_port())):
                 sought.append(ANY_NODE)
@@ -176,12 +223,15 @@ class Stopping:
     def _out_of_reach_of_client(self) -> list[str]:
         connections = self._connections
         owed = [*self._lost_receivers(), *self._ledger.absent_receivers()]
-        if self._publishing.has_published_alone and not self.may_be_alone:
+        if self._publishing.has_published_alone and not self._may_be_alone:
             return [*owed, *connections.awaited_nodes(), *connections.problems] or [ANY_NODE]
         if self._publishing.has_published_alone:
             return owed
         running = connections.relay.named_nodes() if self._publishing.has_visible_peer else self._last_running
+        local_nodes = self._local_nodes()
         absent = [node for node in running if node not in self._links]
+        if local_nodes is not None:
+            absent = [node for node in absent if not local_nodes.is_bystander(node)]
         if self._latest_s() > -inf:
             owed += [node for node in absent if not connections.has_had_session(node)]
         return [node for node in absent if node in owed]
@@ -189,11 +239,12 @@ class Stopping:
     def _lost_receivers(self) -> list[str]:
         """Return the lost nodes that may have missed a broadcast."""
         addressed = set(self._ledger.absent_receivers())
-        return [
+        concerned = [
             node
             for node, lost in self._lost.items()
             if lost.was_unconfirmed or lost.lost_s <= self._latest_s() or node in addressed
         ]
+        return [node for node in concerned if not self._has_died(node)]
 
     def _latest_s(self) -> float:
         return max(self._ledger.latest_s.values(), default=-inf)

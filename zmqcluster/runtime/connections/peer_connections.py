@@ -16,10 +16,11 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Set
 from contextlib import suppress
 from functools import partial
 from itertools import count
+from math import inf
 from random import Random
 
 from zmqcluster.constants import BUSY_BYTES, CONTROL_BYTES_MAX
@@ -317,14 +318,15 @@ class PeerConnections:
 
     # --- leaving
 
-    async def leave(self) -> list[str]:
+    async def leave(self, limit_s: float = inf, bystanders: Set[str] = frozenset()) -> list[str]:
         """Send all waiting messages and a goodbye to each peer. Return the peers that have not acknowledged it.
 
-        This takes at most ``goodbye_ms``. A peer that does not take its messages in that time gets no goodbye, and the
-        others get theirs in one more round trip.
+        This takes at most ``goodbye_ms`` or ``limit_s``. A peer that does not take its messages in that time gets no
+        goodbye, and the others get theirs in one more round trip. ``bystanders`` have only a round trip to answer.
         """
         self._is_leaving = True
-        deadline_s = self._loop.time() + self._timing.goodbye_ms / 1000
+        round_trip_s = self._timing.round_trip_ms / 1000
+        deadline_s = self._loop.time() + min(self._timing.goodbye_ms / 1000, max(limit_s, round_trip_s))
         with suppress(TimeoutError):
             async with asyncio.timeout_at(deadline_s):
                 await self._flush()
@@ -332,8 +334,8 @@ class PeerConnections:
         for name in stuck:
             self.disconnect(name, nodedown_reasons.STOPPED)
         with suppress(TimeoutError):
-            async with asyncio.timeout_at(max(deadline_s, self._loop.time() + self._timing.round_trip_ms / 1000)):
-                await self._say_goodbye()
+            async with asyncio.timeout_at(max(deadline_s, self._loop.time() + round_trip_s)):
+                await self._say_goodbye(bystanders)
         if unanswered := [*stuck, *self.up]:
             log.info("%s shuts down; its goodbye was not acknowledged by %s", self.own.name, ", ".join(unanswered))
         for peer in self.peers.all():
@@ -354,13 +356,17 @@ class PeerConnections:
         connections = [peer.connection for peer in self.peers.all() if peer.name in self.up]
         return [connection.node for connection in connections if connection and connection.buffered_bytes]
 
-    async def _say_goodbye(self) -> None:
+    async def _say_goodbye(self, bystanders: Set[str]) -> None:
         await self.relay.say_goodbye()
         for peer in self.peers.all():
             is_up = peer.name in self.up
             self._driver.handle(peer, LeaveRequested() if is_up else EndRequested(nodedown_reasons.STOPPED))
-        if self.up:
-            await self._driver.all_down.wait()
+        while self.up:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._timing.round_trip_ms / 1000):
+                    await self._driver.all_down.wait()
+            if self.up.keys() <= bystanders:
+                return
 
     # --- control frames and ticks
 

@@ -32,8 +32,8 @@ from zmqcluster.runtime.thread_pool import ThreadPool
 from zmqcluster.runtime.thread_stack import calls_of
 
 __all__ = [
-    "DRAINING", "DRAINS", "REPORT_S", "SHUTDOWN_S", "ShutdownTime",
-    "begin_to_stop", "drain", "end_processes", "end_tasks_and_threads", "send_broadcasts", "stop_program",
+    "DRAINING", "DRAINS", "DRAIN_SHARE", "LAST_CALLS", "REPORT_S", "SHUTDOWN_S", "ShutdownTime", "begin_to_stop",
+    "drain", "end_processes", "end_tasks_and_threads", "log_waiting", "send_broadcasts", "stop_program",
 ]
 
 log = logging.getLogger("zmqcluster.node")
@@ -50,6 +50,9 @@ DRAIN_SHARE = 0.8  # of the limit; the rest is for the processes and their last 
 DRAINS: NodeKey[dict[str, Callable[[float], asyncio.Future[None]]]] = NodeKey("runtime.drains")
 # Returns the seconds that are left to each step that drains, by its name for the log.
 DRAINING: NodeKey[Callable[[], dict[str, float]]] = NodeKey("runtime.draining")
+# It exists from when all processes have their exit signal, and is None once they have ended. A process that starts
+# meanwhile gets no signal, so whoever needs to learn of the node's end adds a callback instead.
+LAST_CALLS: NodeKey[list[Callable[[], None]] | None] = NodeKey("runtime.last_calls")
 
 
 class ShutdownTime:
@@ -68,9 +71,11 @@ class ShutdownTime:
         self.next_report: asyncio.TimerHandle | None = None  # while the processes shut down gracefully
         self._began_s: float | None = None
 
-    def begin(self) -> None:
-        """Start the countdown. Only the first call counts."""
+    def begin(self, limit_s: float | None = None) -> None:
+        """Start the countdown, with another limit if one is given. Only the first call counts."""
         if self._began_s is None:
+            if limit_s is not None:
+                self.limit_s = limit_s
             self._began_s = asyncio.get_running_loop().time()
 
     @property
@@ -93,13 +98,13 @@ class ShutdownTime:
                 return False
             if now_s - reported_s >= REPORT_S:
                 reported_s = now_s
-                _log_waiting(left(), time_s)
+                log_waiting(left(), time_s)
             await asyncio.sleep(pause_s)
             pause_s = min(PAUSE_S_MAX, pause_s + 0.001)
         return True
 
 
-def _log_waiting(names: list[str], left_s: float) -> None:
+def log_waiting(names: list[str], left_s: float) -> None:
     log.warning("stopping: waiting for %s, at most %.0f s more", _shown(names), left_s)
 
 
@@ -142,9 +147,9 @@ def _report_later(scheduler: Scheduler, time: ShutdownTime) -> None:
     def report() -> None:
         draining = scheduler.node_local.get(DRAINING)
         if steps := draining and draining():  # the other processes have no exit signal yet, so they delay nothing
-            _log_waiting(list(steps), max(steps.values()))
+            log_waiting(list(steps), max(steps.values()))
         else:
-            _log_waiting(_named_or_counted(scheduler, _busy_processes(scheduler)), time.left_s)
+            log_waiting(_named_or_counted(scheduler, _busy_processes(scheduler)), time.left_s)
         _report_later(scheduler, time)
 
     time.next_report = scheduler.loop.call_later(REPORT_S, report)
@@ -156,6 +161,8 @@ async def end_processes(scheduler: Scheduler, time: ShutdownTime) -> None:
         time.next_report.cancel()
     if time.left_s == 0:
         _log_left_behind(_busy_processes(scheduler), "ended by force")
+    last_calls: list[Callable[[], None]] = []
+    scheduler.node_local[LAST_CALLS] = last_calls
     scheduler.exit_all()
 
     def left() -> list[str]:
@@ -164,6 +171,9 @@ async def end_processes(scheduler: Scheduler, time: ShutdownTime) -> None:
     if time.left_s > 0 and not await time.wait_until(lambda: scheduler.process_count == 0, left, time.limit_s):
         _log_left_behind(_processes(scheduler, scheduler.busy_pids()), "ended by force")
     scheduler.context.copy().run(scheduler.close)  # end callbacks look their node up, and the loop may have several
+    scheduler.node_local[LAST_CALLS] = None
+    for callback in last_calls:
+        scheduler.context.copy().run(callback)
 
 
 async def send_broadcasts(scheduler: Scheduler, time: ShutdownTime) -> None:

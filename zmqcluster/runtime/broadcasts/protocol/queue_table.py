@@ -85,6 +85,10 @@ class QueueTable:
                 self._cache[scope, topic] = queues
         return queues
 
+    def queue_names(self, scope: str, topic: str | None) -> list[str]:
+        """Return the queues that may get a broadcast to ``topic``; with None, to any topic."""
+        return sorted({each.notice.queue for each in self._staying(scope) if topic is None or each.matches(topic)})
+
     def _staying(self, scope: str) -> list[Member]:
         return [each for each in self._members.values() if each.notice.scope == scope and each.notice.state != LEAVING]
 

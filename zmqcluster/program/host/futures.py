@@ -1,14 +1,15 @@
-"""The future that a caller of a Bus shares with the node's loop. Ctrl-C in the caller never leaves it locked."""
+"""The future that a caller shares with the node's loop. Ctrl-C in the caller never leaves it locked."""
 
 from __future__ import annotations
 
 import threading
-from concurrent.futures import Future
-from typing import TypeVar
+from concurrent.futures import Future, InvalidStateError
+from contextlib import suppress
+from typing import Any, TypeVar
 
 from zmqcluster.private_names import PYTHON, private_attribute
 
-__all__ = ["SharedFuture"]
+__all__ = ["SharedFuture", "settle"]
 
 T = TypeVar("T")
 
@@ -36,3 +37,12 @@ class SharedFuture(Future[T]):
     def __init__(self) -> None:
         super().__init__()
         self._condition = SignalSafeCondition()
+
+
+def settle(future: Future[Any], result: object = None, error: BaseException | None = None) -> None:
+    """Give the future its outcome, unless it has one or is cancelled."""
+    with suppress(InvalidStateError):
+        if error is None:
+            future.set_result(result)
+        else:
+            future.set_exception(error)

@@ -1,0 +1,162 @@
+"""A handler of logging publishes its records, wherever they arise, in real programs."""
+
+from textwrap import dedent
+
+import pytest
+
+from tests.support.bus.scripts import output
+
+pytestmark = pytest.mark.cluster
+
+HANDLER = """
+    import logging
+    class BusHandler(logging.Handler):
+        def emit(self, record):
+            bus.publish("logs." + record.name.partition(".")[0], record.getMessage())
+    logging.basicConfig(level=logging.DEBUG, handlers=[BusHandler()])
+    log = logging.getLogger("app")
+"""
+READER = """
+    seen = []
+    with zc.Bus("f") as bus, bus.subscribe("logs.app", on_lagged=lambda gap: seen.append(-gap.count)) as records:
+        print("ready")
+        while seen[-1:] != ["end"]:
+            seen.append(records.get().value)
+    print(seen)
+"""
+PROGRAMS = {
+    "first record starts the bus": "bus = zc.Bus('f'); log.info('one'); log.info('end')",
+    "without uvloop": "sys.modules['uvloop'] = None; bus = zc.Bus('f'); log.info('one'); log.info('end')",
+    "during the start in another thread": """
+        bus = zc.Bus("f")
+        threading.Thread(target=bus.publish, args=("other", 1)).start()
+        log.info("one")
+        log.info("end")
+    """,
+    "on the node's thread": """
+        async def work():
+            log.info("one")
+        with zc.Bus("f") as bus:
+            bus.serve("work", work)
+            bus.request("work", timeout_s=30)
+            log.info("end")
+    """,
+    "in a function that the close waits for": """
+        async def work():
+            log.info("one")
+            bus.close()
+            await asyncio.sleep(0.1)
+            log.info("end")
+        with zc.Bus("f") as bus:
+            bus.serve("work", work)
+            bus.request("work", timeout_s=30)
+    """,
+    "beside an AsyncBus": """
+        bus = zc.Bus("f")
+        async def main():
+            async with zc.AsyncBus("f"):
+                log.info("one")
+            log.info("end")
+        asyncio.run(main())
+    """,
+    "in zc.run": """
+        bus = zc.Bus("f")
+        async def main():
+            log.info("one")
+            log.info("end")
+        zc.run(main, name="app@127.0.0.1", topologies=[zc.Local()])
+    """,
+    "in the cleanup of a process at the node's stop": """
+        async def work():
+            try:
+                await zc.forever()
+            finally:
+                log.info("one")
+                await asyncio.sleep(0.01)
+                log.info("end")
+        async def main():
+            zc.spawn(work)
+            await asyncio.sleep(0)
+        zc.run(main, name="app@127.0.0.1", topologies=[zc.Local()])
+    """,
+    "in an exit handler": "bus = zc.Bus('f'); atexit.register(log.info, 'end'); log.info('one')",
+}
+
+
+def with_handler(source):
+    return "bus = zc.Bus('f')\n" + dedent(HANDLER) + dedent(source)
+
+
+@pytest.mark.parametrize("case", PROGRAMS)
+def test_records_arrive_and_the_program_ends(start, case):
+    reader = start(READER)
+    output(start(with_handler(PROGRAMS[case])))
+    assert output(reader) == "['one', 'end']"
+
+
+def test_full_outbox_drops_records_with_a_gap_in_their_place(start):
+    """The node's loop is blocked during the flood, and then logs while the flood continues."""
+    source = """
+        import zmqcluster.bus.outbox
+        zmqcluster.bus.outbox.RESERVE_MAX = 2000
+        is_blocked, may_continue = threading.Event(), threading.Event()
+        async def block():
+            is_blocked.set()
+            may_continue.wait()
+            logging.getLogger("service").info("continues")
+        bus.serve("block", block)
+        logging.getLogger("zmqcluster").setLevel(logging.ERROR)
+        request = threading.Thread(target=bus.request, args=("block",), kwargs={"timeout_s": 30})
+        request.start()
+        is_blocked.wait()
+        for number in range(3000):
+            log.info("%d", number)
+        may_continue.set()
+        request.join()
+        log.info("end")
+    """
+    reader = start(READER)
+    output(start(with_handler(source)))
+    assert output(reader) == str([*map(str, range(2000)), -1000, "end"])
+
+
+def test_record_that_the_bus_cannot_take_goes_to_stderr(start):
+    source = """
+        with bus:
+            log.info("sent")
+        log.info("after the block")
+        bus = zc.Bus("f", topologies=["no topology"])
+        log.info("before a start that fails")
+    """
+    logged = start(with_handler(source)).communicate()[1]
+    assert logged.startswith("after the block\nBus('f') has ended before")
+    assert "no topology" in logged
+    assert "Traceback" not in logged
+
+
+def test_warning_of_a_skipped_record_does_not_feed_itself_forever(start):
+    source = """
+        with bus, bus.subscribe("logs.zmqcluster", int) as numbers:
+            bus.publish("logs.zmqcluster", "no number")
+            while True:
+                rejected_count = numbers._reader.backlog.rejected_count
+                try:
+                    numbers.get(timeout_s=0.2)
+                except TimeoutError:
+                    if 0 < rejected_count == numbers._reader.backlog.rejected_count:
+                        break
+    """
+    output(start(with_handler(source)))
+
+
+def test_open_bus_publishes_on_the_loop_of_its_node(start):
+    source = """
+        async def work():
+            for number in range(3000):
+                bus.publish("n", number, retain=number == 0)
+        with zc.Bus("f") as bus, bus.subscribe("n") as numbers:
+            bus.serve("work", work)
+            bus.request("work", timeout_s=30)
+            print([numbers.get().value for _ in range(3000)] == list(range(3000)))
+    """
+    assert output(start(source)) == "True"

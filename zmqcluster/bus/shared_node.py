@@ -1,0 +1,141 @@
+"""``SharedNode``: a node that Buses have started. It has a lease from the host, and stops with its last session."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
+
+from zmqcluster.bus.own_node import BusOptions, has_addresses, own_node, unreached_addresses
+from zmqcluster.bus.session import Session
+from zmqcluster.core import Scheduler
+from zmqcluster.errors import UsageError
+from zmqcluster.program.client_options import JOIN_S_MAX
+from zmqcluster.program.host.futures import settle
+from zmqcluster.program.host.lease import Lease
+from zmqcluster.program.host.node_host import HOST
+from zmqcluster.program.run import running_node
+from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
+from zmqcluster.runtime.broadcasts.stopping import BusRules
+from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.runtime.node import Node
+
+__all__ = ["SHARED_NODES", "SharedNode"]
+
+log = logging.getLogger("zmqcluster.bus")
+
+NOT_CLOSED = (
+    "Bus(%r) was still open when its event loop ended, so its last messages may be lost: "
+    "write `async with zc.AsyncBus(...) as bus:`, or `await bus.close()`"
+)
+
+SHARED_NODES: list[SharedNode] = []  # the host's lock guards it, and the sessions of each
+os.register_at_fork(after_in_child=SHARED_NODES.clear)
+
+
+class SharedNode:
+    """The node of the Buses whose arguments are ``options``, and compare as ``key``.
+
+    Attributes:
+        loop_of_program: the loop on which it runs; None for the host's thread.
+    """
+
+    def __init__(
+        self, options: BusOptions, key: object, shutdown_s: float, loop_of_program: asyncio.AbstractEventLoop | None
+    ) -> None:
+        self.options = options
+        self.key = key
+        self.loop_of_program = loop_of_program
+        self.node: Node | None = None
+        self._lease = Lease(self._run, shutdown_s, is_of_bus=True)
+        self._earlier: list[SharedNode] = []
+        self._sessions: list[Session] = []
+        self._joined: Scheduler | None = None
+        self._unreached: list[str] = []
+
+    @property
+    def is_stopping(self) -> bool:
+        return self._lease.is_released
+
+    def start(self, session: Session, earlier: list[SharedNode]) -> None:
+        """Start it after the ``earlier`` ones have stopped, which may have its name. The caller holds the lock."""
+        self._earlier = earlier
+        self.add(session)
+        HOST.start(self._lease, self.loop_of_program)
+        SHARED_NODES.append(self)
+        self._lease.ended.add_done_callback(self._on_ended)
+
+    def add(self, session: Session) -> None:
+        """The caller holds the lock."""
+        self._sessions.append(session)
+        session.use_own_node(self, self.loop_of_program or self._lease.loop)
+        if self._joined is not None:
+            session.open_on(self._joined)
+
+    def release(self, session: Session, left_s: float, on_released: Callable[[list[str]], None]) -> None:
+        """On the loop: a session has ended. After the last, stop within ``left_s``, and name who was not reached."""
+        with HOST.lock:
+            self._sessions.remove(session)
+            is_last = not self._sessions
+            if is_last:
+                self._lease.release()
+        if is_last:
+            self._lease.time.begin(left_s)
+            self._lease.ended.add_done_callback(lambda _: on_released(self._unreached))
+        else:
+            on_released([])
+
+    def abandon(self, session: Session) -> None:
+        """A session has given up on the blocked loop. If it is the only one, the exit need not wait once more."""
+        with HOST.lock:
+            is_last = self._sessions == [session]
+            if is_last:
+                self._lease.release()
+        if is_last:
+            HOST.abandon(self._lease)
+
+    async def _run(self, lease: Lease) -> None:
+        await wait_until(lambda: all(each._lease.ended.done() for each in self._earlier), None)
+        self._earlier = []
+        self.node = own_node(self.options)
+        async with running_node(self.node, None, (), lease.time) as node:
+            stopping = node.scheduler.node_local[BROADCAST_DRIVER].stopping
+            rules = BusRules(not has_addresses(node), partial(unreached_addresses, node), lambda: lease.time.left_s)
+            stopping.use_for_bus(rules)
+            await wait_until(lambda: not stopping.is_joining(), JOIN_S_MAX)
+            with HOST.lock:
+                self._joined = node.scheduler
+                for session in self._sessions:
+                    session.open_on(node.scheduler)
+            with suppress(asyncio.CancelledError):  # the loop ends, and waits for this task
+                await lease.until_released()
+            await self._close_sessions()
+        self._unreached = stopping.unreached
+
+    async def _close_sessions(self) -> None:
+        with HOST.lock:
+            self._lease.release()
+            sessions = list(self._sessions)
+        for session in sessions:
+            session.close_for_node()
+        await wait_until(lambda: not self._sessions, None)
+
+    def _on_ended(self, ended: Future[None]) -> None:
+        """Sessions are left if the start has failed, or if the host has given up on the loop."""
+        with HOST.lock:
+            SHARED_NODES.remove(self)
+            sessions = list(self._sessions)
+        error = ended.exception()
+        if self._joined is None:
+            error = error or UsageError("the event loop has ended during the start of the bus")
+        elif error is not None:
+            log.error("the node of a Bus has failed", exc_info=error)
+        for session in sessions:
+            session.fail(error or session.portal.node_ended())
+            settle(session.closed, [])
+            if self._joined is not None and self._joined.loop.is_closed():
+                log.warning(NOT_CLOSED, session.scope)

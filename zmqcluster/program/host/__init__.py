@@ -1,0 +1,13 @@
+"""The owner of the nodes that a program starts without ``zc.run``: those of a ``Background``, a client or a Bus.
+
+    Background ──┐              ┌── the host's thread, from the first lease to the last
+    client ──────┼──> Lease ────┤
+    Bus ─────────┘              └── or a loop of the program, such as that of an AsyncBus
+
+    node_host.py    ``HOST``: counts the leases, ends them at the exit, and forgets them after a fork
+    lease.py        one node on a loop, from its start until it is released
+    host_thread.py  the thread and its event loop
+    blocked_loop.py a wait for a stop, which gives up on a loop that is blocked
+    child_exit.py   the end of a child process, which runs no handlers of ``atexit``
+    futures.py      the future that a caller shares with the loop
+"""

@@ -1,0 +1,98 @@
+"""``HostThread``: the daemon thread whose event loop runs the nodes of a program that has no loop for them."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import threading
+from concurrent.futures import Future
+from contextlib import suppress
+from contextvars import Context
+from functools import partial
+
+from zmqcluster.daemon_threads import is_late_thread
+from zmqcluster.errors import UsageError
+from zmqcluster.program.host.futures import SharedFuture, settle
+from zmqcluster.program.host.lease import Lease
+from zmqcluster.runtime.forked_child import new_runner
+from zmqcluster.runtime.lifecycle.run_node import fastest_loop
+from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, end_tasks_and_threads
+from zmqcluster.runtime.node_loop import release_thread
+from zmqcluster.runtime.thread_pool import use_daemon_threads
+
+__all__ = ["HostThread", "check_threads"]
+
+GREEN_THREADS = (
+    "{0} has replaced the threads of this program, and zmqcluster needs a real one for its node: "
+    "run gunicorn with workers of the kind gthread or sync, or write {1}"
+)
+
+
+class HostThread:
+    """It starts at once, and nobody waits for that. So whatever it logs cannot block the caller.
+
+    Attributes:
+        ended: done when its loop is closed, with the exception that has ended it early, if any.
+    """
+
+    def __init__(self) -> None:
+        self.loop: asyncio.AbstractEventLoop | None = None
+        self.is_ending = False
+        self.ended: Future[None] = SharedFuture()
+        self._has_loop: Future[None] = SharedFuture()
+        self._unused = asyncio.Event()
+        self._time: ShutdownTime | None = None
+        self.thread = threading.Thread(target=partial(Context().run, self._run), name="zmqcluster", daemon=True)
+        self.thread.start()
+
+    def begin(self, lease: Lease) -> None:
+        """Run a lease as soon as there is a loop."""
+
+        def on_loop_made(_: object) -> None:
+            assert self.loop is not None
+            with suppress(RuntimeError):  # the loop is closed, and ``ended`` is about to say so
+                lease.begin_on(self.loop)
+
+        self._has_loop.add_done_callback(on_loop_made)
+
+    def end(self, time: ShutdownTime | None) -> None:
+        """Cancel the remaining tasks of the loop, wait for them and their threads within ``time``, and close it."""
+        self.is_ending = True
+        self._time = time
+        if self.loop is not None:
+            release_thread(self.loop)
+            with suppress(RuntimeError):  # the loop is closed
+                self.loop.call_soon_threadsafe(self._unused.set, context=Context())
+
+    def _run(self) -> None:
+        failure = None
+        try:
+            with new_runner(fastest_loop()) as runner:
+                try:
+                    runner.run(self._serve())
+                finally:
+                    self.is_ending = True  # a process may have called sys.exit(). The runner now stops the nodes
+        except BaseException as error:
+            if not is_late_thread(error):  # asyncio wants a thread to close our pool, which has no work left
+                failure = error
+                raise
+        finally:
+            settle(self.ended, error=failure)
+
+    async def _serve(self) -> None:
+        threads = use_daemon_threads()
+        self.loop = asyncio.get_running_loop()
+        settle(self._has_loop)
+        if not self.is_ending:
+            await self._unused.wait()
+        await end_tasks_and_threads(self._time or ShutdownTime(0), threads)
+
+
+def check_threads() -> None:
+    """Raise UsageError where threads were replaced by greenlets: a loop in one of them would stop all others."""
+    gevent = sys.modules.get("gevent.monkey")
+    if gevent is not None and gevent.is_module_patched("threading"):
+        raise UsageError(GREEN_THREADS.format("gevent", "monkey.patch_all(thread=False, queue=False)"))
+    eventlet = sys.modules.get("eventlet.patcher")
+    if eventlet is not None and eventlet.is_monkey_patched("thread"):
+        raise UsageError(GREEN_THREADS.format("eventlet", "eventlet.monkey_patch(thread=False)"))

@@ -1,0 +1,65 @@
+"""``Lease``: one node on an event loop, from its start until it is released and has stopped."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from contextvars import Context
+
+from zmqcluster.program.host.futures import SharedFuture, settle
+from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime
+
+__all__ = ["Lease"]
+
+
+class Lease:
+    """``run(lease)`` starts a node, awaits ``lease.until_released()``, and stops it. Other methods are for any thread.
+
+    Attributes:
+        loop: None until the host's thread has made it.
+        ended: done when ``run`` has ended, with its exception; or when the host has given up on it.
+        time: on the loop, the deadline of the stop. ``run`` begins it.
+    """
+
+    time: ShutdownTime
+
+    def __init__(self, run: Callable[[Lease], Awaitable[None]], shutdown_s: float, *, is_of_bus: bool) -> None:
+        self.shutdown_s = shutdown_s
+        self.is_of_bus = is_of_bus
+        self.is_released = False
+        self.loop: asyncio.AbstractEventLoop | None = None
+        self.ended: Future[None] = SharedFuture()
+        self._run = run
+        self._released = asyncio.Event()
+
+    def begin_on(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Raises RuntimeError if the loop is closed."""
+        self.loop = loop
+        loop.call_soon_threadsafe(self._create_task, loop, context=Context())  # not the context of the first caller
+
+    def release(self) -> None:
+        """Ask the node to stop. Idempotent."""
+        self.is_released = True
+        if self.loop is not None:
+            with suppress(RuntimeError):  # the loop is closed
+                self.loop.call_soon_threadsafe(self._released.set, context=Context())
+
+    async def until_released(self) -> None:
+        if not self.is_released:
+            await self._released.wait()
+
+    def _create_task(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._task = loop.create_task(self._run_in_time(), name="zmqcluster-node")
+        self._task.add_done_callback(self._on_task_done)
+
+    async def _run_in_time(self) -> None:
+        self.time = ShutdownTime(self.shutdown_s)
+        await self._run(self)
+
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
+        if task.cancelled():
+            settle(self.ended)
+        else:
+            settle(self.ended, error=task.exception())

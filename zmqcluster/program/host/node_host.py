@@ -1,0 +1,203 @@
+"""``HOST``: the one owner of the nodes that start at their first use, and of their thread.
+
+All nodes of an OS process share one thread. It starts with the first lease, and ends with the last.
+
+    the main thread ends ──> Python joins other threads ──> atexit: stop each Background, then the Buses
+
+The Buses come last, because the processes of a Background may publish while they stop. For a child process, which skips
+``atexit``, see child_exit.py. After the exit nothing would stop a node, so whoever starts one then stops it too.
+
+Rule: under ``lock`` nobody logs or waits for the loop. A handler of logging may want it while it holds its own.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import atexit
+import concurrent.futures
+import logging
+import os
+import threading
+from concurrent.futures import Future
+from functools import partial
+
+from zmqcluster.errors import UsageError
+from zmqcluster.program.host.blocked_loop import waits_for_stop
+from zmqcluster.program.host.child_exit import call_at_child_exit
+from zmqcluster.program.host.futures import settle
+from zmqcluster.program.host.host_thread import HostThread, check_threads
+from zmqcluster.program.host.lease import Lease
+from zmqcluster.runtime.current_test import BACKGROUNDS
+from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.runtime.node_loop import SECOND_THREAD, loop_of_nodes
+
+__all__ = ["HOST", "NodeHost"]
+
+log = logging.getLogger("zmqcluster.node")
+
+
+class NodeHost:
+    """Its methods are for any thread.
+
+    Attributes:
+        is_exiting: the program exits, and the Buses have begun to close.
+        has_exited: nothing will stop a node that starts now.
+    """
+
+    def __init__(self) -> None:
+        self._has_exit_hook = False
+        self._leases: dict[Lease, HostThread | None] = {}  # None stands for a loop of the program
+        self._inherited: list[Lease] = []  # if a child collected these, their tasks would stop the parent's nodes
+        self._reset()
+        BACKGROUNDS.add(self)
+        os.register_at_fork(after_in_child=self._reset)
+
+    def _reset(self) -> None:
+        self.lock = threading.RLock()  # a signal handler may stop a node while its thread holds this
+        self.is_exiting = False
+        self.has_exited = False
+        self._inherited += self._leases
+        self._leases = {}
+        self._thread: HostThread | None = None
+        self._ending: HostThread | None = None  # the latest one that has lost its last lease
+
+    # --- leases
+
+    def loop_of_program(self) -> asyncio.AbstractEventLoop | None:
+        """Return the running loop that has the nodes of this OS process, unless that is the loop of our thread."""
+        with self.lock:
+            for lease, thread in self._leases.items():
+                if thread is None and lease.loop is not None and lease.loop.is_running():
+                    return lease.loop
+            loop = loop_of_nodes()
+            if self._thread is not None and loop is self._thread.loop:
+                return None
+            return loop
+
+    @property
+    def has_thread(self) -> bool:
+        thread = self._thread
+        return thread is not None and not thread.is_ending
+
+    def is_own_thread(self) -> bool:
+        """Return whether the caller runs in the host's thread."""
+        thread = self._thread
+        return thread is not None and thread.thread is threading.current_thread()
+
+    def prepare_thread(self) -> None:
+        """Call this before a ``start`` in the host's thread, without the lock. Raises UsageError if none can run."""
+        check_threads()
+        call_at_child_exit(self._stop_at_exit)
+
+    def start(self, lease: Lease, loop: asyncio.AbstractEventLoop | None = None) -> None:
+        """Begin to run a lease on a loop of the program, or else in the host's thread.
+
+        Raises:
+            UsageError: a Background is running already, and this lease is another one.
+        """
+        with self.lock:
+            if not lease.is_of_bus and not all(each.is_of_bus for each in self._leases):
+                raise UsageError(SECOND_THREAD)
+            thread = None
+            if loop is not None:
+                lease.begin_on(loop)
+            else:
+                thread = self._running_thread()
+                thread.begin(lease)
+            self._leases[lease] = thread
+            lease.ended.add_done_callback(partial(self._on_lease_ended, lease))
+
+    def _running_thread(self) -> HostThread:
+        if self._thread is None or self._thread.is_ending:
+            thread = self._thread = HostThread()
+            thread.ended.add_done_callback(partial(self._on_thread_ended, thread))
+            return thread
+        return self._thread
+
+    def _on_lease_ended(self, lease: Lease, _: object) -> None:
+        with self.lock:
+            thread = self._leases.pop(lease, None)
+            if thread is not None and thread not in self._leases.values():
+                thread.end(getattr(lease, "time", None))
+                self._ending = thread
+
+    def _on_thread_ended(self, thread: HostThread, ended: Future[None]) -> None:
+        """Leases are left only if the thread has failed, as when it could not make its loop."""
+        for lease, its_thread in list(self._leases.items()):
+            if its_thread is thread:
+                settle(lease.ended, error=ended.exception())
+
+    # --- stopping
+
+    def stop(self, *leases: Lease) -> None:
+        """Stop these nodes, by default all in the host's thread, and wait unless the caller is on their loop."""
+        if not leases:
+            leases = tuple(lease for lease, thread in list(self._leases.items()) if thread is not None)
+        for lease in leases:
+            lease.release()
+        for lease in leases:
+            if lease.loop is None or lease.loop is not asyncio._get_running_loop():
+                self._wait_for(lease)
+                self.wait_if_idle(lease.shutdown_s)
+
+    def _wait_for(self, lease: Lease) -> None:
+        loop = lease.loop
+        has_thread = self._leases.get(lease) is not None
+        if lease.ended.done():
+            return
+        if has_thread or loop is None or loop.is_running():
+            for wait_s in waits_for_stop(lambda: lease.loop, lease.shutdown_s):
+                if concurrent.futures.wait([lease.ended], wait_s).done:
+                    return
+        elif not loop.is_closed() and asyncio._get_running_loop() is None:
+            loop.run_until_complete(wait_until(lease.ended.done, None))  # the program has only stopped its loop
+            return
+        self.abandon(lease)
+
+    def abandon(self, lease: Lease) -> None:
+        """Give up on a node whose loop is blocked or closed. It stops if that loop ever runs again."""
+        lease.release()
+        settle(lease.ended)
+        self._ending = None
+
+    def wait_if_idle(self, limit_s: float) -> None:
+        """If the host's thread has lost its last lease, wait for its end."""
+        with self.lock:  # the end of that lease may still be handled
+            thread = self._ending
+        if thread is None or thread.thread is threading.current_thread():
+            return
+        for wait_s in waits_for_stop(lambda: thread.loop, limit_s):
+            thread.thread.join(wait_s)
+            if not thread.thread.is_alive():
+                break
+        if self._ending is thread:
+            self._ending = None
+
+    # --- the exit
+
+    def expect_use(self, *, before_earlier_hooks: bool = False) -> None:
+        """The program has made a Bus or a Background, so it needs the exit hook. An import adds none."""
+        main = threading.main_thread()
+        if threading.current_thread() is main and not main.is_alive():  # in a handler of ``atexit``
+            self.has_exited = self.has_exited or not self._has_exit_hook
+        elif before_earlier_hooks or not self._has_exit_hook:
+            atexit.unregister(self._stop_at_exit)
+            atexit.register(self._stop_at_exit)
+            self._has_exit_hook = True
+
+    def _stop_at_exit(self) -> None:
+        for lease in list(self._leases):
+            if not lease.is_of_bus:
+                self.stop(lease)
+        self.is_exiting = True
+        self.stop(*self._leases)
+        self.has_exited = True
+        self.stop()  # a service may have used a client meanwhile
+
+    def end_daemon_thread(self) -> None:
+        """At the program's exit, end a daemon thread whose Bus was closed, without a traceback or another node."""
+        if self.is_exiting and threading.current_thread().daemon and asyncio._get_running_loop() is None:
+            raise SystemExit
+
+
+HOST = NodeHost()
