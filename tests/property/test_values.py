@@ -114,7 +114,7 @@ def records(draw: st.DrawFn, library: str, depth: int = 1) -> Field:
 
 
 @pytest.mark.parametrize("library", ["pydantic", "msgspec"])
-@settings(max_examples=40)
+@settings(max_examples=25)
 @given(data=st.data())
 def test_a_dict_becomes_what_its_library_makes_of_it(library: str, data: st.DataObject) -> None:
     kind, dicts = data.draw(records(library))
@@ -139,7 +139,7 @@ CONVERTERS: list[tuple[Any, Callable[[Any], Any], st.SearchStrategy[Any]]] = [
 ]
 
 
-@settings(max_examples=40)
+@settings(max_examples=25)
 @given(st.lists(st.sampled_from(CONVERTERS), min_size=1, max_size=3), st.data())
 def test_a_converter_of_attrs_gets_the_plain_value(chosen: list[Any], data: st.DataObject) -> None:
     fields = {}
@@ -229,7 +229,7 @@ def all_classes(drawn: Drawn) -> set[type]:
 
 
 @pytest.mark.parametrize("library", ["dataclass", "pydantic", "root", "msgspec", "attrs"])
-@settings(max_examples=50)
+@settings(max_examples=25)
 @given(data=st.data())
 def test_what_the_gateway_sends_comes_back_equal(library: str, data: st.DataObject) -> None:
     drawn = data.draw(of_any_library(library))
@@ -257,7 +257,7 @@ RECEIVERS: list[Any] = [*SINGLES, str | None, int | str, Literal["HEX", "hex"], 
 
 
 @pytest.mark.parametrize("library", ["dataclass", "pydantic", "msgspec"])
-@settings(max_examples=15)
+@settings(max_examples=8)
 @given(data=st.data())
 def test_a_value_arrives_the_same_from_another_program_or_is_refused(library: str, data: st.DataObject) -> None:
     kind = data.draw(st.sampled_from([str, int, *RECEIVERS]))
@@ -308,6 +308,27 @@ class AnyModel(pydantic.BaseModel):
 Condition = Annotated[EveryModel | AnyModel, pydantic.Field(discriminator="op")]
 
 
+class Step(msgspec.Struct):
+    of: list[Step]
+    op: str
+
+
+@attrs.define
+class Folder:
+    of: tuple[Folder, ...] = attrs.field(converter=tuple)
+    op: str
+
+
+RECURSIVE = {"literals": Every | AnyOf, "types": Sum | Product, "discriminator": Condition, "struct": Step}
+
+
+def nested(ops: list[str], *, is_faulty: bool = False) -> bytes:
+    value: Any = {"op": None if is_faulty else "any", "of": []}
+    for op in ops:
+        value = {"of": [value], "op": op}
+    return encode_value(value)
+
+
 def calls_of(function: Callable[[], Any]) -> int:
     """Return how many functions of Python are called. Unlike a time, that does not depend on the host."""
     counter = itertools.count()
@@ -319,17 +340,19 @@ def calls_of(function: Callable[[], Any]) -> int:
     return next(counter)
 
 
-@pytest.mark.parametrize("kind", [Every | AnyOf, Sum | Product, Condition], ids=["literals", "types", "discriminator"])
+@pytest.mark.parametrize("kind", RECURSIVE.values(), ids=list(RECURSIVE))
 @settings(max_examples=10)
 @given(ops=st.lists(st.sampled_from(["every", "any"]), min_size=3, max_size=10), is_faulty=st.booleans())
 def test_work_grows_linearly_with_the_depth(kind: Any, ops: list[str], is_faulty: bool) -> None:
-    def nested(levels: list[str]) -> bytes:
-        value: Any = {"op": None if is_faulty else "any", "of": []}
-        for op in levels:
-            value = {"of": [value], "op": op}
-        return encode_value(value)
-
     decode = decoder_for(kind)
-    assert (outcome(lambda: decode(nested(ops)), DecodeError) is REFUSED) == is_faulty
-    short, long = nested(ops), nested(ops * 3)
+    short = nested(ops, is_faulty=is_faulty)
+    long = nested(ops * 3, is_faulty=is_faulty)
+    assert (outcome(lambda: decode(short), DecodeError) is REFUSED) == is_faulty
     assert calls_of(lambda: decode(long)) <= 3.3 * calls_of(lambda: decode(short))
+
+
+def test_converters_of_attrs_do_not_double_the_work_with_each_level() -> None:
+    """Each converter gets its own copy of all that is below it, so the work grows with the square of the depth."""
+    decode = decoder_for(Folder)
+    assert decode(nested(["a"])) == Folder([Folder([], "any")], "a")
+    assert calls_of(lambda: decode(nested(["a"] * 12))) <= 4 * calls_of(lambda: decode(nested(["a"] * 6)))

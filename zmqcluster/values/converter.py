@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from enum import Enum
 from typing import Any, NamedTuple, Protocol
 
 from zmqcluster.errors import DecodeError
@@ -20,7 +21,7 @@ from zmqcluster.values.hint import Hint
 from zmqcluster.values.plain import CLASS, SentMember, SentObject, opened_collection, plain, plain_copy
 from zmqcluster.values.rules import Rules
 
-__all__ = ["BASIC", "Converter", "Misfit", "Plan", "Reader", "refused"]
+__all__ = ["BASIC", "Converter", "Making", "Misfit", "Plan", "Reader", "refused"]
 
 BASIC: frozenset[type] = frozenset((type(None), bool, int, float, str, bytes))
 
@@ -43,14 +44,23 @@ class Plan(NamedTuple):
         return self._replace(converts=False, is_guarded=True, decodes_bytes=self.decodes_bytes and decodes_bytes)
 
 
+class Making(Enum):
+    """How a tree of converters makes records. A second attempt has its own tree, or each level would repeat it."""
+
+    BY_PARSERS = 1
+    WITHOUT_MSGSPEC = 2
+    NEVER = 3  # it only checks objects
+
+
 class Reader(Protocol):
     """What a converter needs of reader.py."""
 
     remark: Callable[[Any, str], object]
+    making: Making
 
     def converter(self, hint: Hint) -> Converter: ...
     def field_converter(self, hint: Hint, *, of_object: bool) -> Converter: ...
-    def fresh(self, rules: Rules) -> Reader: ...
+    def fresh(self, rules: Rules, making: Making) -> Reader: ...
 
 
 def refused(cls: Any, error: Exception, rules: Rules) -> Misfit:

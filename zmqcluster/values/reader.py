@@ -16,7 +16,7 @@ from zmqcluster.native.message_types import MESSAGE_TYPES, STR_TYPES, can_regist
 from zmqcluster.native.shapes.custom_shape import hook_advice
 from zmqcluster.native.shapes.library_shape import COLLECTIONS, LibraryShape, library_shape
 from zmqcluster.values.containers import SEQUENCES, MappingConverter, SequenceConverter, TypedDictConverter
-from zmqcluster.values.converter import Converter
+from zmqcluster.values.converter import Converter, Making
 from zmqcluster.values.hint import Hint, Undefined
 from zmqcluster.values.parsers import AnnotatedConverter, library_of
 from zmqcluster.values.record_layout import is_record
@@ -38,16 +38,22 @@ class HintReader:
         remark: is called with each value whose type is not defined at run time, and with the name of that type.
     """
 
-    def __init__(self, rules: Rules, remark: Callable[[Any, str], object] = lambda value, name: None) -> None:
+    def __init__(
+        self,
+        rules: Rules,
+        remark: Callable[[Any, str], object] = lambda value, name: None,
+        making: Making = Making.BY_PARSERS,
+    ) -> None:
         self.remark = remark
+        self.making = making
         self._rules = rules
         self._of_classes: dict[Any, Converter] = {}  # without arguments
         self._unfinished: list[tuple[object, Converter]] = []
         self._of_object = False  # the fields of an object were validated when it was made: metadata does not count
 
-    def fresh(self, rules: Rules) -> HintReader:
-        """Return a reader for a class that is met during a conversion, which may run in any thread."""
-        return HintReader(rules, self.remark)
+    def fresh(self, rules: Rules, making: Making) -> HintReader:
+        """Return a reader for what is needed only during a conversion, which may run in any thread."""
+        return HintReader(rules, self.remark, making)
 
     def has_decimal(self) -> bool:
         """Whether an annotation that was read contains ``Decimal``."""

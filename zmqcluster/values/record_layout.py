@@ -32,6 +32,7 @@ class Layout:
         self.required: set[str] = set()
         self.keys: dict[str, str] = {}  # the name of the field for each key that the class itself takes
         self.paths: set[str] = set()  # other keys that it reads
+        self._aliases: dict[str, list[Any]] = {}  # for each field, the keys that lead to it in the input of a parser
         self.positions: list[str] | None = None  # the names of the items, if it takes a list
         self.tag: tuple[str, object] | None = None  # a key and its value
         self.parser: Parser | None = None
@@ -81,6 +82,7 @@ class Layout:
         config = cls.__struct_config__
         self.parser = msgspec_parser(annotation)
         self.keys = dict(zip(cls.__struct_encode_fields__, cls.__struct_fields__, strict=True))
+        self._aliases = {name: [key] for key, name in self.keys.items()}
         self.ignores_unknown = not config.forbid_unknown_fields
         if config.tag_field is not None:
             self.tag = (config.tag_field, config.tag)
@@ -120,18 +122,28 @@ class Layout:
             choices = [name]
         elif config.get("populate_by_name") or config.get("validate_by_name"):
             choices = [*choices, name]
-        paths = [each.path[0] for each in choices if not isinstance(each, str)]
-        self.paths.update(paths)
-        for each in choices:
-            if isinstance(each, str):
-                self.keys.setdefault(each, name)
-        return bool(paths)
+        paths = [[each] if isinstance(each, str) else each.path for each in choices]
+        for first, *rest in paths:
+            if rest:
+                self.paths.add(first)
+            else:
+                self.keys.setdefault(first, name)
+        self._aliases[name] = min(paths, key=len)
+        return any(len(path) > 1 for path in paths)
 
     def with_aliases(self, given: dict[str, Any]) -> dict[str, Any]:
         """Return ``given`` with aliases in place of the names of fields that the class would not take by name."""
-        unread = [key for key in given if key in self.hints and key not in self.keys and key not in self.paths]
+        unread = (given.keys() & self._aliases.keys()) - self.keys.keys() - self.paths
         if not unread:
             return given
         present = {self.keys[key] for key in given if key in self.keys}
-        alias_of = {name: key for key, name in reversed(self.keys.items()) if name in unread and name not in present}
-        return {alias_of.get(key, key): part for key, part in given.items()}
+        found = dict(given)
+        for name in unread - present:
+            *outer, last = self._aliases[name]
+            if outer and outer[0] in given:
+                continue
+            place = found
+            for key in outer:
+                place = place.setdefault(key, {})
+            place[last] = found.pop(name)
+        return found

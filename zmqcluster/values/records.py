@@ -17,7 +17,7 @@ from zmqcluster.native.shapes.model_shape import is_model
 from zmqcluster.native.shapes.record_fields import construct, is_struct
 from zmqcluster.native.shapes.shape import MISSING
 from zmqcluster.values.containers import by_name
-from zmqcluster.values.converter import Converter, Misfit, Plan, Reader
+from zmqcluster.values.converter import Converter, Making, Misfit, Plan, Reader
 from zmqcluster.values.hint import Hint
 from zmqcluster.values.plain import CLASS, SentObject, bare_name, class_name, opened, opened_collection
 from zmqcluster.values.record_layout import Layout, is_record
@@ -32,12 +32,14 @@ class RecordConverter(Converter):
     def read(self, arguments: list[Hint], reader: Reader) -> None:
         cls = self.cls
         self._reader = reader
+        self._arguments = arguments
         self._shape = getattr(MESSAGE_TYPES.get(cls), "shape", None)  # None for a base class without fields
         has_own_encoding = isinstance(self._shape, CustomShape) and not self.rules.is_printed
         self._has_fields = is_record(cls) and not has_own_encoding
         self._layout = Layout(cls, arguments) if self._has_fields else Layout(object, [])
         self._keeps_fields = is_model(cls) and cls.model_config.get("use_enum_values", False)
         self._subclasses: dict[type, Converter] = {}
+        self._variants: dict[Making, RecordConverter] = {}
         self._other = reader.converter(Hint(Any))
         hints = self._layout.hints
         self._inputs = {name: reader.field_converter(hint, of_object=False) for name, hint in hints.items()}
@@ -57,7 +59,10 @@ class RecordConverter(Converter):
         layout = self._layout
         if not layout.is_root and not self.has_parts(outer) and not layout.is_guarded:
             raise self.wrong(outer, f"a JSON object with the fields of {self.cls.__name__}")
-        if layout.parser is None:
+        making = self._reader.making
+        if making is Making.NEVER:
+            raise Misfit(" needs a conversion")
+        if layout.parser is None or (making is Making.WITHOUT_MSGSPEC and is_struct(self.cls)):
             return self._constructed(outer)
         try:
             return layout.parser.run(self, value)
@@ -65,15 +70,22 @@ class RecordConverter(Converter):
             # msgspec lacks some of our types and forms. All its rules are known, so ``_constructed`` applies them.
             if is_struct(self.cls):
                 with suppress(Misfit):
-                    return self._constructed(outer)
+                    return self._variant(Making.WITHOUT_MSGSPEC).convert(value)
             raise
 
     def _of_class(self, cls: type[Any]) -> Converter:
         if cls is self.cls:
             return self
         if cls not in self._subclasses:
-            self._subclasses[cls] = self._reader.fresh(self.rules).converter(Hint(cls))
+            self._subclasses[cls] = self._reader.fresh(self.rules, self._reader.making).converter(Hint(cls))
         return self._subclasses[cls]
+
+    def _variant(self, making: Making) -> RecordConverter:
+        if making not in self._variants:
+            variant = RecordConverter(self.cls, self.rules)
+            variant.read(self._arguments, self._reader.fresh(self.rules, making))
+            self._variants[making] = variant
+        return self._variants[making]
 
     # --- objects
 
@@ -172,7 +184,7 @@ class RecordConverter(Converter):
 
     def _fits(self, name: str, part: Any) -> bool:
         try:
-            return self.fields[name].convert(part) is part
+            return self._variant(Making.NEVER).fields[name].convert(part) is part
         except Misfit:
             return False
 
@@ -237,11 +249,12 @@ class RecordConverter(Converter):
         if not isinstance(outer, dict):
             names = [*(layout.positions or ()), *[""] * len(outer)]
             return type(outer)(self._prepared(name, part, plan) for name, part in zip(names, outer, strict=False))
-        given = layout.with_aliases(by_name(outer))
+        given = by_name(outer)
         unknown = self._unknown_keys(given)
         if not (plan.is_guarded or layout.is_guarded):
             self._warn_of_dropped(unknown)
-        return {key: self._prepared(layout.names.get(key, ""), part, plan) for key, part in given.items()}
+        parts = {key: self._prepared(layout.names.get(key, ""), part, plan) for key, part in given.items()}
+        return layout.with_aliases(parts)
 
     def _prepared(self, name: str, part: Any, plan: Plan) -> Any:
         return self._inputs.get(name, self._other).part(part, ".{}", name, self._plan_of(name, plan))

@@ -204,7 +204,7 @@ class EnumConverter(Converter):
     @cached_property
     def _values(self) -> Converter:
         values = LiteralConverter(self.cls, SHELL)
-        values.read([Hint(member.value) for member in self.cls], self._reader.fresh(SHELL))
+        values.read([Hint(member.value) for member in self.cls], self._reader.fresh(SHELL, self._reader.making))
         return values
 
     def is_planned(self, outer: Any, plan: Plan) -> bool:

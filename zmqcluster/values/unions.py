@@ -101,7 +101,7 @@ class UnionConverter(Converter):
                 return self._choose(value, found)
         # A member that has failed within the value is the one that was meant.
         inner = [problem for problem in problems if problem.startswith((".", "["))]
-        raise Misfit("; or ".join(inner) or "; or".join(dict.fromkeys(problems)))
+        raise Misfit("; or ".join(dict.fromkeys(inner)) or "; or".join(dict.fromkeys(problems)))
 
     def _check_tag(self, member: Converter, outer: Any) -> None:
         tag = self._tag_of.get(member.cls)

@@ -56,6 +56,7 @@ class Basket(BaseModel):
     tips: list[Cents] = []
     rate_max: int = Field(0, validation_alias=pydantic.AliasChoices("rateMax", "limit"))
     label: str = ""
+    owner: str = Field("", validation_alias=pydantic.AliasPath("names", 0))
 
 
 class Legacy(BaseModel):
@@ -168,6 +169,8 @@ PRICE = Decimal("19.99")
         (Basket, {"payments": [{"amount": 1999, "mode": "FAST"}]}, Basket(payments=[Payment(amount=PRICE)])),
         (Basket, {"tips": [1999], "limit": 2}, Basket(tips=[PRICE], rateMax=2)),
         (Basket, {"rate_max": 2}, Basket(rateMax=2)),
+        (Basket, {"owner": "Ada"}, Basket(names=["Ada"])),
+        (Basket, {"names": ["Ada"]}, Basket(names=["Ada"])),
         (Basket, {"other": 2}, Basket()),
         (Legacy, {"amount": 1999, "mode": "FAST"}, Legacy(amount=PRICE)),
         (Legacy, "19.99", Legacy(amount=PRICE)),
@@ -286,7 +289,10 @@ async def test_annotations_may_name_what_only_type_checkers_import(node: zc.Node
             await bus.publish("batches", {"numbers": [1]})
             assert (await batches.get()).value == names["Batch"]([1])
     assert await names["pool"]() == 1
-    assert await (await names["Counter"].start()).add(2) == 2
+    counter = await names["Counter"].start(name="counter")
+    assert await counter.add(2) == 2
+    assert await (await counter.double.start(2)) == 4
+    await counter.stop()
 
 
 DEFERRED = """
@@ -302,7 +308,11 @@ class Batch(NamedTuple):
 async def pool() -> Missing:
     return 1
 
-class Counter(zc.GenServer):
+class Counter(zc.GenServer, durable="deferred counters"):
+    @zc.job
+    async def double(self, amount: Missing, factor: Missing = 2) -> Missing:
+        return amount * factor
+
     @zc.call
     def add(self, amount: Missing) -> Missing:
         return amount
