@@ -57,8 +57,8 @@ class Hint(NamedTuple):
             if local := getattr(hint, "__extra_names__", None):  # of a ForwardRef of Python 3.14
                 scope = {**scope, **local}
             return Hint(_evaluated(text, scope), scope, self.variables).unwrapped()
-        if isinstance(hint, TypeVar) and hint in self.variables:
-            return self.variables[hint].unwrapped()
+        if isinstance(hint, TypeVar):
+            return self.variables[hint].unwrapped() if hint in self.variables else self
         origin = get_origin(hint) or hint
         if origin is Annotated:
             return self

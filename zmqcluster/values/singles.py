@@ -44,6 +44,13 @@ def single(value: Any) -> Any:
     return plain(value)
 
 
+def _item_of(value: Any) -> Any:
+    """Return a scalar of numpy as one of Python, and any other value as it is."""
+    if type(value).__module__ == "numpy" and value.shape == ():
+        return value.item()
+    return value
+
+
 class UndefinedConverter(Converter):
     """A name that is not defined at run time. Any value may fit it."""
 
@@ -72,8 +79,8 @@ class SingleConverter(Converter):
             return float(value)
         if type(value) in self.exact or self._is_instance(value):
             return super().convert(value)
-        if type(value).__module__ == "numpy" and value.shape == () and type(value.item()) in self.exact:
-            return value.item()
+        if type(item := _item_of(value)) in self.exact:
+            return item
         if cls.__module__ == "numpy" and type(value) in (list, bool, *NUMBERS):
             return self._of_numpy(plain_copy(value))
         if self._is_of_pydantic or library_shape(cls) is not None:

@@ -20,6 +20,7 @@ from pydantic import BaseModel, Field
 
 import zmqcluster as zc
 from tests.support.bus.values import exported, foreign, imported, received
+from tests.support.node_process import ROOT
 from zmqcluster.bus.values import decoder_for, encode_value
 from zmqcluster.commands.shell_values import typed_value
 from zmqcluster.monitoring.readable_state import readable_value
@@ -278,6 +279,16 @@ def test_excluded_fields_stay_within_the_cluster() -> None:
     assert b"#excluded" not in encode_noted(values)[0], "saved values and the hashes of arguments would change"
 
 
+def test_the_recipe_for_data_frames_refuses_what_arrow_would_change() -> None:
+    pandas = pytest.importorskip("pandas")
+    names = {"pd": pandas, "pa": pytest.importorskip("pyarrow")}
+    guide = (ROOT / "docs/guides/messages.md").read_text(encoding="utf-8")
+    exec(guide[guide.index("def to_arrow") : guide.index("zc.message(pd.DataFrame")], names)
+    assert names["to_arrow"](pandas.DataFrame({"city": pandas.Series(["oslo"], dtype=object)}))
+    with pytest.raises(TypeError, match="'tags' holds Python objects"):
+        names["to_arrow"](pandas.DataFrame({"tags": [["new"]]}))
+
+
 @pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are deferred from Python 3.14 on")
 async def test_annotations_may_name_what_only_type_checkers_import(node: zc.Node) -> None:
     names: dict[str, Any] = {"zc": zc, "NamedTuple": NamedTuple, "__name__": __name__}
@@ -291,8 +302,8 @@ async def test_annotations_may_name_what_only_type_checkers_import(node: zc.Node
     assert await names["pool"]() == 1
     counter = await names["Counter"].start(name="counter")
     assert await counter.add(2) == 2
-    assert await (await counter.double.start(2)) == 4
-    await counter.stop()
+    assert await counter.double.result(await counter.double.start(2)) == 4
+    await zc.stop(counter)
 
 
 DEFERRED = """
