@@ -38,6 +38,7 @@ class Plan(NamedTuple):
     converts: bool  # all that a converter can
     decodes_bytes: bool = True
     is_guarded: bool = False  # the program's own code gets the value before it is checked
+    keeps_objects: bool = False  # that do not fit: pydantic alone decides what a model takes
 
     def guarded(self, *, decodes_bytes: bool) -> Plan:
         """Return the plan below such code, which may give 1999 another meaning than ``Decimal(1999)``."""
@@ -113,8 +114,9 @@ class Converter:
         except Misfit:
             if plan.is_guarded and type(outer) is SentObject:
                 return plain(value)
-            with suppress(DecodeError):  # a parser may take an object of another class, if this program has that
-                return decode(value.content)
+            with suppress(DecodeError, Misfit):  # a parser may take an object of another class that this program has
+                found = decode(value.content)
+                return found if plan.keeps_objects else self.prepare(found, plan)
             raise
 
     def names_class(self, outer: Any) -> bool:

@@ -69,7 +69,7 @@ def pydantic_parser(annotation: Any, *, is_strict: bool = False) -> Parser | Non
     if is_strict:
         return Parser(lambda fields: annotation(**fields), knows)
     for config in (None, pydantic.ConfigDict(arbitrary_types_allowed=True)):
-        with suppress(pydantic.PydanticUserError, NameError):
+        with suppress(pydantic.PydanticUserError, NameError, ImportError):  # EmailStr needs a further package
             adapter = pydantic.TypeAdapter(annotation, config=config)
             if adapter.pydantic_complete if hasattr(adapter, "pydantic_complete") else True:
                 return Parser(adapter.validate_python, knows)

@@ -22,12 +22,19 @@ from zmqcluster.values.parsers import AnnotatedConverter, library_of
 from zmqcluster.values.record_layout import is_record
 from zmqcluster.values.records import RecordConverter
 from zmqcluster.values.rules import BUS, Rules
-from zmqcluster.values.singles import EnumConverter, LiteralConverter, SingleConverter, UndefinedConverter
+from zmqcluster.values.singles import (
+    EnumConverter,
+    LiteralConverter,
+    SingleConverter,
+    StandInConverter,
+    UndefinedConverter,
+)
 from zmqcluster.values.text_forms import FORMS
 from zmqcluster.values.unions import UnionConverter
 
 __all__ = ["HintReader", "check_message_type"]
 
+STAND_IN_MODULES = ("pydantic.types", "pydantic.networks")
 SENDABLE_PACKAGES = ("builtins", "typing", "collections", "numbers", "numpy", "pydantic", "zmqcluster")
 
 
@@ -75,7 +82,8 @@ class HintReader:
 
     def _bare_converter(self, cls: Any, arguments: list[Hint]) -> Converter:
         kind = _converter_class(cls, self._rules)
-        if kind is Converter or len(self._unfinished) > DEPTH_MAX:
+        is_unchecked = kind is Converter or (kind is StandInConverter and self._of_object)
+        if is_unchecked or len(self._unfinished) > DEPTH_MAX:
             return Converter(Any, self._rules)
         place = (cls, self._of_object and kind is not RecordConverter)  # a record reads its fields in both ways
         if not arguments and place in self._of_classes:
@@ -136,6 +144,8 @@ def _class_for_decoded(cls: type[Any]) -> type[Converter]:
             return SingleConverter
         return RecordConverter
     is_stand_in = hasattr(cls, "__get_pydantic_core_schema__")  # such as EmailStr, whose values are str
+    if is_stand_in and cls.__module__ in STAND_IN_MODULES and not hasattr(cls, "__class_getitem__"):
+        return StandInConverter
     if is_stand_in or Protocol in cls.__bases__:
         return Converter
     if cls in STR_TYPES:  # its values arrive as str

@@ -41,6 +41,7 @@ class Layout:
         self.is_guarded = False  # such code gets the whole dict, or each field
         self.ignores_unknown = True  # keys
         self.takes_unknown = False
+        self.reads_hex = False  # as the text for bytes
         self.is_root = getattr(cls, "__pydantic_root_model__", False)
         if not is_model(cls):
             self._read_fields(cls, arguments)
@@ -95,6 +96,7 @@ class Layout:
         self.parser = pydantic_parser(annotation, is_strict=config.get("strict", False))
         self.ignores_unknown = config.get("extra") in (None, "ignore")
         self.takes_unknown = config.get("extra") == "allow"
+        self.reads_hex = config.get("val_json_bytes") == "hex"
         self.keys = {}
         self.required = set()
         scope = scope_of(cls, local_names(cls))

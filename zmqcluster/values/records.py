@@ -7,6 +7,7 @@ through the class's parser, or else through its constructor.
 from __future__ import annotations
 
 from contextlib import suppress
+from decimal import Decimal
 from typing import Any
 
 from zmqcluster.native.declarations import find_by_tag
@@ -163,7 +164,7 @@ class RecordConverter(Converter):
         names = fields.keys() & self._layout.converters.keys()
         with suppress(Exception):  # the second call raises it again, unless a conversion was missing
             value = construct(self.cls, fields)
-            if all(self._fits(name, getattr(value, name)) for name in names):
+            if all(self._is_converted(name, fields[name], getattr(value, name)) for name in names):
                 return value
         for name in names:
             if self._needs_conversion(name, parts[name]):
@@ -176,11 +177,18 @@ class RecordConverter(Converter):
         if not callable(convert):  # an attrs.Converter, which may need the object
             return False
         try:
-            return not self._fits(name, convert(self._other.convert(part)))
+            given = self._other.convert(part)
+            return not self._is_converted(name, given, convert(given))
         except (TypeError, AttributeError):  # it does not know this form
             return True
         except Exception:  # it has refused the value. An enum refuses the names of its members, though
             return convert is self.fields[name].cls
+
+    def _is_converted(self, name: str, given: Any, result: Any) -> bool:
+        """``Decimal(19.99)`` is 19.98999..., which is not the number that was sent."""
+        if type(given) is float and type(result) is Decimal and result == given and result != Decimal(repr(given)):
+            return False
+        return self._fits(name, result)
 
     def _fits(self, name: str, part: Any) -> bool:
         try:
@@ -219,13 +227,15 @@ class RecordConverter(Converter):
         return self._has_fields and isinstance(outer, dict)
 
     def prepare(self, value: Any, plan: Plan) -> Any:
+        if self.cls in type(value).__mro__:  # a parser does not look into an object
+            return self.convert(value)
         layout = self._layout
         outer = opened(value)
         if plan.converts and not plan.knows(self.cls):
             with suppress(Misfit):
                 return self.convert(value)
             plan = plan._replace(converts=False)
-        if layout.is_root and type(outer) is not SentObject and not isinstance(outer, self.cls):
+        if layout.is_root and type(outer) is not SentObject:
             root = self._root_of(outer)
             return self._inputs["root"].part(value if root is outer else root, "", None, self._plan_of("root", plan))
         return super().prepare(value, plan)
@@ -262,7 +272,9 @@ class RecordConverter(Converter):
     def _plan_of(self, name: str, plan: Plan) -> Plan:
         layout = self._layout
         if layout.parser is not None:
-            plan = plan._replace(knows=layout.parser.knows)
+            plan = plan._replace(knows=layout.parser.knows, keeps_objects=is_model(self.cls))
+        if layout.reads_hex and not plan.converts:  # most texts in hex are also Base64
+            plan = plan._replace(decodes_bytes=False)
         if name in layout.guarded_fields:  # its code may read a text in another way than as Base64
             return plan.guarded(decodes_bytes=False)
         if layout.is_guarded:

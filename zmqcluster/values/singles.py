@@ -17,11 +17,12 @@ from zmqcluster.native.shapes.library_shape import library_shape
 from zmqcluster.shown_text import MASK
 from zmqcluster.values.converter import BASIC, Converter, Misfit, Plan, Reader
 from zmqcluster.values.hint import Hint
+from zmqcluster.values.parsers import Parser, pydantic_parser
 from zmqcluster.values.plain import CLASS, SentMember, class_name, opened, plain, plain_copy
 from zmqcluster.values.rules import SHELL
 from zmqcluster.values.text_forms import FORMS, from_text
 
-__all__ = ["EnumConverter", "LiteralConverter", "SingleConverter", "UndefinedConverter", "single"]
+__all__ = ["EnumConverter", "LiteralConverter", "SingleConverter", "StandInConverter", "UndefinedConverter", "single"]
 
 BYTES = (bytes, bytearray)
 NUMBERS = (int, float, Number)
@@ -62,6 +63,20 @@ class UndefinedConverter(Converter):
     def convert(self, value: Any) -> Any:
         self._remark(value, self.cls.__name__)
         return super().convert(value)
+
+
+class StandInConverter(Converter):
+    """A class of pydantic that stands for a constrained value of another class, such as ``AwareDatetime``."""
+
+    @cached_property
+    def _parser(self) -> Parser | None:
+        return pydantic_parser(self.cls)
+
+    def convert(self, value: Any) -> Any:
+        value = plain_copy(single(value))
+        if self._parser is None:
+            return value
+        return self.made(self._parser.parse, value)
 
 
 class SingleConverter(Converter):
