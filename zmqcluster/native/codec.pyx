@@ -41,7 +41,8 @@ import uuid
 
 from zmqcluster.native import declarations, message_types, newer_types, notes
 from zmqcluster.native.declarations import (
-    check_field_class, declare_stored, declare_stored_factory, find_by_class, find_by_tag, find_stored, is_storable,
+    check_field_class, declare_by_name, declare_stored, declare_stored_factory, find_by_class, find_by_tag, find_stored,
+    is_storable,
     unknown_tag,
 )
 from zmqcluster.native.encode_errors import describe_problem, not_registered, path_to_problem

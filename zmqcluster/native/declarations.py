@@ -10,9 +10,8 @@ The fields of a class with ``@message`` declare classes too. These are kept apar
 release 0.4.0 has saved depends on the others alone: which class has moved, and the fingerprints of steps. So are
 the classes that a Bus sends or expects.
 
-A class that only a Bus has declared counts as *undeclared* for stores and fingerprints, because the next OS process may
-not have met it yet. Release 0.5.0 did store such classes. So a stored tag also finds a class of an imported module, and
-that class can then be stored again.
+The next OS process may not have met the classes of a Bus yet, so they count as *undeclared* for fingerprints. A store
+needs no declaration: it takes each class that has a name in its module, and finds it there if that module is imported.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ from zmqcluster.native.message_types import (
     register_declared,
     register_numpy,
 )
-from zmqcluster.native.newer_types import REFUSING_CALLS, check_newer_type, refuses_field_classes
+from zmqcluster.native.newer_types import REFUSING_CALLS, check_newer_type, refuses_buffers, refuses_field_classes
 from zmqcluster.native.notes import warn_once
 from zmqcluster.native.shapes.library_shape import LibraryShape
 from zmqcluster.native.shapes.numpy_shapes import NUMPY_PREFIX
@@ -49,6 +48,7 @@ __all__ = [
     "COPIES_BY_TAG",
     "check_field_class",
     "declare",
+    "declare_by_name",
     "declare_received",
     "declare_stored",
     "declare_stored_factory",
@@ -64,9 +64,8 @@ __all__ = [
 T = TypeVar("T")
 
 STORED_UNDECLARED = (
-    "a stored value has the class {}, which this program does not declare. It was read, but a node that has read no "
-    "such value cannot store one: name the class in the annotation of a typed method or a durable attribute, or "
-    "decorate it with @message"
+    "a stored value has the class {}, which this program does not declare. It can be read only while the class has "
+    "that name and its module is imported: name the class in the annotation of a typed method or a durable attribute"
 )
 
 
@@ -149,26 +148,42 @@ def find_by_tag(tag: str) -> MessageType | None:
 
 
 def find_stored(tag: str) -> MessageType | None:
-    """As ``find_by_tag``, and then among the classes of the imported modules. Nothing is imported."""
-    found = find_by_tag(tag)
-    if found is not None:
-        return found
-    module, _, name = tag.partition(":")
-    cls = class_in(imported_module(module), name.partition("[")[0])  # Page[Item] is a subclass of Page
-    if cls is None or not can_register(cls):
-        return None
-    declare_stored(cls)
+    """As ``find_by_tag``, but an undeclared class of an imported module is found too, and before a moved one."""
+    cls = _class_named(tag)
     with _lock:
-        return _of_stores.find_by_tag(tag)
+        is_undeclared = cls is not None and can_register(cls) and not _is_declared(cls)
+    if cls is None or not is_undeclared or tag in MESSAGE_TYPES_BY_TAG:
+        return find_by_tag(tag)
+    declare_stored(cls)
+    return MESSAGE_TYPES_BY_TAG.get(tag) or MESSAGE_TYPES.get(cls)
+
+
+def _class_named(tag: str) -> type[Any] | None:
+    """Return the class of an imported module that has this default tag. For ``Page[Item]`` that is ``Page``."""
+    module, _, name = tag.partition(":")
+    return class_in(imported_module(module), name.partition("[")[0])
+
+
+def declare_by_name(cls: type[Any]) -> bool:
+    """Declare ``cls`` for stores if ``find_stored`` finds it in each OS process that imports it. Return whether so."""
+    if refuses_buffers() or _undeclared.refused is not None:  # what may be left out needs a declaration
+        return False
+    if cls.__module__.startswith("zmqcluster.") or not can_register(cls):
+        return False
+    if _class_named(wire_name(cls)) not in cls.__mro__:
+        return False
+    declare_stored(cls)
+    return cls in MESSAGE_TYPES
 
 
 def declare_stored(cls: type[Any]) -> None:
-    """Let a class that was read from a store be stored again."""
+    """Declare a class that a store has, or is about to get."""
     with _lock:
         if _is_declared(cls) or _of_stores.reaches(cls):
             return
         _of_stores.declare_class(cls, {})
-    warn_once(STORED_UNDECLARED.format(wire_name(cls)))
+    if cls in MESSAGE_TYPES:
+        warn_once(STORED_UNDECLARED.format(wire_name(cls)))
 
 
 def declare_stored_factory(name: object) -> None:
@@ -178,7 +193,9 @@ def declare_stored_factory(name: object) -> None:
 
 
 def is_storable(cls: Any) -> bool:
-    """Return False for a registered class that only a Bus has declared."""
+    """Return False for a registered class that the next OS process may not find, such as a local one of a Bus."""
+    if isinstance(cls, type) and declare_by_name(cls):
+        return True
     with _lock:
         return cls not in MESSAGE_TYPES or _is_declared(cls) or _of_stores.reaches(cls)
 

@@ -22,6 +22,7 @@ __all__ = [
     "IS_BUFFER",
     "REFUSING_CALLS",
     "check_newer_type",
+    "refuses_buffers",
     "refuses_field_classes",
     "without_buffers",
     "without_field_classes",
@@ -72,6 +73,11 @@ def without_field_classes(function: Callable[[*Arguments], T], *arguments: *Argu
     finally:
         _mode.refuses_field_classes = before
         REFUSING_CALLS.pop()
+
+
+def refuses_buffers() -> bool:
+    """Whether this thread is within ``without_buffers``."""
+    return _mode.refuses_buffers
 
 
 def refuses_field_classes() -> bool:

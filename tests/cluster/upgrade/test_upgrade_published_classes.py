@@ -29,6 +29,12 @@ def test_what_it_has_stored_opens_in_a_process_that_has_published_nothing(tmp_pa
     assert "the class published_classes:Paid, which this program does not declare" in log
 
 
+def test_its_program_still_stores_them_and_may_declare_them(tmp_path: Path) -> None:
+    run(OLD, tmp_path, "publish", "begin_job")
+    run(sys.executable, tmp_path, "publish", "declare", "finish_job", "write")
+    run(OLD, tmp_path, "publish", "read")
+
+
 @pytest.mark.parametrize("before", [(), ("publish",)], ids=["silent", "published"])
 def test_job_of_this_release_resumes_on_the_last(tmp_path: Path, before: tuple[str, ...]) -> None:
     run(sys.executable, tmp_path, "publish", "begin_job")

@@ -156,6 +156,11 @@ async def publish():
         await bus.publish("events", PUBLISHED)
 
 
+async def declare():
+    zc.message(Published)
+    zc.message(Private)
+
+
 async def write():
     account = accounts["a"]
     await account.pay.once("key")()

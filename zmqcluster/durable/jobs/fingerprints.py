@@ -5,7 +5,8 @@ The arguments themselves are not stored. Fingerprints are a stored format, with 
 - A fingerprint is the same in every OS process, whatever the order of a dict or a set.
 - It leaves out fields that have their default, so a deploy may add a field to a class.
 - It leaves out what cannot be encoded, such as a client or a handle.
-- It leaves out *undeclared* classes, also if a Bus has sent or received them.
+- It leaves out *undeclared* classes, also if a Bus has sent or received them. A deploy may declare one, so a saved
+  fingerprint that differs is tried with and without each class of the arguments.
 
 Every step has a first fingerprint. That leaves out what release 0.3.0 cannot encode, such as an array: a job that began
 there must find it unchanged. Some steps have *further* ones, which count only if the saved step has them too. They are
@@ -13,7 +14,7 @@ the last fields of its row, and a release ignores those that it does not know.
 
 - The *full* fingerprint also covers such arguments, and those of a ``partial``.
 - Release 0.5.0 included an undeclared class in it if its Bus had met that class. So if a step has such an argument, its
-  full fingerprint is saved in another field, and one that 0.5.0 has saved is tried with and without each such class.
+  full fingerprint is saved in another field.
 - The *callee* is the worker, or the object, whose method the step calls. The name of the method is not compared, just
   as that of a function is not.
 """
@@ -22,7 +23,9 @@ from __future__ import annotations
 
 import dataclasses
 import sys
+from collections.abc import Callable
 from functools import lru_cache, partial
+from itertools import islice
 from types import FunctionType, MethodType
 from typing import Any, NamedTuple
 
@@ -34,7 +37,7 @@ from zmqcluster.native.message_types import MESSAGE_TYPES
 from zmqcluster.native.newer_types import refuses_field_classes, without_newer_types
 from zmqcluster.native.shapes.custom_shape import CustomShape
 
-__all__ = ["FurtherFingerprints", "fingerprint", "full_fingerprint", "step_fingerprints"]
+__all__ = ["FurtherFingerprints", "fingerprint", "full_fingerprint", "has_same_arguments", "step_fingerprints"]
 
 PLAIN = frozenset((type(None), bool, int, float, str, bytes))
 DEPTH_MAX = 16  # what is nested more deeply is not compared
@@ -42,7 +45,7 @@ CLASSES_MAX = 256  # whose defaults are cached
 EMPTY: dict[object, object] = {list: [], dict: {}, set: set(), tuple: ()}  # the defaults that common factories make
 NO_DEFAULT = object()
 LEFT_OUT = b"?"  # stands for a value that cannot be encoded
-COMBINATIONS_MAX = 256  # of undeclared classes, that are tried: all those of eight classes
+COMBINATIONS_MAX = 256  # of classes, that are tried: all those of eight classes
 
 
 class FurtherFingerprints(NamedTuple):
@@ -50,8 +53,7 @@ class FurtherFingerprints(NamedTuple):
 
     full: int
     callee: int
-    arguments: tuple[Any, ...] = ()  # that ``full`` covers
-    has_undeclared: bool = False  # among them
+    has_undeclared: bool = False  # among the arguments that ``full`` covers
 
     def stored(self) -> tuple[int, int, int]:
         """Return the last three fields of a StepRecord."""
@@ -59,12 +61,6 @@ class FurtherFingerprints(NamedTuple):
 
     def has_other_callee(self, saved: StepRecord) -> bool:
         return self.callee != 0 and saved.callee_fingerprint not in (0, self.callee)
-
-    def has_other_arguments(self, saved: StepRecord) -> bool:
-        saved_full = saved.full_fingerprint or saved.declared_fingerprint
-        if self.full == 0 or saved_full in (0, self.full):
-            return False
-        return not (self.has_undeclared and saved.full_fingerprint and _fits_if_published(self.arguments, saved_full))
 
 
 def fingerprint(arguments: tuple[Any, ...]) -> int:
@@ -81,14 +77,30 @@ def step_fingerprints(function: Any, arguments: tuple[Any, ...]) -> tuple[int, F
     """Return the first fingerprint of a step, and the further ones if it has any."""
     first, is_complete = _first_fingerprint(arguments)
     callee = 0 if type(function) is FunctionType else _callee_fingerprint(function)
-    if type(function) is partial and _binds_arguments(function):
-        arguments = (*function.args, *arguments, function.keywords)
-    elif is_complete:
+    if is_complete and not _binds_arguments(function):
         return first, FurtherFingerprints(0, callee) if callee else None
-    else:
-        arguments = (*arguments, {})
-    full, undeclared = _full_fingerprint(arguments)
-    return first, FurtherFingerprints(full, callee, arguments, bool(undeclared))
+    full, undeclared = _full_fingerprint(_all_arguments(function, arguments))
+    return first, FurtherFingerprints(full, callee, bool(undeclared))
+
+
+def has_same_arguments(
+    saved: StepRecord, function: Any, arguments: tuple[Any, ...], first: int, further: FurtherFingerprints | None
+) -> bool:
+    """Whether a step with these fingerprints fits its record, whichever classes were declared or published then."""
+    saved_full = saved.full_fingerprint or saved.declared_fingerprint
+    if saved.fingerprint == first:
+        if further is None or further.full in (0, saved_full):
+            return True
+    elif not _fits(saved.fingerprint, partial(_first_variant, arguments)):
+        return False
+    return saved_full == 0 or _fits(saved_full, partial(_full_variant, _all_arguments(function, arguments)))
+
+
+def _all_arguments(function: Any, arguments: tuple[Any, ...]) -> tuple[Any, ...]:
+    """Return what the full fingerprint of a step covers."""
+    if _binds_arguments(function):
+        return (*function.args, *arguments, function.keywords)
+    return (*arguments, {})
 
 
 def _first_fingerprint(arguments: tuple[Any, ...]) -> tuple[int, bool]:
@@ -102,25 +114,49 @@ def _first_fingerprint(arguments: tuple[Any, ...]) -> tuple[int, bool]:
     return hash64(canonical) >> 1, LEFT_OUT not in canonical
 
 
-def _full_fingerprint(arguments: tuple[Any, ...], published: frozenset[type] = frozenset()) -> tuple[int, list[type]]:
-    """Also return the undeclared classes that it leaves out. It includes the ``published`` ones."""
-    canonical, undeclared = without_undeclared(lambda: _canonical(arguments, DEPTH_MAX), published)
+def _full_fingerprint(arguments: tuple[Any, ...]) -> tuple[int, list[type]]:
+    """Also return the undeclared classes that it leaves out."""
+    canonical, undeclared = without_undeclared(lambda: _canonical(arguments, DEPTH_MAX))
     return hash64(canonical) >> 1, undeclared
 
 
-def _fits_if_published(arguments: tuple[Any, ...], saved: int) -> bool:
-    """Whether release 0.5.0 gives ``arguments`` this full fingerprint once it has published some of their classes."""
-    waiting: list[frozenset[type]] = [frozenset()]
-    tried: set[frozenset[type]] = set()
-    while waiting and len(tried) < COMBINATIONS_MAX:
-        published = waiting.pop()
-        if published in tried:
-            continue
-        tried.add(published)
-        full, undeclared = _full_fingerprint(arguments, published)
-        if full == saved:
+class _Variant:
+    """The arguments as an earlier OS process may have seen them. It notes the classes that could have differed too."""
+
+    def __init__(self, left_out: frozenset[type], published: frozenset[type]) -> None:
+        self.left_out = left_out  # although they can be encoded now
+        self.published = published  # undeclared classes that are included, as in release 0.5.0
+        self.encoded: dict[type, None] = {}
+        self.refused: list[type] = []
+
+    def includes(self, cls: type) -> bool:
+        """Called for each value that can be encoded."""
+        if cls in MESSAGE_TYPES and cls not in self.published:
+            self.encoded[cls] = None
+        return cls not in self.left_out
+
+
+def _first_variant(arguments: tuple[Any, ...], variant: _Variant) -> bytes:
+    return without_newer_types(_canonical, arguments, DEPTH_MAX, variant)
+
+
+def _full_variant(arguments: tuple[Any, ...], variant: _Variant) -> bytes:
+    canonical, variant.refused = without_undeclared(
+        lambda: _canonical(arguments, DEPTH_MAX, variant), variant.published
+    )
+    return canonical
+
+
+def _fits(saved: int, canonical_of: Callable[[_Variant], bytes]) -> bool:
+    """Whether a variant of the arguments has the fingerprint ``saved``. Those with the fewest changes come first."""
+    changes: list[tuple[frozenset[type], frozenset[type]]] = [(frozenset(), frozenset())]
+    for left_out, published in islice(changes, COMBINATIONS_MAX):  # the list grows meanwhile
+        variant = _Variant(left_out, published)
+        if hash64(canonical_of(variant)) >> 1 == saved:
             return True
-        waiting += [published | {cls} for cls in undeclared]
+        further = [(left_out | {cls}, published) for cls in variant.encoded]
+        further += [(left_out, published | {cls}) for cls in variant.refused]
+        changes += [each for each in further if each not in changes[:COMBINATIONS_MAX]]
     return False
 
 
@@ -136,32 +172,34 @@ def _callee_fingerprint(function: Any) -> int:
     return 0 if canonical == LEFT_OUT else hash64(canonical) >> 1
 
 
-def _binds_arguments(function: partial[Any]) -> bool:
+def _binds_arguments(function: Any) -> bool:
     """The cast of a worker is a ``partial`` too, but what it binds is not the program's."""
-    return not hasattr(function, "enqueue")
+    return type(function) is partial and not hasattr(function, "enqueue")
 
 
-def _canonical(value: Any, depth: int) -> bytes:
+def _canonical(value: Any, depth: int, variant: _Variant | None = None) -> bytes:
     """Return bytes that are equal for equal values."""
     cls: Any = type(value)
     if not depth:
         return b""
     if cls is tuple or cls is list:
-        return b"[" + b",".join([_canonical(each, depth - 1) for each in value]) + b"]"
+        return b"[" + b",".join([_canonical(each, depth - 1, variant) for each in value]) + b"]"
     if cls is dict or cls is set or cls is frozenset:
         items = value.items() if cls is dict else value
-        return b"{" + b",".join(sorted([_canonical(each, depth - 1) for each in items])) + b"}"
+        return b"{" + b",".join(sorted([_canonical(each, depth - 1, variant) for each in items])) + b"}"
     try:
         encoded = encode(value)
     except EncodeError:
-        if cls is partial and _binds_arguments(value) and not refuses_field_classes():
-            return _canonical((value.args, value.keywords), depth - 1)
+        if _binds_arguments(value) and not refuses_field_classes():
+            return _canonical((value.args, value.keywords), depth - 1, variant)
+        return LEFT_OUT
+    if variant is not None and not variant.includes(cls):
         return LEFT_OUT
     if cls in PLAIN or (defaults := _defaults(cls)) is None:
         return encoded
-    fields = {name: _canonical(getattr(value, name, None), depth - 1) for name in defaults}
+    fields = {name: _canonical(getattr(value, name, None), depth - 1, variant) for name in defaults}
     for name, default in defaults.items():
-        if default is not NO_DEFAULT and fields[name] == _canonical(default, depth - 1):
+        if default is not NO_DEFAULT and fields[name] == _canonical(default, depth - 1, variant):
             del fields[name]
     return encode(sorted(fields.items()))
 

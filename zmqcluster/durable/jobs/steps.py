@@ -35,7 +35,7 @@ from zmqcluster.durable.jobs.attempt import Attempt, OpenSteps, Pause, Permits, 
 from zmqcluster.durable.jobs.awaited_tasks import errors_around, gathering_of, timers_around
 from zmqcluster.durable.jobs.backoff import chosen_delay_ms, retry_after_ms
 from zmqcluster.durable.jobs.cancel_letters import end_if_cancelled
-from zmqcluster.durable.jobs.fingerprints import FurtherFingerprints, fingerprint, step_fingerprints
+from zmqcluster.durable.jobs.fingerprints import FurtherFingerprints, fingerprint, has_same_arguments, step_fingerprints
 from zmqcluster.durable.jobs.record import (
     SLEEP,
     WAIT,
@@ -156,7 +156,8 @@ class Steps:
             self._check_timeouts(step)
         traceback = None
         try:
-            if step.saved is not None and await self._replay(step, step.saved, further):
+            misfit = None if step.saved is None else _misfit(step.saved, call, first, further)
+            if step.saved is not None and await self._replay(step, step.saved, misfit):
                 status = step.saved.status
                 value = step.saved.value
             else:
@@ -364,7 +365,8 @@ class Steps:
         try:
             if step.saved is not None:
                 was_cancelled = step.saved.status == "cancelled"
-                has_ended = await self._replay(step, step.saved)
+                misfit = None if step.saved.fingerprint == step.fingerprint else OTHER_ARGUMENTS
+                has_ended = await self._replay(step, step.saved, misfit)
                 if has_ended or (was_cancelled and status == "wait"):
                     return
             if self.attempt.closing is not None:
@@ -504,20 +506,17 @@ class Steps:
         running = STEP.get()
         return None if running is None else self.open.get(running.name)
 
-    async def _replay(self, step: Step, saved: StepRecord, further: FurtherFingerprints | None = None) -> bool:
+    async def _replay(self, step: Step, saved: StepRecord, misfit: str | None) -> bool:
         """Wait for the turn of a step's saved end, and return True. Return False if the step has yet to run or to end.
 
-        The job is held if the record does not fit the code, unless an operator has accepted that.
+        ``misfit`` says why the record does not fit the code. That holds the job, unless an operator has accepted it.
         """
         is_accepted = saved.number <= self.accepted_number
         was_cancelled = saved.status == "cancelled"
         both_have_functions = saved.fingerprint >= 0 and step.fingerprint >= 0
         may_differ = was_cancelled or (is_accepted and both_have_functions)
-        if not may_differ:
-            if saved.fingerprint != step.fingerprint or (further is not None and further.has_other_arguments(saved)):
-                await self.hold(OTHER_ARGUMENTS.format(step.name))
-            if further is not None and further.has_other_callee(saved):
-                await self.hold(OTHER_CALLEE.format(step.name))
+        if misfit is not None and not may_differ:
+            await self.hold(misfit.format(step.name))
         if step.phase != "replaying":
             return False
         await self.order.take_saved_turn(step, saved)
@@ -655,6 +654,15 @@ def _errors_in(error: BaseException) -> Iterable[BaseException]:
             if isinstance(each, BaseExceptionGroup):
                 todo += each.exceptions
     return found.values()
+
+
+def _misfit(saved: StepRecord, call: StepFunction, first: int, further: FurtherFingerprints | None) -> str | None:
+    """Return why a step with these fingerprints does not fit its record, if it does not."""
+    if not has_same_arguments(saved, call.function, call.arguments, first, further):
+        return OTHER_ARGUMENTS
+    if further is not None and further.has_other_callee(saved):
+        return OTHER_CALLEE
+    return None
 
 
 def _checked(name: str) -> str:

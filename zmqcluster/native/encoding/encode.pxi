@@ -10,7 +10,7 @@ cdef Buffer kept_buffer
 cdef enum Purpose:  # decides about a class that the program does not declare
     FOR_MESSAGE  # it is written if a Bus has met it
     FOR_BUS      # it is written
-    FOR_STORE    # it is refused
+    FOR_STORE    # it is written if the next OS process can find it by its name
 
 cdef extern from *:
     """
@@ -51,7 +51,7 @@ def encode_declaring(value):
 
 
 def encode_stored(value):
-    """``encode_noted`` for a store: a class that only a Bus has declared raises EncodeError."""
+    """``encode_noted`` for a store: a class needs no declaration, but must have a name in its module."""
     cdef uint64_t before = notes_count
     return encoded_for(FOR_STORE, value), notes_count != before
 
@@ -212,6 +212,8 @@ cdef int put_other(Buffer* buffer, object value, object cls, int depth) except -
     if cls is Undecoded:
         return put_undecoded(buffer, value.content)
     if find_by_class(cls, declares=purpose == FOR_BUS) is not None or cls in scalar_writers:
+        return put_other(buffer, value, cls, depth)
+    if purpose == FOR_STORE and declare_by_name(cls):
         return put_other(buffer, value, cls, depth)
     return raise_encode_error(describe_problem(value))
 

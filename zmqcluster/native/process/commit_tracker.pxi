@@ -262,7 +262,7 @@ cdef class CommitTracker(UseEntry):
             for name in <tuple>self.fields.names:
                 state[name] = attributes[name]
             if not self.has_notes:
-                encoded, self.has_notes = encode_noted(state)
+                encoded, self.has_notes = encode_stored(state)
                 if not self.has_notes:
                     return encoded
             return self.fields.encode(state)

@@ -212,9 +212,26 @@ async def test_the_arguments_beside_an_undeclared_class_are_compared(node, relea
 def test_a_full_fingerprint_of_0_5_is_compared_with_what_it_had_published(release, was_published, cents):
     paid = paid_of(release, 1, is_published=was_published)
     full = zc.core.hash64(fingerprints._canonical((1, paid, {}), fingerprints.DEPTH_MAX)) >> 1
-    saved = steps.StepRecord("done", 1, 0, 0, b"", full_fingerprint=full)
-    _, further = fingerprints.step_fingerprints(partial(print, cents), (paid_of(release, 1, is_published=False),))
-    assert further.has_other_arguments(saved) == (cents == 2)
+    saved = steps.StepRecord("done", 1, fingerprints.fingerprint((paid,)), 0, b"", full_fingerprint=full)
+    step = partial(print, cents), (paid_of(release, 1, is_published=False),)
+    assert fingerprints.has_same_arguments(saved, *step, *fingerprints.step_fingerprints(*step)) == (cents == 1)
+
+
+DECLARATIONS = [
+    "zc.message(Paid)",
+    "@zc.message\n@dataclass\nclass Outer:\n    paid: Paid",
+    "class Server(zc.GenServer):\n    @zc.call\n    def take(self, paid: Paid): ...",
+]
+
+
+@pytest.mark.parametrize("declaration", DECLARATIONS, ids=["message", "field", "annotation"])
+@pytest.mark.parametrize("fee", [1, 2])
+async def test_a_declaration_alone_does_not_hold_the_job(node, release, declaration, fee):
+    def step(source, fee):
+        program = release(f"@dataclass\nclass Paid:\n    cents: int\n{source}")
+        return charge, [program.Paid(1), Price(fee)]
+
+    assert await is_held(partial(step, "", 1), partial(step, declaration, fee)) == (fee == 2)
 
 
 @pytest.mark.parametrize("price", [int, np.int64, AttrsPrice, StructPrice])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from operator import setitem
 from typing import Any
 
 import pytest
@@ -10,8 +11,9 @@ import pytest
 import zmqcluster as zc
 from tests.support.program_releases import Releases
 from tests.support.program_releases import release as release
+from zmqcluster.durable.jobs.saved_errors import decode_error, encode_error
 from zmqcluster.durable.state import state_format
-from zmqcluster.errors import DecodeError, EncodeError
+from zmqcluster.errors import DecodeError
 from zmqcluster.native.codec import decode_stored, encode_declaring, encode_stored
 
 PROGRAM = """
@@ -21,6 +23,17 @@ class Paid:
 
 class Currency(enum.Enum):
     AED = 1
+
+def make_local():
+    @dataclass
+    class Local:
+        cents: int = 0
+
+    return Local
+
+Local = make_local()
+
+class Declined(Exception): ...
 
 async def take(event: Paid) -> None: ...
 
@@ -53,6 +66,10 @@ class Box(zc.GenServer, durable="boxes of published classes"):
     @zc.call
     def ignore(self, value): ...
 
+    @zc.call
+    def change(self):
+        return CHANGES[-1](self)
+
     @zc.job
     async def wait(box, value=None):
         await zc.wait("go")
@@ -63,6 +80,7 @@ class Box(zc.GenServer, durable="boxes of published classes"):
 
 
 FETCHES: list[Any] = []
+CHANGES: list[Any] = []
 boxes = zc.Workers(Box)
 
 
@@ -115,24 +133,64 @@ PLACES = {
 }
 
 
-@pytest.mark.parametrize("place", PLACES)
-async def test_a_published_class_is_not_stored(node: zc.Node, release: Releases, place: str) -> None:
+@pytest.mark.parametrize("place", ["state", "enum", "factory", "log", "table", "job argument", "step result"])
+async def test_a_class_is_stored_before_a_bus_has_met_it(node: zc.Node, release: Releases, place: str) -> None:
     program = release(PROGRAM)
+
+    async def fetch() -> object:
+        return program.Paid(1)
+
+    FETCHES[:] = [fetch]
+    CHANGES[:] = [
+        {
+            "state": lambda box: setattr(box, "kept", program.Paid(1)),
+            "enum": lambda box: setattr(box, "kept", program.Currency.AED),
+            "factory": lambda box: setattr(box, "kept", defaultdict(program.Paid)),
+            "log": lambda box: box.items.append(program.Paid(1)),
+            "table": lambda box: setitem(box.table, "a", program.Paid(1)),
+            "job argument": lambda box: box.wait.start(program.Paid(1)),
+            "step result": lambda box: box.fetch.start(),
+        }[place]
+    ]
     await zc.Supervisor.start_link([boxes])
-    async with zc.AsyncBus("shop") as bus:
-        await publish(bus, program)
-    with pytest.raises(zc.ClusterError, match="Paid is not registered: name it in the annotation"):
-        await PLACES[place](boxes["a"], program.Paid(1))
+    job_id = await boxes["a"].change()
+    if place == "step result":
+        await boxes["a"].fetch.result(job_id)
 
 
 @pytest.mark.parametrize("use", [publish, subscribe, serve, request, reply])
-async def test_no_use_of_a_bus_makes_a_class_storable(node: zc.Node, release: Releases, use: Any) -> None:
+async def test_a_class_of_a_bus_is_stored_and_read_after_a_restart(node: zc.Node, release: Releases, use: Any) -> None:
     program = release(PROGRAM)
     async with zc.AsyncBus("shop") as bus:
         await use(bus, program)
-    assert zc.decode(zc.encode(program.Paid(1))) == program.Paid(1)  # it can still be sent
-    with pytest.raises(EncodeError, match="not registered"):
-        encode_stored(program.Paid(1))
+    stored, _ = encode_stored(program.Paid(1))
+    program = release(PROGRAM)
+    assert decode_stored(stored) == program.Paid(1)
+
+
+@pytest.mark.parametrize("place", PLACES)
+async def test_a_published_local_class_is_not_stored(node: zc.Node, release: Releases, place: str) -> None:
+    program = release(PROGRAM)
+    encode_declaring(program.Local(1))
+    await zc.Supervisor.start_link([boxes])
+    with pytest.raises(zc.ClusterError, match="Local is not registered: name it in the annotation"):
+        await PLACES[place](boxes["a"], program.Local(1))
+
+
+def test_an_attribute_that_may_be_left_out_needs_a_declaration(release: Releases) -> None:
+    program = release(PROGRAM + "@dataclass\nclass Cache:\n    size: int")
+    paid = program.Paid(1)
+    paid.cache = program.Cache(2)
+    assert b"Cache" not in encode_stored(paid)[0]
+
+
+def test_a_saved_error_keeps_an_undeclared_class(release: Releases) -> None:
+    program = release(PROGRAM)
+    error = program.Declined()
+    error.payments = [program.Paid(1)]
+    stored = encode_error(error, program.Paid)
+    program = release(PROGRAM)
+    assert vars(decode_error(stored))["payments"] == [program.Paid(1)]
 
 
 @pytest.mark.parametrize(
@@ -171,6 +229,7 @@ def test_a_generic_model_that_is_read_before_its_first_use_can_be_stored_again(r
     source = "T = typing.TypeVar('T')\nclass Page(BaseModel, typing.Generic[T]):\n    item: T"
     stored = encode_declaring(release(source).Page[int](item=1))
     program = release(source)
+    release.add("class Page(BaseModel): ...\nclass Server(zc.GenServer, durable='pages'):\n    page: Page", "other")
     assert decode_stored(stored) == program.Page(item=1)
     assert encode_stored(program.Page[int](item=1))[0] == stored
 

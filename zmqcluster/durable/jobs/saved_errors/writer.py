@@ -36,6 +36,7 @@ from zmqcluster.durable.jobs.saved_errors.secrets import (
 )
 from zmqcluster.durable.rows.stored_format import encode_value
 from zmqcluster.errors import EncodeError
+from zmqcluster.native.declarations import without_undeclared
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.private_names import changed_in
 from zmqcluster.shown_text import MASK
@@ -98,6 +99,7 @@ class ErrorWriter:
         self._path = path
         self._server = server
         self._left_count = ATTRIBUTES_BYTES_MAX  # of values and characters: it bounds the work for one attribute
+        self._unknown_count = 0  # of the values that had no stored form
 
     def error(self, error: Exception, *, is_nested: bool = False) -> bytes:
         """Return the stored form of an exception. A nested one shares the budget of the attribute that contains it."""
@@ -106,7 +108,7 @@ class ErrorWriter:
         for name, value in _attributes_of(error).items():
             if not is_nested:
                 self._left_count = ATTRIBUTES_BYTES_MAX
-            part = ("value", value) if is_own and _is_data(name, value) else self.part(name, value)
+            part = self._own_part(name, value) if is_own else self.part(name, value)
             encoded.append((name, *_encoded(part)))
         plain: dict[str, bytes] = {}
         parts: dict[str, bytes] = {}
@@ -125,6 +127,14 @@ class ErrorWriter:
         saved = [self.error(each, is_nested=is_nested) for each in members]
         return encode(([*map(wire_name, classes)], text_of(error), plain, saved))
 
+    def _own_part(self, name: str, value: Any) -> Part:
+        """As ``part``, for an error of the program. An undeclared class is stored only if it would be lost."""
+        if without_undeclared(lambda: _is_data(name, value))[0]:
+            return "value", value
+        unknown_count = self._unknown_count
+        part = self.part(name, value)
+        return ("value", value) if self._unknown_count > unknown_count and _is_data(name, value) else part
+
     def part(self, name: object, value: Any) -> Part:
         """Return the part for a value. ``name`` is that of its attribute or key, which may say that it is a secret."""
         size = 1 + len(value) if isinstance(value, str | bytes) else 1
@@ -139,7 +149,7 @@ class ErrorWriter:
         try:
             return self._by_type(name, value)
         except Exception:  # the properties of a library's object may raise anything
-            return _unknown(value)
+            return self._unknown(value)
         finally:
             self._path.pop()
 
@@ -155,7 +165,7 @@ class ErrorWriter:
         if isinstance(value, Exception):
             return "error", self.error(value, is_nested=True)
         try:
-            size_bytes = len(encode_value(value))
+            size_bytes, _ = without_undeclared(lambda: len(encode_value(value)))
         except EncodeError:
             return self._object(name, value)
         if size_bytes > ATTRIBUTES_BYTES_MAX:
@@ -192,14 +202,14 @@ class ErrorWriter:
             return body if body is TOO_LARGE else ("record", body)
         fields = _readable_fields(value)
         if not fields:
-            return _unknown(value)
+            return self._unknown(value)
         if len(fields.get("content") or "") > ATTRIBUTES_BYTES_MAX // 2:  # it must not displace the status
             del fields["content"]
         return "object", type(value).__name__, {key: self.part(key, each) for key, each in fields.items()}
 
-
-def _unknown(value: object) -> Part:
-    return "lost", f"a {type(value).__name__} cannot be stored"
+    def _unknown(self, value: object) -> Part:
+        self._unknown_count += 1
+        return "lost", f"a {type(value).__name__} cannot be stored"
 
 
 def _encoded(part: Part) -> tuple[bool, bytes]:
