@@ -98,7 +98,7 @@ class AsyncBus:
         return self._finish(self._lifetime.begin_close(), may_raise=True)
 
     async def _finish(self, session: Session | None, *, may_raise: bool) -> None:
-        if session is not None and not session.is_serving_caller():
+        if session is not None and not session.waits_for_caller():
             await session.until_closed()
             self._lifetime.finish_close(session, may_raise=may_raise)
 

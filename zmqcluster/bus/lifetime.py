@@ -29,6 +29,7 @@ REOPENED = (
     "Bus(%r) starts again without its services and retained values, which have ended with its node or that node's "
     "event loop: serve and publish them again, or keep that loop running"
 )
+INTERRUPTED = "this signal handler has interrupted the start of the bus, so it cannot wait: only publish or close there"
 
 
 class Lifetime:
@@ -51,6 +52,8 @@ class Lifetime:
         """Return the open session, after its start if necessary."""
         session = self.started(will_block=True)
         session.portal.check_may_block()
+        if session.is_placed_by_caller():
+            raise UsageError(INTERRUPTED)
         if not session.is_open:
             session.portal.wait_for(session.opened)
             self._check_start(session)
@@ -79,23 +82,20 @@ class Lifetime:
         HOST.end_daemon_thread()
         self.running()
         new = self._placement.new_session()
-        with self._lock:
-            ended = self.current
-            if self._is_closed and self._test is current_test():
-                raise UsageError(CLOSED)
-            if ended is not None and ended.portal.error is None:
-                return ended
-            if ended is not None and ended.portal.error is not None and self.blocks_count and ended.was_opened:
-                raise copy(ended.portal.error)
-            was_closed = self._is_closed
-            self._is_closed = False
-            self.current = new
-            has_block = self.blocks_count > 0
-        try:
+        with new.being_placed():
+            with self._lock:
+                ended = self.current
+                if self._is_closed and self._test is current_test():
+                    raise UsageError(CLOSED)
+                if ended is not None and ended.portal.error is None:
+                    return ended
+                if ended is not None and ended.portal.error is not None and self.blocks_count and ended.was_opened:
+                    raise copy(ended.portal.error)
+                was_closed = self._is_closed
+                self._is_closed = False
+                self.current = new
+                has_block = self.blocks_count > 0
             self._placement.place(new, has_block=has_block, will_block=will_block)
-        except BaseException as error:
-            new.fail(error)
-            raise
         if not was_closed:
             self._warn_of_lost_state(ended)
         return new

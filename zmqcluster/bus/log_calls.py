@@ -14,7 +14,8 @@ from zmqcluster.frozen import frozen
 
 __all__ = ["LogCall", "current_log_call"]
 
-LOGGING_PACKAGES = frozenset({"logging", "loguru"})  # they call a handler under a lock
+# These call a handler under a lock. Other modules of Loguru do not count: ``@logger.catch`` wraps whole programs.
+LOGGING_MODULES = frozenset({"logging", "logging.handlers", "loguru._handler"})
 NODE_LOGGERS = frozenset({"zmqcluster", "asyncio"})
 
 
@@ -44,7 +45,7 @@ def current_log_call() -> LogCall | None:
     found = None
     frame: FrameType | None = sys._getframe(1)
     while frame is not None:
-        if str(frame.f_globals.get("__name__")).partition(".")[0] in LOGGING_PACKAGES:
+        if str(frame.f_globals.get("__name__")) in LOGGING_MODULES:
             record = frame.f_locals.get("record")
             if isinstance(record, logging.LogRecord):
                 return LogCall(record)

@@ -1,8 +1,9 @@
 # cython: language_level=3, annotation_typing=False
 """The caller's side of ``bus.publish``: it checks and encodes in its own thread, and gives the bytes to the outbox.
 
-A blocking ``publish`` waits for the start, and while the outbox is full. Two callers would wait forever: one on the
-node's own loop, and a handler of logging. They use the reserve of the outbox instead.
+A blocking ``publish`` waits for the start, and while the outbox is full. Some callers would wait forever: one on the
+node's own loop, a handler of logging, and a signal handler that has interrupted the start. They use the reserve of the
+outbox instead.
 
 Compiled as a part of the path of a published message: see docs/internals/decisions/compiled-code.md.
 """
@@ -87,7 +88,7 @@ class Publisher:
         log_call = current_log_call()
         if log_call is not None:
             self._publish_record(log_call, topic, payload, retain)
-        elif session is not None and session.is_open and session.portal.is_on_loop():
+        elif session is not None and session.is_stopped_by_wait():
             session.publish_or_drop(topic, payload, retain)
         else:
             outlet = self._outlet_of(self._lifetime.session())

@@ -10,9 +10,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
+from contextlib import contextmanager
 from contextvars import Context
 from functools import partial
 from typing import Protocol
@@ -77,6 +79,7 @@ class Session:
         self.was_opened = False
         self.is_inherited = False
         self.failure: Exception | None = None
+        self._placer: int | None = None  # the thread that is giving it a node
         self._own_node: OwnNode | None = None
         self._scheduler: Scheduler | None = None
         self._watcher: Pid | None = None
@@ -87,6 +90,22 @@ class Session:
         return self.portal.error is not None
 
     # --- the start
+
+    @contextmanager
+    def being_placed(self) -> Iterator[None]:
+        """The caller gives it a node during the block. An exception ends it."""
+        try:
+            self._placer = threading.get_ident()
+            yield
+        except BaseException as error:
+            self.fail(error)
+            raise
+        finally:
+            self._placer = None
+
+    def is_placed_by_caller(self) -> bool:
+        """Return whether the caller has interrupted that block, as a signal handler may. It cannot wait."""
+        return self._placer == threading.get_ident()
 
     def use_own_node(self, node: OwnNode, loop: asyncio.AbstractEventLoop | None) -> None:
         """That node calls ``open_on`` or ``fail`` when it has started. Its loop may not exist yet."""
@@ -136,6 +155,10 @@ class Session:
             self._end()
 
     # --- callers that cannot wait, even for the start
+
+    def is_stopped_by_wait(self) -> bool:
+        """Return whether the caller would stop its start or its node's loop by a wait."""
+        return self.is_placed_by_caller() or (self.is_open and self.portal.is_on_loop())
 
     def publish_or_drop(self, topic: str, payload: Payload, retain: bool) -> None:
         """Raises only if it has ended or is closing."""
@@ -213,9 +236,9 @@ class Session:
         if self._watcher is not None:
             self._scheduler.exit(self._watcher, self._watcher, Shutdown("the bus is closed"))
 
-    def is_serving_caller(self) -> bool:
+    def waits_for_caller(self) -> bool:
         """Return whether its close waits for the caller, who therefore cannot wait for that."""
-        return self.is_open and self.endpoint.services.is_calling()
+        return self.is_placed_by_caller() or (self.is_open and self.endpoint.services.is_calling())
 
     def wait_until_closed(self) -> None:
         """Block after ``close``. If the node's loop is blocked, give up at the deadline."""

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
 import logging
 import os
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 
 from zmqcluster.bus.own_node import BusOptions, has_addresses, own_node, unreached_addresses
 from zmqcluster.bus.session import Session
@@ -32,6 +33,7 @@ NOT_CLOSED = (
     "Bus(%r) was still open when its event loop ended, so its last messages may be lost: "
     "write `async with zc.AsyncBus(...) as bus:`, or `await bus.close()`"
 )
+FORK_WAIT_S_MAX = 10.0  # the start may need a lock of the thread that forks
 
 SHARED_NODES: list[SharedNode] = []  # the host's lock guards it, and the sessions of each
 os.register_at_fork(after_in_child=SHARED_NODES.clear)
@@ -61,8 +63,12 @@ class SharedNode:
     def is_stopping(self) -> bool:
         return self._lease.is_released
 
+    def openings(self) -> list[Future[None]]:
+        return [session.opened for session in list(self._sessions)]
+
     def start(self, session: Session, earlier: list[SharedNode]) -> None:
         """Start it after the ``earlier`` ones have stopped, which may have its name. The caller holds the lock."""
+        _delay_forks()
         self._earlier = earlier
         self.add(session)
         HOST.start(self._lease, self.loop_of_program)
@@ -139,3 +145,17 @@ class SharedNode:
             settle(session.closed, [])
             if self._joined is not None and self._joined.loop.is_closed():
                 log.warning(NOT_CLOSED, session.scope)
+
+
+@cache
+def _delay_forks() -> None:
+    """The latest hook runs first. This one must precede those that take locks, so an import would be too early."""
+    os.register_at_fork(before=_wait_for_starts)
+
+
+def _wait_for_starts() -> None:
+    """A handler of logging does not wait for the start. A child would inherit the imports of that start half done."""
+    if HOST.is_own_thread():
+        return
+    in_thread = [each for each in list(SHARED_NODES) if each.loop_of_program is None]
+    concurrent.futures.wait([opened for each in in_thread for opened in each.openings()], FORK_WAIT_S_MAX)

@@ -160,3 +160,32 @@ def test_open_bus_publishes_on_the_loop_of_its_node(start):
             print([numbers.get().value for _ in range(3000)] == list(range(3000)))
     """
     assert output(start(source)) == "True"
+
+
+def test_fork_after_the_first_record_waits_for_the_start(start):
+    """The start imports modules in the node's thread, and a child could not finish those imports."""
+    source = """
+        log.info("one")
+        session = bus._lifetime.current
+        if os.fork() == 0:
+            print(session.was_opened)
+            signal.alarm(30)
+            bus.publish("n", 1)
+            os._exit(0)
+        print(os.wait()[1])
+    """
+    assert output(start(with_handler(source))).split() == ["True", "0"]
+
+
+@pytest.mark.parametrize(("module", "outcome"), [("loguru._logger", "raised"), ("loguru._handler", "not waited")])
+def test_only_a_sink_of_loguru_does_not_wait(start, module, outcome):
+    """``@logger.catch`` is a function of the first module. A publisher that waits learns that the start has failed."""
+    source = f"""
+        bus = zc.Bus("f", topologies=["no topology"])
+        try:
+            exec("bus.publish('n', 1)", {{"__name__": "{module}", "bus": bus}})
+            print("not waited")
+        except zc.ConfigError:
+            print("raised")
+    """
+    assert start(source).communicate()[0].strip() == outcome

@@ -179,3 +179,52 @@ def test_script_waits_for_a_suspended_program_only_in_its_scope(start, scope, is
             bus.publish("n", 1)
     """
     assert ("waiting for the broadcasts" in start(source).communicate()[1]) == is_awaited
+
+
+def test_signal_handler_that_interrupts_the_start_publishes_and_closes(start):
+    reader = start("""
+        with zc.Bus("f") as bus, bus.subscribe("n") as messages:
+            print("ready")
+            print(messages.get().value)
+    """)
+    source = """
+        def on_signal(*_):
+            bus.publish("n", "bye")
+            try:
+                bus.request("any")
+            except zc.UsageError:
+                print("refused")
+            bus.close()
+        def start_with_signal(thread):
+            threading.Thread.start = start_thread
+            start_thread(thread)
+            signal.raise_signal(signal.SIGTERM)
+        signal.signal(signal.SIGTERM, on_signal)
+        start_thread, threading.Thread.start = threading.Thread.start, start_with_signal
+        bus = zc.Bus("f")
+        bus.wait()
+    """
+    assert output(start(source)) == "refused"
+    assert output(reader) == "bye"
+
+
+def test_nodes_on_a_blocked_loop_share_the_deadline_of_the_exit(start):
+    source = """
+        from zmqcluster.program.host import node_host
+        limits_s = []
+        def waits_for_stop(find_loop, limit_s):
+            limits_s.append(limit_s)
+            yield limit_s
+        atexit.register(lambda: print(len(limits_s), sum(limits_s) <= 0.5))
+        is_blocked = threading.Event()
+        def block():
+            is_blocked.set()
+            time.sleep(600)
+        buses = [zc.Bus("f", name=name, shutdown_s=0.5) for name in ("a", "b")]
+        for bus in buses:
+            bus.publish("n", 1)
+        node_host.waits_for_stop = waits_for_stop
+        bus._lifetime.current.portal.call_soon(block)
+        is_blocked.wait()
+    """
+    assert start(source).communicate()[0].split() == ["2", "True"]

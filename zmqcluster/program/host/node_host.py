@@ -18,6 +18,7 @@ import concurrent.futures
 import logging
 import os
 import threading
+import time
 from concurrent.futures import Future
 from functools import partial
 
@@ -135,18 +136,19 @@ class NodeHost:
             leases = tuple(lease for lease, thread in list(self._leases.items()) if thread is not None)
         for lease in leases:
             lease.release()
+        began_s = time.monotonic()  # they stop at the same time, so their deadlines do not add up
         for lease in leases:
             if lease.loop is None or lease.loop is not asyncio._get_running_loop():
-                self._wait_for(lease)
+                self._wait_for(lease, max(0.0, began_s + lease.shutdown_s - time.monotonic()))
                 self.wait_if_idle(lease.shutdown_s)
 
-    def _wait_for(self, lease: Lease) -> None:
+    def _wait_for(self, lease: Lease, limit_s: float) -> None:
         loop = lease.loop
         has_thread = self._leases.get(lease) is not None
         if lease.ended.done():
             return
         if has_thread or loop is None or loop.is_running():
-            for wait_s in waits_for_stop(lambda: lease.loop, lease.shutdown_s):
+            for wait_s in waits_for_stop(lambda: lease.loop, limit_s):
                 if concurrent.futures.wait([lease.ended], wait_s).done:
                     return
         elif not loop.is_closed() and asyncio._get_running_loop() is None:
