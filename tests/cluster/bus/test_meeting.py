@@ -135,6 +135,17 @@ with zc.Bus("f", {listing(hub)}) as bus:
     publisher.expect(f"NoConnectionError.*{hub}")
 
 
+def test_listener_that_reaches_only_its_own_host_warns(programs: Programs) -> None:
+    programs.serve("")
+    hub = free_name("hub")
+    publisher = programs.start(f"""
+with zc.Bus("f", name="{free_name("camera")}", {listing(hub)}) as bus:
+    bus.publish("n", bus.request("ping", timeout_s=30))
+""")
+    publisher.expect(f"may not have reached {hub}")
+    assert publisher.process.wait(WITHIN_S) == 0
+
+
 def test_command_that_names_a_node_does_not_settle_for_its_own_host(programs: Programs) -> None:
     programs.serve("")
     words = [sys.executable, "-m", "zmqcluster", "request", "f", "ping", "--node", free_name("hub")]
