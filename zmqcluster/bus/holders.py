@@ -4,7 +4,7 @@ When the subscription ends, that message is either handled, or a gap for another
 the thread or task that has read it:
 
     the holder leaves the block, or closes the Bus      handled
-    an exception leaves the block                       a gap
+    an exception leaves the block                       a gap; only a warning if the holder has closed the Bus before
     another thread or task ends the subscription        it waits for the holder; a gap if that takes too long
 """
 
@@ -41,10 +41,16 @@ class Holders:
 
     def __init__(self) -> None:
         self._holders = {current_holder(): None}
+        self.was_closed_in_hand = False
 
     def add_caller(self) -> None:
         running = {each: None for each in self._holders if _is_running(each)}
         self._holders = {**running, current_holder(): None}
+
+    def verdict_at_close(self, closer: Holder, *, has_message: bool) -> InHand:
+        """``verdict`` when the Bus closes. A holder may do so in the middle of a message, as in a signal handler."""
+        self.was_closed_in_hand = has_message and closer in self._holders
+        return self.verdict(closer)
 
     def verdict(self, closer: Holder, *, has_raised: bool = False) -> InHand:
         """Return the state of the message in hand, if there is one, when ``closer`` ends the subscription."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import logging
 from collections.abc import AsyncIterator, Coroutine, Iterator
 from concurrent.futures import Future
 from functools import partial
@@ -23,6 +24,13 @@ __all__ = ["AsyncSubscription", "Subscription"]
 
 T = TypeVar("T")
 R = TypeVar("R", bound=Reader)
+
+log = logging.getLogger("zmqcluster.bus")
+
+UNFINISHED = (
+    "a member of the queue %r has closed its Bus while it handled a message, and has then raised. The message may be "
+    "unfinished, and no other member can be told: leave the block of the subscription before closing the Bus"
+)
 
 
 class BaseSubscription(Generic[R]):
@@ -85,6 +93,8 @@ class BaseSubscription(Generic[R]):
         in_hand = InHand.HANDLED
         if self._holders is not None:
             in_hand = self._holders.verdict(current_holder(), has_raised=error_type is not None)
+            if error_type is not None and self._holders.was_closed_in_hand:
+                log.warning(UNFINISHED, reader.backlog.queue)
         reader.end()
         self._has_ended = True
         self._reader = None

@@ -70,6 +70,18 @@ def test_stop_waits_for_the_message_that_another_thread_handles(start, end):
     assert "gap" not in logged
 
 
+@pytest.mark.parametrize(("then", "is_unfinished"), [("sys.exit()", True), ("None", False)])
+def test_signal_handler_that_closes_and_exits_in_mid_message_is_logged(start, then, is_unfinished):
+    source = f"""
+        signal.signal(signal.SIGTERM, lambda *_: (bus.close(), {then}))
+        with zc.Bus("f") as bus, bus.subscribe("orders", queue="packers") as orders:
+            bus.publish("orders", 1)
+            for order in orders:
+                signal.raise_signal(signal.SIGTERM)
+    """
+    assert ("may be unfinished" in start(source).communicate()[1]) == is_unfinished
+
+
 def test_bus_outlives_the_client_that_has_started_the_thread(start):
     source = """
         client = zc.client(zc.PubSub("other"))
