@@ -71,7 +71,7 @@ class Format:
         if isinstance(value, date | time):
             return value.isoformat()
         if isinstance(value, timedelta):
-            return value.total_seconds()
+            return _seconds(value)
         if isinstance(value, set | frozenset | deque):
             return list(value)
         if isinstance(value, Enum):
@@ -84,6 +84,13 @@ class Format:
         if dataclasses.is_dataclass(value):
             return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
         raise TypeError(f"the format cannot represent this {type(value).__name__}")
+
+
+def _seconds(duration: timedelta) -> float:
+    seconds = duration.total_seconds()
+    if duration != timedelta.max and timedelta(seconds=seconds) != duration:  # the maximum stands for "never"
+        raise ValueError(f"a float cannot hold the microseconds of the timedelta {duration}: round it to seconds")
+    return seconds
 
 
 class Json(Format):

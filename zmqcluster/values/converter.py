@@ -8,6 +8,7 @@ A converter takes a decoded value, an ``Encoded`` or the JSON of the shell, and 
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from enum import Enum
@@ -39,10 +40,13 @@ class Plan(NamedTuple):
     decodes_bytes: bool = True
     is_guarded: bool = False  # the program's own code gets the value before it is checked
     keeps_objects: bool = False  # that do not fit: pydantic alone decides what a model takes
+    is_in_union: bool = False  # the parser may choose another member
+    # Only for msgspec, which skips the code of other libraries: what that code has made, by converter and value.
+    made_by_others: dict[tuple[int, int], Any] | None = None
 
-    def guarded(self, *, decodes_bytes: bool) -> Plan:
+    def guarded(self) -> Plan:
         """Return the plan below such code, which may give 1999 another meaning than ``Decimal(1999)``."""
-        return self._replace(converts=False, is_guarded=True, decodes_bytes=self.decodes_bytes and decodes_bytes)
+        return self._replace(converts=False, is_guarded=True, made_by_others=None)
 
 
 class Making(Enum):
@@ -66,11 +70,21 @@ class Reader(Protocol):
 
 def refused(cls: Any, error: Exception, rules: Rules) -> Misfit:
     """Return the Misfit for an error of the code that makes a ``cls``."""
+    text = _text_of(error)
     if rules.is_printed:
-        return Misfit(f": {type(error).__name__}: {error}")
+        return Misfit(f": {type(error).__name__}: {text}")
     if isinstance(error, FieldError):
         return Misfit(f": {error}")
-    return Misfit(f" is refused by {getattr(cls, '__name__', cls)}: {type(error).__name__}: {str(error)!r:.500}")
+    return Misfit(f" is refused by {getattr(cls, '__name__', cls)}: {type(error).__name__}: {text!r:.500}")
+
+
+def _text_of(error: Any) -> str:
+    """The text of pydantic's own error shows the input, which may hold a secret."""
+    core: Any = sys.modules.get("pydantic_core")
+    if core is None or not isinstance(error, core.ValidationError):
+        return str(error)
+    problems = [(".".join(map(str, each["loc"])), each["msg"]) for each in error.errors()]
+    return "; ".join(f"{place}: {problem}" if place else problem for place, problem in problems)
 
 
 class Converter:
@@ -118,6 +132,15 @@ class Converter:
                 found = decode(value.content)
                 return found if plan.keeps_objects else self.prepare(found, plan)
             raise
+
+    def convert_once(self, value: Any, made: dict[tuple[int, int], Any]) -> Any:
+        """``convert`` for both attempts of a parser. Else each level of a value would double the work."""
+        if type(value) in BASIC:  # one object may stand in many places
+            return self.convert(value)
+        key = (id(self), id(value))
+        if key not in made:
+            made[key] = (value, self.convert(value))  # the value keeps its id in use
+        return made[key][1]
 
     def names_class(self, outer: Any) -> bool:
         """Whether an opened value is an object as the commands print it."""

@@ -15,18 +15,18 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
 from importlib.util import find_spec
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, get_args
 
 from zmqcluster.native.notes import warn_once
 from zmqcluster.native.shapes.model_shape import is_model
 from zmqcluster.native.shapes.record_fields import has_fields
 from zmqcluster.values.converter import Converter, Plan
 from zmqcluster.values.hint import Hint
+from zmqcluster.values.own_code import Validators, validators_in
 
 __all__ = [
     "AnnotatedConverter",
     "Parser",
-    "has_own_code",
     "library_of",
     "msgspec_parser",
     "pydantic_fields",
@@ -37,13 +37,17 @@ __all__ = [
 class Parser(NamedTuple):
     parse: Callable[[Any], Any]
     knows: Callable[[type], bool]  # whether it can make a record of this class
+    skips_other_code: bool = False  # it fills in the classes of other libraries, without their validators or converters
 
     def run(self, converter: Converter, value: Any) -> Any:
         """Return what the library makes of ``value``. Raises Misfit with the cause of the second attempt."""
-        prepared = converter.prepare(value, Plan(self.knows, converter.rules.names_members_first, converts=False))
+        plan = Plan(self.knows, converter.rules.names_members_first, converts=False)
+        if self.skips_other_code:
+            plan = plan._replace(made_by_others={})
+        prepared = converter.prepare(value, plan)
         with suppress(Exception):  # the second attempt raises what remains of it
             return self.parse(prepared)
-        return converter.made(self.parse, converter.prepare(value, Plan(self.knows, True, converts=True)))
+        return converter.made(self.parse, converter.prepare(value, plan._replace(names_members=True, converts=True)))
 
 
 def pydantic_fields(cls: type[Any]) -> dict[str, Any] | None:
@@ -83,7 +87,7 @@ def msgspec_parser(annotation: Any) -> Parser | None:
         msgspec.msgpack.Decoder(annotation)
     except (TypeError, NameError):
         return None
-    return Parser(partial(msgspec.convert, type=annotation), has_fields)
+    return Parser(partial(msgspec.convert, type=annotation), has_fields, skips_other_code=True)
 
 
 def library_of(metadata: Sequence[Any]) -> str | None:
@@ -96,16 +100,6 @@ def library_of(metadata: Sequence[Any]) -> str | None:
         if package == "pydantic" or is_constraint or hasattr(each, "__get_pydantic_core_schema__"):
             return "pydantic"
     return None
-
-
-def has_own_code(metadata: Sequence[Any]) -> bool:
-    """Whether code among the metadata of pydantic gets a value before its type is checked."""
-    for each in metadata:
-        if type(each).__name__ in ("BeforeValidator", "WrapValidator", "PlainValidator", "EncodedBytes", "Json"):
-            return True
-        if hasattr(each, "__get_pydantic_core_schema__") and not type(each).__module__.startswith("pydantic"):
-            return True
-    return False
 
 
 class AnnotatedConverter(Converter):
@@ -125,14 +119,21 @@ class AnnotatedConverter(Converter):
             warn_once(f"{library} cannot read {annotation!r:.200}, so only its type is checked")
         return parser
 
+    @cached_property
+    def _validators(self) -> Validators | None:
+        metadata = validators_in(self._hint.metadata())
+        return Validators(get_args(self._hint.evaluated())[0], metadata) if metadata else None
+
     def convert(self, value: Any) -> Any:
         if self._parser is None:
             return self._inner.convert(value)
         return self._parser.run(self, value)
 
     def prepare(self, value: Any, plan: Plan) -> Any:
-        if has_own_code(self._hint.metadata()):
-            plan = plan.guarded(decodes_bytes=False)
+        if plan.made_by_others is not None and library_of(self._hint.metadata()) == "pydantic":
+            return self.convert_once(value, plan.made_by_others)
+        if self._validators is not None:
+            return self._validators.prepare(self._inner, value, plan)
         return self._inner.part(value, "", None, plan)
 
     def has_parts(self, outer: Any) -> bool:

@@ -17,7 +17,7 @@ from zmqcluster.native.message_types import MESSAGE_TYPES_BY_TAG
 from zmqcluster.native.shapes.custom_shape import ENCODED
 from zmqcluster.native.shapes.library_shape import COLLECTIONS
 from zmqcluster.native.shapes.numpy_shapes import NUMPY_PREFIX
-from zmqcluster.native.shapes.shape import EXCLUDED, MISSING
+from zmqcluster.native.shapes.shape import EXCLUDED, MISSING, STRUCT_TAG
 
 __all__ = [
     "CLASS",
@@ -41,7 +41,9 @@ CLASS = "$class"  # the key under which the commands print the tag of an object
 HEADER_BYTES = {0xC7: 3, 0xC8: 4, 0xC9: 6}  # of extensions, with their type
 BUILT_IN: dict[int, Any] = {types.EXT_TUPLE: tuple, types.EXT_SET: set, types.EXT_FROZENSET: frozenset}
 SENT_AS_TEXT = ("pathlib", "ipaddress:", "pydantic.networks:")  # beginnings of tags
-# Set by the gateway, whose values leave the cluster: a plain form lacks the fields that its class excludes.
+UNSET_TAG = "msgspec:UnsetType"
+# Set by the gateway, whose values leave the cluster: a plain form lacks the excluded and the unset fields, and has
+# the tag of a Struct.
 IS_EXPORTING = ContextVar("zmqcluster.exporting", default=False)
 
 
@@ -245,6 +247,8 @@ def unknown_record(content: bytes) -> dict[str, Any] | None:
     for name in names:
         if type(name) is not str or not name.isidentifier():
             return None
+    if IS_EXPORTING.get() and UNSET_TAG.encode() in payload:
+        return None
     return dict(zip(names, map(decode, elements[1:]), strict=True))
 
 
@@ -271,5 +275,12 @@ def _plain_object(sent: SentObject, depth: int) -> Any:
         return parts[ENCODED]
     if sent.tag.startswith(SENT_AS_TEXT) and "text" in parts:
         return parts["text"]
-    excluded = parts.get(EXCLUDED, ()) if IS_EXPORTING.get() else ()
-    return {name: parts[name] for name in sent.fields() if name not in excluded}
+    if not IS_EXPORTING.get():
+        return {name: parts[name] for name in sent.fields()}
+    excluded = parts.get(EXCLUDED, ())
+    names = [name for name, part in sent.fields().items() if name not in excluded and not _is_unset(part)]
+    return {**parts.get(STRUCT_TAG, {}), **{name: parts[name] for name in names}}
+
+
+def _is_unset(part: Encoded) -> bool:
+    return part.content[0] in HEADER_BYTES and getattr(opened(part), "tag", None) == UNSET_TAG

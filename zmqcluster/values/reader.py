@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import abc, deque
 from collections.abc import Callable
+from datetime import timedelta
 from decimal import Decimal
 from enum import Enum
 from typing import Any, Literal, Protocol, Union
@@ -63,8 +64,8 @@ class HintReader:
         return HintReader(rules, self.remark, making)
 
     def has_decimal(self) -> bool:
-        """Whether an annotation that was read contains ``Decimal``."""
-        return any(cls is Decimal for cls, _ in self._of_classes)
+        """Whether an annotation that was read has a class with more digits than a float."""
+        return any(cls in (Decimal, timedelta) for cls, _ in self._of_classes)
 
     def field_converter(self, hint: Hint, *, of_object: bool) -> Converter:
         outer = self._of_object

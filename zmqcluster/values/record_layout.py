@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import dataclasses
+import sys
 from types import GenericAlias, UnionType
 from typing import Any, cast
 
 from zmqcluster.native.annotations import local_names, scope_of
 from zmqcluster.native.shapes.model_shape import is_model
 from zmqcluster.native.shapes.record_fields import has_fields, init_name, is_attrs, is_struct, record_fields
+from zmqcluster.values.converter import Misfit
 from zmqcluster.values.hint import Hint, field_hints
-from zmqcluster.values.parsers import Parser, has_own_code, msgspec_parser, pydantic_fields, pydantic_parser
+from zmqcluster.values.own_code import OwnCode, Validators, validators_in
+from zmqcluster.values.parsers import Parser, msgspec_parser, pydantic_fields, pydantic_parser
 
 __all__ = ["Layout", "is_record"]
 
@@ -22,6 +25,15 @@ def is_record(cls: type[Any]) -> bool:
 
 def _subscripted(cls: Any, arguments: list[Hint]) -> Any:
     return cls[tuple(each.evaluated() for each in arguments)] if arguments else cls
+
+
+def _validators_of(name: str, field: Any, decorators: Any) -> list[Any]:
+    """Return those that get a field of pydantic before its type is checked, with the methods as metadata too."""
+    found = validators_in(field.metadata)
+    for each in (*decorators.field_validators.values(), *decorators.validators.values()):  # the latter of pydantic 1
+        if each.info.mode != "after" and {name, "*"} & set(each.info.fields):
+            found.append(getattr(sys.modules["pydantic"], f"{each.info.mode.title()}Validator")(each.func))
+    return found
 
 
 class Layout:
@@ -36,12 +48,13 @@ class Layout:
         self.positions: list[str] | None = None  # the names of the items, if it takes a list
         self.tag: tuple[str, object] | None = None  # a key and its value
         self.parser: Parser | None = None
-        self.guarded_fields: set[str] = set()  # the class's own code gets them before their types are checked
+        self.guarded_fields: dict[str, OwnCode] = {}  # the class's own code gets them before their types are checked
         self.converters: dict[str, Any] = {}  # that code, in attrs
-        self.is_guarded = False  # such code gets the whole dict, or each field
+        self.is_guarded = False  # such code gets the whole dict
         self.ignores_unknown = True  # keys
         self.takes_unknown = False
         self.reads_hex = False  # as the text for bytes
+        self._excluded: set[str] = set()  # fields that the gateway does not send
         self.is_root = getattr(cls, "__pydantic_root_model__", False)
         if not is_model(cls):
             self._read_fields(cls, arguments)
@@ -51,8 +64,10 @@ class Layout:
             self._read_struct(cls, _subscripted(cls, arguments))
         elif is_attrs(cls):
             self.converters = {each.name: each.converter for each in cls.__attrs_attrs__ if each.converter is not None}
-            self.guarded_fields = set(self.converters)
+            for name, converter in self.converters.items():
+                self.guarded_fields[name] = OwnCode(getattr(converter, "converter", converter))  # of an attrs.Converter
         self.names = {name: name for name in self.hints} | self.keys  # a field's name may stand for its alias
+        self._has_crossed_names = any(self.names[name] != name for name in self.hints)
 
     def _add(self, name: str, hint: Hint, default: object, *, is_required: bool) -> None:
         if default is None:  # as in ``note: str = None``
@@ -100,21 +115,17 @@ class Layout:
         self.keys = {}
         self.required = set()
         scope = scope_of(cls, local_names(cls))
+        decorators = cls.__pydantic_decorators__
         for name, field in fields.items():
             hint = Hint(field.annotation, scope) if is_model(cls) else self.hints.get(name, Hint(Any))
             has_path = self._read_aliases(name, field.validation_alias or field.alias, config)
             self._add(name, hint, field.default, is_required=field.is_required() and not has_path)
-            if has_own_code(field.metadata):
-                self.guarded_fields.add(name)
-        decorators = cls.__pydantic_decorators__
-        for validator in decorators.field_validators.values():
-            if validator.info.mode != "after":
-                self.guarded_fields.update(validator.info.fields)
-        for validator in decorators.validators.values():  # in the style of pydantic 1
-            if validator.info.mode == "before":
-                self.guarded_fields.update(validator.info.fields)
+            if validators := _validators_of(name, field, decorators):
+                self.guarded_fields[name] = Validators(field.annotation, validators)
+            if field.exclude:
+                self._excluded.add(name)
         of_model = [*decorators.model_validators.values(), *decorators.root_validators.values()]
-        has_validator = "*" in self.guarded_fields or any(each.info.mode != "after" for each in of_model)
+        has_validator = any(each.info.mode != "after" for each in of_model)
         self.is_guarded = has_validator or getattr(cls, "__pydantic_custom_init__", False)
 
     def _read_aliases(self, name: str, alias: Any, config: dict[str, Any]) -> bool:
@@ -132,6 +143,22 @@ class Layout:
                 self.keys.setdefault(first, name)
         self._aliases[name] = min(paths, key=len)
         return any(len(path) > 1 for path in paths)
+
+    def uncrossed(self, given: dict[str, Any]) -> dict[str, Any]:
+        """Return ``given`` with the class's keys, if the name of a field is the alias of another. Raises Misfit.
+
+        That concerns only a dict as the gateway sends it, which has the names of all fields.
+        """
+        if not self._has_crossed_names or not given.keys() >= self.hints.keys() - self._excluded:
+            return given
+        crossed = [key for key in given if key in self.hints and self.names[key] != key]
+        if not crossed or given.keys() & (self.keys.keys() - self.hints.keys()):
+            return given
+        key_of = {name: key for key, name in self.keys.items()}
+        named = given.keys() & self.hints.keys()
+        if named <= self.keys.keys() or not named <= key_of.keys():
+            raise Misfit(f".{crossed[0]} is ambiguous: it is a field, and the alias of {self.names[crossed[0]]!r}")
+        return {key_of.get(key, key): part for key, part in given.items()}
 
     def with_aliases(self, given: dict[str, Any]) -> dict[str, Any]:
         """Return ``given`` with aliases in place of the names of fields that the class would not take by name."""

@@ -26,7 +26,16 @@ from zmqcluster.values.singles import LiteralConverter
 
 __all__ = ["RecordConverter"]
 
-AS_SENT = Plan(is_record, names_members=False, converts=False).guarded(decodes_bytes=False)
+AS_SENT = Plan(is_record, names_members=False, converts=False).guarded()
+
+
+def _wrapped_root(outer: Any) -> Any:
+    """Return the value in ``{"root": value}``; MISSING for anything else."""
+    if type(outer) is dict and len(outer) == 1:
+        ((key, part),) = outer.items()
+        if opened(key) == "root":
+            return part
+    return MISSING
 
 
 class RecordConverter(Converter):
@@ -135,12 +144,13 @@ class RecordConverter(Converter):
 
     def _constructed(self, outer: Any) -> Any:
         layout = self._layout
-        if not isinstance(outer, dict):
+        is_dict = isinstance(outer, dict)
+        if not is_dict:
             names = layout.positions or []
             if len(outer) > len(names):
                 raise Misfit(f" must have at most {len(names)} items, not {len(outer)}")
             outer = dict(zip(names, outer, strict=False))
-        given = by_name(outer)
+        given = layout.uncrossed(by_name(outer)) if is_dict else outer
         if self._has_other_tag(given):
             raise Misfit(f" does not have the tag of {self.cls.__name__}")
         unknown = self._unknown_keys(given)
@@ -151,7 +161,10 @@ class RecordConverter(Converter):
         parts = {layout.names[key]: part for key, part in given.items() if key in layout.names}
         fields = {}
         for name, part in parts.items():
-            fields[name] = self._inputs[name].part(part, ".{}", name, AS_SENT if name in layout.converters else None)
+            if name in layout.converters:
+                fields[name] = self._prepared(name, part, AS_SENT)
+            else:
+                fields[name] = self._inputs[name].part(part, ".{}", name)
         if layout.converters:
             value = self._constructed_by_attrs(fields, parts)
         else:
@@ -221,7 +234,7 @@ class RecordConverter(Converter):
     def has_parts(self, outer: Any) -> bool:
         layout = self._layout
         if layout.is_root:
-            return self._inputs["root"].has_parts(outer) or self._root_of(outer) is not outer
+            return self._inputs["root"].has_parts(outer) or _wrapped_root(outer) is not MISSING
         if layout.positions is not None and type(outer) in (list, tuple):
             return True
         return self._has_fields and isinstance(outer, dict)
@@ -231,13 +244,19 @@ class RecordConverter(Converter):
             return self.convert(value)
         layout = self._layout
         outer = opened(value)
+        has_other_code = layout.converters or (layout.parser is not None and not is_struct(self.cls))
+        if plan.made_by_others is not None and has_other_code and (layout.is_guarded or self.has_parts(outer)):
+            return self.convert_once(value, plan.made_by_others)
         if plan.converts and not plan.knows(self.cls):
-            with suppress(Misfit):
+            try:
                 return self.convert(value)
+            except Misfit:
+                if self.has_parts(outer) and not plan.is_in_union:  # the parser would only ask for an instance
+                    raise
             plan = plan._replace(converts=False)
         if layout.is_root and type(outer) is not SentObject:
             root = self._root_of(outer)
-            return self._inputs["root"].part(value if root is outer else root, "", None, self._plan_of("root", plan))
+            return self._prepared("root", value if root is outer else root, plan, step="")
         return super().prepare(value, plan)
 
     def is_planned(self, outer: Any, plan: Plan) -> bool:
@@ -245,41 +264,53 @@ class RecordConverter(Converter):
 
     def _root_of(self, outer: Any) -> Any:
         """Return the value of a RootModel that has the form in which the gateway sends it; else ``outer``."""
-        if type(outer) is not dict or len(outer) != 1:
-            return outer
-        ((key, part),) = outer.items()
+        part = _wrapped_root(outer)
         converter = self._inputs["root"]
-        is_own_dict = converter.has_parts(outer) and not converter.has_parts(opened(part))
-        if opened(key) == "root" and not is_own_dict:
+        if part is MISSING or (converter.has_parts(outer) and not converter.has_parts(opened(part))):
+            return outer
+        if not self._could_be_root(outer):
             return part
+        if self._could_be_root(part):
+            raise Misfit(f' is ambiguous: "root" may be the field of {self.cls.__name__}, or a key of its dict')
         return outer
+
+    def _could_be_root(self, value: Any) -> bool:
+        """It makes no records, which could ask this again at each level."""
+        try:
+            self._variant(Making.NEVER).fields["root"].convert(value)
+        except Misfit:
+            return False
+        return True
 
     def prepare_parts(self, outer: Any, plan: Plan) -> Any:
         layout = self._layout
         if not isinstance(outer, dict):
             names = [*(layout.positions or ()), *[""] * len(outer)]
             return type(outer)(self._prepared(name, part, plan) for name, part in zip(names, outer, strict=False))
-        given = by_name(outer)
+        given = layout.uncrossed(by_name(outer))
         unknown = self._unknown_keys(given)
         if not (plan.is_guarded or layout.is_guarded):
             self._warn_of_dropped(unknown)
         parts = {key: self._prepared(layout.names.get(key, ""), part, plan) for key, part in given.items()}
         return layout.with_aliases(parts)
 
-    def _prepared(self, name: str, part: Any, plan: Plan) -> Any:
-        return self._inputs.get(name, self._other).part(part, ".{}", name, self._plan_of(name, plan))
+    def _prepared(self, name: str, part: Any, plan: Plan, step: str = ".{}") -> Any:
+        converter = self._inputs.get(name, self._other)
+        plan = self._plan_of_fields(plan)
+        if name not in self._layout.guarded_fields:
+            return converter.part(part, step, name, plan)
+        try:
+            return self._layout.guarded_fields[name].prepare(converter, part, plan)
+        except Misfit as misfit:
+            raise Misfit(f"{step.format(name)}{misfit}") from None
 
-    def _plan_of(self, name: str, plan: Plan) -> Plan:
+    def _plan_of_fields(self, plan: Plan) -> Plan:
         layout = self._layout
         if layout.parser is not None:
             plan = plan._replace(knows=layout.parser.knows, keeps_objects=is_model(self.cls))
         if layout.reads_hex and not plan.converts:  # most texts in hex are also Base64
             plan = plan._replace(decodes_bytes=False)
-        if name in layout.guarded_fields:  # its code may read a text in another way than as Base64
-            return plan.guarded(decodes_bytes=False)
-        if layout.is_guarded:
-            return plan.guarded(decodes_bytes=True)
-        return plan
+        return plan.guarded() if layout.is_guarded else plan
 
     def distance(self, outer: Any) -> int | None:
         layout = self._layout
@@ -298,7 +329,7 @@ class RecordConverter(Converter):
             return False
         parts = {layout.names[key]: part for key, part in given.items() if key in layout.names}
         try:
-            for name in parts.keys() - layout.guarded_fields:
+            for name in parts.keys() - layout.guarded_fields.keys():
                 if type(self._inputs[name]) is LiteralConverter:
                     self._inputs[name].convert(parts[name])
         except Misfit:

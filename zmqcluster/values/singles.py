@@ -2,20 +2,21 @@
 
 from __future__ import annotations
 
+import math
 import sys
 from contextlib import suppress
 from datetime import timedelta
 from decimal import Decimal
 from functools import cached_property
-from typing import Any
+from typing import Any, get_args
 
 from zmqcluster.errors import DecodeError
 from zmqcluster.native.codec import decode
 from zmqcluster.native.json_number import Number
 from zmqcluster.native.message_types import MessageType
-from zmqcluster.native.shapes.library_shape import library_shape
+from zmqcluster.native.shapes.library_shape import SECRET, library_shape
 from zmqcluster.shown_text import MASK
-from zmqcluster.values.converter import BASIC, Converter, Misfit, Plan, Reader
+from zmqcluster.values.converter import BASIC, Converter, Making, Misfit, Plan, Reader
 from zmqcluster.values.hint import Hint
 from zmqcluster.values.parsers import Parser, pydantic_parser
 from zmqcluster.values.plain import CLASS, SentMember, class_name, opened, plain, plain_copy
@@ -52,6 +53,18 @@ def _item_of(value: Any) -> Any:
     return value
 
 
+def _duration(seconds: float) -> timedelta:
+    if type(seconds) is Number and 1 < abs(seconds) < math.inf:  # a float may lack its microseconds
+        return timedelta(microseconds=round(Decimal(seconds.text) * 10**6))
+    return timedelta(seconds=seconds)
+
+
+def _type_of_secret(cls: type[Any]) -> Hint:
+    """Return the argument of its generic base, such as ``bytes`` for ``SecretBytes``."""
+    arguments = (each for base in getattr(cls, "__orig_bases__", ()) for each in get_args(base))
+    return Hint(next(arguments, Any))
+
+
 class UndefinedConverter(Converter):
     """A name that is not defined at run time. Any value may fit it."""
 
@@ -86,6 +99,9 @@ class SingleConverter(Converter):
             self.exact |= {bool}
         self._is_of_pydantic = self.cls.__module__.startswith("pydantic")
         self._base = next((each for each in self.cls.__mro__ if each in FORMS), None)  # it has a form as text
+        self._secret: Converter | None = None  # of the value within a secret
+        if getattr(library_shape(self.cls), "names", None) == (SECRET,):
+            self._secret = reader.converter(arguments[0] if arguments else _type_of_secret(self.cls))
 
     def convert(self, value: Any) -> Any:
         cls = self.cls
@@ -123,7 +139,7 @@ class SingleConverter(Converter):
             if base is Decimal and type(value) in NUMBERS:
                 return from_text(Decimal, value.text if type(value) is Number else repr(value))
             if base is timedelta and type(value) in NUMBERS and self.rules.takes_seconds:
-                return timedelta(seconds=value)
+                return _duration(value)
             if type(value) is str and base is bytes:
                 return self.rules.bytes_from_text(value)
             if type(value) is str and (base not in BASIC or self.rules.parses_numbers):
@@ -152,14 +168,33 @@ class SingleConverter(Converter):
             if cls is bytearray:
                 parts["bytes"] = self._of_form(value["bytes"], bytes)
             return self.made(shape.assemble, parts, {}, False)
+        if self._secret is not None and self._is_sent_secret(value):
+            with suppress(Misfit):  # its text may show the value
+                return self.made(cls, self._secret.convert(value[SECRET]))
+            raise Misfit(f".{SECRET} does not fit {cls.__name__}")
         if self._is_of_pydantic and (self.rules.is_printed or type(value) in (*BASIC, Number)):
             self._refuse_mask(value)
             return self.made(lambda: self._adapter.validate_python(plain_copy(value)))
         if cls is bytearray:
-            return bytearray(self._of_form(value, bytes))
+            return bytearray(self._of_either_text(value))
         if type(value) is not str:
             raise self.wrong(value, "a text")
         return self.made(cls, value)
+
+    def _of_either_text(self, value: Any) -> Any:
+        """A bytearray takes the texts of the shell on a Bus too."""
+        found = set()
+        if type(value) is str:
+            for rules in (self.rules, SHELL):
+                with suppress(ValueError):
+                    found.add(rules.bytes_from_text(value))
+        if len(found) > 1:
+            raise Misfit(" is ambiguous: its text is both hex and Base64. Send bytes")
+        return found.pop() if found else self._of_form(value, bytes)
+
+    def _is_sent_secret(self, outer: Any) -> bool:
+        """Whether an opened value is a secret as the gateway sends it."""
+        return self._secret is not None and type(outer) is dict and list(map(opened, outer)) == [SECRET]
 
     @cached_property
     def _adapter(self) -> Any:
@@ -173,7 +208,9 @@ class SingleConverter(Converter):
         self._refuse_mask(outer)
         if self.cls in BYTES and type(outer) is str:
             return plan.decodes_bytes
-        return plan.converts or (self.cls is Decimal and type(outer) is Number)
+        if self._is_sent_secret(outer):
+            return True
+        return plan.converts or (self.cls in (Decimal, timedelta) and type(outer) is Number)
 
 
 class LiteralConverter(Converter):
@@ -215,6 +252,8 @@ class EnumConverter(Converter):
         if type(value) not in (*BASIC, Number) and not self.rules.is_printed:
             raise self.wrong(value, f"a {cls.__name__}")
         if type(value) is str and value in cls.__members__:
+            if self._reader.making is Making.WITHOUT_MSGSPEC:
+                self._refuse_ambiguous(value)
             return cls.__members__[value]
         if type(value) in (str, int) and (flags := MessageType("", cls, None).flags_of(str(value))) is not None:
             return flags
@@ -222,6 +261,17 @@ class EnumConverter(Converter):
             written = self._values.convert(value)
             return self.made(cls, written)
         raise Misfit(SHELL.wording(cls.__name__, f"one of {', '.join(cls.__members__):.300}", value))
+
+    def _refuse_ambiguous(self, text: str) -> None:
+        """The gateway sends the name of a member, but a parser expects its value."""
+        named = self.cls.__members__.get(text)
+        if named is None or self.rules.names_members_first:
+            return
+        for member in self.cls:
+            if member is not named and type(member.value) is str and member.value == text:
+                raise Misfit(
+                    f" is ambiguous: {text!r} is a name in {self.cls.__name__}, and the value of {member.name}"
+                )
 
     @cached_property
     def _values(self) -> Converter:
@@ -234,6 +284,7 @@ class EnumConverter(Converter):
             return plan.converts
         if self.rules.names_members_first:
             return True
+        self._refuse_ambiguous(outer)
         if any(outer == member.value for member in self.cls):  # a parser takes a value before a name
             return plan.converts and outer not in self.cls.__members__
         return plan.names_members

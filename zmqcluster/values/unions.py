@@ -7,6 +7,8 @@ part of a value is remembered until the outermost union has returned.
 from __future__ import annotations
 
 import threading
+from contextlib import suppress
+from datetime import date, datetime
 from enum import Enum
 from itertools import groupby
 from typing import Any
@@ -16,7 +18,7 @@ from zmqcluster.values.converter import BASIC, Converter, Misfit, Plan, Reader
 from zmqcluster.values.hint import Hint
 from zmqcluster.values.plain import CLASS, SentMember, SentObject, opened, opened_collection, plain_copy
 from zmqcluster.values.records import RecordConverter
-from zmqcluster.values.singles import EnumConverter, UndefinedConverter
+from zmqcluster.values.singles import EnumConverter, SingleConverter, UndefinedConverter
 
 __all__ = ["UnionConverter"]
 
@@ -48,6 +50,7 @@ class UnionConverter(Converter):
         self._members = sorted(members, key=lambda member: [member.cls in classes for classes in last])
         self.exact = frozenset(cls for member in members for cls in member.exact)
         self._records = {member.cls: member for member in members if type(member) is RecordConverter}
+        self._days = [each for each in self._members if type(each) is SingleConverter and each.cls in (date, datetime)]
         # As in msgspec, only its tag tells one tagged Struct from another.
         tags = [getattr(getattr(cls, "__struct_config__", None), "tag_field", None) for cls in self._records]
         self._tag_of = {cls: tag for cls, tag in zip(self._records, tags, strict=True) if tag and tags.count(tag) > 1}
@@ -142,10 +145,15 @@ class UnionConverter(Converter):
         outer = opened_collection(value)
         if type(outer) in (SentObject, SentMember) or self.names_class(outer):
             return super().prepare(value, plan)
+        plan = plan._replace(is_in_union=True)
         if closest := self._closest(outer):
             if len(closest) > 1 and not plan.converts:  # another member may take a text as it is
                 plan = plan._replace(decodes_bytes=False)
             return closest[0].prepare(value, plan)
+        if len(self._days) > 1 and type(outer) is str and str not in self.exact and not plan.is_guarded:
+            for day in self._days:  # pydantic takes a date for midnight, and midnight for a date
+                with suppress(Misfit):
+                    return day.convert(value)
         unchanged = plain_copy(value)
         if type(unchanged) not in self.exact:
             for member in self._members:

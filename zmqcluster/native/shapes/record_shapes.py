@@ -11,7 +11,7 @@ from zmqcluster.native.notes import Undecoded
 from zmqcluster.native.shapes.dataclass_shape import DataclassShape
 from zmqcluster.native.shapes.library_shape import LibraryShape
 from zmqcluster.native.shapes.record_fields import is_attrs, is_struct
-from zmqcluster.native.shapes.shape import Shape
+from zmqcluster.native.shapes.shape import STRUCT_TAG, Shape
 
 __all__ = ["record_shape"]
 
@@ -78,6 +78,9 @@ class StructShape(DataclassShape):
     def __init__(self, cls: type[Any]) -> None:
         super().__init__(cls)
         self.plain_size = None
+        config = cls.__struct_config__
+        if config.tag_field is not None:
+            self.bus_pairs = (STRUCT_TAG, {config.tag_field: config.tag})
 
     def hooks(self) -> list[Any]:
         return [getattr(self.cls, "__post_init__", None)]

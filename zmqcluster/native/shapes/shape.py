@@ -20,12 +20,22 @@ from zmqcluster.native.newer_types import IS_BUFFER, refuses_field_classes, with
 from zmqcluster.native.notes import DETAIL, ESSENTIAL, LAYOUT, Undecoded, warn_once
 
 __all__ = [
-    "EXCLUDED", "MISSING", "PARTIAL", "EncodePart", "FieldError", "Shape", "excluded_pairs", "is_partial", "not_set",
+    "EXCLUDED",
+    "MISSING",
+    "PARTIAL",
+    "STRUCT_TAG",
+    "EncodePart",
+    "FieldError",
+    "Shape",
+    "excluded_pairs",
+    "is_partial",
+    "not_set",
 ]
 
 MISSING: Final[Any] = object()
 PARTIAL = "#partial"  # an attribute was left out, because it cannot be encoded
 EXCLUDED = "#excluded"  # the fields that the class leaves out when it is exported, which the gateway does too
+STRUCT_TAG = "#tag"  # a dict with the tag of a Struct, which the gateway adds to its fields
 OPTIONAL_DEPTH_MAX = 4  # of attributes that may be left out, within each other: more are a cycle, as of parent links
 REPORTED_MAX = 100  # attributes of one class that the log names as left out
 IMMUTABLE = frozenset((type(None), bool, int, float, str, bytes))
