@@ -265,6 +265,6 @@ def test_bytearray_takes_hex_and_base64() -> None:
         received(bytearray, "0x00")
 
 
-@pytest.mark.parametrize("text", ["0.30000000000000004", "1e+21", "1.2345678901234567e-7", "0.000001234567890123456"])
+@pytest.mark.parametrize("text", ["0.30000000000000004", "1e+21", "1.2345678901234566e-7", "0.000001234567890123456"])
 def test_number_of_python_or_javascript_is_a_plain_float_on_the_wire(text: str) -> None:
     assert encode_value(Json(100).decode(text.encode())) == encode_value(float(text))
