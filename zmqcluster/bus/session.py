@@ -145,8 +145,9 @@ class Session:
         if LAST_CALLS in scheduler.node_local:
             last_calls.append(self._on_node_end)
         else:
-            self._watcher = scheduler.spawn(forever(), label=f"Bus({self.scope!r})")
-            at_end(self._watcher, self, self._on_node_end)
+            watcher = scheduler.spawn(forever(), label=f"Bus({self.scope!r})")
+            at_end(watcher, self, self._on_node_end)
+            self._watcher = watcher
 
     def fail(self, error: BaseException) -> None:
         """End it, because its start has failed or its node has gone."""

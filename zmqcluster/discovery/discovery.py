@@ -175,7 +175,7 @@ class Discovery(ABC):
         """Return a message that says why no other node was found; empty if there is nothing to report."""
         if self._find_problem is not None:
             return f"{self.label} failed to discover nodes: {self._find_problem}"
-        is_alone = self.expects_peers and all(self._node.name in self._names(each) for each in self._known.values())
+        is_alone = self.expects_peers and all(self._node.name in self._spellings(each) for each in self._known.values())
         return f"{self.label} finds no other node" if is_alone else ""
 
     # --- called by the node
@@ -205,7 +205,7 @@ class Discovery(ABC):
 
     def knows(self, node: str) -> bool:
         """Return whether the last answer had ``node``."""
-        return self._address_of(node) is not None
+        return self._known_address(node) is not None
 
     def unreached(self, connected: Set[str]) -> set[str]:
         """Return the other nodes of the last answer that are not connected.
@@ -215,16 +215,16 @@ class Discovery(ABC):
         if not connected and self._may_miss_nodes and self.nobody():
             return {self.label}
         reached = {*connected, self._node.name}
-        return {node for node, address in self._known.items() if reached.isdisjoint(self._names(address))}
+        return {node for node, address in self._known.items() if reached.isdisjoint(self._spellings(address))}
 
-    def _names(self, address: Address) -> tuple[str, ...]:
+    def _spellings(self, address: Address) -> tuple[str, ...]:
         """Return the names that the node at ``address`` may have."""
         other = None if address.endpoints else other_spelling(address.node)
         return (address.node,) if other is None or other in self._known else (address.node, other)
 
-    def _address_of(self, node: str) -> Address | None:
+    def _known_address(self, node: str) -> Address | None:
         address = self._known.get(node) or self._known.get(other_spelling(node) or node)
-        return address if address and node in self._names(address) else None
+        return address if address and node in self._spellings(address) else None
 
     # --- finding
 
@@ -272,7 +272,7 @@ class Discovery(ABC):
     # --- connecting
 
     def _on_event(self, event: NodeUp | NodeDown) -> None:
-        address = self._address_of(event.node)
+        address = self._known_address(event.node)
         if address and isinstance(event, NodeDown) and event.reason != nodedown_reasons.DISCONNECT:
             self._connect_if_missing(address, pause_s=self._random.random() * self._node.timing.retry_ms / 1000)
 
@@ -280,7 +280,7 @@ class Discovery(ABC):
         return list(self._list_nodes()) if self._list_nodes else self._node.nodes()
 
     def _is_missing(self, address: Address) -> bool:
-        is_reached = not {self._node.name, *self._connected()}.isdisjoint(self._names(address))
+        is_reached = not {self._node.name, *self._connected()}.isdisjoint(self._spellings(address))
         return not is_reached and self._node.is_wanted(address.node, address.incarnation)
 
     def _connect_if_missing(self, address: Address, pause_s: float = 0.0) -> None:
@@ -310,7 +310,7 @@ class Discovery(ABC):
         try:
             is_connected = await self._dial(address.node, address.endpoints)
             if not is_connected and is_spelled_otherwise(address.node, self._node.last_problem(address.node) or ""):
-                is_connected = await self._dial(self._names(address)[-1], address.endpoints)
+                is_connected = await self._dial(self._spellings(address)[-1], address.endpoints)
         except Exception as raised:
             is_connected, error = False, raised
         if not is_connected:

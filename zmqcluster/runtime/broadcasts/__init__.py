@@ -8,6 +8,7 @@
     interest.py                   tells the peers what this node wants, and follows what they want
     addressing.py                 broadcasts for one subscription: those of a queue, and retained values
     stopping.py                   what a graceful shutdown waits for, and what it warns of
+    local_nodes.py                what the run directories say about the other nodes of this host
     protocol/ledger.py            decides who has missed broadcasts
     protocol/first_broadcasts.py  what a starting node keeps for the peers that it has yet to meet
     protocol/own_interest.py      the topics that this node wants, and who has confirmed them
