@@ -11,6 +11,7 @@ import sys
 from types import FrameType
 
 from zmqcluster.frozen import frozen
+from zmqcluster.runtime.introspection import variable_in
 
 __all__ = ["LogCall", "current_log_call"]
 
@@ -46,7 +47,7 @@ def current_log_call() -> LogCall | None:
     frame: FrameType | None = sys._getframe(1)
     while frame is not None:
         if str(frame.f_globals.get("__name__")) in LOGGING_MODULES:
-            record = frame.f_locals.get("record")
+            record = variable_in(frame, "record")
             if isinstance(record, logging.LogRecord):
                 return LogCall(record)
             found = LogCall(None)

@@ -63,6 +63,7 @@ __all__ = [
     "place_of",
     "tasks_of_group",
     "timer_in",
+    "variable_in",
     "variables_of",
     "woken_by",
 ]
@@ -176,6 +177,11 @@ def variables_of(coroutine: Any) -> list[Any]:
         variables += frame.f_locals.values()
         coroutine = coroutine.cr_await
     return variables
+
+
+def variable_in(frame: FrameType, name: str) -> Any:
+    """Return the value of a variable in a running function; None if it has none of that name."""
+    return frame.f_locals.get(name)
 
 
 def errors_held_by(task: Any) -> list[BaseException]:

@@ -9,7 +9,7 @@ from contextlib import suppress
 from contextvars import Context
 
 from zmqcluster.program.host.futures import SharedFuture, settle
-from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime
+from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, checked_shutdown_s
 
 __all__ = ["Lease"]
 
@@ -26,7 +26,7 @@ class Lease:
     time: ShutdownTime
 
     def __init__(self, run: Callable[[Lease], Awaitable[None]], shutdown_s: float, *, is_of_bus: bool) -> None:
-        self.shutdown_s = shutdown_s
+        self.shutdown_s = checked_shutdown_s(shutdown_s)
         self.is_of_bus = is_of_bus
         self.is_released = False
         self.loop: asyncio.AbstractEventLoop | None = None

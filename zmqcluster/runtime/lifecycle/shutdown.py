@@ -33,7 +33,8 @@ from zmqcluster.runtime.thread_stack import calls_of
 
 __all__ = [
     "DRAINING", "DRAINS", "DRAIN_SHARE", "LAST_CALLS", "REPORT_S", "SHUTDOWN_S", "ShutdownTime", "begin_to_stop",
-    "drain", "end_processes", "end_tasks_and_threads", "log_waiting", "send_broadcasts", "stop_program",
+    "checked_shutdown_s", "drain", "end_processes", "end_tasks_and_threads", "log_waiting", "send_broadcasts",
+    "stop_program",
 ]
 
 log = logging.getLogger("zmqcluster.node")
@@ -55,6 +56,12 @@ DRAINING: NodeKey[Callable[[], dict[str, float]]] = NodeKey("runtime.draining")
 LAST_CALLS: NodeKey[list[Callable[[], None]] | None] = NodeKey("runtime.last_calls")
 
 
+def checked_shutdown_s(limit_s: float) -> float:
+    if not is_duration(limit_s):
+        raise ConfigError(f"shutdown_s is a number of seconds from 0, not {limit_s!r}")
+    return limit_s
+
+
 class ShutdownTime:
     """The time that a program has to stop. ``stop_now`` is done when the shutdown must not wait any longer.
 
@@ -63,9 +70,7 @@ class ShutdownTime:
     """
 
     def __init__(self, limit_s: float) -> None:
-        if not is_duration(limit_s):
-            raise ConfigError(f"shutdown_s is a number of seconds from 0, not {limit_s!r}")
-        self.limit_s = limit_s
+        self.limit_s = checked_shutdown_s(limit_s)
         self.stop_now: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.was_told = False  # by a signal
         self.next_report: asyncio.TimerHandle | None = None  # while the processes shut down gracefully
