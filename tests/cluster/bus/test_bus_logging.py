@@ -1,10 +1,12 @@
 """A handler of logging publishes its records, wherever they arise, in real programs."""
 
+import re
 from textwrap import dedent
 
 import pytest
 
 from tests.support.bus.scripts import output
+from tests.support.readme import ROOT
 
 pytestmark = pytest.mark.cluster
 
@@ -94,8 +96,21 @@ def test_records_arrive_and_the_program_ends(start, case):
     assert output(reader) == "['one', 'end']"
 
 
+def test_handler_of_the_guide(start):
+    section = (ROOT / "docs/guides/bus.md").read_text(encoding="utf-8").split("## Logging over the bus")[1]
+    reader = start("""
+        with zc.Bus("factory") as bus, bus.subscribe("logs.WARNING") as records:
+            print("ready")
+            while "oven" not in (text := records.get().value):
+                pass
+            print(text)
+    """)
+    output(start(re.search(r"```python program\n(.*?)```", section, re.DOTALL)[1]))
+    assert output(reader) == "WARNING:root:the oven is too hot"
+
+
 def test_full_outbox_drops_records_with_a_gap_in_their_place(start):
-    """The node's loop is blocked during the flood, and then logs while the flood continues."""
+    """The node's loop is blocked during the flood, and logs before it sends the outbox."""
     source = """
         import zmqcluster.bus.outbox
         zmqcluster.bus.outbox.RESERVE_MAX = 2000
@@ -113,6 +128,7 @@ def test_full_outbox_drops_records_with_a_gap_in_their_place(start):
             log.info("%d", number)
         may_continue.set()
         request.join()
+        bus.unretain("other")  # it returns behind the gap, which ends when the outbox is sent
         log.info("end")
     """
     reader = start(READER)

@@ -74,7 +74,7 @@ def test_it_finds_a_retry_after_a_lost_connection(monkeypatch):
 
 
 def test_it_finds_a_stop_that_does_not_wait_for_the_peers(monkeypatch):
-    monkeypatch.setattr(GroupsServer, "_call_peers", lambda self, request: {})
+    monkeypatch.setattr(GroupsServer, "_call_peers", lambda self, peers, request: {})
     with pytest.raises(AssertionError, match="a request failed"):
         for seed in SEEDS:
             run(seed, ["close"] * 3)
