@@ -37,6 +37,9 @@ class Holders:
     """Those who may hold a message of one subscription: the owner of its block, and whoever iterates over it.
 
     The caller of ``get`` does not count. It may only fetch the message, as a thread of ``asyncio.to_thread`` does.
+
+    Attributes:
+        was_closed_in_hand: one of them has closed the Bus while it had a message in hand.
     """
 
     def __init__(self) -> None:

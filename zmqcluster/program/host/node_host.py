@@ -15,7 +15,6 @@ from __future__ import annotations
 import asyncio
 import atexit
 import concurrent.futures
-import logging
 import os
 import threading
 import time
@@ -33,8 +32,6 @@ from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.node_loop import SECOND_THREAD, loop_of_nodes
 
 __all__ = ["HOST", "NodeHost"]
-
-log = logging.getLogger("zmqcluster.node")
 
 
 class NodeHost:
