@@ -1,6 +1,6 @@
 """The hot paths whose instructions are counted: each runs once to fill the caches, then between two marks.
 
-``instructions.py`` runs this program under valgrind. A mark is a function of libc that nothing else here calls.
+``instructions.py`` runs this program under valgrind.
 Everything runs in virtual time, where turns of the event loop are counted and not timed, so that two runs do the same.
 """
 
@@ -8,17 +8,16 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import os
 
 import zmqcluster as zc
 from benchmarks.core import durable_rows
+from benchmarks.core.marks import mark
 from benchmarks.node import local_ours
 from zmqcluster.runtime.lifecycle.collector import YOUNG_OBJECTS_MAX
 from zmqcluster.testing import Simulation, VirtualLoop
 
-__all__ = ["MARK", "ROWS"]
+__all__ = ["ROWS"]
 
-MARK = "getpgid"
 LOCAL = ("local.burst", "local.ping_pong", "local.call", "local.cast", "local.spawn")
 ROWS = (*LOCAL, "link.call", "link.cast", *durable_rows.PATHS)
 CALLS_COUNT, CALLERS_COUNT, CASTS_COUNT = 40, 50, 5_000
@@ -33,11 +32,6 @@ class Echo(zc.GenServer):
     @zc.cast
     def count(self, number: int, note: dict[str, object]) -> None:
         pass
-
-
-def mark() -> None:
-    """Let callgrind write what it has counted, and reset its counters."""
-    os.getpgid(0)
 
 
 async def run_local() -> None:
