@@ -112,7 +112,8 @@ def count_instructions(names: list[str], profiles: Path | None) -> dict[str, int
         if profiles is not None:
             profiles.mkdir(parents=True, exist_ok=True)
             for path in Path(folder).glob("*.callgrind"):
-                shutil.copy(path, profiles)
+                # A call that was open at the mark has a count of 0, and callgrind_annotate would charge its caller.
+                (profiles / path.name).write_bytes(path.read_bytes().replace(b"\ncalls=0 ", b"\ncalls=1 "))
     return {name: counted[name] for name in names}
 
 
