@@ -12,7 +12,8 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
-from dataclasses import dataclass, field
+import time
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 import zmqcluster as zc
@@ -26,9 +27,10 @@ SERVICE = "echo"
 BURST = BATCH[:500]
 LAST_ID = BURST[-1].id
 # Valgrind makes a program about 50 times slower. These keep heartbeats and thread switches as rare as they are without.
-TIMING = zc.Timing.of(5_000, beats_lost=5, delay_ms=10_000)
+TIMING = replace(zc.Timing.of(5_000, beats_lost=5, delay_ms=10_000), setup_ms=10_000)
 SWITCH_INTERVAL_S = 0.25
 TIMEOUT_S = 300.0
+STARTING_S = TIMING.setup_ms / 1000 + 2  # so long a node also keeps its broadcasts, for peers that it has yet to meet
 
 
 @dataclass(frozen=True)
@@ -151,15 +153,17 @@ async def run_async(side: str, rows: list[Row]) -> None:
     async with zc.AsyncBus("async", timing=TIMING) as bus:
         if side == "sender":
             assert await bus.request(SERVICE, BURST[0], timeout_s=TIMEOUT_S) == BURST[0]
+            await asyncio.sleep(STARTING_S)
             tell_other()
             for row in rows:
                 await async_send(bus, row)
             await async_wait_for_other()
         else:
-            await bus.serve(SERVICE, async_echo)
+            service = await bus.serve(SERVICE, async_echo)
             await async_wait_for_other()
             for row in rows:
                 await async_receive(bus, row)
+            await service.stop()
             tell_other()
 
 
@@ -168,15 +172,17 @@ def run_blocking(side: str, rows: list[Row]) -> None:
     with zc.Bus("blocking", timing=TIMING) as bus:
         if side == "sender":
             assert bus.request(SERVICE, BURST[0], timeout_s=TIMEOUT_S) == BURST[0]
+            time.sleep(STARTING_S)
             tell_other()
             for row in rows:
                 send(bus, row)
             wait_for_other()
         else:
-            bus.serve(SERVICE, echo)
+            service = bus.serve(SERVICE, echo)
             wait_for_other()
             for row in rows:
                 receive(bus, row)
+            service.stop()
             tell_other()
 
 
