@@ -94,12 +94,16 @@ functions, one topic per file. Read the files in this order, which is also that 
         window.pxi              how many bytes may be in flight
         peer_pressure.pxi       reports full mailboxes to peers
         internal_traffic.pxi    the messages of the package's own processes, which no full connection refuses
-        broadcast_links.pxi     encodes a broadcast once for all nodes, and decodes it there
+        broadcast_totals.pxi    counts the broadcasts of each scope
+        broadcast_links.pxi     encodes a broadcast once for all nodes
+        incoming_broadcasts.pxi decodes it there, and finds its route
         broadcast_queues.pxi    lets other messages pass the broadcasts that wait
         deferred_encoding.pxi   saves memory when many long messages wait
         shared_memory.pxi       long messages between the nodes of one host
         incoming_frames.pxi     reads the frames of peers
         busy_polling.pxi        keeps the event loop awake while calls follow each other
+
+    native/bus: the messages of a Bus. Its __init__.py has their picture, and lists its files
 
     native/process
         garbage_collection.pxi  shows the objects behind C pointers to the garbage collector
@@ -114,6 +118,7 @@ global; without the GIL, the first two are thread-local and there are no freelis
 The measurements behind the design are in docs/internals/decisions.
 """
 cimport cython
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from cpython.contextvars cimport get_value
 from cpython.list cimport PyList_GET_SIZE
 from cpython.mem cimport PyMem_Free, PyMem_Malloc
@@ -128,8 +133,9 @@ from libc.string cimport memcmp, memcpy, memset
 from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 
 from zmqcluster.native.codec cimport (
-    FREE_THREADED, Buffer, Cursor, decode_value, encode_value, get_text, get_varint, load32, load64, put_varint,
-    raise_current_error, reserve, shared_get, shared_item, store32, store64, unchecked_put,
+    FREE_THREADED, Buffer, Cursor, RecordReader, decode_value, encode_payload, encode_value, get_text, get_varint,
+    load32, load64, put_varint, raise_current_error, record_reader, reserve, shared_get, shared_item, store32, store64,
+    unchecked_put,
 )
 from zmqcluster.native.ids cimport Pid, Ref, new_pid, new_ref
 from zmqcluster.native.frame_io cimport Frame, FrameReceiver, FrameSender
@@ -306,11 +312,28 @@ include "native/connection/flow_control.pxi"
 include "native/connection/worker_senders.pxi"
 include "native/connection/peer_pressure.pxi"
 include "native/connection/internal_traffic.pxi"
+include "native/connection/broadcast_totals.pxi"
 include "native/connection/broadcast_links.pxi"
+include "native/connection/incoming_broadcasts.pxi"
 include "native/connection/broadcast_queues.pxi"
 include "native/connection/deferred_encoding.pxi"
 include "native/connection/incoming_frames.pxi"
 include "native/connection/shared_memory.pxi"
 include "native/connection/busy_polling.pxi"
+include "native/bus/deliveries.pxi"
+include "native/bus/lock.pxi"
+include "native/bus/await_checks.pxi"
+include "native/bus/quick_coroutine.pxi"
+include "native/bus/waiting.pxi"
+include "native/bus/outlet.pxi"
+include "native/bus/outbox.pxi"
+include "native/bus/routing.pxi"
+include "native/bus/history.pxi"
+include "native/bus/queue_members.pxi"
+include "native/bus/conflation.pxi"
+include "native/bus/sinks.pxi"
+include "native/bus/backlog.pxi"
+include "native/bus/decoder.pxi"
+include "native/bus/reader.pxi"
 include "native/process/garbage_collection.pxi"
 include "native/scheduler/other_threads.pxi"

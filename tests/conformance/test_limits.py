@@ -83,6 +83,10 @@ def figures() -> dict[str, list[float]]:
             of("runtime.broadcasts.link.EXCUSED_BYTES_MAX") / MIB,
         ],
         "a published message that": [of("constants.HUGE_BROADCAST_BYTES") / MIB],
+        "history of the messages": [
+            of("cluster.pubsub.topics.HISTORY_BYTES") / MIB,
+            of("constants.LONG_ENVELOPE_BYTES") / KIB,
+        ],
         "first broadcasts of": [
             of("runtime.broadcasts.protocol.first_broadcasts.SCOPE_BYTES_MAX") / MIB,
             of("runtime.broadcasts.protocol.first_broadcasts.BYTES_MAX") / MIB,
@@ -100,7 +104,7 @@ def figures() -> dict[str, list[float]]:
         "unread messages of all Buses": [of("bus.receiver.BUDGET_BYTES") / MIB],
         "retained values of": [of("bus.retained.RETAINED_MAX"), of("bus.retained.RETAINED_BYTES_MAX") / MIB],
         "the message that a member": [of("bus.queue_member.DRAIN_S_MAX")],
-        "latest values that": [of("runtime.broadcasts.protocol.conflation.HELD_BYTES_MAX") / MIB],
+        "latest values that": [of("native.bus.conflation.HELD_BYTES_MAX") / MIB],
         "ended publishers": [of("runtime.broadcasts.protocol.ledger.DEPARTURES_MAX")],
         "waiting for a lost node": [of("runtime.connections.peer_connections.WAITING_BYTES_MAX") / KIB],
         "gossip": [of("transport.zeromq.sockets.GOSSIP_FRAMES_MAX")],

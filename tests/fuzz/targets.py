@@ -17,7 +17,6 @@ gateway          frames of a plain socket    refused, or plain values within the
 from __future__ import annotations
 
 import contextlib
-from collections import defaultdict
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
@@ -169,13 +168,10 @@ class EveryKey(Routes):
 class SilentSource(BroadcastSource):
     """Ignores what the core reports. The target ``broadcasts`` has the real class."""
 
-    def __init__(self) -> None:
-        self.totals = defaultdict(int)
-
     def _ignore(self, *_: Any) -> None:
         """Do nothing."""
 
-    on_notice = on_addressed = on_heard = on_undecodable = on_undecodable_head = _ignore
+    on_notice = on_heard = on_undecodable = on_undecodable_head = _ignore
 
 
 async def _listen() -> Any:

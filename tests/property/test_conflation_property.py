@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from unittest import mock
-
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from zmqcluster.runtime.broadcasts.protocol import conflation
-from zmqcluster.runtime.broadcasts.protocol.conflation import BATCH_BYTES, WINDOW_BYTES, Conflation, Held
+from zmqcluster.core import Conflation, Delivery, Held
 
+WINDOW_BYTES = 64 * 1024
+BATCH_BYTES = 256 * 1024
 HELD_BYTES_MAX = BATCH_BYTES
 PAYLOADS = {"short": b"", "half a window": bytes(WINDOW_BYTES // 2), "a batch": bytes(BATCH_BYTES)}
 
@@ -20,13 +19,14 @@ class Link:
     """Drives a Conflation as a link does, and checks it against a plain dictionary of what is not sent yet."""
 
     def __init__(self) -> None:
-        self.conflation = Conflation()
+        self.conflation = Conflation(HELD_BYTES_MAX)
         self.unsent: dict[str, Held] = {}
         self.unmarked_bytes = 0
 
     def publish(self, broadcast: Held) -> None:
-        others_bytes = sum(each.size_bytes for each in self.unsent.values() if each.topic != broadcast.topic)
-        self.unsent[broadcast.topic] = broadcast
+        topic = broadcast.message.topic
+        others_bytes = sum(each.size_bytes for each in self.unsent.values() if each.message.topic != topic)
+        self.unsent[topic] = broadcast
         is_held = self.conflation.hold(broadcast)
         assert is_held == (others_bytes <= HELD_BYTES_MAX)
         if not is_held:
@@ -47,13 +47,13 @@ class Link:
         had_room = self.unmarked_bytes < WINDOW_BYTES
         for each in self.conflation.take_due():
             assert had_room and self.unmarked_bytes < BATCH_BYTES
-            assert each.topic == next(iter(self.unsent)), "another topic has waited longer"
+            assert each.message.topic == next(iter(self.unsent)), "another topic has waited longer"
             self.unmarked_bytes += each.size_bytes
             self.send(each)
         assert not self.unsent or self.conflation.is_window_full, "no mark will release what is held"
 
     def send(self, broadcast: Held) -> None:
-        latest = self.unsent.pop(broadcast.topic)
+        latest = self.unsent.pop(broadcast.message.topic)
         assert broadcast.sender == latest.sender
 
 
@@ -61,14 +61,13 @@ class Link:
 @given(st.lists(steps, min_size=15, max_size=30))
 def test_only_the_latest_is_sent_and_none_is_left_behind(steps: list[tuple[str, str]]) -> None:
     link = Link()
-    with mock.patch.object(conflation, "HELD_BYTES_MAX", HELD_BYTES_MAX):
-        for number, (event, topic) in enumerate(steps):
-            if event == "mark":
-                link.reach_mark()
-            elif event == "flush":
-                link.flush(topic)
-            else:
-                link.publish(Held("plant", topic, PAYLOADS[event], sender=number))
+    for number, (event, topic) in enumerate(steps):
+        if event == "mark":
+            link.reach_mark()
+        elif event == "flush":
+            link.flush(topic)
+        else:
+            link.publish(Held.of("plant", Delivery(topic, PAYLOADS[event]), number))
     for _ in range(len(link.unsent)):
         link.reach_mark()
     assert not link.unsent

@@ -7,6 +7,8 @@ from collections import deque
 from hypothesis import given
 from hypothesis import strategies as st
 
+from zmqcluster.core import Histories
+from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import FirstBroadcasts
 from zmqcluster.runtime.broadcasts.protocol.ledger import Effect, Ledger, Peer, Report, Tell
 from zmqcluster.runtime.broadcasts.protocol.notices import Total
 
@@ -19,8 +21,8 @@ steps = st.sampled_from([*SCOPES, "deliver", "deliver", "cut", "connect", "check
 class Pair:
     def __init__(self) -> None:
         self.now_s = 0.0
-        self.publisher = Ledger("publisher", self.now_s)
-        self.receiver = Ledger("receiver", self.now_s)
+        self.publisher = Ledger("publisher", self.now_s, FirstBroadcasts(Histories(0, 0, 0)))
+        self.receiver = Ledger("receiver", self.now_s, FirstBroadcasts(Histories(0, 0, 0)))
         self.in_flight: deque[Total | str] = deque()  # a broadcast is the name of its scope
         self.lost_scopes: set[str] = set()
         self.reported_scopes: set[str] = set()

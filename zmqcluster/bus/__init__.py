@@ -2,7 +2,7 @@
 
     blocking.py      ``Bus``; asynchronous.py has ``AsyncBus``, and message.py ``Message``
     publisher.py     the caller of ``publish``; pending_request.py is the caller of a request
-    subscriptions.py the block of a subscription; reader.py takes its messages
+    subscriptions.py the block of a subscription; subscription_block.py handles its gaps and errors
     checks.py        errors for bad arguments; awaits.py has those for a missing or surplus ``await``
     lifetime.py      when a Bus starts and closes
     reruns.py        a cell of a notebook replaces the servers of its earlier runs
@@ -10,7 +10,7 @@
     session.py       one Bus on its node, from the start to the end; closing.py has the steps of a close
     portal.py        connects callers in any thread with the node's loop, through outbox.py
     log_calls.py     recognises a handler of logging, which must not wait
-    waiting.py       how threads and tasks wait; signals.py ends ``bus.wait()``
+    signals.py       ends ``bus.wait()``
     endpoint.py      one open Bus, as its node sees it
     backlog.py       the messages that wait for the reader of one subscription
     receiver.py      fills a backlog, within the budget of the node
@@ -20,5 +20,6 @@
     services.py      ``serve`` and ``request``; service_balancer.py chooses a server
     service_member.py  one server, with service_queue.py and service_function.py
 
+What each message needs is in the core: native/bus has the picture of its path.
 Routes, links and the ledger of losses are those of PubSub: see cluster/pubsub and runtime/broadcasts.
 """

@@ -21,13 +21,13 @@ from zmqcluster.bus.own_node import BusOptions
 from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, PendingRequest
 from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.publisher import Publisher
-from zmqcluster.bus.reader import OnLagged
 from zmqcluster.bus.reruns import origin_of
 from zmqcluster.bus.services import Server
 from zmqcluster.bus.session import Session
 from zmqcluster.bus.signals import calling_at_signal
+from zmqcluster.bus.subscription_block import OnLagged
 from zmqcluster.bus.subscriptions import AsyncSubscription
-from zmqcluster.bus.waiting import TaskWaiter
+from zmqcluster.core import TaskWaiter
 from zmqcluster.errors import UsageError
 
 __all__ = ["AsyncBus", "AsyncService", "session_of"]
@@ -105,7 +105,6 @@ class AsyncBus:
     @mark_async
     def publish(self, topic: str, value: object, *, retain: bool = False) -> Coroutine[Any, Any, None]:
         """As ``Bus.publish``."""
-        require_await("bus.publish(topic, value)")
         return self._publisher.prepare(topic, value, retain)
 
     def unretain(self, topic: str) -> Done:

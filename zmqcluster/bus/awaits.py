@@ -1,8 +1,6 @@
-# cython: language_level=3, annotation_typing=False
 """Errors for a missing or surplus ``await``. Python's own come late, and do not say what to write.
 
-Compiled as a part of the path of a published message. So these functions have no frame, and ``sys._getframe(0)`` is
-that of the method which calls them.
+The core remembers which places of the program await their result: see native/bus/await_checks.pxi.
 """
 
 from __future__ import annotations
@@ -11,67 +9,46 @@ import asyncio
 import inspect
 import sys
 from collections.abc import Callable, Coroutine, Generator
-from types import CodeType, FrameType
+from types import FrameType
 from typing import Any, NoReturn, TypeVar
 
+from zmqcluster.core import BaseAwaitChecks
 from zmqcluster.errors import UsageError
 from zmqcluster.private_names import PYTHON, private_attribute
-from zmqcluster.runtime.introspection import is_awaited, is_dropped_or_tested, place_of
+from zmqcluster.runtime.introspection import is_awaited, is_dropped_or_tested
 
-__all__ = ["Done", "MustAwait", "mark_async", "refuse_await", "require_await"]
+__all__ = ["AWAIT_CHECKS", "Done", "MustAwait", "mark_async", "refuse_await", "require_await"]
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
 
 MISSING = "a call of zc.AsyncBus does nothing until it is awaited: write `await {}`"
-AWAITED_PLACES: dict[int, CodeType] = {}
-AWAITED_PLACES_MAX = 256
-
-frame_at = sys._getframe
-running_loop = asyncio._get_running_loop
+SURPLUS = "zc.Bus blocks: write `{}` without await, or use `async with zc.AsyncBus(...) as bus:`"
 
 
-def refuse_await(call: str) -> None:
-    """In a blocking method: raise UsageError if its caller is about to await the result."""
-    if running_loop() is None:
-        return
-    caller = _caller()
-    if caller is not None and is_awaited(caller):
-        raise UsageError(f"zc.Bus blocks: write `{call}` without await, or use `async with zc.AsyncBus(...) as bus:`")
+class AwaitChecks(BaseAwaitChecks):
+    """The core calls these methods. ``call`` is the text of the call, as an error shows it."""
+
+    def is_awaited(self, caller: FrameType) -> bool:
+        return is_awaited(caller)
+
+    def on_awaited(self, call: str) -> NoReturn:
+        """The caller of a blocking method is about to await its result."""
+        raise UsageError(SURPLUS.format(call))
+
+    def on_unawaited(self, call: str, method: FrameType, caller: FrameType) -> None:
+        """The caller does not await a coroutine at once. It may still pass it on."""
+        if not is_dropped_or_tested(caller, method.f_code.co_name):
+            return
+        # Compiled callers have no frame. In ``zc.spawn(bus.wait)`` the dropped result is that of ``spawn``.
+        names = caller.f_code.co_names
+        if method.f_code.co_name in names and not any(name.startswith("spawn") for name in names):
+            raise UsageError(MISSING.format(call))
 
 
-def require_await(call: str) -> None:
-    """In a method that returns a coroutine: raise UsageError if its caller is about to drop the result."""
-    caller = _caller()
-    if caller is None or _is_awaited(caller):
-        return
-    method = frame_at(0)
-    if not is_dropped_or_tested(caller, method.f_code.co_name):
-        return
-    # Compiled callers have no frame. In ``zc.spawn(bus.wait)`` the dropped result is that of ``spawn``.
-    names = caller.f_code.co_names
-    if method.f_code.co_name in names and not any(name.startswith("spawn") for name in names):
-        raise UsageError(MISSING.format(call))
-
-
-def _caller() -> FrameType | None:
-    try:
-        return frame_at(1)
-    except ValueError:  # the method was called from C
-        return None
-
-
-def _is_awaited(caller: FrameType) -> bool:
-    """``is_awaited``, with a cache for the place that a loop calls from."""
-    code, position = place_of(caller)
-    if AWAITED_PLACES.get(position) is code:
-        return True
-    if not is_awaited(caller):
-        return False
-    if len(AWAITED_PLACES) >= AWAITED_PLACES_MAX:
-        AWAITED_PLACES.clear()
-    AWAITED_PLACES[position] = code
-    return True
+AWAIT_CHECKS = AwaitChecks()
+refuse_await = AWAIT_CHECKS.refuse_await
+require_await = AWAIT_CHECKS.require_await
 
 
 def mark_async(function: F) -> F:

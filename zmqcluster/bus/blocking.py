@@ -17,13 +17,13 @@ from zmqcluster.bus.own_node import BusOptions
 from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, PendingRequest
 from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.publisher import Publisher
-from zmqcluster.bus.reader import OnLagged
 from zmqcluster.bus.reruns import origin_of
 from zmqcluster.bus.services import Server
 from zmqcluster.bus.session import Session
 from zmqcluster.bus.signals import calling_at_signal
+from zmqcluster.bus.subscription_block import OnLagged
 from zmqcluster.bus.subscriptions import Subscription
-from zmqcluster.bus.waiting import ThreadWaiter
+from zmqcluster.core import ThreadWaiter
 from zmqcluster.errors import ConfigError, UsageError
 
 __all__ = ["Bus", "Service"]
@@ -114,7 +114,6 @@ class Bus:
         Raises:
             ConfigError, EncodeError, FrameTooLarge: nothing was sent. UsageError: too much is retained.
         """
-        refuse_await("bus.publish(topic, value)")
         self._publisher.publish(topic, value, retain)
 
     def unretain(self, topic: str) -> None:

@@ -20,7 +20,6 @@ __all__ = [
     "checked_name",
     "checked_service",
     "checked_service_name",
-    "checked_text",
     "checked_timeout",
     "checked_topic",
 ]
@@ -92,12 +91,11 @@ def checked_topic(topic: object) -> str:
     """Return a topic to publish to, as a plain ``str``."""
     if type(topic) is not str:
         topic = checked_name(topic, "a topic")
-    return checked_text(topic)
+    return _checked_text(topic)
 
 
 @lru_cache(maxsize=4096)
-def checked_text(topic: str) -> str:
-    """``checked_topic`` for a plain ``str``."""
+def _checked_text(topic: str) -> str:
     checked_name(topic, "a topic")
     if _has_wildcard(topic) or _translated_from_mqtt(topic) is not None:
         raise ConfigError(

@@ -36,11 +36,11 @@ async def send_outbox(endpoint: Endpoint, outbox: Outbox, refusal: Exception, de
     """Take no more messages, and return whether all were sent in time. The others are a gap for their subscribers."""
     outbox.refuse(refusal)
     outbox.flush()
-    if await deadline.wait_until(lambda: not outbox.steps, lambda: ["a slow subscriber"], inf):
+    if await deadline.wait_until(lambda: outbox.is_empty, lambda: ["a slow subscriber"], inf):
         return True
     unsent = outbox.abandon(refusal)
     if unsent:
         text = "Bus(%r): shutdown_s is over before %d messages were sent to a slow subscriber; they are a gap"
-        log.warning(text, endpoint.scope, unsent.total())
+        log.warning(text, endpoint.scope, sum(unsent.values()))
         endpoint.report_unsent(unsent)
     return False

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Any, cast
 
-from zmqcluster.bus.backlog import Backlog, Delivery
+from zmqcluster.bus.backlog import Backlog
 from zmqcluster.bus.holders import Holder, Holders, InHand
 from zmqcluster.bus.queue_member import QueueReceiver
 from zmqcluster.bus.reruns import Origin, replace_earlier
@@ -18,10 +18,9 @@ from zmqcluster.bus.services import Server, Services
 from zmqcluster.cluster.pubsub.handle import KIND
 from zmqcluster.cluster.pubsub.topics import topics_of
 from zmqcluster.cluster.replica import replica_name
-from zmqcluster.core import Encoded, Scheduler, current_scheduler, running_sender
-from zmqcluster.native.long_payload import Payload
+from zmqcluster.core import Delivery, Scheduler, current_scheduler, running_sender
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
-from zmqcluster.runtime.broadcasts.link import ALL_LATEST, Link
+from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import RetainedWanted, Retaining
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, DRAINS, SHUTDOWN_S
 
@@ -34,7 +33,7 @@ class BusScope:
     def __init__(self, scheduler: Scheduler, name: str) -> None:
         self.topics = topics_of(scheduler, name)
         self.retained = RetainedValues()
-        self.receivers: dict[int, TopicReceiver | QueueReceiver] = {}
+        self.receivers: dict[int, TopicReceiver | QueueReceiver] = self.topics.addressed
         self._name = name
         self._scheduler = scheduler
         self._addressing = addressing_of(scheduler)
@@ -66,13 +65,14 @@ class BusScope:
         drained.set_result(None)
         return drained
 
-    def publish_retained(self, topic: str, payload: Payload, owner: Endpoint) -> None:
-        self.retained.check_room(topic, payload)
+    def publish_retained(self, message: Delivery, owner: Endpoint) -> None:
+        self.retained.check_room(message.topic, message.payload)
         if not self.retained.is_used:
             self.retained.is_used = True
             self._addressing.tell_all(Retaining(self._name))
-        self.topics.broadcast(topic, Encoded(payload))
-        self.retained.put(topic, Retained(bytes(payload), running_sender(), owner))  # in no shared slot
+        self.topics.publish(message)
+        payload = bytes(message.payload)  # in no shared slot
+        self.retained.put(message.topic, Retained(payload, running_sender(), owner))
 
     # --- for monitoring/traffic, in any thread
 
@@ -92,22 +92,6 @@ class BusScope:
     def is_retaining(self) -> bool:
         return self.retained.is_used
 
-    def on_addressed(self, publisher: str, address: int, topic: str, payload: Payload) -> None:
-        if address == ALL_LATEST:
-            self._on_latest((topic, payload, publisher, False))
-            return
-        receiver = self.receivers.get(address)
-        if isinstance(receiver, QueueReceiver):
-            receiver.put_assigned((topic, payload, publisher, False))
-        elif receiver is not None:
-            receiver.put((topic, payload, publisher, True))
-
-    def _on_latest(self, delivery: Delivery) -> None:
-        for sink in self.topics.find_sinks(delivery[0]):
-            _, _, is_latest = sink.filter
-            if is_latest:
-                sink.put(delivery)
-
     def on_retaining(self, link: Link) -> None:
         for receiver in self.receivers.values():
             if isinstance(receiver, TopicReceiver):
@@ -117,7 +101,8 @@ class BusScope:
         values = self.retained.matching(wanted.topic, is_pattern=wanted.is_pattern)
         link.send_held(lambda scope, topic: scope == self._name and topic in values)  # they are not newer
         for topic, value in values.items():
-            self._addressing.send_retained(link, self._name, wanted.subscription, topic, value.payload, value.sender)
+            link.send_retained(self._name, wanted.subscription, Delivery(topic, value.payload), value.sender)
+        self._addressing.review_if_behind(link)
 
     def on_member_lost(self, queue: str) -> None:
         for receiver in self.receivers.values():
@@ -147,9 +132,9 @@ class Endpoint:
         self._drains: dict[Backlog, asyncio.Task[None]] = {}
         shared.add(self)
 
-    def publish_retained(self, topic: str, payload: Payload) -> None:
-        """Raises as ``topics.broadcast``, or UsageError if too much is retained. Then nobody has got it."""
-        self._shared.publish_retained(topic, payload, self)
+    def publish_retained(self, message: Delivery) -> None:
+        """Raises as ``topics.publish``, or UsageError if too much is retained. Then nobody has got it."""
+        self._shared.publish_retained(message, self)
         self.has_state = True
 
     def unretain(self, topic: str) -> None:

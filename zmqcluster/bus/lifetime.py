@@ -117,6 +117,7 @@ class Lifetime:
             if self.current is not None and not self.blocks_count and (self._is_closed or self.current.has_ended):
                 if not self._is_closed:
                     lost = self.current
+                self.current.outbox.retire()
                 self.current = None
             self._is_closed = False
             self.blocks_count += 1

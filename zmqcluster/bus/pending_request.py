@@ -20,8 +20,7 @@ from zmqcluster.bus.checks import checked_name, checked_service_name, checked_ti
 from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.session import Session
 from zmqcluster.bus.values import decoder_for, encode_value
-from zmqcluster.bus.waiting import TaskWaiter, ThreadWaiter
-from zmqcluster.core import Call
+from zmqcluster.core import Call, TaskWaiter, ThreadWaiter
 from zmqcluster.errors import CallTimeout, ClusterError
 
 __all__ = ["REQUEST_TIMEOUT_S", "PendingRequest"]

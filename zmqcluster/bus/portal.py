@@ -19,8 +19,7 @@ from math import inf
 from typing import Any, Protocol, TypeVar
 
 from zmqcluster.bus.outbox import Outbox
-from zmqcluster.bus.waiting import TaskWaiter, ThreadWaiter
-from zmqcluster.core import Scheduler
+from zmqcluster.core import Routes, TaskWaiter, ThreadWaiter
 from zmqcluster.errors import NoConnectionError, UsageError
 from zmqcluster.program.host.futures import SharedFuture, settle
 from zmqcluster.program.host.node_host import HOST
@@ -75,10 +74,10 @@ class Portal:
         self.context = context
         self.loop = loop
 
-    def open(self, scheduler: Scheduler) -> None:
+    def open(self, routes: Routes) -> None:
         """On the loop: begin to run what waits in the outbox."""
         self._thread = threading.current_thread()
-        self.outbox.open(scheduler)
+        self.outbox.open(routes, HOST.is_own_thread())
 
     def end(self, error: Exception) -> None:
         """End each wait with ``error``."""
@@ -93,6 +92,7 @@ class Portal:
     def disown(self, error: Exception) -> None:
         """``end`` in a forked child. It touches nothing that has a lock, which a thread of the parent may have held."""
         self.error = error
+        self.outbox.retire()
 
     def cancel_tasks(self) -> None:
         """On the loop."""

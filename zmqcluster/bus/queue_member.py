@@ -16,13 +16,13 @@ from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 
-from zmqcluster.bus.backlog import Backlog, Delivery
+from zmqcluster.bus.backlog import Backlog
 from zmqcluster.bus.holders import InHand
 from zmqcluster.bus.receiver import Receiver
 from zmqcluster.cluster.pubsub.topics import Topics
+from zmqcluster.core import Delivery
 from zmqcluster.errors import LinkBusy
 from zmqcluster.runtime.barrier import Barrier
-from zmqcluster.runtime.broadcasts.addressing import GAP
 from zmqcluster.runtime.broadcasts.interest import CONFIRMATION_S_MAX
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import JOINED, LEAVING, LEFT, QueueMember
@@ -36,8 +36,6 @@ DRAIN_S_MAX = 5.0  # for a blocked publisher, and again for a busy reader or a f
 
 
 class QueueReceiver(Receiver):
-    is_member = True
-
     def __init__(self, topics: Topics, backlog: Backlog, queue: str) -> None:
         super().__init__(topics, backlog)
         self.queue = queue
@@ -45,7 +43,6 @@ class QueueReceiver(Receiver):
         self._unread: deque[Delivery | int] = deque()  # once it is leaving; a number is a gap
         self._lost_count = 0
         self._read = backlog  # that of the readers, also after ``stop_reading``
-        self._is_telling = False  # whether ``_tell_publishers`` is scheduled
         # These are guarded by the lock of the backlog.
         self._dropped: Counter[str] = Counter()  # by publisher, since the last gap that was read
         self._handled: Counter[str] = Counter()  # by publisher, those of which it has not been told
@@ -78,27 +75,15 @@ class QueueReceiver(Receiver):
         link.mark(partial(reached.set_result, None), behind_queues=behind_queues)
         return reached
 
-    # --- messages
-
-    def put(self, delivery: Delivery) -> None:
-        """Ignore a broadcast that has arrived for other subscribers: a member reads only those assigned to it."""
-
-    def put_assigned(self, delivery: Delivery) -> None:
-        if delivery[1] == GAP:
-            self.report_gap(0)
-        else:
-            super().put(delivery)
-
     # --- outstanding work
 
     def on_reader_ready(self) -> None:
-        if self._read.finish():
-            self._tell_soon()
+        self._tell_soon()
 
     def on_dropped(self, dropped: Sequence[Delivery]) -> None:
         super().on_dropped(dropped)
         with self.backlog.lock:
-            self._dropped.update(publisher for _, _, publisher, _ in dropped)
+            self._dropped.update(each.publisher for each in dropped)
 
     def on_gap_read(self) -> None:
         """Dropped messages stay outstanding until now, or a stuck member with a short backlog would seem fast."""
@@ -107,17 +92,18 @@ class QueueReceiver(Receiver):
         self._tell_soon()
 
     def _tell_soon(self) -> None:
-        if self._is_telling:
+        """``is_telling`` is set while ``_tell_publishers`` is scheduled."""
+        if self.is_telling:
             return
         try:
-            self._is_telling = True
+            self.is_telling = True
             self._call_on_loop(self._tell_publishers)
         except BaseException:  # such as Ctrl-C: the next read tries again
-            self._is_telling = False
+            self.is_telling = False
             raise
 
     def _tell_publishers(self) -> None:
-        self._is_telling = False
+        self.is_telling = False
         with self.backlog.lock:
             handled = self._handled
             self._handled = Counter()
@@ -131,9 +117,9 @@ class QueueReceiver(Receiver):
         """Close the backlog of the readers, and collect all further messages in one without a reader."""
         self._addressing.announce(replace(self._notice, state=LEAVING))
         read = self._read
-        self.backlog = Backlog(read.scope, read.topic, is_pattern=read.is_pattern, queue=self.queue)
-        self.backlog.lock = read.lock  # a reader may still finish its message
-        with read.lock:
+        lock = read.lock  # a reader may still finish its message
+        self.backlog = Backlog(read.scope, read.topic, is_pattern=read.is_pattern, queue=self.queue, shared_lock=lock)
+        with lock:
             self._unread.extend(read.take_all())
             read.close()
 
@@ -146,7 +132,8 @@ class QueueReceiver(Receiver):
             log.warning("a member of the queue %r has ended while it handled a message, which is a gap", self.queue)
         with self.backlog.lock:
             while self._read.in_hand:
-                self.on_reader_ready()
+                self._read.finish()
+                self._tell_soon()
 
     async def drain(self, limit_s: float) -> None:
         """After ``stop_reading``: give the other members all that was assigned to this one, and leave."""
@@ -184,10 +171,10 @@ class QueueReceiver(Receiver):
                 self._unread.popleft()
                 continue
             try:
-                self._lost_count += not self._addressing.hand_over(self._topics.scope, self.queue, item[0], item[1])
+                self._lost_count += not self._addressing.hand_over(self._topics.scope, self.queue, item)
             except LinkBusy:
                 return False
-            self._handled[item[2]] += 1
+            self._handled[item.publisher] += 1
             self._unread.popleft()
         return True
 

@@ -1,11 +1,10 @@
-# cython: language_level=3, annotation_typing=False
 """``Receiver``: the node's side of one subscription, and the budget of memory that all of them share.
 
 Subscriptions with the same filter hold the same messages, so only the longest of their backlogs counts. Above the
 budget, the largest backlogs lose their oldest messages. A reader that keeps up has a small one, and loses nothing.
 The node's newest huge message counts in no backlog, or its readers would seem to be the slowest.
 
-Compiled as a part of the path of a published message: see docs/internals/decisions/compiled-code.md.
+The core puts each message into the backlog: see native/bus/sinks.pxi.
 """
 
 from __future__ import annotations
@@ -13,10 +12,9 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Sequence
 from contextlib import suppress
 
-from zmqcluster.bus.backlog import Backlog, Delivery
+from zmqcluster.bus.backlog import Backlog
 from zmqcluster.cluster.pubsub.topics import Topics
-from zmqcluster.constants import HUGE_BROADCAST_BYTES
-from zmqcluster.core import Scheduler, current_scheduler
+from zmqcluster.core import BacklogSink, BaseBudget, Delivery, Scheduler, current_scheduler
 from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.overload import count_missed, report_overload
@@ -28,19 +26,18 @@ BUDGET_BYTES = 256 * 1024 * 1024
 REFERENCE_BYTES = 8  # what a shared message costs each backlog
 
 
-class Receiver:
+class Receiver(BacklogSink):
     """Base class: it fills a backlog. ``number`` addresses it among those of its node."""
 
-    is_member = False
+    backlog: Backlog
 
     def __init__(self, topics: Topics, backlog: Backlog) -> None:
         self._scheduler = current_scheduler()
         self._addressing = addressing_of(self._scheduler)
         self._topics = topics
         self._budget = _budget_of(self._scheduler)
-        self.backlog = backlog
+        super().__init__(backlog, self._budget)
         self.number = next(self._addressing.subscription_numbers)
-        self.filter = (backlog.topic, backlog.is_pattern, backlog.latest)
 
     def attach(self) -> None:
         self.backlog.observe(self)
@@ -50,19 +47,6 @@ class Receiver:
     def detach(self) -> None:
         del self._budget.receivers[self]
         self._topics.remove_sink(self)
-
-    def put(self, delivery: Delivery) -> None:
-        is_retained = delivery[3]
-        self.backlog.lock.acquire()
-        try:
-            if (self.backlog.is_observed or is_retained) and not self.admits(delivery):
-                return
-            dropped = self.backlog.put(delivery)
-        finally:
-            self.backlog.lock.release()
-        if dropped:
-            self.on_dropped(dropped)
-        self._budget.count(delivery, self.backlog.bytes_of(delivery))
 
     def admits(self, delivery: Delivery) -> bool:
         """For subclasses. The backlog is locked."""
@@ -75,10 +59,10 @@ class Receiver:
     def on_dropped(self, dropped: Sequence[Delivery]) -> None:
         report_overload(self._scheduler, "subscriber_lagged", self.backlog.scope, len(dropped))
 
-    # --- in the reader's thread: see BacklogObserver
+    # --- in the reader's thread: see native/bus/backlog.pxi
 
     def on_reader_ready(self) -> None:
-        """For subclasses."""
+        """For a member of a queue: a reader has handled a message."""
 
     def on_taken(self, delivery: Delivery) -> None:
         """For subclasses."""
@@ -91,39 +75,20 @@ class Receiver:
             self._scheduler.loop.call_soon_threadsafe(callback, context=self._scheduler.context.copy())
 
 
-class Budget:
+class Budget(BaseBudget):
     """The backlogs of one node. They are measured whenever an eighth of the budget has arrived."""
 
     def __init__(self) -> None:
+        super().__init__(BUDGET_BYTES // 8)
         self.receivers: dict[Receiver, None] = {}
-        self._until_check_bytes = BUDGET_BYTES // 8
-        self._last_id = 0
-        self._huge_bytes_min = HUGE_BROADCAST_BYTES
-        self._huge_id = 0  # of the newest huge message: a reference would keep it in memory
 
-    def count(self, delivery: Delivery, size_bytes: int) -> None:
-        if size_bytes > self._huge_bytes_min:
-            self._huge_id = id(delivery)
-        self._until_check_bytes -= REFERENCE_BYTES
-        if len(self.receivers) == 1 or self._is_new(delivery):
-            self._until_check_bytes -= size_bytes
-        if self._until_check_bytes < 0:
-            self._until_check_bytes = BUDGET_BYTES // 8
-            self._enforce()
-
-    def _is_new(self, delivery: Delivery) -> bool:
-        """Otherwise it is the last one again, for another receiver."""
-        last_id = self._last_id
-        self._last_id = id(delivery)
-        return self._last_id != last_id
-
-    def _enforce(self) -> None:
+    def enforce(self) -> None:
         while self._used_bytes() > BUDGET_BYTES:
-            bytes_max = max(receiver.backlog.bytes_without(self._huge_id) for receiver in self.receivers) * 3 // 4
+            bytes_max = max(receiver.backlog.bytes_without(self.huge_id) for receiver in self.receivers) * 3 // 4
             if bytes_max == 0:
                 return
             for receiver in self.receivers:
-                dropped = receiver.backlog.shrink(bytes_max, self._huge_id)
+                dropped = receiver.backlog.shrink(bytes_max, self.huge_id)
                 if dropped:
                     receiver.on_dropped(dropped)
 
@@ -133,7 +98,7 @@ class Budget:
         for receiver in self.receivers:
             backlog = receiver.backlog
             shared_by = receiver if receiver.is_member else (backlog.scope, receiver.filter)
-            longest_bytes[shared_by] = max(backlog.bytes_without(self._huge_id), longest_bytes.get(shared_by, 0))
+            longest_bytes[shared_by] = max(backlog.bytes_without(self.huge_id), longest_bytes.get(shared_by, 0))
             references_count += len(backlog)
         return sum(longest_bytes.values()) + REFERENCE_BYTES * references_count
 

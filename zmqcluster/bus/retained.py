@@ -16,9 +16,10 @@ from math import inf
 from typing import NamedTuple
 from weakref import WeakKeyDictionary, WeakSet
 
-from zmqcluster.bus.backlog import Backlog, Delivery
+from zmqcluster.bus.backlog import Backlog
 from zmqcluster.bus.receiver import Receiver
 from zmqcluster.cluster.pubsub.topics import Topics
+from zmqcluster.core import Delivery
 from zmqcluster.errors import UsageError
 from zmqcluster.native.long_payload import Payload
 from zmqcluster.runtime.broadcasts.link import Link
@@ -121,12 +122,11 @@ class TopicReceiver(Receiver):
         if not self._is_in_effect:
             return False
         self.backlog.is_observed = bool(self._arrived) or self._is_asking_again
-        topic, _, publisher, is_retained = delivery
-        arrived = self._arrived.get(publisher)
-        if is_retained and (arrived is None or topic in arrived or self._is_asking_again):
+        arrived = self._arrived.get(delivery.publisher)
+        if delivery.is_retained and (arrived is None or delivery.topic in arrived or self._is_asking_again):
             return False
         if arrived is not None:
-            arrived.add(topic)
+            arrived.add(delivery.topic)
         return True
 
     def report_gap(self, count: int) -> None:
@@ -167,10 +167,10 @@ class TopicReceiver(Receiver):
                 return
             links = self._retaining_links()
             self._arrived = {node: self._arrived.get(node, set()) for node in (here, *(each.node for each in links))}
-            for topic, _, publisher, _ in self.backlog.deliveries():
-                self._note_arrival(publisher, topic)
+            for delivery in self.backlog.deliveries():
+                self._note_arrival(delivery)
             for topic, value in self._own.matching(self.backlog.topic, is_pattern=self.backlog.is_pattern).items():
-                self.put((topic, value.payload, here, True))
+                self.put(Delivery(topic, value.payload, here, is_retained=True))
             del self._arrived[here]
             for link in links:
                 self.ask(link)
@@ -179,13 +179,13 @@ class TopicReceiver(Receiver):
         """Safe in the reader's thread, because the links are copied in one step."""
         return [link for link in self._addressing.links.copy().values() if self._topics.scope in link.retaining_scopes]
 
-    def _note_arrival(self, publisher: str, topic: str) -> None:
-        if publisher in self._arrived:
-            self._arrived[publisher].add(topic)
+    def _note_arrival(self, delivery: Delivery) -> None:
+        if delivery.publisher in self._arrived:
+            self._arrived[delivery.publisher].add(delivery.topic)
 
     def on_taken(self, delivery: Delivery) -> None:
         if self._is_asking_again:
-            self._note_arrival(delivery[2], delivery[0])
+            self._note_arrival(delivery)
 
     def on_gap_read(self) -> None:
         """Forget what has arrived. What waits behind the gap is noted when it is read, or at the next question."""

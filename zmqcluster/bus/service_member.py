@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import copy_context
@@ -22,7 +23,6 @@ from typing import Any
 from zmqcluster.bus.service_balancer import LOAD
 from zmqcluster.bus.service_function import OUTCOMES, Outcome, ServiceFunction
 from zmqcluster.bus.service_queue import Request, ServiceQueue
-from zmqcluster.bus.waiting import clock_of
 from zmqcluster.core import Call, NoReply, at_end, current_scheduler, never_pause, time_left_s
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import CallTimeout, NoProcessError, Overloaded
@@ -51,7 +51,7 @@ class ServiceMember(SystemServer):
         self._scheduler = current_scheduler()
         self._loop = self._scheduler.loop
         self._context = self._scheduler.context.copy()
-        self._now_s = clock_of(self._loop)
+        self._now_s = self._loop.time if current_scheduler().virtual else time.monotonic  # uvloop caches its clock
         self._queue = ServiceQueue(
             function.concurrency,
             self._now_s,

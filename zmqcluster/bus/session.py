@@ -24,11 +24,10 @@ from zmqcluster.bus.endpoint import Endpoint
 from zmqcluster.bus.holders import Holder, current_holder
 from zmqcluster.bus.outbox import Unsent
 from zmqcluster.bus.portal import Portal
-from zmqcluster.core import Encoded, Scheduler, at_end
+from zmqcluster.core import Delivery, Scheduler, at_end
 from zmqcluster.errors import UsageError
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
-from zmqcluster.native.long_payload import Payload
 from zmqcluster.node_local import NodeKey
 from zmqcluster.program.host.blocked_loop import waits_for_stop
 from zmqcluster.program.host.futures import SharedFuture, settle
@@ -73,6 +72,7 @@ class Session:
         self.scope = scope
         self.shutdown_s = shutdown_s
         self.portal = Portal(scope, self.check)
+        self.outbox = self.portal.outbox
         self.opened: Future[None] = SharedFuture()
         self.closed: Future[list[str]] = SharedFuture()
         self.is_open = False
@@ -130,7 +130,7 @@ class Session:
             return
         self.was_opened = True
         self.is_open = not self.has_ended
-        self.portal.open(scheduler)
+        self.portal.open(self.endpoint.topics)
         settle(self.opened)
 
     def _watch(self, scheduler: Scheduler) -> None:
@@ -140,7 +140,7 @@ class Session:
             raise self.portal.node_ended()
         if PORTALS not in scheduler.node_local:
             portals = scheduler.node_local.setdefault(PORTALS, set())
-            finish_before_stop(lambda: not any(each.outbox.steps for each in portals))
+            finish_before_stop(lambda: all(each.outbox.is_empty for each in portals))
         scheduler.node_local[PORTALS].add(self.portal)
         if LAST_CALLS in scheduler.node_local:
             last_calls.append(self._on_node_end)
@@ -155,25 +155,30 @@ class Session:
             self.failure = error if isinstance(error, Exception) else self.portal.node_ended()
             self._end()
 
-    # --- callers that cannot wait, even for the start
+    # --- messages that the core has left to Python
+
+    def enqueue(self, message: Delivery) -> Future[None] | None:
+        """Return a future if the caller has to wait. On the loop it always has to, or the outbox would never run."""
+        is_on_loop = asyncio._get_running_loop() is self.portal.loop
+        return self.outbox.put_message(self._publish, message, message.is_retained or is_on_loop)
 
     def is_stopped_by_wait(self) -> bool:
         """Return whether the caller would stop its start or its node's loop by a wait."""
         return self.is_placed_by_caller() or (self.is_open and self.portal.is_on_loop())
 
-    def publish_or_drop(self, topic: str, payload: Payload, retain: bool) -> None:
-        """Raises only if it has ended or is closing."""
-        self.portal.outbox.put_or_drop(self._publish, (topic, payload, retain), len(payload), self._report_dropped)
+    def publish_or_drop(self, message: Delivery) -> None:
+        """For a caller that cannot wait, even for the start. Raises only if it has ended or is closing."""
+        self.outbox.put_or_drop(self._publish, message, self._report_dropped)
 
-    def _publish(self, topic: str, payload: Payload, retain: bool) -> None:
-        if retain:
-            self.endpoint.publish_retained(topic, payload)
+    def _publish(self, message: Delivery) -> None:
+        if message.is_retained:
+            self.endpoint.publish_retained(message)
         else:
-            self.endpoint.topics.broadcast(topic, Encoded(payload))
+            self.endpoint.topics.publish(message)
 
     def _report_dropped(self, dropped: Unsent) -> None:
         self.endpoint.report_unsent(dropped)
-        log.warning(DROPPED, self.scope, dropped.total())
+        log.warning(DROPPED, self.scope, sum(dropped.values()))
 
     # --- the close
 
@@ -207,9 +212,9 @@ class Session:
     async def _close(self, closer: Holder, deadline: ShutdownTime) -> list[str]:
         if not self.is_open:
             return []
-        self.portal.outbox.flush()
+        self.outbox.flush()
         await finish_work(self.endpoint, closer, self.failure, deadline)  # first, because that work may still publish
-        is_sent = await send_outbox(self.endpoint, self.portal.outbox, self.failure or UsageError(CLOSED), deadline)
+        is_sent = await send_outbox(self.endpoint, self.outbox, self.failure or UsageError(CLOSED), deadline)
         await self.endpoint.close(self.failure)
         return [] if is_sent else ["a slow subscriber"]
 
@@ -281,7 +286,7 @@ class Session:
 
     def _on_node_end(self, _: object = None) -> None:
         if self.is_open and self._scheduler is not None and LAST_CALLS in self._scheduler.node_local:
-            self.portal.outbox.flush()  # the node stops gracefully, and still sends what it has
+            self.outbox.flush()  # the node stops gracefully, and still sends what it has
         self.fail(self.portal.node_ended())
 
     def _end(self) -> None:
@@ -290,7 +295,7 @@ class Session:
         error = self.failure or UsageError(CLOSED)
         was_open = self.is_open
         self.is_open = False
-        unsent_count = self.portal.outbox.abandon(error).total()
+        unsent_count = sum(self.outbox.abandon(error).values())
         if was_open:
             self.endpoint.close_backlogs(self.failure)
         self.portal.end(error)

@@ -15,9 +15,10 @@ from zmqcluster.bus.checks import check_flag, check_on_lagged, checked_filter, c
 from zmqcluster.bus.holders import Holders, InHand, current_holder
 from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.message import Message
-from zmqcluster.bus.reader import OnLagged, Reader, TaskReader, ThreadReader
 from zmqcluster.bus.session import Session
+from zmqcluster.bus.subscription_block import OnLagged, SubscriptionBlock
 from zmqcluster.bus.values import Decoder
+from zmqcluster.core import Reader, TaskReader, ThreadReader
 from zmqcluster.errors import ConfigError, UsageError
 
 __all__ = ["AsyncSubscription", "Subscription"]
@@ -83,22 +84,23 @@ class BaseSubscription(Generic[R]):
 
     def _subscribe(self, session: Session, reader_class: type[R]) -> Future[None]:
         backlog = self._new_backlog()
-        self._reader = reader_class(session, backlog, self._decoder, self._on_lagged)
+        self._reader = reader_class(SubscriptionBlock(session, backlog, self._on_lagged), self._decoder, Message)
         self._has_ended = False
         if backlog.queue is not None:
             self._holders = Holders()
         return session.portal.submit(partial(session.endpoint.subscribe, backlog, self._holders))
 
     def _unsubscribe(self, reader: R, error_type: object = None) -> Future[None]:
+        block: SubscriptionBlock = reader.block
         in_hand = InHand.HANDLED
         if self._holders is not None:
             in_hand = self._holders.verdict(current_holder(), has_raised=error_type is not None)
             if error_type is not None and self._holders.was_closed_in_hand:
-                log.warning(UNFINISHED, reader.backlog.queue)
+                log.warning(UNFINISHED, block.backlog.queue)
         reader.end()
         self._has_ended = True
         self._reader = None
-        return reader.portal.clean_up(partial(reader.session.endpoint.unsubscribe, reader.backlog, in_hand))
+        return block.portal.clean_up(partial(block.session.endpoint.unsubscribe, block.backlog, in_hand))
 
     def _current_reader(self) -> R:
         reader = self._reader
@@ -146,7 +148,7 @@ class Subscription(BaseSubscription[ThreadReader], Generic[T]):
     def __exit__(self, error_type: object = None, *_: object) -> None:
         reader = self._reader
         if reader is not None:
-            reader.portal.result(self._unsubscribe(reader, error_type))
+            reader.block.portal.result(self._unsubscribe(reader, error_type))
 
     def __iter__(self) -> Iterator[Message[T]]:
         return self._iterated_reader()
@@ -154,15 +156,17 @@ class Subscription(BaseSubscription[ThreadReader], Generic[T]):
     def __next__(self) -> Message[T]:
         if self._has_ended:
             raise StopIteration
-        return next(self._current_reader())
+        message: Message[T] = next(self._current_reader())
+        return message
 
     def get(self, timeout_s: float | None = None) -> Message[T]:
         """Return the next message. Raises TimeoutError after ``timeout_s``, and UsageError once it is closed."""
         refuse_await("messages.get()")
         try:
-            return self._current_reader().read(checked_timeout(timeout_s))
+            message: Message[T] = self._current_reader().read(checked_timeout(timeout_s))
         except StopIteration:
             raise self._ended() from None
+        return message
 
 
 class AsyncSubscription(BaseSubscription[TaskReader], Generic[T]):
@@ -186,7 +190,7 @@ class AsyncSubscription(BaseSubscription[TaskReader], Generic[T]):
         if reader is not None:
             ended = self._unsubscribe(reader, error_type)
             if error_type is not GeneratorExit:  # a process that is killed cannot wait
-                await reader.portal.outcome(ended)
+                await reader.block.portal.outcome(ended)
 
     def __aiter__(self) -> AsyncIterator[Message[T]]:
         return self._iterated_reader()
@@ -194,7 +198,8 @@ class AsyncSubscription(BaseSubscription[TaskReader], Generic[T]):
     async def __anext__(self) -> Message[T]:
         if self._has_ended:
             raise StopAsyncIteration
-        return await anext(self._current_reader())
+        message: Message[T] = await anext(self._current_reader())
+        return message
 
     @mark_async
     def get(self, timeout_s: float | None = None) -> Coroutine[Any, Any, Message[T]]:
@@ -204,6 +209,7 @@ class AsyncSubscription(BaseSubscription[TaskReader], Generic[T]):
 
     async def _get(self, timeout_s: float) -> Message[T]:
         try:
-            return await self._current_reader().read(timeout_s)
+            message: Message[T] = await self._current_reader().read(timeout_s)
         except StopAsyncIteration:
             raise self._ended() from None
+        return message

@@ -1,18 +1,16 @@
-# cython: language_level=3, annotation_typing=False
-"""Values of a Bus: their payloads, and the decoder of a subscriber. All of it is thread-safe, and needs no node.
-
-Compiled as a part of the path of a published message: see docs/internals/decisions/compiled-code.md.
-"""
+"""Values of a Bus: their payloads, and the decoder of a subscriber. All of it is thread-safe, and needs no node."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
+from zmqcluster.core import BaseDecoder, allocate_slot
 from zmqcluster.errors import DecodeError
-from zmqcluster.native.codec import decode, encode_declaring, encode_payload
+from zmqcluster.native.codec import encode_declaring
 from zmqcluster.native.json_number import NUMBER_TAG
-from zmqcluster.native.long_payload import LongPayload, Payload
+from zmqcluster.native.long_payload import Payload
 from zmqcluster.transport.shared_memory.sharing import PROCESS
 from zmqcluster.values.converter import Misfit
 from zmqcluster.values.hint import Hint
@@ -21,17 +19,11 @@ from zmqcluster.values.reader import HintReader, check_message_type
 from zmqcluster.values.records import RecordConverter
 from zmqcluster.values.rules import BUS
 
-__all__ = ["Decoder", "decoder_for", "encode_published", "encode_value"]
+__all__ = ["Decoder", "allocate_shared", "decoder_for", "encode_value"]
 
 LONG_NUMBER = NUMBER_TAG.encode()
 
-
-def _allocate(size_bytes: int) -> LongPayload | None:
-    """Like ``Arena.allocate``, this must call no interpreted code."""
-    arena = PROCESS.arena
-    if arena is None:
-        return None
-    return arena.allocate(size_bytes)
+allocate_shared = partial(allocate_slot, PROCESS)  # a long broadcast is written where the subscribers of this host read
 
 
 def encode_value(value: object) -> bytes:
@@ -39,17 +31,12 @@ def encode_value(value: object) -> bytes:
     return encode_declaring(value)
 
 
-def encode_published(value: object) -> Payload:
-    """``encode_value`` for a broadcast. A long one is written where the subscribers of this host read it."""
-    return encode_payload(value, _allocate)
-
-
 def decoder_for(kind: Any = None) -> Callable[[bytes], Any]:
     """Return ``Decoder(kind).decode``."""
     return Decoder(kind).decode
 
 
-class Decoder:
+class Decoder(BaseDecoder):
     """Declares the classes of ``kind``, an annotation or a Hint, and decodes payloads as such values.
 
     Without ``kind``, a class that this program lacks has its plain form.
@@ -68,51 +55,32 @@ class Decoder:
         self._has_decimal = reader.has_decimal()
         self._is_typed = kind is not Any
         self._convert = converter.convert
-        self._exact = converter.exact
-        self._expects_unknown = False  # the codec has refused the last payload, and a refusal is slow
-        self._cls = None
-        self._checks = []
+        record = None
+        fields = {}
         if type(converter) is RecordConverter:
-            self._cls = converter.cls
-            for name, part in converter.fields.items():
-                self._checks.append((name, part.exact, part.cls if part.cls in part.exact else None))
+            record = converter.cls
+            fields = {name: part.exact for name, part in converter.fields.items()}
+        super().__init__(converter.exact if self._is_typed else None, record, fields)
 
-    def decode(self, payload: Payload) -> Any:
-        """Raises only DecodeError."""
-        try:
-            if self._expects_unknown:
-                record = unknown_record(bytes(payload))
-                if record is not None:
-                    return record
-                self._expects_unknown = False
-            value = decode(payload)
-            if not self._is_typed or self._fits_as_it_is(value):
-                return value
-            has_long_number = self._has_decimal and LONG_NUMBER in bytes(payload)  # the codec has dropped its digits
-            if not has_long_number:
-                return self._convert(value)
-        except Exception:  # the codec chooses classes by their tags, but the annotations decide
-            pass
-        return self._decode_by_annotations(payload)
+    # --- called by the core: see native/bus/decoder.pxi
 
-    def _fits_as_it_is(self, value: object) -> bool:
-        """A quick test for single values, and for records of them."""
-        if type(value) is not self._cls:
-            return type(value) in self._exact
-        for check in self._checks:
-            found = type(getattr(value, check[0], None))
-            if found is check[2]:  # faster than the lookup in a set
-                continue
-            exact = check[1]
-            if found not in exact:
-                return False
-        return True
+    def convert(self, value: object, payload: Payload) -> Any:
+        """After any exception, the payload is decoded by the annotations."""
+        if self._has_decimal and LONG_NUMBER in bytes(payload):
+            raise ValueError("the codec has dropped the digits of a long number")
+        return self._convert(value)
 
-    def _decode_by_annotations(self, payload: Payload) -> Any:
+    def decode_unknown(self, payload: Payload) -> Any:
+        """Return the plain form of a class that this program lacks, or None if the payload has no such class."""
+        record = unknown_record(bytes(payload))
+        self.expects_unknown = record is not None
+        return record
+
+    def decode_by_annotations(self, payload: Payload) -> Any:
         try:
             if self._is_typed:
                 return self._convert(Encoded(bytes(payload)))
-            self._expects_unknown = True
+            self.expects_unknown = True
             return plain_by_parts(Encoded(bytes(payload)))
         except Misfit as misfit:
             raise DecodeError(0, f"value{misfit}") from None

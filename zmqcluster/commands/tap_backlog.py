@@ -6,9 +6,8 @@ import asyncio
 import time
 from collections import deque
 
-from zmqcluster.cluster.pubsub.sinks import Delivery
 from zmqcluster.commands.tap_lines import Arrival, Loss
-from zmqcluster.core import current_scheduler
+from zmqcluster.core import Delivery, Sink, current_scheduler
 from zmqcluster.runtime.overload import report_overload
 
 __all__ = ["BACKLOG_MAX", "TapBacklog"]
@@ -19,27 +18,24 @@ BATCH_MAX = 128  # the event loop waits while a batch becomes lines
 BATCH_BYTES_MAX = 64 * 1024
 
 
-class TapBacklog:
+class TapBacklog(Sink):
     """While it is full, further broadcasts are counted in one Loss."""
 
-    is_member = False
-
     def __init__(self, scope: str, pattern: str) -> None:
+        super().__init__((pattern, True, False))
         self.scope = scope
-        self.filter = (pattern, True, False)
         self.has_items = asyncio.Event()
         self._pattern = pattern
         self._items: deque[Arrival | Loss] = deque()
         self._size_bytes = 0
 
     def put(self, delivery: Delivery) -> None:
-        topic, payload, publisher, _ = delivery
         if len(self._items) >= BACKLOG_MAX or self._size_bytes >= BACKLOG_BYTES_MAX:
             self.report_gap(1)
             report_overload(current_scheduler(), "subscriber_lagged", self.scope, 1)
             return
-        self._items.append(Arrival(time.time(), topic, publisher, bytes(payload)))
-        self._size_bytes += len(payload)
+        self._items.append(Arrival(time.time(), delivery.topic, delivery.publisher, bytes(delivery.payload)))
+        self._size_bytes += len(delivery.payload)
         self.has_items.set()
 
     def report_gap(self, count: int) -> None:

@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from functools import lru_cache
 from typing import Any
 
-from zmqcluster.bus.checks import TOPIC_LENGTH_MAX, checked_text
+from zmqcluster.bus.checks import TOPIC_LENGTH_MAX, checked_topic
 from zmqcluster.errors import ConfigError
 from zmqcluster.gateway.counts import Refused
 from zmqcluster.gateway.formats import Format
@@ -116,7 +116,7 @@ def _only_frame(frames: list[bytes]) -> bytes:
 @lru_cache(maxsize=4096)
 def _checked_name(frame: bytes, allowed: str) -> str:
     try:
-        name = checked_text(frame.decode())
+        name = checked_topic(frame.decode())
     except (UnicodeDecodeError, ConfigError):
         rule = f"a name is 1 to {TOPIC_LENGTH_MAX} characters in UTF-8, without wildcards"
         raise Refused("malformed", f"{rule}, not {frame[:60]!r}") from None

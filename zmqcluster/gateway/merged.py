@@ -1,7 +1,7 @@
 """One subscription to a changing set of patterns, which may overlap.
 
 Separate subscriptions would repeat a message, and lose the order between topics. So each message moves to one shared
-backlog at its arrival. The node gives the same tuple to all matching subscriptions in a row, which identifies a repeat.
+backlog at its arrival. The node gives one Delivery to all matching subscriptions in a row, which identifies a repeat.
 """
 
 from __future__ import annotations
@@ -11,11 +11,10 @@ from collections.abc import Set
 from functools import partial
 from math import inf
 
-from zmqcluster.bus.backlog import Backlog, Delivery
+from zmqcluster.bus.backlog import Backlog
 from zmqcluster.bus.session import Session
-from zmqcluster.bus.waiting import TaskWaiter
+from zmqcluster.core import Delivery, TaskWaiter
 from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST
-from zmqcluster.runtime.subscribers import Lagged
 
 __all__ = ["MergedSubscription"]
 
@@ -32,8 +31,8 @@ class MergedSubscription:
         self._last: Delivery | None = None
         self.sources: dict[str, Backlog] = {}
 
-    async def receive(self) -> list[Delivery | Lagged]:
-        """Wait for messages or gaps, and return some; at the end, none. Other tasks run first."""
+    async def receive(self) -> list[Delivery | int]:
+        """Wait for messages or the counts of gaps, and return some; at the end, none. Other tasks run first."""
         await asyncio.sleep(0)
         waiter = TaskWaiter()
         item = self._merged.take(waiter.wake)
@@ -79,11 +78,10 @@ class MergedSubscription:
             item = source.take(wake)
             if item is None:
                 break
-            if isinstance(item, Lagged):
-                self._merged.put_gap(item.count)
+            if isinstance(item, int):
+                self._merged.put_gap(item)
             elif item is not self._last:
                 self._last = item
-                with self._merged.lock:
-                    self._merged.put(item)
+                self._merged.put(item)
         if source.error is not None:
             self._merged.close(source.error)

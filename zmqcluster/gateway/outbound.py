@@ -7,15 +7,14 @@ from collections import Counter
 from dataclasses import dataclass, field
 
 from zmqcluster.bus.asynchronous import session_of
-from zmqcluster.bus.backlog import Delivery
 from zmqcluster.bus.values import Decoder
+from zmqcluster.core import Delivery
 from zmqcluster.errors import DecodeError
 from zmqcluster.gateway.bridge import Bridge
 from zmqcluster.gateway.counts import Refused
 from zmqcluster.gateway.merged import MergedSubscription
 from zmqcluster.gateway.relay import Connection
 from zmqcluster.gateway.sequences import Sequences
-from zmqcluster.runtime.subscribers import Lagged
 
 __all__ = ["Outbound"]
 
@@ -126,19 +125,19 @@ class Outbound(Bridge):
             await self._socket.send(*messages)  # together, so that libzmq's thread is woken less often
             self._counts.passed += len(messages)
 
-    def _encode(self, batch: list[Delivery | Lagged]) -> list[list[bytes]]:
+    def _encode(self, batch: list[Delivery | int]) -> list[list[bytes]]:
         messages = []
         for item in batch:
-            if isinstance(item, Lagged):
-                self._counts.add("lagged", "the gateway's subscription on the bus has a gap", max(1, item.count))
+            if isinstance(item, int):
+                self._counts.add("lagged", "the gateway's subscription on the bus has a gap", max(1, item))
                 self._sequences.skip_all()
                 continue
-            topic = item[0]
+            topic = item.topic
             sequence = []
             if self._settings.has_sequence:  # a refused message uses up its number
                 sequence.append(b"%d" % self._sequences.next(topic))
             try:
-                payload = self._format.encode(self._decoder.decode(item[1]))
+                payload = self._format.encode(self._decoder.decode(item.payload))
                 frames = self._framing.join(topic.encode(), payload)
             except Refused as refusal:
                 self._counts.add(refusal.reason, f"a message to {topic!r}: {refusal.detail}")

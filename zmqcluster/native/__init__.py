@@ -5,6 +5,7 @@ Start with _core.pyx, which includes these files and describes each of them:
     process/             a process: its mailbox, its calls, and how it runs
     scheduler/           the processes of one node
     connection/          the connection to another node
+    bus/                 the path of the messages and requests of a Bus
     named_tuples.pxi     creates named tuples without calling their class
     slot_templates.pxi   the same for classes with slots
     timer_wheel.pxd      the timing wheel

@@ -2,6 +2,7 @@
 
 The caller owns the Buffer and frees ``bytes``. An error of ``encode_value`` leaves the Buffer as it was before.
 """
+cimport cython
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 
@@ -81,6 +82,17 @@ cdef class OwnFields:
     cdef int read_fields(self, Cursor* cursor, int depth) except -1
 
 
+@cython.final
+cdef class RecordReader:
+    """See encoding/typed_records.pxi."""
+    cdef object compiled
+    cdef bytes header
+    cdef tuple classes  # of each field, those that it may have
+    cdef object read(self, bytes payload)
+
+
+cdef RecordReader record_reader(bytes payload, object cls, dict classes)
+cpdef encode_payload(value, allocate)
 cdef int grow(Buffer* buffer, size_t need) except -1
 cdef int put(Buffer* buffer, object value, int depth) except -1  # encode_value for a part of a value
 cdef int put_byte(Buffer* buffer, uint8_t byte) except -1

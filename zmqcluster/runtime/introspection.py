@@ -26,8 +26,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from opcode import opname
-from operator import attrgetter
-from types import CellType, CodeType, CoroutineType, FrameType, MethodType
+from types import CellType, CoroutineType, FrameType, MethodType
 from typing import Any
 
 from zmqcluster.core import Process
@@ -60,7 +59,6 @@ __all__ = [
     "items_of",
     "module_of",
     "package_of",
-    "place_of",
     "tasks_of_group",
     "timer_in",
     "variable_in",
@@ -89,8 +87,6 @@ INSTRUCTION_BYTES = 2
 
 
 # --- bytecode: what the frame ``caller`` will do with the result of the call that it is making
-
-place_of: Callable[[FrameType], tuple[CodeType, int]] = attrgetter("f_code", "f_lasti")
 
 
 def is_awaited(caller: FrameType) -> bool:

@@ -72,17 +72,12 @@ def restart_is_taken_for_a_first_connection(patch):
     patch.setattr("zmqcluster.runtime.broadcasts.protocol.ledger._reports", lambda *_: [])
 
 
-def plant_in_first_broadcasts(patch, **methods):
-    faulty = type("Faulty", (FirstBroadcasts,), methods)
-    patch.setattr("zmqcluster.runtime.broadcasts.protocol.ledger.FirstBroadcasts", faulty)
-
-
 def first_broadcasts_are_not_sent(patch):
-    plant_in_first_broadcasts(patch, meant_for=lambda *_: [])
+    patch.setattr(FirstBroadcasts, "meant_for", lambda *_: [])
 
 
 def first_broadcasts_are_only_reported(patch):
-    plant_in_first_broadcasts(patch, keep=lambda first, broadcast: first.incomplete_scopes.add(broadcast[3]))
+    patch.setattr("zmqcluster.runtime.broadcasts.publishing.SCOPE_BYTES_MAX", 0)
 
 
 def group_forgets_a_node_that_returns(patch):

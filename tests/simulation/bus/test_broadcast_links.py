@@ -9,7 +9,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.bus.broadcast_world import BURST, PADDING, Bus, bus, groups, start_with
 from tests.support.nodes.slow_links import SlowLinks
-from zmqcluster.core import Encoded
+from zmqcluster.core import Delivery
 from zmqcluster.runtime.broadcasts import link
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.broadcasts.protocol.ledger import RETURN_S
@@ -290,7 +290,7 @@ def test_node_without_a_subscriber_does_not_decode_it(world, monkeypatch):
     decoded = []
     monkeypatch.setattr(Source, "on_undecodable", lambda *_: decoded.append(zc.node().name))
     world.start("a", "b", "c", "web", subscribers="b")
-    world.cluster.at("a", lambda: bus.broadcast("t", Encoded(b"\xc1")))
+    world.cluster.at("a", lambda: bus.broadcast("t", Delivery("t", b"\xc1")))
     world.cluster.run_ms(100)
     assert decoded == [world.cluster.full_name("b")]
 

@@ -8,6 +8,7 @@ import pytest
 
 import zmqcluster as zc
 from zmqcluster.cluster.pubsub.topics import Topics
+from zmqcluster.core import Delivery
 from zmqcluster.testing import Simulation
 
 
@@ -98,9 +99,9 @@ def test_one_deadline_covers_services_queues_and_the_outbox(world, caplog, monke
 
     world.cluster.spawn("a", hold)
     world.cluster.run_ms(100)
-    monkeypatch.setattr(Topics, "broadcast", refuse)
+    monkeypatch.setattr(Topics, "publish", refuse)
     for number in range(3):
-        bus._lifetime.current.publish_or_drop("t", zc.encode(number), False)
+        bus._lifetime.current.publish_or_drop(Delivery("t", zc.encode(number)))
 
     async def close():
         with pytest.raises(zc.NoConnectionError, match="slow subscriber"):

@@ -11,7 +11,7 @@ from zmqcluster.bus import receiver, retained
 from zmqcluster.bus.backlog import Backlog
 from zmqcluster.bus.endpoint import Endpoint
 from zmqcluster.constants import HUGE_BROADCAST_BYTES
-from zmqcluster.core import Encoded
+from zmqcluster.core import Delivery
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import Greeting
 from zmqcluster.runtime.overload import overload_counts
@@ -22,9 +22,9 @@ plain = zc.PubSub("bus")
 
 def publish(endpoint, topic, value, retain=False):
     if retain:
-        endpoint.publish_retained(topic, zc.encode(value))
+        endpoint.publish_retained(Delivery(topic, zc.encode(value)))
     else:
-        endpoint.topics.broadcast(topic, Encoded.of(value))
+        endpoint.topics.publish(Delivery(topic, zc.encode(value)))
 
 
 class Endpoints:
@@ -48,15 +48,15 @@ class Endpoints:
         self.cluster.run_ms(then_ms)
 
     def read(self, backlog):
-        """Return the values, "gap" for a Lagged, and a retained value in a list."""
+        """Return the values, "gap" for a gap, and a retained value in a list."""
         self.cluster.run_ms(50)
         return [shown(item) for item in iter(backlog.take, None)]
 
 
 def shown(item):
-    if isinstance(item, zc.Lagged):
+    if isinstance(item, int):
         return "gap"
-    return [zc.decode(item[1])] if item[3] else zc.decode(item[1])
+    return [zc.decode(item.payload)] if item.is_retained else zc.decode(item.payload)
 
 
 @pytest.fixture
@@ -86,7 +86,7 @@ def test_full_backlog_loses_its_oldest(world):
     world.start("a", "b")
     backlog = world.subscribe("b", backlog_max=3)
     world.publish(*range(10))
-    assert backlog.take() == zc.Lagged("pubsub", "bus", "t", 7)
+    assert backlog.take() == 7
     assert world.read(backlog) == [7, 8, 9]
 
 
@@ -106,7 +106,7 @@ def test_stuck_subscriptions_share_a_budget_and_spare_a_healthy_one(world, monke
 
 
 def sizes_in(backlog):
-    return ["gap" if isinstance(item, zc.Lagged) else len(zc.decode(item[1])) for item in iter(backlog.take, None)]
+    return ["gap" if isinstance(item, int) else len(zc.decode(item.payload)) for item in iter(backlog.take, None)]
 
 
 @pytest.fixture
@@ -261,17 +261,19 @@ def test_bus_waits_for_a_slow_node_only_if_no_other_keeps_up(world, has_fast_rec
     world.links.bytes_per_s["b"] = 10e6
     world.cluster.spawn("a", film)
     got = {slow: [], fast: []}
+    lost_count = 0
     for _ in range(200):
         world.cluster.run_ms(50)
-        for backlog, items in got.items():
-            items += [item if isinstance(item, zc.Lagged) else shown(item)[0] for item in iter(backlog.take, None)]
-    lost_count = sum(item.count for item in got[slow] if isinstance(item, zc.Lagged))
+        for backlog, numbers in got.items():
+            items = list(iter(backlog.take, None))
+            numbers += [shown(item)[0] for item in items if not isinstance(item, int)]
+            lost_count += sum(item for item in items if isinstance(item, int))
     counts = {reason: count for reason, _, count in overload_counts(world.cluster.node("a").scheduler)}
     if has_fast_receiver:
         assert got[fast] == list(range(20))
-        assert counts["broadcast_dropped"] == lost_count == 20 - sum(type(item) is int for item in got[slow])
+        assert counts["broadcast_dropped"] == lost_count == 20 - len(got[slow])
     else:
-        assert got[slow] == list(range(20))
+        assert (got[slow], lost_count) == (list(range(20)), 0)
         assert list(counts) == ["sender_paused"] and counts["sender_paused"] < 20
     assert "refused" not in caplog.text
 
@@ -542,7 +544,7 @@ def test_publisher_reports_what_it_has_sent_to_a_member_that_only_it_has_lost(wo
 def test_message_between_a_reconnect_and_the_news_of_the_members_is_not_lost_silently(world, publisher, other):
     def publish(event):
         if isinstance(event, zc.NodeUp):
-            world.of[publisher].topics.broadcast("t", Encoded.of(1))
+            world.of[publisher].topics.publish(Delivery("t", zc.encode(1)))
 
     world.start("a", "b")
     member = world.subscribe(other, queue="q")

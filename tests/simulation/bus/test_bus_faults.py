@@ -11,9 +11,9 @@ from tests.simulation.durable.campaigns import every
 from zmqcluster.bus.queue_member import QueueReceiver
 from zmqcluster.bus.receiver import Receiver
 from zmqcluster.bus.retained import TopicReceiver
+from zmqcluster.runtime.broadcasts import publishing
 from zmqcluster.runtime.broadcasts.addressing import Addressing
 from zmqcluster.runtime.broadcasts.link import Link
-from zmqcluster.runtime.broadcasts.protocol import ledger
 from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import FirstBroadcasts
 
 SEEDS_PER_BUG = 40  # at most
@@ -32,20 +32,21 @@ def test_faults_with_more_seeds(soak_seeds: Iterable[int]) -> None:
 
 
 class ForgetsQueues(FirstBroadcasts):
-    def note_queues(self, *_, **__):
-        pass
+    def claim(self, *arguments, **options):
+        self._histories.assigned_queues.clear()
+        return super().claim(*arguments, **options)
 
 
 @pytest.mark.parametrize(
     ("owner", "method", "bug", "problem"),
     [
         (Addressing, "hand_over", lambda *_: True, "silent loss"),
-        (ledger, "FirstBroadcasts", ForgetsQueues, "handled twice"),
+        (publishing, "FirstBroadcasts", ForgetsQueues, "handled twice"),
         (QueueReceiver, "_tell_publishers", lambda *_: None, "false alarm"),
         (QueueReceiver, "report_gap", lambda *_: None, "silent loss"),
         (TopicReceiver, "on_gap_read", lambda *_: None, "not current"),
         (TopicReceiver, "admits", Receiver.admits, "repeated|stale"),
-        (Link, "_send_due", lambda *_: None, "not current"),
+        (Link, "send_due", lambda *_: None, "not current"),
     ],
 )
 def test_planted_bug_is_found_by_one_of_a_few_seeds(owner, method, bug, problem, monkeypatch):

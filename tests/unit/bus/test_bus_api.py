@@ -143,12 +143,13 @@ def test_publisher_waits_for_a_busy_link(node: zc.Node, monkeypatch: pytest.Monk
     loop = node.scheduler.loop
     free_s = loop.time() + 1
 
-    def publish(_: Topics, topic: str, message: object) -> None:
+    def find_sinks(_: Topics, topic: str) -> tuple[()]:
         if loop.time() < free_s:
             raise zc.LinkBusy("b@host", "slow")
         sent.append(topic)
+        return ()
 
-    monkeypatch.setattr(Topics, "broadcast", publish)
+    monkeypatch.setattr(Topics, "find_sinks", find_sinks)  # the core asks it for each new topic
     with zc.Bus("factory") as bus:
         for number in range(3000):
             bus.publish(str(number), None)
@@ -265,7 +266,7 @@ def test_ctrl_c_in_a_caller_that_waits_does_not_block_the_loop(returns_count: in
     loop_thread = threading.Thread(target=outbox.flush, daemon=True)
     loop_thread.start()
     loop_thread.join(10)
-    assert not outbox.steps
+    assert outbox.is_empty
 
 
 def test_ctrl_c_at_the_start_of_a_subscription_is_raised_as_it_is(

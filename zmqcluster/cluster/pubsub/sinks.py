@@ -3,29 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Protocol
 
-from zmqcluster.native.long_payload import Payload
+from zmqcluster.core import Sink
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
 
-__all__ = ["Delivery", "Sink", "Sinks"]
-
-Delivery = tuple[str, Payload, str, bool]  # the topic, the payload, the publisher's node, and whether it is retained
-
-
-class Sink(Protocol):
-    @property
-    def filter(self) -> Filter: ...
-
-    @property
-    def is_member(self) -> bool:
-        """A member of a queue is sent its share by the publishers, so it does not ask for the topic."""
-        ...
-
-    def put(self, delivery: Delivery) -> None: ...
-
-    def report_gap(self, count: int) -> None: ...
+__all__ = ["Sinks"]
 
 
 class Sinks:

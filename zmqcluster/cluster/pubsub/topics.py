@@ -3,7 +3,8 @@
     a topic ──> Route ─┬─ receivers      the subscribed processes of the PubSub: see subscriber_index.py
                        ├─ sinks          the subscriptions of the Buses: see sinks.py
                        ├─ links          the nodes that want all of its broadcasts
-                       └─ latest_links   those that want only the latest
+                       ├─ latest_links   those that want only the latest
+                       └─ queues         of which one member each gets it: see runtime/broadcasts/addressing.py
 
 A change of a subscription, here or on a peer, invalidates only the routes that it affects.
 """
@@ -14,15 +15,13 @@ from collections.abc import Collection
 from math import inf
 from typing import Any
 
-from zmqcluster.cluster.pubsub.sinks import Sink, Sinks
+from zmqcluster.cluster.pubsub.sinks import Sinks
 from zmqcluster.cluster.pubsub.subscriber_index import SubscriberIndex
 from zmqcluster.cluster.pubsub.subscription import check_topic, text_of
-from zmqcluster.core import Encoded, Route, Scheduler, Tallies, running_sender
-from zmqcluster.errors import DecodeError, EncodeError, FrameTooLarge
-from zmqcluster.ids import Pid
+from zmqcluster.core import Route, Scheduler, Sink, Tallies
+from zmqcluster.errors import DecodeError
 from zmqcluster.protocol.replication.keys import Key
-from zmqcluster.runtime.broadcasts.addressing import GAP, addressing_of
-from zmqcluster.runtime.broadcasts.protocol.conflation import Held
+from zmqcluster.runtime.broadcasts.addressing import Addressing, addressing_of
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
 from zmqcluster.runtime.broadcasts.protocol.topic_index import LazyTopicIndex
@@ -32,6 +31,7 @@ from zmqcluster.runtime.subscribers import Subscribers
 
 __all__ = ["Topics", "topics_of"]
 
+HISTORY_BYTES = 8 * 1024 * 1024  # of the recent messages that the Buses of one scope have published
 INVALIDATED_MAX = 256  # with more, all routes become stale, so that many changes of a broad pattern stay cheap
 
 
@@ -45,13 +45,15 @@ def topics_of(scheduler: Scheduler, name: str) -> Topics:
 class Topics(ScopeRoutes):
     """The routes of the scope ``name``. ``subscribers`` is None while its PubSub does not run."""
 
+    addressing: Addressing
+
     def __init__(self, scheduler: Scheduler, name: str) -> None:
         super().__init__(scheduler, name)
         self.subscribers: SubscriberIndex | None = None
         self.published = Tallies(scheduler)
         self.received = Tallies(scheduler)
         self._scheduler = scheduler
-        self._addressing = addressing_of(scheduler)
+        self.addressing = addressing_of(scheduler)
         self._sinks = Sinks()
         self._has_bus = False
         self._cached_topics = LazyTopicIndex()
@@ -72,11 +74,14 @@ class Topics(ScopeRoutes):
 
     def set_bus(self, *, is_open: bool) -> None:
         self._has_bus = is_open
+        if self.driver is not None:
+            self.driver.publishing.histories.of(self.scope).set_bound(HISTORY_BYTES if is_open else 0)
         self._update_extent()
 
     def remove_if_unused(self) -> None:
         if self.subscribers is None and not self._has_bus:
             self._scheduler.routes.pop(self.scope, None)
+            self.clear_cache()  # the sessions hold some of its routes
 
     def _update_extent(self) -> None:
         if self.driver is None:
@@ -193,40 +198,12 @@ class Topics(ScopeRoutes):
             must_encode=publishing.has_visible_peer,
             version=publishing.links_version,
             latest_links=tuple(latest_links),
-            has_queues=bool(self._addressing.table.queues_of(self.scope, topic)),
         )
 
-    def broadcast_with_payload(self, route: Route, message: Any, skipped: Pid | None) -> None:
-        """Broadcast where the bytes are needed beyond the links: for sinks, queues, or ``latest_links``."""
-        topic = text_of(route.key)
-        queues = self._addressing.table.queues_of(self.scope, topic)
-        for members in queues.values():
-            self._addressing.check_room(members)
-        encoded = _encoded(message)
-        self.send(route, encoded or message, skipped)  # raises if it must be encoded, and cannot be
-        payload = GAP if encoded is None else encoded.payload
-        for link in route.latest_links:
-            assert self.driver is not None
-            link.send_latest(Held(self.scope, topic, payload, running_sender()))
-            self.driver.publishing.review_if_behind(link)
-        if queues:
-            self._addressing.assign_to_queues(self.scope, topic, payload)
-        self.deliver_with_payload(route, message, skipped, encoded)
-
-    def deliver_with_payload(self, route: Route, message: Any, skipped: Pid | None, encoded: Encoded | None) -> None:
-        """Deliver a broadcast of this node to its sinks and processes."""
-        encoded = encoded or _encoded(message)
-        if encoded is None:
-            self._report_to_sinks(route.sinks, 1)
-        else:
-            delivery = (text_of(route.key), encoded.payload, self._scheduler.node, False)
-            for sink in route.sinks:
-                sink.put(delivery)
-        try:
-            self.deliver_to_processes(route, message, skipped)
-        except DecodeError as error:  # a Bus has published what this program cannot build again
-            self._scheduler.hooks.on_undecodable(self._scheduler.node, error)
-            super().report_gap(route.key, 1)
+    def on_undecodable(self, key: Any, error: DecodeError) -> None:
+        """A Bus of this node has published a value that the processes of its PubSub cannot get."""
+        self._scheduler.hooks.on_undecodable(self._scheduler.node, error)
+        super().report_gap(key, 1)
 
     # --- losses
 
@@ -252,8 +229,8 @@ class Topics(ScopeRoutes):
         self.report_gap(topic, count)
         if self.driver is not None:
             self.driver.publishing.report_unsent(self.scope, topic, count)
-        for queue in self._addressing.table.queue_names(self.scope, topic):
-            self._addressing.tell_queue_of_gap(self.scope, queue)
+        for queue in self.addressing.table.queue_names(self.scope, topic):
+            self.addressing.tell_queue_of_gap(self.scope, queue)
 
     def report_unknown_key(self) -> None:
         super().report_unknown_key()
@@ -291,13 +268,3 @@ class Topics(ScopeRoutes):
         if self.driver is None:
             return -inf
         return self.driver.publishing.latest_s.get(self.scope, -inf)
-
-
-def _encoded(message: Any) -> Encoded | None:
-    """Return None for a message that cannot be encoded, which a lone node may broadcast."""
-    if type(message) is Encoded:
-        return message
-    try:
-        return Encoded.of(message)
-    except (EncodeError, FrameTooLarge):
-        return None

@@ -1,16 +1,31 @@
-# The work that each broadcast between nodes needs: encoding it once for all connections, counting it, and decoding it.
+# The work that each broadcast between nodes needs: encoding it once for all connections, and counting it.
 #
-#    Routes.broadcast ──> publish ──> BroadcastLink ══ connection ══> receive_broadcast ──> deliver_route
+#    Routes.broadcast ──> publish ──> BroadcastLink ══ connection ══> incoming_broadcasts.pxi
+#
+#    BROADCAST | uptime | stamp | head | payload
+#
+#    uptime    only of a first broadcast: see runtime/broadcasts/link.py
+#    stamp     0xc1, u64 number, u64 nanoseconds of the wall clock. Only of a Bus's message, to a peer that reads it
+#    head      (scope, key, skipped pid or None), with the address of a subscription as a fourth field; or a notice
 #
 # The classes here hold the state that this needs. Their subclasses in runtime/broadcasts decide all that is rare: full
 # links, losses and sessions.
 
 cdef enum:
     OVERHEAD_BYTES = 64                 # an envelope is at most this much longer than its content
-    DISCARDED_BYTES_MAX = 64 * 1024     # between two calls of ``on_discarded``
     SPARE_BYTES_MAX = 1024 * 1024
-    CACHED_HEAD_BYTES_MAX = 128
-    SCOPE_END_BYTES_MAX = 300           # the name of the scope ends within so many bytes of a head
+    STAMP = 0xc1                        # the only byte with which no value begins
+    STAMP_BYTES = 17
+
+
+cdef struct Content:                    # of an envelope. The caller keeps all of it alive
+    char stamp[STAMP_BYTES]
+    size_t stamp_bytes
+    const char* head                    # it may include the payload
+    size_t head_bytes
+    const char* payload                 # a short one
+    size_t payload_bytes
+    PyObject* long_payload              # or NULL
 
 
 cdef class BroadcastLink:
@@ -18,8 +33,29 @@ cdef class BroadcastLink:
     cdef public PeerConnection connection
     cdef public uint64_t last_count     # the connection's ``sent_count`` after the latest broadcast
     cdef public uint64_t safe_bytes     # while no more than this waits, the link is full for nobody
-    cdef public object totals           # a defaultdict: by scope, the broadcasts that were meant for the node
+    cdef public Totals totals           # the broadcasts that were meant for the node
     cdef public dict gaps               # by publisher, the dropped broadcasts that are not reported yet
+    cdef public Conflation conflation
+    cdef public bint reads_stamps
+
+    def send(self, bytes head not None, Delivery message not None, uint64_t sender, bytes before not None=b""):
+        """Send a broadcast, whether or not the link is full. The caller counts it."""
+        cdef Content content = content_of(head, message)
+        if before:                      # it precedes the stamp
+            head = before + content.stamp[:content.stamp_bytes if self.reads_stamps else 0] + head
+            content = content_of(head, message)
+            content.stamp_bytes = 0
+        send_to_link(self, sender, &content)
+
+    def send_unless_full(self, str scope not None, key, bytes head not None, Delivery message not None,
+                         uint64_t sender):
+        """Send what is counted in ``totals``, and return True; or drop it as one of ``key``, if the link is full."""
+        return send_unless_full(self, scope, key, head, message, sender)
+
+    def send_all(self, list broadcasts not None):
+        """Send what ``conflation`` has released."""
+        for broadcast in broadcasts:
+            send_held(self, <Held?>broadcast)
 
 
 cdef class Publisher:
@@ -28,18 +64,16 @@ cdef class Publisher:
     cdef Buffer spare                   # kept for the next broadcast
     cdef public int64_t links_version   # changes when the links of all routes become stale
     cdef public dict latest_s           # by scope, the time of the latest broadcast to the whole cluster
-    cdef public set unkept_scopes       # ``keep`` gets the broadcasts of all others; None: of no scope
-    cdef public object first            # the FirstBroadcasts
-    cdef public uint64_t kept_count     # the calls of ``keep``
+    cdef readonly Histories histories
     cdef public bint has_visible_peer
-    cdef public size_t kept_bytes_max   # a longer payload cannot be kept
     cdef public double published_s
     cdef public double heard_here_s     # when a broadcast last had a receiver on this node
     cdef public bint has_published_alone    # a broadcast has reached nobody, and no node has connected since
     cdef public bint is_reviewing       # broadcasts wait, so the pace of the links is reviewed
 
-    def __init__(self, Scheduler scheduler not None):
+    def __init__(self, Scheduler scheduler not None, Histories histories not None):
         self.scheduler = scheduler
+        self.histories = histories
         self.latest_s = {}
         self.published_s = self.heard_here_s = float("-inf")
 
@@ -52,36 +86,29 @@ cdef class Publisher:
 
     def keep(self, str scope, key, bytes content, Py_ssize_t head_bytes, only_to):
         """Keep a first broadcast of the running code."""
-        self.kept_count += 1
-        self.first.keep((self.kept_count, self.published_s, running_id(), scope, key, content, head_bytes, only_to))
+        self.histories.keep_first(scope, self.published_s, running_id(), key, content, head_bytes, only_to)
 
     def publish_to(self, str node not None, str scope not None, Route route not None, message):
         """Send a broadcast that is meant for one node. Raises as ``Routes.broadcast``."""
         send_on_route(self, scope, route, message, None, False, node)
 
 
-cdef class BroadcastSource:
-    """The broadcasts that arrive in one session: see runtime/broadcasts/source.py."""
-    cdef public object totals           # a defaultdict: by scope, the broadcasts that were received or reported as lost
-    cdef public double next_listening_s  # from when on ``on_heard`` is called for a delivery
-    cdef public int64_t uptime_ms       # of this node, when the session began
-    cdef uint64_t discarded_bytes
-    cdef tuple last_head                # of a topic; it is not decoded again while its bytes repeat
-    cdef size_t last_head_bytes
-    cdef char last_head_content[CACHED_HEAD_BYTES_MAX]
-
-
-# --- sending
-
 cdef int publish(Publisher publisher, Routes routes, Route route, object message, object skipped,
                  bint is_heard_here) except -1:
     """Send a broadcast that is meant for the whole cluster to the other nodes."""
     cdef Py_ssize_t size_bytes = send_on_route(publisher, routes.scope, route, message, skipped, is_heard_here, None)
-    if size_bytes == 0 and type(message) is Encoded:
-        size_bytes = len((<Encoded>message).payload)
+    if size_bytes == 0 and type(message) is Delivery:
+        size_bytes = (<Delivery>message).size_bytes
+    return note_published(publisher, routes, route, size_bytes, is_heard_here)
+
+
+cdef int note_published(Publisher publisher, Routes routes, Route route, size_t size_bytes,
+                        bint is_heard_here) except -1:
     count_published(routes, route, size_bytes, publisher.published_s)
     route.published_s = publisher.published_s
-    publisher.latest_s[routes.scope] = publisher.published_s
+    if routes.latest_s != publisher.published_s:
+        routes.latest_s = publisher.published_s
+        publisher.latest_s[routes.scope] = publisher.published_s
     if not is_heard_here and not publisher.has_visible_peer:
         publisher.has_published_alone = True
     return 0
@@ -93,12 +120,13 @@ cdef Py_ssize_t send_on_route(Publisher publisher, str scope, Route route, objec
 
     Returns the size of the payload, or 0 if it was not encoded.
     """
-    cdef bint is_kept = publisher.unkept_scopes is not None and scope not in publisher.unkept_scopes
+    cdef bint is_kept = keeps_first(publisher.histories, scope)
     publisher.published_s = clock_s(publisher.scheduler)
     if not route.must_encode and not route.links and not is_kept:
         return 0
     cdef Py_ssize_t head_bytes
     cdef LongPayload payload = None
+    cdef Content parts
     cdef Buffer content = publisher.spare
     publisher.spare = Buffer(bytes=NULL, used=0, room=0)    # encoding may run code of the program that broadcasts
     try:
@@ -110,13 +138,14 @@ cdef Py_ssize_t send_on_route(Publisher publisher, str scope, Route route, objec
             except Exception as error:
                 publisher.on_unencodable(scope, route, error, only_to)
                 return 0
-        if content.used == <size_t>head_bytes or content.used - head_bytes > LONG_ENVELOPE_BYTES:
-            payload = split_payload(&content, head_bytes, message)
+        if content.used - head_bytes > LONG_ENVELOPE_BYTES:
+            payload = split_payload(&content, head_bytes)
         if route.links:
-            send_to_links(publisher, route.links, scope, route.key, &content, payload, is_heard_here)
-        if is_kept and payload is not None and payload.size_bytes > publisher.kept_bytes_max:
-            publisher.kept_count += 1   # as ``keep`` would, after a copy
-            publisher.unkept_scopes.add(scope)
+            parts = plain_content(content.bytes, content.used, payload)
+            send_to_links(publisher, route.links, scope, route.key, &parts, is_heard_here)
+        if is_kept and payload is not None and payload.size_bytes > publisher.histories.scope_bytes_max:
+            publisher.histories.last_number += 1        # as ``keep`` would, after a copy
+            end_completeness(publisher.histories.of(scope))
         elif is_kept:
             publisher.keep(scope, route.key, joined(&content, payload), head_bytes, only_to)
         if payload is not None:
@@ -127,35 +156,25 @@ cdef Py_ssize_t send_on_route(Publisher publisher, str scope, Route route, objec
 
 
 cdef Py_ssize_t encode_broadcast(Buffer* content, str scope, Route route, object message, object skipped) except -1:
-    """Write the head, and the payload unless it is a LongPayload. Return the length of the head."""
+    """Write the head and the payload, which a Delivery has already. Return the length of the head."""
     cdef bytes payload
-    cdef size_t other_bytes = OVERHEAD_BYTES
     encode_head(content, scope, route, skipped)
     mark_if_of_worker(content, 0)
     cdef Py_ssize_t head_bytes = content.used
-    if type(message) is not Encoded:
+    if type(message) is not Delivery:
         encode_value(content, message, 0)
-    elif type((<Encoded>message).payload) is LongPayload:
-        other_bytes += len((<Encoded>message).payload)
     else:
-        payload = <bytes?>(<Encoded>message).payload
+        payload = <bytes?>(<Delivery>message).payload
         memcpy(reserve(content, len(payload)), <const char*>payload, len(payload))
         content.used += len(payload)
-    if content.used + other_bytes > MESSAGE_BYTES_MAX:
-        raise FrameTooLarge(content.used + other_bytes, MESSAGE_BYTES_MAX)
+    if content.used + OVERHEAD_BYTES > MESSAGE_BYTES_MAX:
+        raise FrameTooLarge(content.used + OVERHEAD_BYTES, MESSAGE_BYTES_MAX)
     return head_bytes
 
 
-cdef LongPayload split_payload(Buffer* content, size_t head_bytes, object message):
+cdef LongPayload split_payload(Buffer* content, size_t head_bytes):
     """Return the payload of a long broadcast, and leave only its head in ``content``."""
-    cdef LongPayload whole
-    if content.used == head_bytes:
-        if type((<Encoded?>message).payload) is not LongPayload:
-            return None
-        whole = (<Encoded>message).payload
-        whole.check_process()
-        return whole
-    whole = adopt_memory(content.bytes, content.used)
+    cdef LongPayload whole = adopt_memory(content.bytes, content.used)
     content[0] = Buffer(bytes=NULL, used=0, room=0)
     memcpy(reserve(content, head_bytes), whole.at, head_bytes)
     content.used = head_bytes
@@ -171,47 +190,103 @@ cdef bytes joined(Buffer* content, LongPayload payload):
 cdef inline int encode_head(Buffer* content, str scope, Route route, object skipped) except -1:
     if skipped is not None or type(route.key) is not str:
         return encode_value(content, (scope, route.key, skipped), 0)
-    if route.head is None:
-        route.head = encode((scope, route.key, None))
-    memcpy(reserve(content, len(route.head)), <const char*>route.head, len(route.head))
-    content.used += len(route.head)
+    cdef bytes head = head_of(scope, route)
+    memcpy(reserve(content, len(head)), <const char*>head, len(head))
+    content.used += len(head)
     return 0
 
 
-cdef int send_to_links(Publisher publisher, tuple links, str scope, object key, Buffer* content, LongPayload payload,
+cdef inline bytes head_of(str scope, Route route):
+    if route.head is None:
+        route.head = encode((scope, route.key, None))
+    return route.head
+
+
+cdef bytes addressed_head(str scope, Route route, object address):
+    if route.addressed_heads is None:
+        route.addressed_heads = {}
+    head = route.addressed_heads.get(address)
+    if head is None:
+        head = route.addressed_heads[address] = encode((scope, topic_of(route), None, address))
+    return <bytes>head
+
+
+cdef inline Content plain_content(const char* head, size_t head_bytes, LongPayload payload) noexcept:
+    cdef Content content
+    content.stamp_bytes = content.payload_bytes = 0
+    content.head = content.payload = head
+    content.head_bytes = head_bytes
+    content.long_payload = NULL if payload is None else <PyObject*>payload
+    return content
+
+
+cdef inline Content content_of(bytes head, Delivery message) noexcept:
+    cdef Content content = plain_content(PyBytes_AS_STRING(head), PyBytes_GET_SIZE(head), None)
+    if type(message.payload) is bytes:
+        content.payload = PyBytes_AS_STRING(message.payload)
+        content.payload_bytes = message.size_bytes
+    else:
+        content.long_payload = <PyObject*>message.payload
+    if message.number:
+        content.stamp[0] = <char>STAMP
+        store64(content.stamp + 1, message.number)
+        store64(content.stamp + 9, message.time_ns)
+        content.stamp_bytes = STAMP_BYTES
+    return content
+
+
+cdef int send_to_links(Publisher publisher, tuple links, str scope, object key, Content* content,
                        bint is_heard_here) except -1:
     """Send to all ``links``, or raise LinkBusy and send to none."""
     cdef BroadcastLink link
     cdef uint64_t sender = running_id()
+    if content.long_payload != NULL:
+        (<LongPayload>content.long_payload).check_process()
     if is_heard_here:
         publisher.heard_here_s = publisher.published_s
     full = None
     if publisher.is_reviewing and may_have_full_link(links):
         full = publisher.full_links(links, is_heard_here)
-    for link in links:
-        link.totals[scope] += 1
+    for each in links:
+        link = <BroadcastLink>each
+        link.totals.add_one(scope)
         if full is not None and link in full and link.drops(sender, scope, key):
             publisher.scheduler.call_hook("on_overload", ("broadcast_dropped", link.connection.node, 1))
-        elif send_to_link(link.connection, sender, content, payload):
+            link.last_count = link.connection.sent_count
+        elif send_to_link(link, sender, content):
             pause_if_ahead(link.connection, sender)
             if not publisher.is_reviewing:
                 publisher.review_soon()
-        link.last_count = link.connection.sent_count
     return 0
 
 
-cdef inline bint send_to_link(PeerConnection connection, uint64_t sender, Buffer* content,
-                              LongPayload payload) except -1:
-    if payload is None:
-        return send_broadcast(connection, sender, content.bytes, content.used)
-    return queue_long_broadcast(connection, sender, content.bytes, content.used, payload)
+cdef bint send_unless_full(BroadcastLink link, str scope, object key, bytes head, Delivery message,
+                           uint64_t sender) except -1:
+    cdef Publisher publisher = link.connection.scheduler.publisher
+    cdef Content content = content_of(head, message)
+    cdef bint is_dropped = may_be_full(link) and link.may_drop() and link.drops(sender, scope, key)
+    if not is_dropped:
+        send_to_link(link, sender, &content)
+    if not publisher.is_reviewing and (link.connection.broadcast_bytes or link.gaps):
+        publisher.review_soon()
+    return not is_dropped
+
+
+cdef inline bint send_to_link(BroadcastLink link, uint64_t sender, Content* content) except -1:
+    """Return whether it has to wait in a queue."""
+    cdef bint is_queued = send_broadcast(link.connection, sender, content, link.reads_stamps)
+    link.last_count = link.connection.sent_count
+    return is_queued
+
+
+cdef inline bint may_be_full(BroadcastLink link) except -1:
+    """A quick test that never misses a full link."""
+    return len(link.gaps) > 0 or broadcast_memory_bytes(link.connection) > link.safe_bytes
 
 
 cdef bint may_have_full_link(tuple links) except -1:
-    """A quick test that never misses a full link."""
-    cdef BroadcastLink link
     for link in links:
-        if link.gaps or broadcast_memory_bytes(link.connection) > link.safe_bytes:
+        if may_be_full(<BroadcastLink>link):
             return True
     return False
 
@@ -222,111 +297,3 @@ cdef inline void keep_spare(Publisher publisher, Buffer buffer) noexcept:
         publisher.spare = buffer
     else:
         free(buffer.bytes)
-
-
-# --- receiving
-
-cdef int receive_broadcast(Scheduler scheduler, PeerConnection connection, Cursor* cursor) except -1:
-    """Deliver a broadcast, or hand on a notice. A message without a receiver on this node is not decoded."""
-    cdef BroadcastSource source = connection.broadcast_source
-    cdef Routes routes
-    cdef tuple receivers
-    cdef bint was_running = True
-    if source is None:
-        return 0
-    cdef const char* head_at = cursor.at
-    head = decode_head(source, cursor)
-    if type(head) is int:               # the envelope is from before the session, for a node that has run that long
-        was_running = source.uptime_ms >= head
-        head_at = cursor.at
-        head = decode_head(source, cursor)
-    if type(head) is not tuple or len(<tuple>head) < 3:     # a later release may add fields
-        source.on_notice(head, was_running)
-        return 0
-    scope = <str?>(<tuple>head)[0]
-    key = (<tuple>head)[1]
-    skipped = (<tuple>head)[2]
-    source.totals[scope] += 1
-    routes = scheduler.routes.get(scope)
-    if routes is None or not was_running or scheduler.closed:
-        return 0
-    cdef Route route = route_of(routes, key)
-    receivers = receivers_of(routes, route)
-    cdef bint is_addressed = len(<tuple>head) > 3 and type((<tuple>head)[3]) is int
-    cdef size_t head_bytes = cursor.at - head_at
-    if connection.arriving is not None and cursor.origin != connection.arriving.at:     # the payload lies apart
-        cursor.origin = cursor.at = connection.arriving.at
-        cursor.end = cursor.at + connection.arriving.size_bytes
-    if not receivers and not route.sinks and not is_addressed:
-        return count_discarded(source, head_bytes + (cursor.end - cursor.at))
-    cdef double now_s = clock_s(scheduler)
-    if cursor.at != cursor.end:         # an empty payload stands for a gap
-        count_received(routes, route, connection.node, cursor.end - cursor.at, now_s)
-    if now_s >= source.next_listening_s:
-        source.on_heard(now_s)
-    if is_addressed:
-        source.on_addressed(scope, <str?>key, (<tuple>head)[3], payload_to_keep(connection, cursor))
-        return 0
-    if route.sinks:
-        deliver_to_sinks(route, payload_to_keep(connection, cursor), connection.node)
-        if not receivers:
-            return 0
-    cdef const char* payload_at = cursor.at
-    try:
-        message = decode_message(cursor)
-    except (DecodeError, TypeError, ValueError) as error:
-        source.on_undecodable(scope, key, error)
-        return 0
-    return deliver_decoded(routes, receivers, key, message, skipped, head_at, payload_at, cursor.end)
-
-
-cdef inline object payload_to_keep(PeerConnection connection, Cursor* cursor):
-    """Return the rest of the envelope, for a reader that decodes it later."""
-    if connection.arriving is not None and <size_t>(cursor.end - cursor.at) > LONG_ENVELOPE_BYTES:
-        if connection.arriving.segment is None or (connection.sharing is not None and connection.sharing.may_keep()):
-            return connection.arriving.rest_from(cursor.at)
-    return cursor.at[:cursor.end - cursor.at]
-
-
-cdef int deliver_to_sinks(Route route, object payload, str publisher) except -1:
-    topic = route.key if type(route.key) is str else "".join((route.key, ""))     # the text of an enum's member
-    delivery = (topic, payload, publisher, False)
-    for sink in route.sinks:
-        sink.put(delivery)
-    return 0
-
-
-cdef inline int count_discarded(BroadcastSource source, size_t size_bytes) except -1:
-    source.discarded_bytes += size_bytes
-    if source.discarded_bytes > DISCARDED_BYTES_MAX:
-        source.discarded_bytes = 0
-        source.on_discarded()
-    return 0
-
-
-cdef inline object decode_head(BroadcastSource source, Cursor* cursor):
-    cdef const char* head_at = cursor.at
-    cdef Py_ssize_t size_bytes = min(cursor.end - head_at, <Py_ssize_t>SCOPE_END_BYTES_MAX)
-    cdef size_t head_bytes = source.last_head_bytes
-    if 0 < head_bytes <= <size_t>size_bytes and memcmp(head_at, source.last_head_content, head_bytes) == 0:
-        cursor.at += head_bytes
-        return source.last_head
-    try:
-        head = decode_value(cursor, 0)
-    except DecodeError:
-        source.on_undecodable_head(head_at[:size_bytes])
-        raise
-    head_bytes = cursor.at - head_at
-    if type(head) is tuple and len(<tuple>head) >= 3 and type(head[1]) is str and head_bytes <= CACHED_HEAD_BYTES_MAX:
-        source.last_head = head
-        source.last_head_bytes = head_bytes
-        memcpy(source.last_head_content, head_at, head_bytes)
-    return head
-
-
-cdef inline object decode_message(Cursor* cursor):
-    cursor.origin = cursor.at
-    message = decode_value(cursor, 0)
-    if cursor.at != cursor.end:
-        raise DecodeError(cursor.at - cursor.origin, f"{cursor.end - cursor.at} bytes after the value")
-    return message

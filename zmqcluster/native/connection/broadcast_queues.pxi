@@ -1,6 +1,6 @@
 # Broadcasts on a PeerConnection: where they wait, and which publishers are paused for them.
 #
-#    BROADCAST | head | payload          broadcast_links.pxi encodes both, once for all nodes, and decodes them
+#    BROADCAST | content          broadcast_links.pxi encodes the content, once for all nodes, and decodes it
 #
 # While the connection keeps up, a broadcast shares its frame with all other envelopes. When it falls behind, the
 # broadcasts of each publisher wait in that publisher's SenderQueue (flow_control.pxi). The publisher's later messages
@@ -40,27 +40,40 @@ def running_sender():
     return running_id()
 
 
-cdef Py_ssize_t write_broadcast(PeerConnection connection, const char* content, size_t content_bytes) except -1:
+cdef inline Py_ssize_t write_broadcast(PeerConnection connection, Content* content, bint with_stamp) except -1:
     """Begin an envelope with this content, and return its offset."""
     cdef Py_ssize_t mark = connection.begin_envelope(BROADCAST, None)
-    cdef char* at
-    try:
-        at = reserve(&connection.out, content_bytes)
-    except BaseException:
-        connection.discard_envelope(mark)
-        raise
-    memcpy(at, content, content_bytes)
-    connection.out.used += content_bytes
+    cdef size_t size_bytes = STAMP_BYTES + content.head_bytes + content.payload_bytes
+    if connection.out.room - connection.out.used < size_bytes:
+        reserve_for_envelope(connection, mark, size_bytes)
+    cdef char* at = connection.out.bytes + connection.out.used
+    if with_stamp and content.stamp_bytes:
+        memcpy(at, content.stamp, STAMP_BYTES)
+        at += STAMP_BYTES
+    memcpy(at, content.head, content.head_bytes)
+    at += content.head_bytes
+    memcpy(at, content.payload, content.payload_bytes)
+    connection.out.used = at + content.payload_bytes - connection.out.bytes
     return mark
 
 
-cdef bint send_broadcast(PeerConnection connection, uint64_t sender, const char* content,
-                         size_t content_bytes) except -1:
-    """Send the head and payload of a broadcast. Return whether it has to wait in a queue."""
+cdef int reserve_for_envelope(PeerConnection connection, Py_ssize_t mark, size_t size_bytes) except -1:
+    try:
+        reserve(&connection.out, size_bytes)
+    except BaseException:
+        connection.discard_envelope(mark)
+        raise
+    return 0
+
+
+cdef bint send_broadcast(PeerConnection connection, uint64_t sender, Content* content, bint with_stamp) except -1:
+    """Send a broadcast. Return whether it has to wait in a queue."""
     cdef Py_ssize_t mark
     if connection.status != UP:
         return False
-    mark = write_broadcast(connection, content, content_bytes)
+    if content.long_payload != NULL:
+        return queue_long_broadcast(connection, sender, content, with_stamp)
+    mark = write_broadcast(connection, content, with_stamp)
     if not must_queue(connection, sender, mark):
         end_shared_broadcast(connection, sender, mark)
         return False
@@ -80,10 +93,10 @@ cdef inline int end_shared_broadcast(PeerConnection connection, uint64_t sender,
 
 cdef int send_broadcast_notice(PeerConnection connection, bytes head, uint64_t sender) except -1:
     """Send a short envelope without a payload, in order with the envelopes of ``sender``. It is always accepted."""
-    cdef Py_ssize_t mark
+    cdef Content content = plain_content(head, len(head), None)
     if connection.status != UP:
         return 0
-    mark = write_broadcast(connection, head, len(head))
+    cdef Py_ssize_t mark = write_broadcast(connection, &content, False)
     connection.end_envelope_of(sender, mark, None)
     if sender == NO_SENDER:             # as for internal traffic: no later broadcast in a queue passes it
         connection.internal_end_count = last_shared_frame(connection)
@@ -117,13 +130,12 @@ cdef int queue_broadcast(PeerConnection connection, uint64_t sender, Py_ssize_t 
     return count_queued_broadcast(connection, queue, size_bytes)
 
 
-cdef bint queue_long_broadcast(PeerConnection connection, uint64_t sender, const char* head, size_t head_bytes,
-                               LongPayload payload) except -1:
+cdef bint queue_long_broadcast(PeerConnection connection, uint64_t sender, Content* content, bint with_stamp) except -1:
     """``send_broadcast`` that does not copy the payload."""
     cdef char start[5]
-    cdef size_t length = 1 + head_bytes + payload.size_bytes
-    if connection.status != UP:
-        return False
+    cdef LongPayload payload = <LongPayload>content.long_payload
+    cdef size_t stamp_bytes = content.stamp_bytes if with_stamp else 0
+    cdef size_t length = 1 + stamp_bytes + content.head_bytes + payload.size_bytes
     if connection.writing:
         raise LinkBusy(connection.node, "a value sent a message while it was encoded")
     payload.check_process()
@@ -132,7 +144,8 @@ cdef bint queue_long_broadcast(PeerConnection connection, uint64_t sender, const
     cdef BroadcastFrame frame = BroadcastFrame.__new__(BroadcastFrame)
     frame.size_bytes = HEADER_BYTES
     append_envelope(frame, start, sizeof(start))
-    append_envelope(frame, head, head_bytes)
+    append_envelope(frame, content.stamp, stamp_bytes)
+    append_envelope(frame, content.head, content.head_bytes)
     frame.payload = payload
     frame.size_bytes += payload.size_bytes
     count_queued_broadcast(connection, append_to_queue(connection, sender, frame), 4 + length)
@@ -199,15 +212,17 @@ cdef int replace_broadcasts(PeerConnection connection, SenderQueue queue, object
 
 cdef int replace_broadcast(PeerConnection connection, SenderQueue queue, BroadcastFrame frame,
                            object replacement_for) except -1:
-    """The notice takes the place of the head and the payload, in the same envelope."""
+    """The notice takes the place of the stamp, the head and the payload, in the same envelope."""
     cdef size_t before_bytes = frame.size_bytes
     cdef size_t apart_bytes = 0 if frame.payload is None else frame.payload.size_bytes
     cdef const char* head_at = frame.at + HEADER_BYTES + 5
     cdef Cursor cursor = Cursor(at=head_at, end=frame.at + before_bytes - apart_bytes, origin=head_at)
     try:
+        skip_stamp(&cursor)
         head = decode_value(&cursor, 0)
         if type(head) is int:           # the condition of a kept broadcast holds for the notice too
             head_at = cursor.at
+            skip_stamp(&cursor)
             head = decode_value(&cursor, 0)
     except DecodeError:                 # the peer judges it, and reports it if it cannot decode it either
         return 0

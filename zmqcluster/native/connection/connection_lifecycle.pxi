@@ -32,8 +32,8 @@ cdef PeerConnection open_connection(Scheduler scheduler, str node):
 cdef int add_pending(PeerConnection connection, object dest, uint64_t sender, object envelope) except -1:
     """Let an envelope wait for the session. It keeps its place among the first broadcasts of the node."""
     cdef Publisher publisher = connection.scheduler.publisher
-    cdef uint64_t kept_count = 0 if publisher is None else publisher.kept_count
-    connection.pending_envelopes.append((kept_count, incarnation_of(dest), sender, envelope))
+    cdef uint64_t last_number = 0 if publisher is None else publisher.histories.last_number
+    connection.pending_envelopes.append((last_number, incarnation_of(dest), sender, envelope))
     return 0
 
 

@@ -21,12 +21,20 @@ cdef bint feed_frame(Scheduler scheduler, const char* source, size_t source_byte
 
     A frame can hold a thousand messages. The answers to them have to be sent, and other processes need their turn.
     """
+    scheduler.frame_began_s = -1
     try:
         receive_frame(scheduler, source, source_bytes, data, data_bytes)
     except Exception as error:                      # the batch must continue, and be ended
         scheduler.report_error("zmqcluster: a frame failed", error)
     return not scheduler.virtual and monotonic_ns() - scheduler.batch_began_ns > (
         STRAINED_BATCH_NS_MAX if reads_ahead(scheduler) else BATCH_NS_MAX)
+
+
+cdef inline double frame_clock_s(Scheduler scheduler) except? -1:
+    """``clock_s``, read once for each frame."""
+    if scheduler.frame_began_s < 0:
+        scheduler.frame_began_s = clock_s(scheduler)
+    return scheduler.frame_began_s
 
 
 cdef inline bint reads_ahead(Scheduler scheduler) noexcept:

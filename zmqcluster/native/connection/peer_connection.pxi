@@ -52,7 +52,7 @@ cdef enum Kind:
     DOWN = 14           # ref, reason
     PART = 15           # number of the sender queue, is last, some bytes of an envelope: no destination
     UNLINKED = 16       # + id of the sender, number: the answer to UNLINK
-    BROADCAST = 17      # head, payload: no destination, see broadcast_queues.pxi
+    BROADCAST = 17      # head, payload: no destination, see broadcast_links.pxi
     MEMORY = 18         # no destination, see shared_memory.pxi
     PRESSURE = 24       # key of a mailbox, level, length: no destination, see peer_pressure.pxi
     TRACE = 32
@@ -517,17 +517,10 @@ cdef class PeerConnection:
         call_when_sent(self, senders, callback)
 
     # --- broadcasts, see broadcast_queues.pxi
-    def send_broadcast(self, bytes content not None, uint64_t sender=0, payload=b""):
-        """Send a head and a payload that are encoded already, together or apart. Nobody is paused for it."""
-        if type(payload) is LongPayload:
-            queue_long_broadcast(self, sender, content, len(content), payload)
-            return
-        content += <bytes?>payload
-        send_broadcast(self, sender, content, len(content))
-
-    def pause_if_ahead(self):
-        """Pause the running process, if too many of its broadcasts wait."""
-        pause_if_ahead(self, running_id())
+    def send_broadcast(self, bytes content not None, uint64_t sender=0):
+        """Send the content of a broadcast that is encoded already. Nobody is paused for it."""
+        cdef Content parts = plain_content(content, len(content), None)
+        send_broadcast(self, sender, &parts, False)
 
     def send_pending(self, uint64_t kept_number):
         """In ``on_opening``: send the envelopes that were written before the kept broadcast with this number."""

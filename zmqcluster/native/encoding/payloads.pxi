@@ -12,7 +12,7 @@ cdef struct PayloadBuffer:
     PyObject* slot  # a reference to the LongPayload that has the bytes; NULL while they are from ``malloc``
 
 
-def encode_payload(value, allocate):
+cpdef encode_payload(value, allocate):
     """``encode_declaring`` that returns a LongPayload above LONG_ENVELOPE_BYTES.
 
     ``allocate(size_bytes)`` returns an unused LongPayload of an even length that is at least this, or None.

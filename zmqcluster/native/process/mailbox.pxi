@@ -43,6 +43,16 @@ cdef inline int ring_push(Ring* ring, object message) except -1:
     return 0
 
 
+cdef int ring_push_front(Ring* ring, object message) except -1:
+    if ring.used == ring.capacity:
+        ring_grow(ring)
+    Py_INCREF(message)
+    ring.head = (ring.head - 1) & (ring.capacity - 1)
+    ring.slots[ring.head] = <PyObject*>message
+    ring.used += 1
+    return 0
+
+
 cdef void ring_trim(Ring* ring) noexcept:
     """Remove holes at both ends, and free a large buffer that is empty."""
     while ring.holes and ring.used and ring.slots[ring.head] == NULL:

@@ -2,10 +2,12 @@
 #
 #    scheduler.routes[scope] ── Routes ── key ──> Route ─┬─ receivers   on this node: of the key, and of each pattern
 #                                                        ├─ sinks       on this node, which take the bytes
-#                                                        └─ links       to the other nodes that get it
+#                                                        ├─ links       to the other nodes that get it
+#                                                        └─ queues      of which one member each gets it
 #
 # The subclasses of ``Routes`` know who receives what: see runtime/broadcasts/routes.py. The core asks them only for the
 # parts of a route that are stale, so the cost of a message does not depend on the subscriptions that it does not match.
+# This file sends the broadcasts of PubSub and groups, and bus/routing.pxi the messages of a Bus.
 
 from libc.math cimport INFINITY
 
@@ -15,35 +17,17 @@ cdef enum:
 
 
 @cython.final
-@cython.no_gc
-cdef class Encoded:
-    """In place of a message: its bytes."""
-    cdef readonly object payload
-
-    def __init__(self, payload):
-        if type(payload) is not bytes and type(payload) is not LongPayload:
-            raise TypeError(f"a payload is bytes, not {type(payload).__name__}")
-        self.payload = payload
-
-    @staticmethod
-    def of(message):
-        cdef Buffer buffer = Buffer(bytes=NULL, used=0, room=0)
-        try:
-            encode_value(&buffer, message, 0)
-            return Encoded(buffer.bytes[:buffer.used])
-        finally:
-            free(buffer.bytes)
-
-
-@cython.final
 cdef class Route:
     """Who gets the broadcasts to one key."""
     cdef readonly object key
+    cdef bint is_cached                 # the cache of its scope has it, so whoever holds it need not look it up
     cdef bytes head                     # of its broadcasts that skip nobody; None until the first one
+    cdef dict addressed_heads           # by address, those of its addressed broadcasts; None until the first one
     cdef tuple receivers                # None while they are stale
     cdef readonly tuple sinks           # stale with the receivers
     cdef readonly tuple latest_links    # stale with the links
-    cdef bint has_queues
+    cdef dict queues                    # by name, their members
+    cdef int64_t queues_version         # they are stale unless this is the ``version`` of the table of members
     cdef readonly tuple links
     cdef int64_t links_version          # they are stale unless this is the ``links_version`` of the Publisher
     cdef bint must_encode               # a message that cannot be encoded is an error of its publisher
@@ -54,14 +38,13 @@ cdef class Route:
     def __init__(self, key):
         self.key = key
         self.links = self.latest_links = self.sinks = ()
-        self.links_version = STALE_LINKS
+        self.links_version = self.queues_version = STALE_LINKS
         self.published_s = -INFINITY
 
     def set_links(self, tuple links not None, *, bint must_encode, int64_t version=STALE_LINKS,
-                  tuple latest_links not None=(), bint has_queues=False):
-        self.latest_links = latest_links
-        self.has_queues = has_queues
-        self.links = links
+                  tuple latest_links not None=()):
+        self.latest_links = tuple([<BroadcastLink?>link for link in latest_links])
+        self.links = tuple([<BroadcastLink?>link for link in links])
         self.must_encode = must_encode
         self.links_version = version
 
@@ -71,21 +54,30 @@ cdef class Route:
 
 
 cdef class Routes:
-    """Broadcasts in one scope. A subclass finds the routes, and handles the cases that need a payload.
+    """Broadcasts in one scope. A subclass finds the routes.
 
     Attributes:
         cache: the routes, by keys that are exactly ``str`` or ``bytes``.
         published, received: the counts of this node's broadcasts, and of those of other nodes. Groups have None.
+        addressing: knows the members of queues. Groups have None.
+        addressed: the sinks that have an address, by that.
     """
     cdef Scheduler scheduler
     cdef readonly str scope
     cdef readonly dict cache
     cdef public Tallies published, received
+    cdef public BaseAddressing addressing
+    cdef readonly dict addressed
+    cdef Route last_route
+    cdef double latest_s                # what it has last written to that of the Publisher
+    cdef History history                # None until the first message of a Bus
 
     def __init__(self, Scheduler scheduler not None, str scope not None):
         self.scheduler = scheduler
         self.scope = scope
         self.cache = {}
+        self.addressed = {}
+        self.latest_s = -INFINITY
 
     def broadcast(self, key, message, skipped=None):
         """Send to the receivers of ``key`` on all nodes, except ``skipped``.
@@ -95,25 +87,9 @@ cdef class Routes:
         """
         broadcast_in(self, key, message, skipped)
 
-    def try_broadcast(self, key, payload):
-        """``broadcast`` bytes, in the node's context. Any thread may call this while the loop runs.
-
-        Returns:
-            False, and sends nothing, in another thread or in a process, and in place of LinkBusy.
-        """
-        if self.scheduler.thread != current_thread() or running_id() != 0:
-            return False
-        cdef Encoded message = Encoded.__new__(Encoded)
-        message.payload = payload
-        context = PyContext_Copy(self.scheduler.context)
-        PyContext_Enter(context)
-        try:
-            broadcast_in(self, key, message, None)
-        except LinkBusy:
-            return False
-        finally:
-            PyContext_Exit(context)
-        return True
+    def publish(self, Delivery message not None):
+        """Send a message of a Bus. Raises as ``broadcast``."""
+        publish_message(self, message, clock_s(self.scheduler))
 
     def deliver(self, key, message, skipped=None):
         """Send to the receivers of ``key`` on this node, except ``skipped``."""
@@ -121,45 +97,51 @@ cdef class Routes:
         receivers_of(self, route)
         count_local(self, route)
         if route.sinks:
-            self.deliver_with_payload(route, message, skipped, None)
-        else:
-            self.deliver_to_processes(route, message, skipped)
+            share_with_sinks(route, delivery_of_broadcast(self, route, message))
+        deliver_local(self.scheduler, receivers_of(self, route), route.key, message, skipped)
 
-    def send(self, Route route not None, message, skipped):
-        """The part of ``broadcast`` for the links."""
-        cdef bint is_heard_here = len(receivers_of(self, route)) > 0
-        if self.scheduler.publisher is not None:
-            publish(self.scheduler.publisher, self, route, message, skipped, is_heard_here)
-
-    def deliver_to_processes(self, Route route not None, message, skipped):
-        """The part of ``broadcast`` for the receivers. Raises DecodeError."""
-        cdef tuple receivers = receivers_of(self, route)
-        if type(message) is not Encoded:
-            deliver_local(self.scheduler, receivers, route.key, message, skipped)
-            return
-        if not receivers:
-            return
-        cdef bytes payload = bytes((<Encoded>message).payload)
-        cdef const char* at = payload
-        decoded = decode(payload)
-        deliver_decoded(self, receivers, route.key, decoded, skipped, b"", at, at + len(payload))
+    def clear_cache(self):
+        cdef Route route
+        for route in self.cache.values():
+            route.is_cached = False
+        self.cache.clear()
+        self.last_route = None
 
     def receivers_of(self, key):
         return receivers_of(self, route_of(self, key))
 
 
 cdef int broadcast_in(Routes routes, object key, object message, object skipped) except -1:
-    cdef Route route = route_of(routes, key)
-    cdef tuple receivers = receivers_of(routes, route)
+    cdef Route route = fresh_route(routes, key)
+    cdef tuple receivers = route.receivers
     cdef Publisher publisher = routes.scheduler.publisher
-    if publisher is not None and route.links_version != publisher.links_version:
-        routes.find_links(route)
-    if route.sinks or route.latest_links or route.has_queues or (receivers and type(message) is Encoded):
-        routes.broadcast_with_payload(route, message, skipped)
-        return 0
-    if publisher is not None:
+    if route.sinks or route.latest_links or route.queues:
+        share_with_buses(routes, route, message, skipped)
+    elif publisher is not None:
         publish(publisher, routes, route, message, skipped, len(receivers) > 0)
     return deliver_local(routes.scheduler, receivers, route.key, message, skipped)
+
+
+cdef int share_with_buses(Routes routes, Route route, object message, object skipped) except -1:
+    """Send a broadcast whose bytes are needed beyond the links that want all."""
+    cdef Publisher publisher = routes.scheduler.publisher
+    cdef bint is_heard_here = len(route.receivers) > 0
+    if route.queues:
+        check_room_of_queues(routes, route)
+    cdef Delivery encoded = delivery_of_broadcast(routes, route, message)
+    if publisher is not None:           # it raises if the message must be encoded, and cannot be
+        publish(publisher, routes, route, message if is_gap(encoded) else encoded, skipped, is_heard_here)
+    send_addressed_copies(routes, route, encoded)
+    return share_with_sinks(route, encoded)
+
+
+cdef int share_with_sinks(Route route, Delivery encoded) except -1:
+    if not is_gap(encoded):
+        return deliver_to_sinks(route, encoded)
+    for sink in route.sinks:
+        if not sink.is_member:
+            sink.report_gap(1)
+    return 0
 
 
 cdef inline int count_published(Routes routes, Route route, size_t size_bytes, double now_s) except -1:
@@ -189,16 +171,39 @@ cdef inline int count_received(Routes routes, Route route, str node, size_t size
 
 
 cdef inline Route route_of(Routes routes, object key):
-    route = None
-    if type(key) is str or type(key) is bytes:
-        route = routes.cache.get(key)
+    if routes.last_route is not None and routes.last_route.key is key:
+        return routes.last_route
+    return look_up_route(routes, key)
+
+
+cdef Route look_up_route(Routes routes, object key):
+    cdef bint is_plain = type(key) is str or type(key) is bytes
+    cdef Route route = routes.cache.get(key) if is_plain else None
     if route is None:
         route = routes.add_route(key)
-    return <Route?>route
+        if route is None or not is_plain or routes.cache.get(key) is not route:
+            return <Route?>route
+    route.is_cached = True
+    routes.last_route = route
+    return route
+
+
+cdef inline Route fresh_route(Routes routes, object key):
+    """Return the route for a broadcast of this node, with no stale part."""
+    cdef Route route = route_of(routes, key)
+    cdef Publisher publisher = routes.scheduler.publisher
+    if publisher is not None and route.links_version != publisher.links_version:
+        routes.find_links(route)
+    if routes.addressing is not None and route.queues_version != routes.addressing.table.version:
+        route.queues = routes.addressing.table.queues_of(routes.scope, topic_of(route)) or None
+        route.queues_version = routes.addressing.table.version
+        route.addressed_heads = None
+    receivers_of(routes, route)
+    return route
 
 
 cdef inline tuple receivers_of(Routes routes, Route route):
     if route.receivers is None:
-        route.sinks = routes.find_sinks(route.key)
+        route.sinks = tuple([<Sink?>sink for sink in routes.find_sinks(route.key)])
         route.receivers = routes.find_receivers(route.key)
     return route.receivers

@@ -118,6 +118,7 @@ cdef class Scheduler(FrameReceiver):
     cdef object last_remote_node        # the last one sent to: the str object itself, compared with ``is``
     cdef PeerConnection last_connection
     cdef uint64_t batch_began_ns        # of incoming frames
+    cdef double frame_began_s           # negative until it is needed
     cdef bint batch_has_starts          # it has started a worker, or refused to
     cdef readonly uint64_t foreign_frames
     cdef public BusyPoll busy_poll      # None: the loop sleeps whenever it has nothing to do

@@ -69,6 +69,7 @@ MESH = "mesh"  # sends and reads NEIGHBOURS
 COPIES = "copies"  # has ``store="copies"``: holds replicas of saved states, and reads the messages ``copies.*``
 WATCH = "watch"  # reads WATCH and expects few digests in a large cluster: see failure_detector/watch_list.py
 MEMORY = "memory"  # reads the envelope MEMORY: see native/connection/shared_memory.pxi
+STAMPS = "stamps"  # reads the number and the time before the head of a broadcast: see broadcast_links.pxi
 CLIENT = "client"  # runs no workers and no cluster supervisor, see program/client.py. Its peers need not have it
 DIALS = "dials"  # may be unreachable, and dials the nodes that a RELAY frame names: see runtime/connections/relay/
 DUPLEX = "duplex"  # only in the HELLO of such a peer, over tcp

@@ -16,10 +16,9 @@
     protocol/patterns.py          finds the patterns that match a topic
     protocol/topic_index.py       finds the topics that a pattern matches
     protocol/queue_table.py       the members of queues, and the choice among them
-    protocol/conflation.py        what is held back for a node that wants only the latest broadcast
     protocol/pacing.py            which nodes may slow the publishers down
     protocol/notices.py           what nodes tell each other about broadcasts
 
-The core does what each message needs: see broadcast_routes.pxi and broadcast_links.pxi.
+The core does what each message needs: see broadcast_routes.pxi, broadcast_links.pxi and native/bus.
 Invariant: a subscriber gets the broadcasts of one publisher in their order, and ``Lagged`` for each gap.
 """

@@ -11,29 +11,26 @@ member would get everything.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from itertools import count
 from math import inf
 from typing import Protocol
 
-from zmqcluster.core import Scheduler, running_sender
+from zmqcluster.core import BaseAddressing, Delivery, Scheduler, running_sender
 from zmqcluster.errors import LinkBusy
-from zmqcluster.native.long_payload import Payload
 from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.ledger import uptime_to_report_s
 from zmqcluster.runtime.broadcasts.protocol.notices import LEFT, Handled, QueueMember, RetainedWanted, Retaining
 from zmqcluster.runtime.broadcasts.protocol.queue_table import Member, QueueTable
 from zmqcluster.runtime.broadcasts.publishing import Publishing
-from zmqcluster.runtime.overload import report_overload
 
-__all__ = ["ADDRESSING", "GAP", "Addressee", "Addressing", "addressing_of"]
+__all__ = ["ADDRESSING", "Addressee", "Addressing", "addressing_of"]
 
 log = logging.getLogger("zmqcluster.bus")
 
 ADDRESSING: NodeKey[Addressing] = NodeKey("runtime.addressing")
-GAP = b""  # in place of a payload: the subscription has missed something
 JOINING_S_MAX = 1.0  # the first broadcasts wait this long for the other members
 POLL_S = 0.01
 
@@ -46,8 +43,6 @@ class Addressee(Protocol):
 
     @property
     def is_retaining(self) -> bool: ...
-
-    def on_addressed(self, publisher: str, address: int, topic: str, payload: Payload) -> None: ...
 
     def on_retaining(self, link: Link) -> None: ...
 
@@ -63,15 +58,17 @@ def addressing_of(scheduler: Scheduler) -> Addressing:
     return scheduler.node_local[ADDRESSING]
 
 
-class Addressing:
+class Addressing(BaseAddressing):
     """The addressed broadcasts of one node. ``is_joining`` returns whether it has yet to meet some peers."""
 
+    table: QueueTable
+    links: dict[str, Link]
+
     def __init__(self, scheduler: Scheduler, publishing: Publishing | None, is_joining: Callable[[], bool]) -> None:
-        self.table = QueueTable(f"{scheduler.node} {scheduler.incarnation}")
+        table = QueueTable(f"{scheduler.node} {scheduler.incarnation}")
+        super().__init__(scheduler, table, {} if publishing is None else publishing.links)
         self.addressees: dict[str, Addressee] = {}  # by scope
-        self.links: dict[str, Link] = {} if publishing is None else publishing.links
         self.subscription_numbers = count(1)
-        self.has_unassigned = False  # among the first broadcasts
         self._scheduler = scheduler
         self._publishing = publishing
         self._is_joining = is_joining
@@ -127,7 +124,6 @@ class Addressing:
 
     def _on_member(self, link: Link, notice: QueueMember) -> None:
         assert self._publishing is not None
-        self._publishing.on_links_changed()
         if notice.state == LEFT and self.table.is_owed_work(link.node, notice.subscription):
             self._report_lost_work(link.node, notice)  # this node was blocked, and has assigned it too late
         if notice.age_ms is None:
@@ -149,10 +145,6 @@ class Addressing:
             return False
         return link.account.lost_s > -inf or age_s >= uptime_to_report_s(link.up_s - ledger.started_s, 0.0)
 
-    def on_addressed(self, publisher: str, scope: str, address: int, topic: str, payload: Payload) -> None:
-        if scope in self.addressees:
-            self.addressees[scope].on_addressed(publisher, address, topic, payload)
-
     def on_down(self, node: str, *, is_leaving: bool) -> None:
         """A member that leaves gracefully says so before its session ends. Any other may have had unread messages."""
         members = self.table.remove_node(node)
@@ -171,23 +163,13 @@ class Addressing:
 
     # --- sending
 
-    def _send(self, link: Link, scope: str, address: int, topic: str, payload: Payload, sender: int) -> bool:
-        """Return whether it was sent. Otherwise the link is full, and reports a gap."""
+    def review_if_behind(self, link: Link) -> None:
         assert self._publishing is not None
-        is_sent = link.send_addressed(scope, address, topic, payload, sender)
-        if not is_sent:
-            report_overload(self._scheduler, "broadcast_dropped", link.node)
-        self._publishing.review_if_behind(link)
-        return is_sent
-
-    def send_retained(self, link: Link, scope: str, address: int, topic: str, payload: Payload, sender: int) -> None:
-        assert self._publishing is not None
-        link.send_retained(scope, address, topic, payload, sender)
         self._publishing.review_if_behind(link)
 
-    def check_room(self, members: Sequence[Member]) -> None:
+    def check_room(self, members: list[Member]) -> None:
         """Raise LinkBusy if the links to all of these members are full, and one of them is making progress."""
-        if self._with_room(members, running_sender()):
+        if self.with_room(members, running_sender()):
             return
         for member in members:
             connection = self.links[member.node].connection
@@ -195,60 +177,42 @@ class Addressing:
                 self.links[member.node].on_refused()
                 raise LinkBusy(member.node, f"{connection.broadcast_bytes} bytes of broadcasts wait")
 
-    def _with_room(self, members: Sequence[Member], sender: int) -> Sequence[Member]:
+    def with_room(self, members: list[Member], sender: int) -> list[Member]:
         if self._publishing is None or not self._publishing.is_reviewing:
             return members
         return [each for each in members if each.node not in self.links or self.links[each.node].has_room_for(sender)]
 
-    def assign(self, members: Sequence[Member], topic: str, payload: Payload, sender: int) -> None:
-        """Send a broadcast to one of the members of a queue."""
-        member = self.table.pick(self._with_room(members, sender) or members)
-        notice = member.notice
-        address = notice.subscription
-        is_sent = True
-        if member.node in self.links:
-            link = self.links[member.node]
-            is_sent = self._send(link, notice.scope, address, topic, payload, sender)
-            link.connection.pause_if_ahead()
-        else:
-            self.on_addressed(member.node, notice.scope, address, topic, payload)
-        if not is_sent or payload == GAP:
-            self.table.on_handled(member.node, notice.subscription, 1)
-
-    def hand_over(self, scope: str, queue: str, topic: str, payload: Payload) -> bool:
+    def hand_over(self, scope: str, queue: str, message: Delivery) -> bool:
         """Assign a message of a member that leaves. Return whether there is another. Raises LinkBusy."""
-        members = self.table.queues_of(scope, topic).get(queue)
+        members = self.table.queues_of(scope, message.topic).get(queue)
         if not members:
             return False
         self.check_room(members)
         self._use_scope(scope)
-        self.assign(members, topic, payload, running_sender())
+        self.assign(scope, members, Delivery(message.topic, message.payload), running_sender())
         return True
 
     def tell_queue_of_gap(self, scope: str, queue: str) -> None:
         members = self.table.members_of(scope, queue)
         if members:
             self._use_scope(scope)
-            self.assign(members, "", GAP, running_sender())
+            self.assign(scope, members, Delivery("", b""), running_sender())
 
     def _use_scope(self, scope: str) -> None:
         if self._publishing is not None:
             self._publishing.use_scope(scope)
 
-    def assign_to_queues(self, scope: str, topic: str, payload: Payload) -> None:
-        """Give each queue of a topic the broadcast that this node has just made."""
-        queues = self.table.queues_of(scope, topic)
-        if self._publishing is not None and self._publishing.ledger.first.is_complete(scope):
-            first = self._publishing.ledger.first
-            first.note_queues(self._publishing.kept_count, queues, is_assigned=not self.has_unassigned)
-            if self.has_unassigned:
-                return
-        elif self.has_unassigned:
-            self.assign_first_broadcasts()
-        for members in queues.values():
-            self.assign(members, topic, payload, running_sender())
-
     # --- first broadcasts
+
+    def defers_first(self, scope: str, queues: Iterable[str]) -> bool:
+        """Called while ``has_unassigned``. Return whether the newest broadcast waits for its queues too."""
+        assert self._publishing is not None
+        first = self._publishing.ledger.first
+        if not first.is_complete(scope):
+            self.assign_first_broadcasts()
+            return False
+        first.defer(self._publishing.histories.last_number, queues)
+        return True
 
     def _poll_later(self, polls_left: int) -> None:
         self._scheduler.loop.call_later(POLL_S, self._poll, polls_left, context=self._scheduler.context.copy())
@@ -268,8 +232,8 @@ class Addressing:
         for kept in first.meant_for_all():
             if not isinstance(kept.key, str):
                 continue
-            topic = str.__str__(kept.key)
-            for queue, members in self.table.queues_of(kept.scope, topic).items():
+            message = kept.message
+            for queue, members in self.table.queues_of(kept.scope, message.topic).items():
                 had_member = any(each.since_s <= kept.time_s and each.node in self.links for each in members)
                 if first.claim(kept.number, queue, had_member=had_member):
-                    self.assign(members, topic, kept.content[kept.head_bytes :], kept.sender)
+                    self.assign(kept.scope, members, message, kept.sender)

@@ -19,7 +19,7 @@ from zmqcluster.errors import DecodeError, LinkBusy
 from zmqcluster.node_local import NodeKey
 from zmqcluster.node_log import RateLimit, log_fields
 from zmqcluster.protocol.session import nodedown_reasons
-from zmqcluster.protocol.session.handshake import CLIENT, HIDDEN, MESH, NodeDescription
+from zmqcluster.protocol.session.handshake import HIDDEN, MESH, NodeDescription
 from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.broadcasts.addressing import ADDRESSING, Addressing
 from zmqcluster.runtime.broadcasts.interest import InterestDriver
@@ -149,7 +149,7 @@ class BroadcastDriver:
         effects = self._ledger.on_up(peer, started_s, self.now_s())
         connection = self._scheduler.connection_to(node)
         assert connection is not None
-        link = Link(self._ledger.up[node], connection, self.now_s(), is_client=CLIENT in capabilities)
+        link = Link(self._ledger.up[node], connection, self.now_s(), capabilities)
         connection.broadcast_source = Source(link, self._on_notice, self._uptime_s)
         self.publishing.add_link(link)
         self.stopping.on_up(node)

@@ -10,15 +10,14 @@ from __future__ import annotations
 
 import itertools
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from math import inf
 
 from zmqcluster.constants import BUFFER_BYTES_MAX, MESSAGE_BYTES_MAX
-from zmqcluster.core import BroadcastLink, PeerConnection, encode
-from zmqcluster.native.long_payload import Payload
+from zmqcluster.core import BroadcastLink, Conflation, Delivery, PeerConnection, encode
 from zmqcluster.protocol.replication.keys import Key
-from zmqcluster.runtime.broadcasts.protocol.conflation import Conflation, Held
+from zmqcluster.protocol.session.handshake import CLIENT, STAMPS
 from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import KeptBroadcast
 from zmqcluster.runtime.broadcasts.protocol.ledger import Account
 from zmqcluster.runtime.broadcasts.protocol.notices import (
@@ -34,14 +33,13 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
 from zmqcluster.runtime.broadcasts.protocol.pacing import Sample
 from zmqcluster.runtime.broadcasts.protocol.peer_interest import Filters, PeerInterest
 
-__all__ = ["ALL_LATEST", "Link"]
+__all__ = ["Link"]
 
 PUBLISHER_BYTES_MAX = BUFFER_BYTES_MAX  # of one publisher; all plain tasks together are one
 EXCUSED_BYTES_MAX = BUFFER_BYTES_MAX * 3 // 2  # of all publishers, for a node that paces none
 PACING_BYTES_MAX = BUFFER_BYTES_MAX + MESSAGE_BYTES_MAX  # the same otherwise: many may be paused after a long message
 GAP_KEYS_MAX = 1_000  # topics or groups that one gap counts; the broadcasts to further ones are counted by scope
 ALL_PUBLISHERS = None
-ALL_LATEST = 0  # the address of all that want only the latest. Any other subscription would see gaps between these
 BYSTANDER_S = 2.0  # after a node has said that it discards the broadcasts
 
 Gap = Counter[tuple[str, Key | None]]  # by scope and key, the number of dropped broadcasts that are not reported yet
@@ -50,13 +48,14 @@ Gap = Counter[tuple[str, Key | None]]  # by scope and key, the number of dropped
 class Link(BroadcastLink):
     """The broadcasts to one node, in the session that began at ``up_s``."""
 
-    def __init__(self, account: Account, connection: PeerConnection, up_s: float, *, is_client: bool) -> None:
+    def __init__(self, account: Account, connection: PeerConnection, up_s: float, capabilities: Sequence[str]) -> None:
         self.node = connection.node
         self.account = account
         self.connection = connection
         self.up_s = up_s
         self.is_hidden = account.peer.is_hidden
-        self.is_client = is_client
+        self.is_client = CLIENT in capabilities
+        self.reads_stamps = STAMPS in capabilities
         self.safe_bytes = min(PUBLISHER_BYTES_MAX, EXCUSED_BYTES_MAX, PACING_BYTES_MAX)
         self.totals = account.sent
         self.gaps: dict[int | None, Gap] = {}
@@ -172,16 +171,8 @@ class Link(BroadcastLink):
 
     def report_unsent(self, publisher: int, scope: str, key: Key | None, count: int) -> None:
         """Report broadcasts that have no bytes to send. These notices have the bounds of the broadcasts themselves."""
-        is_sent = self._send_counted(encode(Dropped(scope, key, count)), b"", publisher, scope, key)
+        is_sent = self.send_unless_full(scope, key, encode(Dropped(scope, key, count)), Delivery("", b""), publisher)
         self.totals[scope] += count if is_sent else 1
-
-    def _send_counted(self, head: bytes, payload: Payload, publisher: int, scope: str, key: Key | None) -> bool:
-        """Send what is counted in ``totals``, and return True; or drop it, if the link is full."""
-        if self.may_drop() and self.drops(publisher, scope, key):
-            return False
-        self.connection.send_broadcast(head, publisher, payload)
-        self.last_count = self.connection.sent_count
-        return True
 
     def close_gaps(self, *, at_once: bool = False) -> None:
         """Report the gaps before which all was sent. That puts each report at its place, and frees the whole queue."""
@@ -201,11 +192,6 @@ class Link(BroadcastLink):
 
     # --- for a Bus
 
-    def send_addressed(self, scope: str, address: int, topic: str, payload: Payload, publisher: int) -> bool:
-        """Send a broadcast to one subscription. Return False if it was dropped."""
-        self.totals[scope] += 1
-        return self._send_counted(encode((scope, topic, None, address)), payload, publisher, scope, None)
-
     def ask(self, wanted: RetainedWanted, on_answered: Callable[[], None]) -> None:
         """Ask for retained values after the earlier questions. The end of the session also calls ``on_answered``."""
         self.questions[wanted.subscription] = (wanted, on_answered)
@@ -223,42 +209,31 @@ class Link(BroadcastLink):
         on_answered()
         self._ask_next()
 
-    def send_retained(self, scope: str, address: int, topic: str, payload: Payload, publisher: int) -> None:
+    def send_retained(self, scope: str, address: int, value: Delivery, publisher: int) -> None:
         """An answer may exceed the bound of its publisher, which a burst keeps filled: there is one at a time."""
-        if self._is_full_for_all():
-            self.send_addressed(scope, address, topic, payload, publisher)
-            return
+        head = encode((scope, value.topic, None, address))
         self.totals[scope] += 1
-        self.connection.send_broadcast(encode((scope, topic, None, address)), publisher, payload)
-        self.last_count = self.connection.sent_count
-
-    def send_latest(self, broadcast: Held) -> None:
-        """Send a broadcast when the node is ready for it, unless a newer one of its topic comes first."""
-        if not self.conflation.holds(broadcast.scope, broadcast.topic):
-            self.totals[broadcast.scope] += 1  # now, so that it is reported if the session is lost
-        if not self.conflation.hold(broadcast):
-            self._send_one_held(broadcast)
-        self._send_due()
+        if self._is_full_for_all():
+            self.send_unless_full(scope, None, head, value, publisher)
+        else:
+            self.send(head, value, publisher)
 
     def send_held(self, is_due: Callable[[str, str], bool]) -> None:
-        """Send the held broadcasts of some scopes and topics now."""
-        for broadcast in self.conflation.take_matching(is_due):
-            self._send_one_held(broadcast)
+        """Send the held broadcasts of some scopes and topics now: see native/bus/conflation.pxi."""
+        self.send_all(self.conflation.take_matching(is_due))
 
-    def _send_due(self) -> None:
+    def send_due(self) -> None:
         due = self.conflation.take_due()
-        for broadcast in due:
-            self._send_one_held(broadcast)
+        self.send_all(due)
         if due and self.conflation.is_window_full:
-            self.mark(self._on_window_read, after=due[-1].sender)
+            self.mark_window(due[-1].sender)
+
+    def mark_window(self, last_sender: int) -> None:
+        self.mark(self._on_window_read, after=last_sender)
 
     def _on_window_read(self) -> None:
         self.conflation.on_mark_reached()
-        self._send_due()
-
-    def _send_one_held(self, broadcast: Held) -> None:
-        scope, topic, payload, publisher = broadcast
-        self._send_counted(encode((scope, topic, None, ALL_LATEST)), payload, publisher, scope, topic)
+        self.send_due()
 
     def mark(self, on_reached: Callable[[], None], *, after: int | None = None, behind_queues: bool = False) -> None:
         """Call ``on_reached`` when the node has read the earlier notices, or the session has ended.
@@ -335,8 +310,7 @@ class Link(BroadcastLink):
         """
         self.totals[kept.scope] += 1
         self.connection.send_pending(kept.number)
-        self.connection.send_broadcast(encode(uptime_ms) + kept.content, kept.sender)
-        self.last_count = self.connection.sent_count
+        self.send(kept.head, kept.message, kept.sender, encode(uptime_ms))
 
     def end_kept(self, scope: str, uptime_ms: int) -> None:
         """Report a gap after the kept broadcasts of each publisher, if the peer has run for ``uptime_ms``."""

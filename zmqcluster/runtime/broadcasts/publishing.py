@@ -12,15 +12,16 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Sequence
 
 from zmqcluster.constants import BUSY_BYTES
-from zmqcluster.core import Publisher, Route, Scheduler, encode, running_sender
+from zmqcluster.core import Histories, Publisher, Route, Scheduler, encode, running_sender
 from zmqcluster.errors import LinkBusy
 from zmqcluster.node_log import RateLimit, log_fields
 from zmqcluster.protocol.replication.keys import Key
 from zmqcluster.runtime.broadcasts.link import Link
-from zmqcluster.runtime.broadcasts.protocol import first_broadcasts
+from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import BYTES_MAX, SCOPE_BYTES_MAX, FirstBroadcasts
 from zmqcluster.runtime.broadcasts.protocol.ledger import Ledger
 from zmqcluster.runtime.broadcasts.protocol.notices import Dropped
 from zmqcluster.runtime.broadcasts.protocol.pacing import REVIEW_MS, Pacing
@@ -36,12 +37,10 @@ class Publishing(Publisher):
     """Sends the broadcasts of a node over ``links``, those of the sessions that are up."""
 
     def __init__(self, scheduler: Scheduler) -> None:
-        super().__init__(scheduler)
-        self.kept_bytes_max = first_broadcasts.SCOPE_BYTES_MAX
-        self.ledger = Ledger(scheduler.node, self.now_s())
+        began_ns = int(scheduler.loop.time() * 1e9) if scheduler.virtual else time.time_ns()
+        super().__init__(scheduler, Histories(began_ns, SCOPE_BYTES_MAX, BYTES_MAX, scheduler.virtual))
+        self.ledger = Ledger(scheduler.node, self.now_s(), FirstBroadcasts(self.histories))
         self.latest_s = self.ledger.latest_s
-        self.first = self.ledger.first
-        self.unkept_scopes = self.ledger.first.incomplete_scopes
         self.links: dict[str, Link] = {}
         self.pacing = Pacing()
         self._scheduler = scheduler
@@ -83,7 +82,6 @@ class Publishing(Publisher):
         for link in list(self.links.values()):
             if link.account.gets_broadcasts and link.interest.may_run(scope):
                 link.report_unsent(running_sender(), scope, topic, count)
-                self.review_if_behind(link)
 
     # --- first broadcasts
 
@@ -92,7 +90,6 @@ class Publishing(Publisher):
         self.keep(scope, key, notice, len(notice), only_to)
 
     def stop_keeping(self) -> None:
-        self.unkept_scopes = None
         self.ledger.first.close()
 
     def _warn_of_unkept(self) -> None:
@@ -111,7 +108,6 @@ class Publishing(Publisher):
                 self._unkept_errors[scope] = str(error)
         for link in route.links:
             link.report_unsent(running_sender(), scope, route.key, 1)
-            self.review_if_behind(link)
 
     def full_links(self, links: Sequence[Link], is_heard_here: bool) -> list[Link]:
         """Return those of ``links`` that may drop the next broadcast. Raises LinkBusy if it is refused instead."""

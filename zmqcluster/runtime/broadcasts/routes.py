@@ -82,9 +82,6 @@ class ScopeRoutes(Routes):
 
     # --- changes and losses
 
-    def clear_cache(self) -> None:
-        self.cache.clear()
-
     def invalidate(self, key: Any) -> None:
         """The receivers or the links of ``key`` have changed."""
         route = self.cache.get(key)

@@ -7,9 +7,7 @@ from math import ceil, inf
 from typing import Any
 
 from zmqcluster.core import BroadcastSource, current_scheduler, encode
-from zmqcluster.native.long_payload import Payload
 from zmqcluster.protocol.replication.keys import Key
-from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import Discarding, Greeting, Listening
 from zmqcluster.runtime.broadcasts.publishing import RECENT_S
@@ -50,9 +48,6 @@ class Source(BroadcastSource):
         scheduler.hooks.on_undecodable(self._link.node, error)
         for subscribers in scheduler.routes[scope].receivers_of(key):
             subscribers.report_gap(1)
-
-    def on_addressed(self, scope: str, topic: str, address: int, payload: Payload) -> None:
-        addressing_of(current_scheduler()).on_addressed(self._link.node, scope, address, topic, payload)
 
     def on_undecodable_head(self, beginning: bytes) -> None:
         """The topic is a member of an enum that this node lacks. A pattern may have matched it."""

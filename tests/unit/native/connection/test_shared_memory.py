@@ -16,7 +16,7 @@ from random import Random
 import pytest
 
 from tests.support.native.scheduler_network import DATA_HEADER_BYTES, Recorder, SchedulerNetwork, outcome, start_echo
-from zmqcluster.bus.values import encode_published
+from zmqcluster.bus.values import allocate_shared
 from zmqcluster.constants import WINDOW_BYTES_MAX
 from zmqcluster.errors import EncodeError
 from zmqcluster.native.codec import decode, encode_noted, encode_payload
@@ -219,7 +219,7 @@ def test_no_python_code_runs_while_a_plain_value_is_encoded(shared: SharingNetwo
     gc.callbacks[:] = [lambda *_: value.append("")]  # within the encoder, this would cause an EncodeError
     sys.settrace(lambda frame, *_: called.append(frame.f_code.co_name))
     try:
-        payload = encode_published(value)
+        payload = encode_payload(value, allocate_shared)
     finally:
         sys.settrace(tracer)
         gc.callbacks[:] = callbacks

@@ -1,25 +1,23 @@
-# cython: language_level=3, annotation_typing=False
 """The first broadcasts of a node, which it keeps for the peers that it has yet to meet.
 
-A program usually broadcasts before its first connection is up. So that it need not wait, a starting node keeps each
-broadcast as it was encoded, and sends it at the start of each first session.
+A program usually broadcasts before its first connection is up. So that it need not wait, the histories of a starting
+node keep each broadcast as it was encoded: see native/bus/history.pxi. It sends them when a first session begins.
 
 Invariant: what is kept of a scope has no gap. Once a broadcast cannot be kept, its scope is *incomplete*, and no later
 broadcast of that scope is kept.
-
-Compiled as a part of the path of a published message: see docs/internals/decisions/compiled-code.md.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import NamedTuple
+from typing import Any, NamedTuple
+
+from zmqcluster.core import Delivery, Histories, encode
 
 __all__ = ["FirstBroadcasts", "KeptBroadcast"]
 
 SCOPE_BYTES_MAX = 4 * 1024 * 1024
 BYTES_MAX = 2 * SCOPE_BYTES_MAX  # of all scopes, so that a flood in one leaves room for the others
-ENTRY_BYTES = 200  # the memory of a kept broadcast, without its content
 
 
 class KeptBroadcast(NamedTuple):
@@ -28,63 +26,73 @@ class KeptBroadcast(NamedTuple):
     sender: int
     scope: str
     key: object
-    content: bytes  # its head and its payload
-    head_bytes: int
-    only_to: str | None  # the node of a direct broadcast
+    head: bytes
+    payload: bytes
+    only_to: str | None = None  # the node of a direct broadcast
+    wall_clock_ns: int | None = None  # only of a Bus's message
 
-
-# Most are never needed, and a plain tuple costs a fraction of the time, also that of the garbage collector.
-Fields = tuple[int, float, int, str, object, bytes, int, str | None]
+    @property
+    def message(self) -> Delivery:
+        topic = str.__str__(self.key) if isinstance(self.key, str) else ""
+        if self.wall_clock_ns is None:
+            return Delivery(topic, self.payload)
+        return Delivery(topic, self.payload, number=self.number, time_ns=self.wall_clock_ns)
 
 
 class FirstBroadcasts:
     """The kept broadcasts of one node, from its start until ``close``."""
 
-    def __init__(self) -> None:
-        self.is_open = True
-        self.incomplete_scopes: set[str] = set()
-        self._kept: list[Fields] = []
-        self._bytes_by_scope: dict[str, int] = {}
-        self._size_bytes = 0
-        self._is_assigned: dict[tuple[int, str], bool] = {}  # by number, and by queue that was known at the time
+    def __init__(self, histories: Histories) -> None:
+        self._histories = histories
+        self._is_assigned: dict[tuple[int, str], bool] = {}  # by number and queue, if that was deferred or claimed
 
-    def keep(self, broadcast: Fields) -> None:
-        """Keep a broadcast of a scope that is complete, if there is room."""
-        _, _, _, scope, _, content, _, _ = broadcast
-        size_bytes = ENTRY_BYTES + len(content)
-        scope_bytes = self._bytes_by_scope.get(scope, 0) + size_bytes
-        if scope_bytes > SCOPE_BYTES_MAX or self._size_bytes + size_bytes > BYTES_MAX:
-            self.incomplete_scopes.add(scope)
-            return
-        self._kept.append(broadcast)
-        self._bytes_by_scope[scope] = scope_bytes
-        self._size_bytes += size_bytes
+    @property
+    def is_open(self) -> bool:
+        return self._histories.is_starting
 
     def is_complete(self, scope: str) -> bool:
         """Return whether all broadcasts that this node has made in ``scope`` are kept."""
-        return self.is_open and scope not in self.incomplete_scopes
-
-    def meant_for(self, node: str) -> list[KeptBroadcast]:
-        return [each for each in map(KeptBroadcast._make, self._kept) if each.only_to in (None, node)]
+        history = self._histories.by_scope.get(scope)
+        return self.is_open and (history is None or history.is_complete)
 
     def has_any(self, scope: str) -> bool:
-        return self.is_open and scope in self._bytes_by_scope
+        history = self._histories.by_scope.get(scope)
+        return self.is_open and history is not None and history.first_bytes > 0
+
+    def meant_for(self, node: str) -> list[KeptBroadcast]:
+        return [each for each in self._in_order() if each.only_to in (None, node)]
 
     def meant_for_all(self) -> list[KeptBroadcast]:
-        return [each for each in map(KeptBroadcast._make, self._kept) if each.only_to is None]
+        return [each for each in self._in_order() if each.only_to is None]
 
-    def note_queues(self, number: int, queues: Iterable[str], *, is_assigned: bool) -> None:
+    def _in_order(self) -> list[KeptBroadcast]:
+        histories = self._histories.by_scope.items()
+        kept = [_kept_broadcast(scope, entry) for scope, history in histories for entry in history.first_entries()]
+        return sorted(kept, key=lambda each: each.number)
+
+    def defer(self, number: int, queues: Iterable[str]) -> None:
+        """These queues were known at the time of a broadcast, but have yet to get it."""
         for queue in queues:
-            self._is_assigned[number, queue] = is_assigned
+            self._is_assigned[number, queue] = False
 
     def claim(self, number: int, queue: str, *, had_member: bool) -> bool:
         """Return whether a kept broadcast is due to a queue. That is true at most once."""
+        if queue in self._histories.assigned_queues.get(number, ()):
+            return False
         if self._is_assigned.get((number, queue), not had_member):
             return False
         self._is_assigned[number, queue] = True
         return True
 
     def close(self) -> None:
-        self.is_open = False
-        self._kept.clear()
+        self._histories.end_start()
         self._is_assigned.clear()
+
+
+def _kept_broadcast(scope: str, entry: Delivery | tuple[Any, ...]) -> KeptBroadcast:
+    if isinstance(entry, Delivery):  # of a Bus, whose outbox is no process
+        head = encode((scope, entry.topic, None))
+        payload = bytes(entry.payload)
+        return KeptBroadcast(entry.number, entry.routed_s, 0, scope, entry.topic, head, payload, None, entry.time_ns)
+    number, time_s, sender, key, content, head_bytes, only_to = entry
+    return KeptBroadcast(number, time_s, sender, scope, key, content[:head_bytes], content[head_bytes:], only_to)

@@ -26,12 +26,12 @@ receiver compares that with its own uptime.
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Any, NamedTuple
 
+from zmqcluster.core import Totals
 from zmqcluster.frozen import frozen
 from zmqcluster.protocol.replication.keys import Key
 from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import FirstBroadcasts, KeptBroadcast
@@ -108,8 +108,8 @@ class Account:
 
     peer: Peer
     started_s: float  # of the peer, by this node's clock; an estimate until it has greeted
-    sent: dict[str, int] = field(default_factory=lambda: defaultdict(int))  # by scope, with the dropped ones
-    received: dict[str, int] = field(default_factory=lambda: defaultdict(int))  # has each scope that it has named
+    sent: Totals = field(default_factory=Totals)  # by scope, with the dropped ones
+    received: Totals = field(default_factory=Totals)  # has each scope that it has named
     lost_s: float = -inf  # when the last session was lost
     doubted_scopes: set[str] = field(default_factory=set)  # from that loss until their Total
     doubt_ends_s: float = inf
@@ -154,9 +154,9 @@ class Ledger:
         up: the accounts of the peers that have a session.
     """
 
-    def __init__(self, name: str, now_s: float) -> None:
+    def __init__(self, name: str, now_s: float, first: FirstBroadcasts) -> None:
         self.started_s = now_s
-        self.first = FirstBroadcasts()
+        self.first = first
         self.latest_s: dict[str, float] = {}
         self.up: dict[str, Account] = {}
         self._name = name

@@ -2,16 +2,15 @@
 
 A *queue* shares the broadcasts of a topic among its *members*, which are subscriptions of a Bus. The publisher assigns
 each broadcast to the member that has the fewest of its broadcasts *outstanding*: assigned, and not yet handled.
+The core makes that choice: see native/bus/queue_members.pxi.
 Source: the queue groups of NATS, which also travel with the interest of a connection.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from dataclasses import dataclass
 from math import inf
 
-from zmqcluster.core import hash64
+from zmqcluster.core import BaseMember, BaseQueueTable, hash64
 from zmqcluster.runtime.broadcasts.protocol.notices import LEAVING, LEFT, QueueMember
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
 
@@ -21,13 +20,11 @@ CACHED_TOPICS_MAX = 16_384  # then the cache is emptied
 CACHED_TOPIC_LENGTH_MAX = 256
 
 
-@dataclass(slots=True, eq=False)
-class Member:
-    node: str
-    notice: QueueMember
-    since_s: float  # when it joined, if that was before the session; else infinite
-    last_turn: int
-    outstanding_count: int = 0
+class Member(BaseMember):
+    def __init__(self, node: str, notice: QueueMember, since_s: float, last_turn: int) -> None:
+        super().__init__(node, notice.subscription, last_turn)
+        self.notice = notice
+        self.since_s = since_s  # when it joined, if that was before the session; else infinite
 
     def matches(self, topic: str) -> bool:
         if self.notice.is_pattern:
@@ -35,14 +32,13 @@ class Member:
         return self.notice.topic == topic
 
 
-class QueueTable:
+class QueueTable(BaseQueueTable):
     """The members on all nodes. ``seed`` differs between publishers, so that they begin with different members."""
 
     def __init__(self, seed: str) -> None:
         self._seed = seed
         self._members: dict[tuple[str, int], Member] = {}  # by node and subscription
         self._cache: dict[tuple[str, str], dict[str, list[Member]]] = {}
-        self._turn = 0
 
     def on_notice(self, node: str, notice: QueueMember, since_s: float = inf) -> None:
         key = (node, notice.subscription)
@@ -52,7 +48,11 @@ class QueueTable:
             self._members[key].notice = notice
             self._members[key].since_s = min(since_s, self._members[key].since_s)
         else:
-            self._members[key] = Member(node, notice, since_s, last_turn=-hash64(f"{self._seed} {key}"))
+            self._members[key] = Member(node, notice, since_s, last_turn=-(hash64(f"{self._seed} {key}") >> 1))
+        self._on_change()
+
+    def _on_change(self) -> None:
+        self.version += 1
         self._cache.clear()
 
     def remove_node(self, node: str) -> list[Member]:
@@ -60,7 +60,7 @@ class QueueTable:
         members = self.members_on(node)
         for member in members:
             del self._members[node, member.notice.subscription]
-            self._cache.clear()
+            self._on_change()
         return members
 
     def members_on(self, node: str) -> list[Member]:
@@ -91,14 +91,6 @@ class QueueTable:
 
     def _staying(self, scope: str) -> list[Member]:
         return [each for each in self._members.values() if each.notice.scope == scope and each.notice.state != LEAVING]
-
-    def pick(self, members: Iterable[Member]) -> Member:
-        """Count a broadcast for the member with the least outstanding work. Equal ones take turns."""
-        member = min(members, key=lambda each: (each.outstanding_count, each.last_turn))
-        self._turn += 1
-        member.last_turn = self._turn
-        member.outstanding_count += 1
-        return member
 
     def is_owed_work(self, node: str, subscription: int) -> bool:
         member = self._members.get((node, subscription))

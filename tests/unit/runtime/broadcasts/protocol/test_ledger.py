@@ -6,8 +6,9 @@ from math import inf
 
 import pytest
 
+from zmqcluster.core import Histories
 from zmqcluster.runtime.broadcasts.protocol import ledger as ledger_module
-from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import SCOPE_BYTES_MAX
+from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import SCOPE_BYTES_MAX, FirstBroadcasts
 from zmqcluster.runtime.broadcasts.protocol.ledger import (
     DROPPED,
     RETURN_S,
@@ -25,9 +26,15 @@ from zmqcluster.runtime.broadcasts.protocol.notices import FIRST_USE, Departed, 
 GAP = Report("a", "shop")
 
 
+class KeepingLedger(Ledger):
+    def __init__(self) -> None:
+        self.histories = Histories(0, SCOPE_BYTES_MAX, SCOPE_BYTES_MAX)
+        super().__init__("m", 0.0, FirstBroadcasts(self.histories))
+
+
 @pytest.fixture
 def ledger() -> Ledger:
-    return Ledger("m", now_s=0.0)
+    return KeepingLedger()
 
 
 def connect(ledger: Ledger, node: str, now_s: float, *, incarnation=1, started_s=0.0, **traits: bool) -> list[Effect]:
@@ -42,8 +49,7 @@ def publish(ledger: Ledger, now_s: float, content: bytes = b"order") -> None:
     """Record a broadcast in the scope "shop", as the core does."""
     ledger.on_scope_used("shop")
     ledger.latest_s["shop"] = now_s
-    if ledger.first.is_complete("shop"):
-        ledger.first.keep((1, now_s, 1, "shop", "orders", content, 0, None))
+    ledger.histories.keep_first("shop", now_s, 1, "orders", content, 0, None)
     for account in ledger.up.values():
         account.sent["shop"] += 1
 

@@ -3,7 +3,7 @@
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from zmqcluster.native.reentrant_lock import ReentrantLock
+from zmqcluster.core import ReentrantLock
 
 
 def test_other_threads_stay_out_until_the_outermost_release():

@@ -4,24 +4,27 @@ from __future__ import annotations
 
 import pytest
 
-from zmqcluster.runtime.broadcasts.protocol import conflation as conflation_module
-from zmqcluster.runtime.broadcasts.protocol.conflation import BATCH_BYTES, ENTRY_BYTES, WINDOW_BYTES, Conflation, Held
+from zmqcluster.core import Conflation, Delivery, Held
+
+WINDOW_BYTES = 64 * 1024
+BATCH_BYTES = 256 * 1024
+ENTRY_BYTES = 300
 
 
 def broadcast(topic: str, size_bytes: int = 1_000, *, scope: str = "plant", sender: int = 1) -> Held:
     """Return a broadcast that counts as ``size_bytes``."""
-    return Held(scope, topic, bytes(size_bytes - ENTRY_BYTES), sender)
+    return Held.of(scope, Delivery(topic, bytes(size_bytes - ENTRY_BYTES)), sender)
 
 
-def holding(*broadcasts: Held) -> Conflation:
-    conflation = Conflation()
+def holding(*broadcasts: Held, bytes_max: int = 2**20) -> Conflation:
+    conflation = Conflation(bytes_max)
     for each in broadcasts:
         assert conflation.hold(each)
     return conflation
 
 
 def due_topics(conflation: Conflation) -> list[str]:
-    return [each.topic for each in conflation.take_due()]
+    return [each.message.topic for each in conflation.take_due()]
 
 
 # --- the latest of each topic
@@ -29,17 +32,17 @@ def due_topics(conflation: Conflation) -> list[str]:
 
 def test_a_broadcast_is_due_at_once_and_only_once() -> None:
     conflation = holding(broadcast("speed"))
-    assert conflation.holds("plant", "speed")
-    assert conflation.take_due() == [broadcast("speed")]
-    assert not conflation.holds("plant", "speed")
+    assert conflation.holds(broadcast("speed"))
+    assert due_topics(conflation) == ["speed"]
+    assert not conflation.holds(broadcast("speed"))
     assert conflation.take_due() == []
 
 
 def test_a_newer_broadcast_takes_the_place_of_the_older_one() -> None:
     """It does not go to the end of the line, where a busy topic would never get its turn."""
-    newer = broadcast("speed", sender=2)
-    conflation = holding(broadcast("speed"), broadcast("heat"), newer)
-    assert conflation.take_due() == [newer, broadcast("heat")]
+    newer, heat = broadcast("speed", sender=2), broadcast("heat")
+    conflation = holding(broadcast("speed"), heat, newer)
+    assert conflation.take_due() == [newer, heat]
 
 
 def test_the_same_topic_in_another_scope_is_held_too() -> None:
@@ -82,21 +85,30 @@ def test_matching_broadcasts_are_taken_whatever_the_window() -> None:
     conflation = holding(broadcast("image", WINDOW_BYTES))
     conflation.take_due()
     conflation.hold(broadcast("speed"))
-    conflation.hold(broadcast("heat"))
-    assert conflation.take_matching(lambda scope, topic: (scope, topic) == ("plant", "heat")) == [broadcast("heat")]
+    heat = broadcast("heat")
+    conflation.hold(heat)
+    assert conflation.take_matching(lambda scope, topic: (scope, topic) == ("plant", "heat")) == [heat]
     assert conflation.unmarked_bytes == WINDOW_BYTES
     conflation.on_mark_reached()
     assert due_topics(conflation) == ["speed"]
+
+
+def test_a_broadcast_passes_through_only_if_none_is_held_and_the_window_has_room() -> None:
+    conflation = holding(broadcast("speed"))
+    assert not conflation.pass_through(broadcast("heat"))
+    conflation.take_due()
+    assert conflation.pass_through(broadcast("image", WINDOW_BYTES))
+    assert not conflation.pass_through(broadcast("heat"))
+    assert conflation.unmarked_bytes == WINDOW_BYTES + 1_000
 
 
 # --- the bound
 
 
 @pytest.fixture
-def full(monkeypatch) -> Conflation:
+def full() -> Conflation:
     """The last of its three broadcasts has passed the bound."""
-    monkeypatch.setattr(conflation_module, "HELD_BYTES_MAX", 2_000)
-    return holding(broadcast("a"), broadcast("b"), broadcast("c"))
+    return holding(broadcast("a"), broadcast("b"), broadcast("c"), bytes_max=2_000)
 
 
 def test_beyond_the_bound_a_new_topic_is_refused(full: Conflation) -> None:

@@ -1,0 +1,74 @@
+"""``SubscriptionBlock``: one block of a subscription, and what its reader does at a gap, an error or the end.
+
+The reader itself is in the core: see native/bus/reader.pxi.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable
+from copy import copy
+
+from zmqcluster.bus.backlog import Backlog
+from zmqcluster.bus.session import Session
+from zmqcluster.core import Delivery
+from zmqcluster.errors import DecodeError
+from zmqcluster.node_log import RateLimit
+from zmqcluster.program.host.node_host import HOST
+from zmqcluster.runtime.subscribers import Lagged
+
+__all__ = ["OnLagged", "SubscriptionBlock"]
+
+OnLagged = Callable[[Lagged], object]
+
+log = logging.getLogger("zmqcluster.bus")
+
+REJECTIONS_LOGGED_MAX = 20  # in a second
+
+
+class SubscriptionBlock:
+    """The core calls these methods, in the reader's thread."""
+
+    def __init__(self, session: Session, backlog: Backlog, on_lagged: OnLagged | None) -> None:
+        self.session = session
+        self.portal = session.portal
+        self.backlog = backlog
+        self._on_lagged = on_lagged
+        self._rejections = RateLimit(1000, REJECTIONS_LOGGED_MAX)
+
+    def check_of_thread(self) -> Callable[[], None] | None:
+        """Return what a thread calls now and then while it waits. Raises UsageError if it must not wait."""
+        self.portal.check_may_block()
+        return self.portal.periodic_check()
+
+    def on_gap(self, count: int) -> Lagged:
+        if self._on_lagged is None:  # which learns all that is known about it
+            loss = f"lost {count} or more messages" if count > 0 else "may have lost messages"
+            text = "Bus(%r): the subscription to %r has lagged, and %s"
+            log.warning(text, self.backlog.scope, self.backlog.topic, loss)
+        return self._gap(count)
+
+    def on_rejected(self, delivery: Delivery, error: DecodeError) -> Lagged:
+        """The log has a limited rate, because a handler of logging may publish to the same subscription."""
+        self.backlog.on_rejected(delivery.topic, delivery.publisher, error.problem)
+        if self._rejections.allows(self.backlog.rejected_count, int(time.monotonic() * 1000)):
+            text = "Bus(%r): a message to %r from %s is skipped: %s"
+            log.warning(text, self.backlog.scope, delivery.topic, delivery.publisher, error)
+        return self._gap(1)
+
+    def _gap(self, count: int) -> Lagged:
+        return Lagged("pubsub", self.backlog.scope, self.backlog.topic, count)
+
+    def report(self, gap: Lagged) -> object:
+        """Return the result of ``on_lagged``, which a task may have to await."""
+        return None if self._on_lagged is None else self._on_lagged(gap)
+
+    def on_closed(self) -> None:
+        """The backlog is closed and empty. Raise its error, unless that was the end of the subscription."""
+        if self.backlog.error is not None:
+            HOST.end_daemon_thread()
+            raise copy(self.backlog.error)
+
+    def timeout(self, timeout_s: float) -> TimeoutError:
+        return TimeoutError(f"no message to {self.backlog.topic!r} has arrived within {timeout_s} s")

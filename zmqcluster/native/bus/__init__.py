@@ -1,0 +1,34 @@
+"""The path of a Bus's messages in the core, from ``publish`` to the reader's loop. _core.pyx includes these files.
+
+    any thread    publish ── encodes once ──> Delivery ──> outbox ──┐    a task on the loop skips an empty outbox
+                                                                    │
+    node's loop   history <── gets its number <── route <───────────┘
+                                                    ├──> sinks on this node
+                                                    └──> links: to all, to one member of each queue, or conflated
+                                                           ║
+    peer's loop   backlog <── sink <── route <── Delivery <╝
+                     │
+    any thread       └──> __next__ or __anext__ ── decodes ──> Message
+
+One ``Delivery`` stands for a message on each node. The outbox, the history and the backlogs are rings of references
+to it, so its payload is never copied between them. The classes here hold what each message needs. Their subclasses in
+bus/ and runtime/broadcasts/ are plain Python, and decide all that is rare.
+
+    deliveries.pxi        a message, with its number and its time
+    lock.pxi              the lock of an outbox or a backlog
+    await_checks.pxi      finds out whether a caller awaits its result
+    quick_coroutine.pxi   a coroutine that costs little unless it has to wait
+    waiting.pxi           how threads and tasks wait for the loop, and when a task yields
+    outlet.pxi            the caller's side of ``publish``
+    outbox.pxi            the queue from the callers to the node's loop
+    routing.pxi           takes a message to its links and sinks
+    history.pxi           the recent messages of each scope, and the first broadcasts of a node
+    queue_members.pxi     gives a message to one member of each queue
+    conflation.pxi        holds messages back for a node that wants only the latest
+    sinks.pxi             the node's side of a subscription
+    backlog.pxi           the messages that wait for the reader of a subscription
+    decoder.pxi           decodes a payload, and checks its type
+    reader.pxi            the iterators of a subscription
+
+The bytes on a connection are written by connection/broadcast_links.pxi, and read by incoming_broadcasts.pxi.
+"""

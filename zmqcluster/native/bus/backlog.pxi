@@ -1,0 +1,264 @@
+# The messages that wait for the reader of one subscription. A backlog is safe in any thread.
+#
+#    the node's loop ──put──> m4 m5 gap m9 m10 ──take──> a reader, which decodes the bytes
+#                             └─ when it is full, the oldest are dropped, and one gap counts them
+#
+# An item of the ring is a Delivery, or the number of messages in a gap. With ``latest``, a topic stands in place of its
+# newest Delivery. The newest *huge* message does not count towards the bound in bytes: a legal one may exceed that.
+#
+# Invariant: the messages and the gaps add up to what was put, unless it keeps only the latest.
+# Rule: the usual ``take`` runs no interpreted code under the lock. A signal handler could run there, and close the Bus.
+
+cdef enum:
+    BACKLOG_ENTRY_BYTES = 120           # the memory of a message, without its payload
+
+
+cdef class BaseBacklog:
+    """Its observer is called in the reader's thread, and except for ``on_reader_ready`` under the lock.
+
+    Attributes:
+        error: why it was closed, unless that was the end of the subscription.
+        in_hand: for a queue, the publishers of the messages that readers are handling.
+        lock: hold it to combine several calls.
+        is_observed: whether the observer needs to see each message. It always learns of gaps.
+        dropped_count: the messages for which it had no room. Those of ``missed_count`` were lost on their way.
+    """
+    cdef readonly object topic, queue, error, in_hand
+    cdef readonly bint is_pattern, latest, is_closed
+    cdef readonly size_t size_bytes
+    cdef readonly uint64_t put_count, dropped_count, missed_count
+    cdef readonly ReentrantLock lock
+    cdef public bint is_observed
+    cdef Ring items
+    cdef dict newest                    # with ``latest``: by topic
+    cdef Delivery huge                  # the newest huge message, while it waits
+    cdef size_t live_count              # retained values do not count, or one subscription could never get them all
+    cdef size_t count_max, bytes_max
+    cdef list wakes
+    cdef list finished                  # the publishers of the messages that were in hand
+    cdef BacklogSink observer
+
+    def __init__(self, topic, bint is_pattern, bint latest, queue, size_t count_max, size_t bytes_max,
+                 ReentrantLock shared_lock=None):
+        self.topic = topic
+        self.is_pattern = is_pattern
+        self.latest = latest
+        self.queue = queue
+        self.count_max = count_max
+        self.bytes_max = bytes_max
+        self.lock = shared_lock or ReentrantLock()
+        self.is_observed = queue is None
+        self.in_hand = collections.deque()
+        self.newest = {}
+        self.wakes = []
+        self.finished = []
+
+    def __dealloc__(self):
+        ring_clear(&self.items)
+
+    def __len__(self):
+        return self.items.used
+
+    def __bool__(self):
+        return True
+
+    # --- for readers
+
+    def take(self, wake=None):
+        """Return the oldest message, or the count of a gap. After None, any thread calls ``wake`` at a change."""
+        return take_item(self, wake)
+
+    def finish(self):
+        """Count the oldest message in hand as handled. Return whether any waits for ``take_finished``."""
+        with self.lock:
+            return finish_in_hand(self)
+
+    def close(self, error=None):
+        """End all waits. What is queued can still be taken."""
+        with self.lock:
+            if not self.is_closed:
+                self.error = error
+                self.is_closed = True
+            wake_readers(self)
+
+    # --- for the node
+
+    def observe(self, BacklogSink observer):
+        with self.lock:
+            self.observer = observer
+
+    def put(self, Delivery delivery not None):
+        """Add a message, and return those that were dropped to make room, or None."""
+        with self.lock:
+            return add_to_backlog(self, delivery)
+
+    def put_gap(self, count):
+        cdef uint32_t last
+        with self.lock:
+            self.missed_count += count
+            last = self.items.used - 1
+            if self.items.used and type(<object>ring_at(&self.items, last)) is int:
+                count += steal(ring_take(&self.items, last))
+            ring_push(&self.items, int(count))
+            wake_readers(self)
+
+    def bytes_without(self, size_t huge_id):
+        """Return its size, without its newest huge message if that has this ``id``."""
+        with self.lock:
+            return bytes_without(self, huge_id)
+
+    def shrink(self, size_t bytes_max, size_t huge_id):
+        """Replace the oldest messages by a gap until ``bytes_without`` is within ``bytes_max``, and return them."""
+        with self.lock:
+            return shrink_backlog(self, bytes_max, huge_id)
+
+    def deliveries(self):
+        """Return the messages that wait."""
+        with self.lock:
+            if self.latest:
+                return list(self.newest.values())
+            items = ring_list(&self.items)
+        return [item for item in items if type(item) is Delivery]
+
+    def take_finished(self):
+        """Return the publisher of each message that was handled since the last call."""
+        cdef list finished = []
+        with self.lock:
+            finished, self.finished = self.finished, finished
+        return finished
+
+    def take_all(self):
+        with self.lock:
+            return [pop_oldest(self) for _ in range(self.items.used)]
+
+
+cdef inline size_t backlog_bytes_of(Delivery delivery) noexcept:
+    return BACKLOG_ENTRY_BYTES + delivery.size_bytes
+
+
+# --- taking. These lock the backlog themselves
+
+cdef object take_item(BaseBacklog backlog, object wake):
+    if backlog.queue is not None:
+        ask_for_next(backlog)
+    backlog.lock.acquire()
+    try:
+        if backlog.items.used == 0:
+            if wake is not None and not backlog.is_closed:
+                backlog.wakes.append(wake)
+            return None
+        item = pop_oldest(backlog)
+        if type(item) is not Delivery:
+            if backlog.observer is not None:
+                backlog.observer.on_gap_read()
+            return item
+        if backlog.queue is not None:
+            backlog.in_hand.append((<Delivery>item).publisher)
+        if backlog.is_observed and backlog.observer is not None:
+            backlog.observer.on_taken(item)
+        return item
+    finally:
+        backlog.lock.release()
+
+
+cdef int ask_for_next(BaseBacklog backlog) except -1:
+    """A member of a queue asks for a message, so it has handled the last one."""
+    cdef BacklogSink observer
+    backlog.lock.acquire()
+    try:
+        observer = backlog.observer
+        if observer is None or not finish_in_hand(backlog):
+            return 0
+    finally:
+        backlog.lock.release()
+    if not observer.is_telling:
+        observer.on_reader_ready()
+    return 0
+
+
+cdef int forget_wake(BaseBacklog backlog, object wake) except -1:
+    backlog.lock.acquire()
+    try:
+        if wake in backlog.wakes:
+            backlog.wakes.remove(wake)
+    finally:
+        backlog.lock.release()
+    return 0
+
+
+# --- the callers of these hold the lock
+
+cdef inline bint finish_in_hand(BaseBacklog backlog) except -1:
+    if len(backlog.in_hand):
+        backlog.finished.append(backlog.in_hand.popleft())
+    return len(backlog.finished) > 0
+
+
+cdef list add_to_backlog(BaseBacklog backlog, Delivery delivery):
+    """Return the messages that were dropped to make room, or None."""
+    if backlog.latest:
+        older = backlog.newest.get(delivery.topic)
+        if older is None:
+            ring_push(&backlog.items, delivery.topic)
+        else:
+            subtract_from_backlog(backlog, <Delivery>older)
+        backlog.newest[delivery.topic] = delivery
+    else:
+        ring_push(&backlog.items, delivery)
+    backlog.size_bytes += backlog_bytes_of(delivery)
+    if backlog_bytes_of(delivery) > HUGE_BROADCAST_BYTES:
+        backlog.huge = delivery
+    backlog.put_count += 1
+    backlog.live_count += not delivery.is_retained
+    if backlog.wakes:
+        wake_readers(backlog)
+    if backlog.live_count > backlog.count_max or backlog.size_bytes > backlog.bytes_max:
+        return shrink_backlog(backlog, backlog.bytes_max, <size_t><PyObject*>backlog.huge) or None
+    return None
+
+
+cdef inline size_t bytes_without(BaseBacklog backlog, size_t huge_id) noexcept:
+    if backlog.huge is None or <size_t><PyObject*>backlog.huge != huge_id:
+        return backlog.size_bytes
+    return backlog.size_bytes - backlog_bytes_of(backlog.huge)
+
+
+cdef list shrink_backlog(BaseBacklog backlog, size_t bytes_max, size_t huge_id):
+    cdef list dropped = []
+    cdef bint has_gap = False
+    gap_count = 0
+    while backlog.live_count > backlog.count_max or bytes_without(backlog, huge_id) > bytes_max:
+        item = pop_oldest(backlog)
+        has_gap = True
+        if type(item) is Delivery:
+            dropped.append(item)
+        else:
+            gap_count += item
+    backlog.dropped_count += len(dropped)
+    if has_gap:
+        ring_push_front(&backlog.items, gap_count + len(dropped))
+    return dropped
+
+
+cdef inline object pop_oldest(BaseBacklog backlog):
+    item = steal(ring_pop(&backlog.items))
+    if type(item) is str:
+        item = backlog.newest.pop(item)
+    if type(item) is Delivery:
+        subtract_from_backlog(backlog, <Delivery>item)
+    return item
+
+
+cdef inline void subtract_from_backlog(BaseBacklog backlog, Delivery delivery) noexcept:
+    backlog.size_bytes -= backlog_bytes_of(delivery)
+    backlog.live_count -= not delivery.is_retained
+    if delivery is backlog.huge:
+        backlog.huge = None
+
+
+cdef int wake_readers(BaseBacklog backlog) except -1:
+    cdef list wakes = []
+    wakes, backlog.wakes = backlog.wakes, wakes
+    for wake in wakes:
+        wake()
+    return 0

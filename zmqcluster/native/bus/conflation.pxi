@@ -1,0 +1,129 @@
+# Conflation at the sender, for a node that wants only the latest broadcast of some topics.
+#
+#    offer ──> less than LATEST_WINDOW_BYTES since the last mark? ──yes──> sent
+#                                                                 └─no───> held, in place of an older one of its topic
+#
+# When the window is full, the sender asks for a mark. Once the node has reached that, the held broadcasts follow, each
+# topic in turn. So little is ever on its way, and what arrives is fresh however slow the node is.
+
+cdef object ALL_LATEST = 0              # their address. Any other subscription would see gaps between these broadcasts
+
+cdef enum:
+    LATEST_WINDOW_BYTES = 64 * 1024
+    LATEST_BATCH_BYTES = 256 * 1024     # of held ones after a mark. Their topics differ, so none makes another stale
+    HELD_BYTES_MAX = 64 * 1024 * 1024
+    HELD_ENTRY_BYTES = 300              # the memory of a held broadcast, without its payload
+
+
+@cython.final
+@cython.no_gc
+@cython.freelist(8)
+cdef class Held:
+    cdef readonly str scope
+    cdef bytes head                     # differs for each scope and topic
+    cdef readonly Delivery message
+    cdef readonly uint64_t sender
+    cdef readonly size_t size_bytes
+
+    @staticmethod
+    def of(str scope not None, Delivery message not None, uint64_t sender):
+        return new_held(scope, addressed_head(scope, Route(message.topic), ALL_LATEST), message, sender)
+
+
+cdef inline Held new_held(str scope, bytes head, Delivery message, uint64_t sender):
+    cdef Held held = Held.__new__(Held)
+    held.scope = scope
+    held.head = head
+    held.message = message
+    held.sender = sender
+    held.size_bytes = HELD_ENTRY_BYTES + message.size_bytes
+    return held
+
+
+@cython.final
+cdef class Conflation:
+    """The held broadcasts of one session. ``unmarked_bytes`` were sent since the node last reached a mark."""
+    cdef readonly size_t unmarked_bytes
+    cdef dict held                      # by head, in the order of their turns
+    cdef size_t held_bytes, held_bytes_max
+
+    def __init__(self, size_t held_bytes_max=HELD_BYTES_MAX):
+        self.held = {}
+        self.held_bytes_max = held_bytes_max
+
+    @property
+    def is_window_full(self):
+        return self.unmarked_bytes >= LATEST_WINDOW_BYTES
+
+    cpdef bint holds(self, Held broadcast) except -1:
+        """Return whether one of the same scope and topic is held."""
+        return broadcast.head in self.held
+
+    cpdef bint pass_through(self, Held broadcast) except -1:
+        """Return whether a broadcast is due without being held, and if so count it."""
+        if self.held or self.unmarked_bytes >= LATEST_WINDOW_BYTES:
+            return False
+        self.unmarked_bytes += broadcast.size_bytes
+        return True
+
+    cpdef bint hold(self, Held broadcast) except -1:
+        """Hold a broadcast in place of an older one. Return False if there is no room; then neither is held."""
+        cdef Held older = self.held.get(broadcast.head)
+        if older is not None:
+            self.held_bytes -= older.size_bytes
+        if self.held_bytes > self.held_bytes_max:
+            self.held.pop(broadcast.head, None)
+            return False
+        self.held[broadcast.head] = broadcast
+        self.held_bytes += broadcast.size_bytes
+        return True
+
+    cpdef list take_due(self):
+        """Return the broadcasts that the window has room for."""
+        cdef list due = []
+        cdef Held broadcast
+        if self.unmarked_bytes >= LATEST_WINDOW_BYTES:
+            return due
+        for broadcast in self.held.values():
+            if self.unmarked_bytes >= LATEST_BATCH_BYTES:
+                break
+            self.unmarked_bytes += broadcast.size_bytes
+            due.append(broadcast)
+        return self.released(due)
+
+    def take_matching(self, is_taken):
+        """Return those for which ``is_taken(scope, topic)`` is true, whatever the window."""
+        return self.released([each for each in self.held.values() if is_taken(each.scope, each.message.topic)])
+
+    cdef list released(self, list broadcasts):
+        cdef Held broadcast
+        for broadcast in broadcasts:
+            del self.held[broadcast.head]
+            self.held_bytes -= broadcast.size_bytes
+        return broadcasts
+
+    def on_mark_reached(self):
+        self.unmarked_bytes = 0
+
+
+cdef int send_latest(BroadcastLink link, Held broadcast) except -1:
+    """Send a broadcast when the node is ready for it, unless a newer one of its topic comes first."""
+    cdef Conflation conflation = link.conflation
+    if not conflation.holds(broadcast):
+        link.totals.add_one(broadcast.scope)    # now, so that it is reported if the session is lost
+    if conflation.pass_through(broadcast):
+        send_held(link, broadcast)
+        if conflation.unmarked_bytes >= LATEST_WINDOW_BYTES:
+            link.mark_window(broadcast.sender)
+        return 0
+    if not conflation.hold(broadcast):
+        send_held(link, broadcast)
+    if conflation.unmarked_bytes < LATEST_WINDOW_BYTES:
+        link.send_due()
+    return 0
+
+
+cdef inline int send_held(BroadcastLink link, Held broadcast) except -1:
+    cdef Delivery message = broadcast.message
+    send_unless_full(link, broadcast.scope, message.topic, broadcast.head, message, broadcast.sender)
+    return 0

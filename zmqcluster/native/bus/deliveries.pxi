@@ -1,0 +1,58 @@
+# A message on its way through one node: its topic and its encoded value.
+#
+# Rule: it refers only to texts and payloads. So the rings that hold it can hide it from the garbage collector.
+
+from posix.time cimport CLOCK_REALTIME
+
+
+@cython.final
+@cython.no_gc
+@cython.freelist(1024)
+cdef class Delivery:
+    """A message whose value is encoded. An empty payload stands for a gap."""
+    cdef readonly str topic
+    cdef readonly object payload        # bytes or a LongPayload
+    cdef readonly str publisher         # its node
+    cdef readonly uint64_t number       # among the messages of that node; 0 if it has none, as that of a PubSub
+    cdef readonly uint64_t time_ns      # of ``publish``, by the wall clock there; only together with a number
+    cdef readonly double routed_s       # on the publisher's node, by its monotonic clock
+    cdef uint32_t size_bytes            # of the payload
+    cdef readonly bint is_retained
+    cdef uint8_t is_in_budget           # see sinks.pxi
+
+    def __init__(self, str topic not None, payload, str publisher not None="", *, bint is_retained=False,
+                 uint64_t number=0, uint64_t time_ns=0):
+        if type(payload) is not bytes and type(payload) is not LongPayload:
+            raise TypeError(f"a payload is bytes, not {type(payload).__name__}")
+        self.topic = topic
+        self.payload = payload
+        self.size_bytes = payload_bytes(payload)
+        self.publisher = publisher
+        self.is_retained = is_retained
+        self.number = number
+        self.time_ns = time_ns
+
+
+cdef inline Delivery new_delivery(str topic, object payload, str publisher):
+    cdef Delivery delivery = Delivery.__new__(Delivery)
+    delivery.topic = topic
+    delivery.payload = payload
+    delivery.size_bytes = payload_bytes(payload)
+    delivery.publisher = publisher
+    return delivery
+
+
+cdef inline size_t payload_bytes(object payload) noexcept:
+    if type(payload) is bytes:
+        return PyBytes_GET_SIZE(payload)
+    return (<LongPayload>payload).size_bytes
+
+
+cdef inline bint is_gap(Delivery delivery) noexcept:
+    return delivery.size_bytes == 0
+
+
+cdef inline uint64_t wall_clock_ns() noexcept:
+    cdef timespec now
+    clock_gettime(CLOCK_REALTIME, &now)
+    return <uint64_t>now.tv_sec * 1000000000ULL + <uint64_t>now.tv_nsec

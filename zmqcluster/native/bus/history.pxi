@@ -1,0 +1,160 @@
+# The history: the recent messages of one node in one scope, each with its number.
+#
+#    evicted <── 1001 1002 1004 1005 1006 <── routed
+#
+# Numbers begin at the nanoseconds of the wall clock, so a restarted node does not repeat them. They rise, and may skip.
+# A long payload is not kept, because it may occupy shared memory.
+#
+# While a node starts, the history is *complete*: it also has the broadcasts of PubSub and groups, and copies of long
+# payloads, and evicts nothing. These are its *first broadcasts*, for the peers that it has yet to meet: see
+# runtime/broadcasts/protocol/first_broadcasts.py. When one does not fit, the earlier ones are set aside until the start
+# is over. So what is kept of them has no gap.
+
+cdef enum:
+    HISTORY_ENTRY_BYTES = 130           # the memory of a Delivery, without its payload
+    FIRST_ENTRY_BYTES = 200             # what a first broadcast counts, without its head and its payload
+
+
+@cython.final
+cdef class History:
+    """An entry is the Delivery of a Bus's message, or the fields of another first broadcast."""
+    cdef Ring entries
+    cdef readonly size_t size_bytes     # of the messages
+    cdef size_t bytes_max
+    cdef readonly bint is_complete
+    cdef readonly size_t first_bytes
+    cdef list set_aside                 # the first broadcasts, once it is incomplete
+
+    def __dealloc__(self):
+        ring_clear(&self.entries)
+
+    def all_entries(self):
+        return ring_list(&self.entries)
+
+    def first_entries(self):
+        return self.all_entries() if self.is_complete else self.set_aside
+
+    def set_bound(self, size_t bytes_max):
+        """Keep so many bytes once it is no longer complete. The default is none."""
+        self.bytes_max = bytes_max
+        evict_oldest(self)
+
+
+@cython.final
+cdef class Histories:
+    """The histories of a node, by scope.
+
+    Args:
+        began_ns: the wall clock.
+        scope_bytes_max, bytes_max: of the first broadcasts in one scope, and in all.
+        is_virtual: the loop has a virtual clock, which is also the wall clock.
+    """
+    cdef readonly dict by_scope
+    cdef readonly dict assigned_queues  # by the number of a first broadcast, the queues that got it at once
+    cdef readonly uint64_t last_number
+    cdef readonly bint is_starting
+    cdef size_t first_bytes, scope_bytes_max, bytes_max
+    cdef bint is_virtual
+
+    def __init__(self, uint64_t began_ns, size_t scope_bytes_max, size_t bytes_max, bint is_virtual=False):
+        self.by_scope = {}
+        self.assigned_queues = {}
+        self.last_number = began_ns
+        self.is_starting = True
+        self.scope_bytes_max = scope_bytes_max
+        self.bytes_max = bytes_max
+        self.is_virtual = is_virtual
+
+    cpdef History of(self, str scope):
+        cdef History history = self.by_scope.get(scope)
+        if history is None:
+            history = self.by_scope[scope] = History.__new__(History)
+            history.is_complete = self.is_starting
+            history.set_aside = []
+        return history
+
+    cpdef keep_first(self, str scope, double time_s, uint64_t sender, key, bytes content, Py_ssize_t head_bytes,
+                     only_to):
+        """Keep a broadcast that is not of a Bus, if the history of its scope is complete and has room."""
+        cdef History history = self.of(scope)
+        self.last_number += 1
+        if admit_first(self, history, len(content)):
+            ring_push(&history.entries, (self.last_number, time_s, sender, key, content, head_bytes, only_to))
+
+    def end_start(self):
+        """Drop the first broadcasts, apart from the recent messages of Buses."""
+        cdef History history
+        self.is_starting = False
+        self.assigned_queues.clear()
+        for history in self.by_scope.values():
+            end_completeness(history)
+            history.set_aside = []
+
+
+cdef inline void stamp_message(Histories histories, Delivery message, double now_s) noexcept:
+    histories.last_number += 1
+    message.number = histories.last_number
+    message.routed_s = now_s
+    if histories.is_virtual:
+        message.time_ns = <uint64_t>(now_s * 1e9 + 0.5)
+
+
+cdef int record_message(Histories histories, History history, Delivery message, size_t head_bytes) except -1:
+    cdef bint is_first = history.is_complete and admit_first(histories, history, head_bytes + message.size_bytes)
+    if type(message.payload) is LongPayload:
+        if not is_first:
+            return 0
+        message = with_own_payload(message)
+    ring_push(&history.entries, message)
+    history.size_bytes += HISTORY_ENTRY_BYTES + message.size_bytes
+    if history.size_bytes > history.bytes_max:
+        evict_oldest(history)
+    return 0
+
+
+cdef Delivery with_own_payload(Delivery message):
+    cdef Delivery own = new_delivery(message.topic, bytes(message.payload), message.publisher)
+    own.number = message.number
+    own.time_ns = message.time_ns
+    own.routed_s = message.routed_s
+    return own
+
+
+cdef inline void evict_oldest(History history) noexcept:
+    cdef PyObject* oldest
+    while history.size_bytes > history.bytes_max and not history.is_complete:
+        oldest = ring_pop(&history.entries)
+        history.size_bytes -= HISTORY_ENTRY_BYTES + (<Delivery>oldest).size_bytes
+        Py_XDECREF(oldest)
+
+
+# --- first broadcasts
+
+cdef inline bint keeps_first(Histories histories, str scope) except -1:
+    return histories.is_starting and histories.of(scope).is_complete
+
+
+cdef bint admit_first(Histories histories, History history, size_t content_bytes) except -1:
+    """Count a first broadcast and return True, or else end the completeness of its history."""
+    cdef size_t size_bytes = FIRST_ENTRY_BYTES + content_bytes
+    if (not history.is_complete or history.first_bytes + size_bytes > histories.scope_bytes_max
+            or histories.first_bytes + size_bytes > histories.bytes_max):
+        end_completeness(history)
+        return False
+    history.first_bytes += size_bytes
+    histories.first_bytes += size_bytes
+    return True
+
+
+cdef int end_completeness(History history) except -1:
+    """From now on its ring has only messages of Buses."""
+    if not history.is_complete:
+        return 0
+    history.set_aside = history.all_entries()
+    history.is_complete = False
+    ring_clear(&history.entries)
+    for entry in history.set_aside:
+        if type(entry) is Delivery:
+            ring_push(&history.entries, entry)
+    evict_oldest(history)
+    return 0

@@ -1,0 +1,378 @@
+# The queue from the callers of a Bus, in any thread, to its node's loop.
+#
+#    publish, request, subscribe ──> ring ──one wake-up for a batch──> the loop runs them in order
+#
+# An item is a Delivery, which the loop routes, or a Step. One that raises LinkBusy stays first, and is retried. The
+# queue is bounded because a caller who finds it full gets a future, and waits for it. A caller who cannot wait uses a
+# reserve. Beyond that its messages are dropped, until the loop has reached the step that reports the gap.
+#
+# Rule: a caller runs no interpreted code under the lock. A signal handler could run there, and wait for the loop.
+
+from copy import copy as shallow_copy
+
+cdef enum:
+    GAP_TOPICS_MAX = 1_000              # the dropped messages to further topics are counted under None
+    WAKER_YIELDS_MAX = 16
+
+cdef double OUTBOX_RETRY_S = 0.002
+
+
+@cython.final
+cdef class Step:
+    """The loop calls ``function(*arguments)``, and settles ``future`` if the caller waits."""
+    cdef object function
+    cdef tuple arguments
+    cdef Delivery message               # that it publishes, or None
+    cdef object future
+
+
+cdef Step new_step(object function, tuple arguments, Delivery message):
+    cdef Step step = Step.__new__(Step)
+    step.function = function
+    step.arguments = arguments
+    step.message = message
+    return step
+
+
+cdef inline Delivery message_in(object item):
+    return <Delivery>item if type(item) is Delivery else (<Step>item).message
+
+
+cdef inline size_t bytes_of_item(object item) noexcept:
+    cdef Delivery message = message_in(item)
+    return 0 if message is None else message.size_bytes
+
+
+cdef bint is_withdrawn(object item) except -1:
+    return type(item) is Step and (<Step>item).future is not None and (<Step>item).future.cancelled()
+
+
+cdef class BaseOutbox:
+    """A subclass defines ``new_future``, ``settle``, ``on_failure`` and ``on_link_busy``: see bus/outbox.py."""
+    cdef ReentrantLock lock             # guards the next five
+    cdef Ring items
+    cdef size_t size_bytes
+    cdef object refusal                 # what ``put`` raises, or None
+    cdef dict dropped                   # numbers of messages, by topic
+    cdef uint64_t runs_count
+    cdef uint32_t count_max, reserve_count_max
+    cdef size_t bytes_max, reserve_bytes_max
+    cdef bint is_scheduled
+    cdef bint is_waking
+    cdef bint has_first_waited          # for a busy link
+    cdef bint is_retired
+
+    cdef bint is_open                   # the rest is set then, and never changes
+    cdef Scheduler scheduler
+    cdef Routes routes
+    cdef object is_loop_running
+    cdef bint has_own_thread            # its loop runs until the Bus has ended
+    cdef object context                 # for ``route_at_once``
+    cdef bint is_in_context
+    cdef readonly Turns turns           # of the tasks that publish
+
+    def __init__(self, uint32_t count_max, size_t bytes_max, uint32_t reserve_count_max, size_t reserve_bytes_max):
+        self.lock = ReentrantLock()
+        self.dropped = {}
+        self.count_max = count_max
+        self.bytes_max = bytes_max
+        self.reserve_count_max = reserve_count_max
+        self.reserve_bytes_max = reserve_bytes_max
+        self.is_scheduled = True        # so nobody wakes the loop before ``open``
+
+    def __dealloc__(self):
+        ring_clear(&self.items)
+
+    @property
+    def is_empty(self):
+        return self.items.used == 0
+
+    def open(self, Routes routes not None, bint has_own_thread):
+        """On the loop: run the items that wait, and all later ones."""
+        self.routes = routes
+        self.has_own_thread = has_own_thread
+        self.scheduler = routes.scheduler
+        self.is_loop_running = self.scheduler.loop.is_running
+        self.context = PyContext_Copy(self.scheduler.context)
+        self.turns = Turns(self.scheduler.loop)
+        with self.lock:
+            self.is_open = True
+        self.scheduler.loop.call_soon(self._run, context=PyContext_Copy(self.scheduler.context))
+
+    # --- for callers
+
+    cpdef bint may_be_skipped(self) except -1:
+        """Return whether the caller may send by itself: a plain task on the loop, if nothing waits here."""
+        return self.is_open and running_loop() is self.scheduler.loop and is_clear_for_task(self)
+
+    def route_at_once(self, Delivery message not None):
+        """Route a message if the outbox may be skipped and no link is busy. Return whether it was routed."""
+        return self.may_be_skipped() and route_at_once(self, message, clock_s(self.scheduler))
+
+    cpdef put(self, function, tuple arguments=(), bint confirm=False):
+        """Add a step. If it returns a future, the caller must wait for it, or cancel it to withdraw the step."""
+        return self.put_step(new_step(function, arguments, None), confirm)
+
+    def put_message(self, publish, Delivery message not None, bint confirm):
+        """``put`` for the step ``publish(message)``."""
+        return self.put_step(new_step(publish, (message,), message), confirm)
+
+    def put_or_drop(self, publish, Delivery message not None, report_gap):
+        """``put_message`` for a caller who cannot wait. ``report_gap`` gets the numbers of the dropped, by topic."""
+        cdef Step step = new_step(publish, (message,), message)
+        cdef Step end_of_gap = new_step(self._end_gap, (report_gap,), None)
+        with self.lock:
+            is_in_gap = len(self.dropped) > 0
+            is_full = self.items.used > 0 and exceeds(self, step, self.reserve_count_max, self.reserve_bytes_max)
+            if self.refusal is None and (is_in_gap or is_full):
+                count_unsent(self.dropped, message.topic)
+                if is_in_gap:
+                    return
+                step = end_of_gap
+        self.append_or_raise(step)
+
+    def _end_gap(self, report_gap):
+        empty = {}
+        with self.lock:
+            dropped = self.dropped
+            self.dropped = empty
+        report_gap(dropped)
+
+    cdef object put_step(self, Step step, bint confirm):
+        if confirm or exceeds(self, step, self.count_max, self.bytes_max):
+            step.future = self.new_future()
+        self.append_or_raise(step)
+        return step.future
+
+    cdef int append_or_raise(self, Step step) except -1:
+        if append_item(self, step):
+            return 0
+        with self.lock:
+            refusal = self.refusal
+        raise shallow_copy(refusal)
+
+    # --- the end
+
+    def retire(self):
+        """Its Bus goes on with another session. This takes no lock, because it is also called in a forked child."""
+        self.is_retired = True
+
+    def refuse(self, error):
+        """Let ``put`` raise from now on."""
+        with self.lock:
+            self.refusal = error
+        if self.items.used and self.is_open:    # a signal handler may have interrupted ``put`` before its wake-up
+            wake_loop(self)
+
+    def abandon(self, error):
+        """Drop what waits. Return the numbers of the messages whose publishers cannot be told, by topic."""
+        cdef list items = []
+        cdef dict unsent = {}
+        with self.lock:
+            self.refusal = error
+            while self.items.used:
+                items.append(pop_item(self))
+            unsent, self.dropped = self.dropped, unsent
+        for item in items:
+            if type(item) is Step and (<Step>item).future is not None:
+                self.settle((<Step>item).future, shallow_copy(error))
+            elif message_in(item) is not None:
+                count_unsent(unsent, message_in(item).topic)
+        return unsent
+
+    # --- on the loop
+
+    cpdef bint flush(self) except -1:
+        """Run the items that wait now. Return False if a link is busy."""
+        cdef double now_s = -1          # one reading serves a row of messages, unless a session ends in between
+        cdef int64_t version = 0
+        cdef uint32_t _
+        for _ in range(self.items.used):
+            item = first_item(self)
+            if item is None:
+                break
+            failure = None
+            try:
+                if type(item) is Delivery:
+                    if now_s < 0 or version != links_version_of(self.scheduler):
+                        now_s = clock_s(self.scheduler)
+                        version = links_version_of(self.scheduler)
+                    publish_message(self.routes, <Delivery>item, now_s)
+                elif not is_withdrawn(item):
+                    now_s = -1
+                    (<Step>item).function(*(<Step>item).arguments)
+            except LinkBusy as busy:
+                if not self.has_first_waited:
+                    self.has_first_waited = True
+                    self.on_link_busy(self.scheduler, busy.node)
+                return False
+            except Exception as error:
+                failure = error
+            if not remove_first(self, item):    # another thread has given up on this loop, and abandoned the items
+                break
+            if type(item) is Step and (<Step>item).future is not None:
+                self.settle((<Step>item).future, failure)
+            elif failure is not None:
+                self.on_failure(failure)
+        return True
+
+    def _run(self):
+        cdef bint has_more
+        if not self.flush():
+            drop_withdrawn(self)
+            self.scheduler.loop.call_later(OUTBOX_RETRY_S, self._run)
+            return
+        yield_to_waker(self)
+        self.lock.acquire()
+        self.runs_count += 1
+        has_more = self.is_scheduled = self.items.used > 0
+        self.lock.release()
+        if has_more:
+            self.scheduler.loop.call_soon(self._run)
+
+
+cdef inline int64_t links_version_of(Scheduler scheduler) noexcept:
+    return 0 if scheduler.publisher is None else scheduler.publisher.links_version
+
+
+cdef inline bint exceeds(BaseOutbox outbox, object item, uint32_t count_max, size_t bytes_max) noexcept:
+    return outbox.items.used >= count_max or outbox.size_bytes + bytes_of_item(item) > bytes_max
+
+
+cdef int count_unsent(dict counts, object topic) except -1:
+    if len(counts) >= GAP_TOPICS_MAX and topic not in counts:
+        topic = None
+    counts[topic] = counts.get(topic, 0) + 1
+    return 0
+
+
+# --- adding
+
+cdef inline bint is_usable(BaseOutbox outbox) except -1:
+    """Whether it is open, and its loop runs. That may have been stopped or closed without notice."""
+    if outbox is None or not outbox.is_open or outbox.is_retired or outbox.refusal is not None:
+        return False
+    return (outbox.has_own_thread and outbox.is_scheduled) or outbox.is_loop_running()
+
+
+cdef inline bint is_clear_for_task(BaseOutbox outbox) noexcept:
+    """On the loop. A process never skips the outbox: links order messages by process, and the outbox is none."""
+    return running_id() == 0 and outbox.items.used == 0 and outbox.refusal is None
+
+
+cdef bint route_at_once(BaseOutbox outbox, Delivery message, double now_s) except -1:
+    """In the thread of the running loop: route a message in the node's context, unless it has to wait."""
+    if outbox.is_in_context or not is_clear_for_task(outbox):
+        return False
+    PyContext_Enter(outbox.context)
+    outbox.is_in_context = True
+    try:
+        publish_message(outbox.routes, message, now_s)
+    except LinkBusy:
+        return False
+    finally:
+        outbox.is_in_context = False
+        PyContext_Exit(outbox.context)
+    return True
+
+
+cdef inline bint offer_message(BaseOutbox outbox, Delivery message) except -1:
+    """Return whether the outbox has taken the message, without a wait."""
+    return not exceeds(outbox, message, outbox.count_max, outbox.bytes_max) and append_item(outbox, message)
+
+
+cdef bint append_item(BaseOutbox outbox, object item) except -1:
+    """Return False if the outbox refuses it."""
+    cdef bint is_scheduled
+    outbox.lock.acquire()
+    try:
+        if outbox.refusal is not None:
+            return False
+        ring_push(&outbox.items, item)
+        outbox.size_bytes += bytes_of_item(item)
+        is_scheduled = outbox.is_scheduled
+    finally:
+        outbox.lock.release()
+    if not is_scheduled:
+        schedule_run(outbox)
+    return True
+
+
+cdef int schedule_run(BaseOutbox outbox) except -1:
+    """Until the loop is surely woken, other callers wake it too. A surplus run is harmless."""
+    cdef uint64_t runs_count = outbox.runs_count
+    outbox.is_waking = True
+    try:
+        wake_loop(outbox)
+    except BaseException:               # such as Ctrl-C. The item is queued, and the end of the Bus would wait for it.
+        wake_loop(outbox)
+        raise
+    finally:
+        outbox.is_waking = False
+    outbox.lock.acquire()
+    if outbox.runs_count == runs_count:
+        outbox.is_scheduled = True
+    outbox.lock.release()
+    return 0
+
+
+cdef int wake_loop(BaseOutbox outbox) except -1:
+    try:
+        outbox.scheduler.loop.call_soon_threadsafe(outbox._run, context=PyContext_Copy(outbox.scheduler.context))
+    except RuntimeError:
+        if outbox.refusal is None:      # otherwise the Bus has ended meanwhile, and has run or abandoned the item
+            raise
+    return 0
+
+
+# --- removing
+
+cdef inline object first_item(BaseOutbox outbox):
+    outbox.lock.acquire()
+    item = <object>ring_at(&outbox.items, 0) if outbox.items.used else None
+    outbox.lock.release()
+    return item
+
+
+cdef inline object pop_item(BaseOutbox outbox):
+    """The caller holds the lock."""
+    item = steal(ring_pop(&outbox.items))
+    outbox.size_bytes -= bytes_of_item(item)
+    return item
+
+
+cdef inline bint remove_first(BaseOutbox outbox, object item) noexcept:
+    outbox.lock.acquire()
+    cdef bint is_first = outbox.items.used > 0 and ring_at(&outbox.items, 0) == <PyObject*>item
+    if is_first:
+        pop_item(outbox)
+        outbox.has_first_waited = False
+    outbox.lock.release()
+    return is_first
+
+
+cdef int drop_withdrawn(BaseOutbox outbox) except -1:
+    """Callers that give up and try again must not fill the queue."""
+    cdef uint32_t _
+    with outbox.lock:
+        items = ring_list(&outbox.items)
+    cdef set withdrawn = {item for item in items if is_withdrawn(item)}
+    if not withdrawn:
+        return 0
+    with outbox.lock:
+        for _ in range(outbox.items.used):
+            item = pop_item(outbox)
+            if item not in withdrawn:
+                ring_push(&outbox.items, item)
+                outbox.size_bytes += bytes_of_item(item)
+    return 0
+
+
+cdef void yield_to_waker(BaseOutbox outbox) noexcept:
+    """The wake-up has taken the GIL from its caller. In a burst, that would need another for each few messages."""
+    cdef int _
+    for _ in range(WAKER_YIELDS_MAX):
+        if not outbox.is_waking:
+            return
+        with nogil:
+            sched_yield()

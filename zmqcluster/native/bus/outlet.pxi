@@ -1,0 +1,106 @@
+# The caller's side of ``publish``: it checks and encodes in its own thread, and gives the message to the outbox.
+#
+# bus/publisher.py takes over if the Bus is not open, if its outbox is full, or if the value is retained.
+
+cdef enum:
+    VALID_TOPICS_MAX = 4096             # then the cache is emptied
+
+cdef set valid_topics = set()
+
+
+cdef class Outlet:
+    """Publishes for one Bus, in any thread.
+
+    A subclass defines ``checked``, ``publish_with_care``, ``await_with_care`` and ``on_published_after_exit``.
+
+    Args:
+        lifetime: its ``current`` is the session of the Bus, or None.
+        host: its ``has_exited`` says that the program is in the last handlers of ``atexit``.
+        allocate: as for ``encode_payload``.
+    """
+    cdef object lifetime, host, allocate
+    cdef BaseAwaitChecks await_checks
+    cdef list last_outbox               # in a list, because threads share it
+
+    def __init__(self, lifetime, host, allocate, BaseAwaitChecks await_checks not None):
+        self.lifetime = lifetime
+        self.host = host
+        self.allocate = allocate
+        self.await_checks = await_checks
+        self.last_outbox = [None]
+
+    def publish(self, topic, value, retain):
+        """The body of ``Bus.publish``."""
+        refuse_await(self.await_checks, "bus.publish(topic, value)")
+        cdef Delivery message = encode_message(self, topic, value, retain)
+        cdef BaseOutbox outbox = <BaseOutbox>shared_item(self.last_outbox, 0)
+        message.time_ns = wall_clock_ns()
+        if is_usable(outbox) and not message.is_retained and offer_message(outbox, message):
+            return
+        outbox = current_outbox(self)
+        if not is_usable(outbox) or message.is_retained or not offer_message(outbox, message):
+            self.publish_with_care(message)
+        if self.host.has_exited:
+            self.last_outbox[0] = None
+            self.on_published_after_exit()
+
+    def prepare(self, topic, value, retain):
+        """The body of ``AsyncBus.publish``: take the value as it is now, and return the coroutine that publishes it."""
+        require_await(self.await_checks, "bus.publish(topic, value)")
+        return quick_coroutine("AsyncBus.publish", publish_prepared, self, encode_message(self, topic, value, retain))
+
+
+cdef Delivery encode_message(Outlet outlet, object topic, object value, object retain):
+    """Until the message is routed, ``is_retained`` says that it is to be retained."""
+    if retain is not False or type(topic) is not str or not PySet_Contains(valid_topics, topic):
+        topic = outlet.checked(topic, retain)
+        if len(valid_topics) >= VALID_TOPICS_MAX:
+            valid_topics.clear()
+        valid_topics.add(topic)
+    cdef Delivery message = new_delivery(<str>topic, encode_payload(value, outlet.allocate), "")
+    message.is_retained = retain is True
+    return message
+
+
+cdef BaseOutbox current_outbox(Outlet outlet):
+    """Return the outbox of the session that the Bus has now, or None."""
+    session = outlet.lifetime.current
+    cdef BaseOutbox outbox = None if session is None else session.outbox
+    outlet.last_outbox[0] = outbox
+    return outbox
+
+
+cdef object publish_prepared(QuickCoroutine call):
+    cdef Delivery message = <Delivery>call.argument
+    cdef BaseOutbox outbox = <BaseOutbox>shared_item((<Outlet>call.owner).last_outbox, 0)
+    message.time_ns = wall_clock_ns()
+    if not is_usable(outbox):
+        outbox = current_outbox(<Outlet>call.owner)
+        if not is_usable(outbox):
+            return await_with_care(call)
+    cdef double now_s = clock_s(outbox.scheduler)
+    if message.is_retained:
+        return await_with_care(call)
+    if is_other_thread(outbox.scheduler):
+        if not offer_message(outbox, message):
+            return await_with_care(call)
+    elif not route_at_once(outbox, message, now_s):
+        return await_with_care(call)
+    if outbox.turns.is_over_at(now_s):
+        call.argument = outbox.turns
+        call.next_step = begin_next_turn
+    return None
+
+
+cdef object await_with_care(QuickCoroutine call):
+    call.rest = call.owner.await_with_care(call.argument)
+
+
+cdef object begin_next_turn(QuickCoroutine call):
+    (<Turns>call.argument).begin()
+
+
+def allocate_slot(memory, size_bytes):
+    """Return a slot of the arena of ``memory``, or None. Unlike Python code, this lets no code of the program run."""
+    arena = memory.arena
+    return None if arena is None else arena.allocate(size_bytes)

@@ -1,0 +1,112 @@
+# Gives a message to one member of each queue of its topic: the one with the least outstanding work.
+#
+# runtime/broadcasts/protocol/queue_table.py knows the members, and runtime/broadcasts/addressing.py decides about full
+# links and first broadcasts.
+
+cdef class BaseMember:
+    """What this publisher has assigned to one member."""
+    cdef readonly str node
+    cdef readonly object address        # of the subscription, among those of its node
+    cdef public int64_t outstanding_count
+    cdef int64_t last_turn
+
+    def __init__(self, str node not None, address, int64_t last_turn):
+        self.node = node
+        self.address = address
+        self.last_turn = last_turn
+
+
+cdef class BaseQueueTable:
+    """The base of the table of members."""
+    cdef public int64_t version         # changes with the members, so that each route finds its queues again
+    cdef int64_t turn
+
+    def pick(self, members):
+        """Count a broadcast for the member with the least outstanding work. Equal ones take turns."""
+        return pick_member(self, list(members))
+
+
+cdef BaseMember pick_member(BaseQueueTable choice, list members):
+    cdef BaseMember chosen = None, member
+    for member in members:
+        if chosen is None or member.outstanding_count < chosen.outstanding_count or (
+                member.outstanding_count == chosen.outstanding_count and member.last_turn < chosen.last_turn):
+            chosen = member
+    if chosen is None:
+        raise ValueError("the queue has no member")
+    choice.turn += 1
+    chosen.last_turn = choice.turn
+    chosen.outstanding_count += 1
+    return chosen
+
+
+cdef class BaseAddressing:
+    """A subclass defines ``check_room``, ``with_room`` and ``defers_first``."""
+    cdef Scheduler scheduler
+    cdef readonly BaseQueueTable table
+    cdef readonly dict links            # by node
+    cdef public bint has_unassigned     # among the first broadcasts
+
+    def __init__(self, Scheduler scheduler not None, BaseQueueTable table not None, dict links not None):
+        self.scheduler = scheduler
+        self.table = table
+        self.links = links
+
+    def assign(self, str scope not None, list members not None, Delivery message not None, uint64_t sender):
+        """Send a message to one of the members of a queue."""
+        assign_to_member(self, scope, Route(message.topic), members, message, sender)
+
+
+cdef bint may_have_full_member(BaseAddressing addressing, list members) except -1:
+    """A quick test that never misses a full link."""
+    cdef BaseMember member
+    if addressing.scheduler.publisher is None or not addressing.scheduler.publisher.is_reviewing:
+        return False
+    for member in members:
+        link = addressing.links.get(member.node)
+        if link is not None and may_be_full(<BroadcastLink?>link):
+            return True
+    return False
+
+
+cdef int check_room_of_queues(Routes routes, Route route) except -1:
+    """Raises LinkBusy."""
+    for members in route.queues.values():
+        if may_have_full_member(routes.addressing, <list>members):
+            routes.addressing.check_room(members)
+    return 0
+
+
+cdef int assign_to_queues(Routes routes, Route route, Delivery message) except -1:
+    """Give each queue the broadcast that the running code has just made."""
+    cdef BaseAddressing addressing = routes.addressing
+    cdef Publisher publisher = routes.scheduler.publisher
+    cdef dict queues = route.queues
+    if addressing.has_unassigned and addressing.defers_first(routes.scope, queues):
+        return 0
+    if publisher is not None and keeps_first(publisher.histories, routes.scope):
+        publisher.histories.assigned_queues[publisher.histories.last_number] = queues
+    for members in queues.values():
+        assign_to_member(addressing, routes.scope, route, <list>members, message, running_id())
+    return 0
+
+
+cdef int assign_to_member(BaseAddressing addressing, str scope, Route route, list members, Delivery message,
+                          uint64_t sender) except -1:
+    cdef bint is_sent = True
+    if may_have_full_member(addressing, members):
+        members = addressing.with_room(members, sender) or members
+    cdef BaseMember member = pick_member(addressing.table, members)
+    cdef BroadcastLink link = addressing.links.get(member.node)
+    if link is not None:
+        link.totals.add_one(scope)
+        is_sent = send_unless_full(link, scope, None, addressed_head(scope, route, member.address), message, sender)
+        if not is_sent:
+            addressing.scheduler.call_hook("on_overload", ("broadcast_dropped", member.node, 1))
+        pause_if_ahead(link.connection, running_id())
+    elif scope in addressing.scheduler.routes:
+        message.publisher = addressing.scheduler.node
+        deliver_to_address(<Routes?>addressing.scheduler.routes[scope], member.address, message)
+    if (not is_sent or is_gap(message)) and member.outstanding_count > 0:
+        member.outstanding_count -= 1
+    return 0

@@ -1,0 +1,118 @@
+# A coroutine whose first step is a function in C. Usually that has the result, and no frame is ever made. If it has to
+# wait, it leaves an ordinary coroutine in ``rest``, which gets all further steps. If it only has to yield, as
+# ``asyncio.sleep(0)`` does, it names its ``next_step``.
+#
+# To asyncio, AnyIO and ``collections.abc`` it is a coroutine like any other. See process/awaitable.pxi for ``await``.
+
+cdef extern from "Python.h":
+    int PyErr_WarnFormat(object category, Py_ssize_t stack_level, const char* format, ...) except -1
+
+ctypedef object (*QuickStep)(QuickCoroutine)
+
+
+@cython.final
+@cython.freelist(16)
+cdef class QuickCoroutine:
+    cdef QuickStep next_step            # or NULL
+    cdef bint has_begun
+    cdef const char* name
+    cdef object owner, argument         # for those steps
+    cdef object rest
+
+    def __dealloc__(self):
+        if not self.has_begun:
+            PyErr_WarnFormat(RuntimeWarning, 1, "coroutine '%s' was never awaited", self.name)
+
+    def __await__(self):
+        return self
+
+    def __iter__(self):
+        return self
+
+    def send(self, value):
+        cdef PyObject* result = NULL
+        if resume_quickly(<PyObject*>self, <PyObject*>value, &result) == PYGEN_RETURN:
+            raise StopIteration(steal(result))
+        return steal(result)
+
+    def throw(self, *error):
+        return self.without_quick_steps().throw(*error)
+
+    def close(self):
+        self.without_quick_steps().close()
+
+    cdef object without_quick_steps(self):
+        if self.rest is None:
+            self.has_begun = True
+            self.next_step = NULL
+            self.argument = None
+            self.rest = empty_coroutine()
+        return self.rest
+
+    # --- for tasks and debuggers
+
+    @property
+    def __name__(self):
+        return self.__qualname__.rpartition(".")[2]
+
+    @property
+    def __qualname__(self):
+        return self.name.decode()
+
+    @property
+    def cr_frame(self):
+        return None
+
+    @property
+    def cr_running(self):
+        return self.rest is not None and self.rest.cr_running
+
+    @property
+    def cr_await(self):
+        return None if self.rest is None else self.rest.cr_await
+
+    @property
+    def cr_suspended(self):
+        return self.cr_await is not None or (self.has_begun and self.next_step != NULL)
+
+    def __repr__(self):
+        return f"<coroutine object {self.__qualname__} at {id(self):#x}>"
+
+
+async def empty_coroutine():
+    pass
+
+
+cdef inline QuickCoroutine quick_coroutine(const char* name, QuickStep first_step, object owner, object argument):
+    cdef QuickCoroutine coroutine = QuickCoroutine.__new__(QuickCoroutine)
+    coroutine.name = name
+    coroutine.next_step = first_step
+    coroutine.owner = owner
+    coroutine.argument = argument
+    return coroutine
+
+
+cdef PySendResult resume_quickly(PyObject* awaited, PyObject* sent, PyObject** result) except PYGEN_ERROR:
+    cdef QuickCoroutine coroutine = <QuickCoroutine>awaited
+    cdef QuickStep step = coroutine.next_step
+    result[0] = NULL
+    if step != NULL:
+        coroutine.has_begun = True
+        coroutine.next_step = NULL
+        value = step(coroutine)
+        if coroutine.next_step == NULL:
+            coroutine.argument = None   # a task keeps its coroutine
+        if coroutine.rest is None:
+            Py_INCREF(value)
+            result[0] = <PyObject*>value
+            return PYGEN_RETURN if coroutine.next_step == NULL else PYGEN_NEXT
+    elif coroutine.rest is None:
+        raise RuntimeError("cannot reuse already awaited coroutine")
+    if PyIter_Send(<PyObject*>coroutine.rest, sent, result) == PYGEN_NEXT:
+        return PYGEN_NEXT
+    if result[0] == NULL:
+        raise_current_error()
+    return PYGEN_RETURN
+
+
+zc_set_resume(<PyTypeObject*>QuickCoroutine, resume_quickly)

@@ -1,0 +1,191 @@
+# The iterators of a subscription: each takes the messages of one block from its backlog, and decodes them.
+#
+# A message that waits costs no frame and no coroutine. The ``block`` handles gaps, errors and the end: see
+# bus/subscription_block.py.
+
+import time as time_module              # the test kit replaces its ``monotonic``
+
+cdef object END_OF_MESSAGES = object()
+cdef object END_OF_TURN = object()
+cdef object FOREVER = INFINITY
+
+
+cdef class Reader:
+    """What does not depend on how the reader waits. ``message_class`` is the dataclass ``Message``."""
+    cdef readonly object block
+    cdef BaseOutbox outbox              # of its session, which retires that in a forked child
+    cdef BaseBacklog backlog
+    cdef BaseDecoder decoder
+    cdef bint has_ended
+    cdef object message_class
+    cdef Py_ssize_t topic_offset, value_offset, publisher_offset, retained_offset
+
+    def __init__(self, block, BaseDecoder decoder not None, message_class):
+        self.block = block
+        self.outbox = <BaseOutbox?>block.session.outbox
+        self.backlog = <BaseBacklog?>block.backlog
+        self.decoder = decoder
+        self.message_class = message_class
+        self.topic_offset = offset_of_slot(message_class, "topic")
+        self.value_offset = offset_of_slot(message_class, "value")
+        self.publisher_offset = offset_of_slot(message_class, "publisher")
+        self.retained_offset = offset_of_slot(message_class, "retained")
+
+    def end(self):
+        """Its block has ended."""
+        self.has_ended = True
+
+
+cdef inline bint is_message(Reader reader, object item) noexcept:
+    return type(item) is reader.message_class
+
+
+cdef object take_message(Reader reader, object wake):
+    """Return a Message, a Lagged or END_OF_MESSAGES. After None, ``wake`` is called when there is one of these."""
+    if reader.outbox.is_retired and reader.block.session.is_inherited:
+        raise UsageError("this subscription belongs to the parent process: subscribe again after the fork")
+    if reader.has_ended:
+        reader.backlog.finish()         # the end of the block may wait for the message in hand
+        return END_OF_MESSAGES
+    cdef bint was_closed = reader.backlog.is_closed
+    item = take_item(reader.backlog, wake)
+    if type(item) is Delivery:
+        return message_of(reader, <Delivery>item)
+    if item is not None:
+        return reader.block.on_gap(item)
+    if not reader.backlog.is_closed:
+        return None
+    if not was_closed:                  # a last message may have arrived in between
+        return take_message(reader, None)
+    reader.block.on_closed()
+    return END_OF_MESSAGES
+
+
+cdef inline object message_of(Reader reader, Delivery delivery):
+    try:
+        value = decode_payload(reader.decoder, delivery.payload)
+    except DecodeError as error:
+        return reader.block.on_rejected(delivery, error)
+    message = PyType_GenericAlloc(<PyTypeObject*>reader.message_class, 0)   # its constructor would be interpreted
+    zc_set_slot(message, reader.topic_offset, delivery.topic)
+    zc_set_slot(message, reader.value_offset, value)
+    zc_set_slot(message, reader.publisher_offset, delivery.publisher)
+    zc_set_slot(message, reader.retained_offset, delivery.is_retained)
+    return message
+
+
+@cython.final
+cdef class ThreadReader(Reader):
+    def __iter__(self):
+        return self
+
+    def __next__(self):
+        return self.read(FOREVER)
+
+    cpdef read(self, timeout_s):
+        """Return the next message. Raises TimeoutError, and StopIteration at the end."""
+        item = take_message(self, None)
+        if is_message(self, item):
+            return item
+        cdef double until_s = time_module.monotonic() + timeout_s
+        while not is_message(self, item):
+            if item is END_OF_MESSAGES:
+                raise StopIteration
+            if item is None:
+                item = self.wait(until_s - time_module.monotonic(), timeout_s)
+                continue
+            self.block.report(item)
+            if timeout_s > 0 and time_module.monotonic() > until_s:
+                raise self.block.timeout(timeout_s)
+            item = take_message(self, None)
+        return item
+
+    cdef object wait(self, double left_s, timeout_s):
+        check = self.block.check_of_thread()
+        cdef ThreadWaiter waiter = ThreadWaiter.__new__(ThreadWaiter)
+        wake = waiter.wake
+        try:
+            item = take_message(self, wake)
+            if item is not None:
+                return item
+            if not waiter.wait(left_s, check):
+                raise self.block.timeout(timeout_s)
+        finally:
+            forget_wake(self.backlog, wake)
+        return take_message(self, None)
+
+
+@cython.final
+cdef class TaskReader(Reader):
+    cdef Turns turns
+
+    def __cinit__(self, *_):
+        self.turns = Turns(asyncio.get_running_loop())
+
+    def __aiter__(self):
+        return self
+
+    def __anext__(self):
+        return quick_coroutine("AsyncSubscription.__anext__", read_waiting_message, self, FOREVER)
+
+    def read(self, timeout_s):
+        """Return a coroutine for the next message. It raises TimeoutError, and StopAsyncIteration at the end."""
+        return quick_coroutine("AsyncSubscription.get", read_waiting_message, self, timeout_s)
+
+    cdef inline object take_in_turn(self):
+        return END_OF_TURN if self.turns.is_over_at(self.turns.now_s()) else take_message(self, None)
+
+    async def _read_after(self, item, timeout_s):
+        """Go on after ``take_in_turn`` has returned something else than a message."""
+        cdef double until_s = self.turns.now_s() + timeout_s
+        while True:
+            if item is END_OF_TURN:
+                await self.turns.pass_on(catch_up=self.backlog.latest)
+                item = take_message(self, None)
+            if item is None:
+                item = await self._wait(until_s - self.turns.now_s(), timeout_s)
+            if is_message(self, item):
+                return item
+            if item is END_OF_MESSAGES:
+                raise StopAsyncIteration
+            if item is not None:
+                reported = self.block.report(item)
+                if inspect.isawaitable(reported):
+                    await reported
+                if timeout_s > 0 and self.turns.now_s() > until_s:
+                    raise self.block.timeout(timeout_s)
+            item = self.take_in_turn()
+
+    async def _wait(self, double left_s, timeout_s):
+        cdef TaskWaiter waiter = TaskWaiter.__new__(TaskWaiter)
+        wake = waiter.wake
+        try:
+            item = take_message(self, wake)
+            if item is not None:
+                return item
+            if not await waiter.wait(left_s, self.block.portal.periodic_check()):
+                raise self.block.timeout(timeout_s)
+        finally:
+            forget_wake(self.backlog, wake)
+        self.turns.begin()
+        return take_message(self, None)
+
+
+cdef object read_waiting_message(QuickCoroutine call):
+    cdef TaskReader reader = <TaskReader>call.owner
+    item = reader.take_in_turn()
+    if item is END_OF_TURN and not reader.backlog.latest:
+        call.next_step = read_in_next_turn
+        return None
+    return item if is_message(reader, item) else read_after(call, item)
+
+
+cdef object read_in_next_turn(QuickCoroutine call):
+    cdef TaskReader reader = <TaskReader>call.owner
+    reader.turns.begin()
+    item = take_message(reader, None)
+    return item if is_message(reader, item) else read_after(call, item)
+
+
+cdef object read_after(QuickCoroutine call, object item):
+    call.rest = (<TaskReader>call.owner)._read_after(item, call.argument)

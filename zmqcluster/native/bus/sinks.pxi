@@ -1,0 +1,107 @@
+# Sinks: subscriptions that take a broadcast as its bytes, in place of a mailbox. All sinks of a node get the same
+# Delivery. That of a Bus puts it into a backlog, within the budget of the node: see bus/receiver.py.
+
+cdef enum:
+    REFERENCE_COST_BYTES = 8            # what a shared message costs each backlog
+
+
+cdef class Sink:
+    """A subclass defines ``put`` and ``report_gap``.
+
+    Attributes:
+        filter: the text of its topic, whether that is a pattern, and whether it wants only the latest.
+        is_member: a member of a queue is sent its share by the publishers, so it does not ask for the topic.
+    """
+    cdef readonly tuple filter
+    cdef readonly bint is_member
+    cdef bint is_latest
+
+    def __init__(self, tuple wanted not None, bint is_member=False):
+        self.filter = wanted
+        self.is_member = is_member
+        self.is_latest = wanted[2]
+
+    def report_gap(self, count):
+        raise NotImplementedError
+
+    cdef int accept(self, Delivery delivery) except -1:
+        self.put(delivery)
+        return 0
+
+
+cdef class BaseBudget:
+    """Counts what arrives in the backlogs of a node. After each ``check_bytes`` it calls ``enforce`` of a subclass."""
+    cdef int64_t check_bytes, until_check_bytes
+    cdef readonly size_t huge_id        # of the newest huge message: a reference would keep it in memory
+
+    def __init__(self, int64_t check_bytes):
+        self.check_bytes = self.until_check_bytes = check_bytes
+
+
+cdef class BacklogSink(Sink):
+    """Fills a backlog. A subclass defines ``admits`` and ``on_dropped``, and what backlog.pxi calls."""
+    cdef public BaseBacklog backlog
+    cdef public bint is_telling         # while this is set, ``on_reader_ready`` is not called
+    cdef BaseBudget budget
+
+    def __init__(self, BaseBacklog backlog not None, BaseBudget budget not None):
+        super().__init__((backlog.topic, backlog.is_pattern, backlog.latest), backlog.queue is not None)
+        self.backlog = backlog
+        self.budget = budget
+
+    def put(self, Delivery delivery not None):
+        self.accept(delivery)
+
+    cdef int accept(self, Delivery delivery) except -1:
+        cdef BaseBacklog backlog = self.backlog
+        backlog.lock.acquire()
+        try:
+            if (backlog.is_observed or delivery.is_retained) and not self.admits(delivery):
+                return 0
+            dropped = add_to_backlog(backlog, delivery)
+        finally:
+            backlog.lock.release()
+        if dropped is not None:
+            self.on_dropped(dropped)
+        return count_in_budget(self.budget, delivery)
+
+
+cdef inline int count_in_budget(BaseBudget budget, Delivery delivery) except -1:
+    budget.until_check_bytes -= REFERENCE_COST_BYTES
+    if not delivery.is_in_budget:
+        delivery.is_in_budget = True
+        budget.until_check_bytes -= backlog_bytes_of(delivery)
+        if backlog_bytes_of(delivery) > HUGE_BROADCAST_BYTES:
+            budget.huge_id = <size_t><PyObject*>delivery
+    if budget.until_check_bytes < 0:
+        budget.until_check_bytes = budget.check_bytes
+        budget.enforce()
+    return 0
+
+
+cdef int deliver_to_sinks(Route route, Delivery delivery) except -1:
+    """A member of a queue reads only what is assigned to it."""
+    for sink in route.sinks:
+        if not (<Sink>sink).is_member:
+            (<Sink>sink).accept(delivery)
+    return 0
+
+
+cdef int deliver_to_latest(Route route, Delivery delivery) except -1:
+    for sink in route.sinks:
+        if (<Sink>sink).is_latest:
+            (<Sink>sink).accept(delivery)
+    return 0
+
+
+cdef int deliver_to_address(Routes routes, object address, Delivery delivery) except -1:
+    """Deliver what is for one subscription: a member's share of its queue, or else a retained value."""
+    cdef Sink sink = routes.addressed.get(address)
+    if sink is None:
+        return 0
+    if not sink.is_member:
+        delivery.is_retained = True
+    elif is_gap(delivery):
+        sink.report_gap(0)
+        return 0
+    return sink.accept(delivery)

@@ -1,0 +1,146 @@
+# Waits of threads and tasks for the node's loop, and fairness for a task that never has to wait.
+#
+# A loop may be closed without notice. So a wait from outside of that loop calls ``check`` every CHECK_S.
+
+import threading
+
+cdef double CHECK_S = 0.25
+cdef double TASK_TURN_S = 0.002         # a task yields after this time,
+cdef int TASK_TURN_CALLS_MAX = 512      # or after this many calls
+cdef double STALE_S = 0.01              # if the loop has not run for so long, newer messages may wait in its sockets
+cdef double CATCH_UP_S_MAX = 0.05
+cdef double PROBE_S = 0.001
+
+
+@cython.final
+cdef class ThreadWaiter:
+    """One wait of a thread. Any thread or signal handler may wake it, also in advance."""
+    cdef object held_lock               # until the wake
+    cdef object condition               # only in the test kit
+    cdef bint is_woken
+
+    def __cinit__(self):
+        self.held_lock = threading.Lock()
+        self.held_lock.acquire()
+
+    def wake(self, _=None):
+        self.is_woken = True
+        try:
+            self.held_lock.release()
+        except RuntimeError:            # it was woken before
+            return
+        if self.condition is not None:
+            with self.condition:
+                self.condition.notify()
+
+    cpdef bint wait(self, double left_s, check) except -1:
+        """Return whether it was woken in time. Only a wait for a virtual loop has no ``check``."""
+        if check is None:
+            return self.wait_in_test(left_s)
+        while left_s > 0 and not self.is_woken:
+            if not self.held_lock.acquire(True, min(left_s, CHECK_S)):
+                check()
+            left_s -= CHECK_S
+        return self.is_woken
+
+    cdef bint wait_in_test(self, double left_s) except -1:
+        """The test kit runs its loop during the wait of a Condition, which costs several times as much as a lock."""
+        self.condition = threading.Condition()
+        with self.condition:
+            if left_s == INFINITY and not self.is_woken:
+                self.condition.wait()
+            while left_s > 0 and not self.is_woken:
+                self.condition.wait(min(left_s, CHECK_S))
+                left_s -= CHECK_S
+        return self.is_woken
+
+
+@cython.final
+cdef class TaskWaiter:
+    """``ThreadWaiter`` for a task."""
+    cdef object loop
+    cdef object step                    # the future that the task awaits
+    cdef bint is_woken
+
+    def __cinit__(self):
+        self.loop = asyncio.get_running_loop()
+        self.step = self.loop.create_future()
+
+    def wake(self, _=None):
+        if running_loop() is self.loop:
+            self.is_woken = True
+            self._end_step()
+        else:
+            self.wake_soon()
+
+    def wake_soon(self):
+        """``wake`` for a signal handler."""
+        try:
+            self.loop.call_soon_threadsafe(self.wake)
+        except RuntimeError:            # the loop is closed, so nobody waits
+            pass
+
+    cpdef _end_step(self):
+        if not self.step.done():
+            self.step.set_result(None)
+
+    async def wait(self, double left_s, check):
+        cdef double step_s
+        if check is None and left_s == INFINITY:
+            await self.step
+        while left_s > 0 and not self.is_woken:
+            step_s = left_s if check is None else min(left_s, CHECK_S)
+            self.step = self.loop.create_future()
+            timer = self.loop.call_later(step_s, self._end_step)
+            try:
+                await self.step
+            finally:
+                timer.cancel()
+            left_s -= step_s
+            if check is not None and not self.is_woken:
+                check()
+        return self.is_woken
+
+
+@cython.final
+cdef class Turns:
+    """Tells a task that publishes or reads in a loop when to yield."""
+    cdef object virtual_clock           # None for a real loop, because the clock of uvloop stands still during a turn
+    cdef double began_s
+    cdef int calls_count
+
+    def __cinit__(self, loop):
+        if getattr(loop, "is_virtual", False):
+            self.virtual_clock = loop.time
+        self.begin()
+
+    cdef inline double now_s(self) except? -1:
+        if self.virtual_clock is not None:
+            return self.virtual_clock()
+        return monotonic_ns() * 1e-9
+
+    cdef int begin(self) except -1:
+        self.began_s = self.now_s()
+        self.calls_count = 0
+        return 0
+
+    cdef inline bint is_over_at(self, double now_s) noexcept:
+        self.calls_count += 1
+        return self.calls_count >= TASK_TURN_CALLS_MAX or now_s - self.began_s >= TASK_TURN_S
+
+    cpdef bint is_over(self) except -1:
+        return self.is_over_at(self.now_s())
+
+    async def pass_on(self, *, bint catch_up=False):
+        """Yield. With ``catch_up``, do so after a long turn until the loop has read what has arrived meanwhile."""
+        cdef bint is_stale = self.now_s() - self.began_s >= STALE_S
+        cdef double until_s
+        await asyncio.sleep(0)
+        if catch_up and is_stale:
+            until_s = self.now_s() + CATCH_UP_S_MAX
+            while self.now_s() < until_s:
+                self.begin()
+                await asyncio.sleep(PROBE_S)
+                if PROBE_S / 2 < self.now_s() - self.began_s < 3 * PROBE_S:     # on time, so the loop was idle
+                    break
+        self.begin()
