@@ -103,7 +103,7 @@ functions, one topic per file. Read the files in this order, which is also that 
         incoming_frames.pxi     reads the frames of peers
         busy_polling.pxi        keeps the event loop awake while calls follow each other
 
-    native/bus: the messages of a Bus. Its __init__.py has their picture, and lists its files
+    native/bus: the messages and requests of a Bus. Its __init__.py has their pictures, and lists its files
 
     native/process
         garbage_collection.pxi  shows the objects behind C pointers to the garbage collector
@@ -335,5 +335,10 @@ include "native/bus/sinks.pxi"
 include "native/bus/backlog.pxi"
 include "native/bus/decoder.pxi"
 include "native/bus/reader.pxi"
+include "native/bus/requester.pxi"
+include "native/bus/requests.pxi"
+include "native/bus/balancer.pxi"
+include "native/bus/service_queue.pxi"
+include "native/bus/service_calls.pxi"
 include "native/process/garbage_collection.pxi"
 include "native/scheduler/other_threads.pxi"

@@ -212,7 +212,7 @@ class Service(Shared):
 
     async def ask(self, services, name, number):
         try:
-            await services.request(name, (encode_value(number), encode_value(PADDING)), 5)
+            await services.caller.request(name, (encode_value(number), encode_value(PADDING)), 5)
         except zc.ClusterError:
             if number is not None:
                 self.told.add(name)

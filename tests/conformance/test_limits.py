@@ -41,8 +41,8 @@ def figures() -> dict[str, list[float]]:
         "postponed events": [postponed, round(budget * postponed / 100)],
         "functions that run": [of("constants.REMOTE_CALLS_MAX"), budget],
         "requests that wait for one server": [
-            of("bus.service_queue.WAITING_MAX"),
-            of("bus.service_queue.WAITING_BYTES_MAX") / MIB,
+            of("bus.service_member.WAITING_MAX"),
+            of("bus.service_member.WAITING_BYTES_MAX") / MIB,
         ],
         "requests of a server of": [round(100 * of("runtime.lifecycle.shutdown.DRAIN_SHARE"))],
         "unread items of a": [

@@ -17,8 +17,8 @@
     retained.py      retained values, and the subscriptions that ask for them
     queue_member.py  a subscription that shares its topic with others; holders.py judges its last message
     values.py        payloads, and the decoder of a subscriber
-    services.py      ``serve`` and ``request``; service_balancer.py chooses a server
-    service_member.py  one server, with service_queue.py and service_function.py
+    services.py      ``serve``; service_caller.py finds the servers for requests, and has their errors
+    service_member.py  one server, with service_function.py
 
 What each message needs is in the core: native/bus has the picture of its path.
 Routes, links and the ledger of losses are those of PubSub: see cluster/pubsub and runtime/broadcasts.

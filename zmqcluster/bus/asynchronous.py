@@ -18,7 +18,7 @@ from zmqcluster.bus.backlog import BACKLOG_MAX
 from zmqcluster.bus.checks import checked_service, checked_topic
 from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.own_node import BusOptions
-from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, PendingRequest
+from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, REQUESTER
 from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.publisher import Publisher
 from zmqcluster.bus.reruns import origin_of
@@ -173,13 +173,7 @@ class AsyncBus:
         self, name: str, *arguments: object, timeout_s: float | None = REQUEST_TIMEOUT_S
     ) -> Coroutine[Any, Any, Any]:
         """As ``Bus.request``."""
-        require_await("bus.request(name, ...)")
-        requesting = self._request(PendingRequest(name, arguments, timeout_s))
-        return MustAwait(requesting, "bus.request(name, ...)")
-
-    async def _request(self, request: PendingRequest) -> Any:
-        """Often the coroutine of a task. ``Task.print_stack`` fails for a compiled one, which has no line number."""
-        return await request.outcome(self._lifetime)
+        return REQUESTER.prepare(self._lifetime, name, arguments, timeout_s)
 
     @mark_async
     def wait(self) -> Coroutine[Any, Any, None]:

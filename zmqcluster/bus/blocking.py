@@ -14,7 +14,7 @@ from zmqcluster.bus.backlog import BACKLOG_MAX
 from zmqcluster.bus.checks import checked_service, checked_topic
 from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.own_node import BusOptions
-from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, PendingRequest
+from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, REQUESTER
 from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.publisher import Publisher
 from zmqcluster.bus.reruns import origin_of
@@ -195,8 +195,7 @@ class Bus:
             CallTimeout: there was no reply in time. The function may still run.
         """
         refuse_await("bus.request(name, ...)")
-        request = PendingRequest(name, arguments, timeout_s)
-        return request.result(self._lifetime.session())
+        return REQUESTER.request(self._lifetime, name, arguments, timeout_s)
 
     def wait(self) -> None:
         """Return when the bus is closed or, in the main thread, at Ctrl-C or SIGTERM.

@@ -53,7 +53,7 @@ def check_scope(scope: str) -> None:
 
 def checked_service(name: object, function: object, concurrency: object) -> str:
     """Check the arguments of ``serve``, and return the name as a plain ``str``."""
-    text = checked_name(name, "the name of a service")
+    text = checked_service_name(name)
     if _has_wildcard(text) or _translated_from_mqtt(text) is not None:
         raise ConfigError(
             f"the name {text!r} has a wildcard, but a service has one name: "
@@ -66,9 +66,7 @@ def checked_service(name: object, function: object, concurrency: object) -> str:
     return text
 
 
-@lru_cache(maxsize=4096)
-def checked_service_name(name: str) -> str:
-    """``checked_name`` for a plain ``str``."""
+def checked_service_name(name: object) -> str:
     return checked_name(name, "the name of a service")
 
 

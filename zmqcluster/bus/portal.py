@@ -16,10 +16,10 @@ from contextvars import Context
 from copy import copy
 from functools import partial
 from math import inf
-from typing import Any, Protocol, TypeVar
+from typing import Any, TypeVar
 
 from zmqcluster.bus.outbox import Outbox
-from zmqcluster.core import Routes, TaskWaiter, ThreadWaiter
+from zmqcluster.core import PendingRequest, Routes, TaskWaiter, ThreadWaiter
 from zmqcluster.errors import NoConnectionError, UsageError
 from zmqcluster.program.host.futures import SharedFuture, settle
 from zmqcluster.program.host.node_host import HOST
@@ -33,10 +33,6 @@ OWN_LOOP = (
     "zc.Bus blocks, and would stop the event loop on which its node runs: "
     "write `async with zc.AsyncBus(...) as bus:` there, or use the Bus in a thread"
 )
-
-
-class OpenRequest(Protocol):
-    def abandon(self, error: Exception) -> None: ...
 
 
 class Portal:
@@ -54,7 +50,7 @@ class Portal:
         self.loop: asyncio.AbstractEventLoop | None = None
         self.context = Context()
         self.outbox = Outbox()
-        self.requests: dict[OpenRequest, None] = {}
+        self.requests: dict[PendingRequest, None] = {}
         self.error: Exception | None = None
         self._scope = scope
         self._check = check
@@ -86,6 +82,7 @@ class Portal:
             settle(future, error=copy(error))
         for request in list(self.requests):
             request.abandon(copy(error))
+            self.call_soon(request.cancel)
         for wake in list(self._waiters):
             wake()
 

@@ -1,6 +1,6 @@
-"""The function of a service: decodes the arguments, runs it in a thread or on a loop, and encodes the result.
+"""The function of a service: the decoders of its arguments, and whether it runs in a thread or on a loop.
 
-Invariant: whatever one of these steps raises, also ``SystemExit`` or ``CancelledError``, becomes a ``RemoteError``.
+The call itself is in native/bus/service_calls.pxi. Whatever it raises becomes a ``RemoteError``.
 """
 
 from __future__ import annotations
@@ -12,13 +12,12 @@ import logging
 from collections.abc import Awaitable, Callable
 from contextvars import Context, ContextVar
 from functools import partial
-from types import CoroutineType
 from typing import Any
 
-from zmqcluster.bus.values import decoder_for, encode_value
-from zmqcluster.core import THREAD_POOL, current_scheduler
+from zmqcluster.bus.values import Decoder
+from zmqcluster.core import THREAD_POOL, BaseDecoder, EncodedFunction, current_scheduler
 from zmqcluster.daemon_threads import DaemonThreads
-from zmqcluster.errors import DecodeError, RemoteError
+from zmqcluster.errors import RemoteError
 from zmqcluster.native.annotations import named_by, scope_of, signature
 from zmqcluster.runtime.remote.remote_errors import remote_error
 from zmqcluster.values.hint import Hint
@@ -32,13 +31,18 @@ STEP_S = 0.002  # after that, virtual time follows real time in these steps
 
 RUNNING_FUNCTION: ContextVar[ServiceFunction | None] = ContextVar("zmqcluster.service", default=None)
 
-Decoder = Callable[[bytes], Any]
 Outcome = bytes | RemoteError
 OUTCOMES = (bytes, RemoteError)
+Run = Callable[[tuple[bytes, ...], Awaitable[Any] | None], Awaitable[Outcome]]
 
 
 class ServiceFunction:
-    """``function`` as the service ``name``. If it is async it runs on ``loop``, by default on the node's."""
+    """``function`` as the service ``name``. If it is async it runs on ``loop``, by default on the node's.
+
+    Attributes:
+        run: takes the arguments, and None or the awaitable that ``call_in_thread`` has returned for them. A task
+            awaits it for the encoded result, or the caller's error.
+    """
 
     def __init__(
         self, name: str, function: Callable[..., Any], concurrency: int, loop: asyncio.AbstractEventLoop | None
@@ -52,35 +56,24 @@ class ServiceFunction:
         self.threads = DaemonThreads(concurrency, "zmqcluster-service")
         self.context = self._scheduler.context.copy()  # each request begins with these variables
         self.context.run(RUNNING_FUNCTION.set, self)
-        self._decoders: list[Decoder] = []
-        self._decode_further = decoder_for()
-        for parameter in _parameters_of(function):
-            if parameter.kind is parameter.VAR_POSITIONAL:
-                self._decode_further = self._decoder_of(parameter)
-            elif parameter.kind in (parameter.POSITIONAL_ONLY, parameter.POSITIONAL_OR_KEYWORD):
-                self._decoders.append(self._decoder_of(parameter))
+        self._encoded = EncodedFunction(function, *self._decoders(), self.failure)
+        self.run: Run = self._run_indirectly
+        if self.is_async and self._loop is self._scheduler.loop:
+            self.run = self._encoded.await_call
 
-    async def run(self, arguments: tuple[bytes, ...], begun: Awaitable[Any] | None) -> Outcome:
-        """Return the encoded result, or the error for the caller. ``begun`` is a result of ``call_in_thread``."""
-        if self.is_async:
-            result = self._call(arguments)
-        elif begun is not None:
-            result = begun
-        else:
-            result = await self._call_in_virtual_time(arguments)
-        if type(result) is not CoroutineType and isinstance(result, OUTCOMES):
-            return result
+    def _run_indirectly(self, arguments: tuple[bytes, ...], begun: Awaitable[Any] | None) -> Awaitable[Outcome]:
+        if not self.is_async and begun is None:
+            return self._run_in_virtual_time(arguments)
+        calling = self._encoded.await_call(arguments, begun)
         if self._loop is self._scheduler.loop:
-            return await self._finish(result)
+            return calling
         context = Context()
         context.run(RUNNING_FUNCTION.set, self)
-        future = context.run(asyncio.run_coroutine_threadsafe, self._finish(result), self._loop)
-        return await asyncio.wrap_future(future)
+        return asyncio.wrap_future(context.run(asyncio.run_coroutine_threadsafe, _awaited(calling), self._loop))
 
     def call_in_thread(self, arguments: tuple[bytes, ...]) -> Outcome | Awaitable[Any]:
         """Call a plain function, in one of ``threads``."""
-        call = partial(self._call, arguments)
-        work: Callable[[], Outcome | Awaitable[Any]] = partial(self.context.copy().run, call)
+        work: Callable[[], Outcome | Awaitable[Any]] = partial(self.context.copy().run, self._encoded.call, arguments)
         pool = self._scheduler.node_local.get(THREAD_POOL)
         if pool is not None:
             work = partial(pool.call_through, work)  # manages Django's connections
@@ -97,56 +90,45 @@ class ServiceFunction:
         """Let the threads end after their work."""
         self.threads.shutdown()
 
-    def _call(self, arguments: tuple[bytes, ...]) -> Outcome | Awaitable[Any]:
-        try:
-            result = self._function(*self._decoded(arguments))
-            if type(result) is CoroutineType or inspect.isawaitable(result):
-                return result
-            return encode_value(result)
-        except BaseException as error:
-            return self.failure(error)
-
-    async def _finish(self, result: Awaitable[Any]) -> Outcome:
-        try:
-            return encode_value(await result)
-        except BaseException as error:
-            return self.failure(error)
-
-    async def _call_in_virtual_time(self, arguments: tuple[bytes, ...]) -> Outcome | Awaitable[Any]:
+    async def _run_in_virtual_time(self, arguments: tuple[bytes, ...]) -> Outcome:
         future = self.threads.submit(self.call_in_thread, arguments)
         concurrent.futures.wait([future], QUICK_S)
         while not future.done():
             await asyncio.sleep(STEP_S)
             concurrent.futures.wait([future], STEP_S)
-        return future.result()
+        result = future.result()
+        return result if isinstance(result, OUTCOMES) else await self.run(arguments, result)
 
-    def _decoded(self, arguments: tuple[bytes, ...]) -> list[Any]:
-        values: list[Any] = []
-        for argument in arguments:
-            position = len(values)
-            decode = self._decode_further
-            if position < len(self._decoders):
-                decode = self._decoders[position]
-            try:
-                values.append(decode(argument))
-            except DecodeError as error:
-                raise DecodeError(error.offset, f"argument {position + 1}: {error.problem}") from None
-        return values
+    def _decoders(self) -> tuple[list[BaseDecoder], Decoder]:
+        """Return those of the positional parameters, and the one for further arguments."""
+        decoders: list[BaseDecoder] = []
+        further_decoder = Decoder()
+        for parameter in _parameters_of(self._function):
+            if parameter.kind is parameter.VAR_POSITIONAL:
+                further_decoder = self._decoder_of(parameter)
+            elif parameter.kind in (parameter.POSITIONAL_ONLY, parameter.POSITIONAL_OR_KEYWORD):
+                decoders.append(self._decoder_of(parameter))
+        return decoders, further_decoder
 
     def _decoder_of(self, parameter: inspect.Parameter) -> Decoder:
         if parameter.annotation is parameter.empty:
-            return decoder_for()
+            return Decoder()
         scope = scope_of(_defining(self._function), {})
         # One at a time: another annotation may name what is only imported for type checkers.
         undefined = [each for each in named_by(parameter.annotation, scope) if isinstance(each, str)]
         try:
             if undefined:
                 raise NameError(f"name {undefined[0]!r} is not defined")
-            return decoder_for(Hint(parameter.annotation, scope))
+            return Decoder(Hint(parameter.annotation, scope))
         except Exception as error:
             text = "service %r: %r arrives unchecked, because its annotation cannot be used: %r"
             log.warning(text, self.name, parameter.name, error)
-            return decoder_for()
+            return Decoder()
+
+
+async def _awaited(calling: Awaitable[Outcome]) -> Outcome:
+    """The coroutine of a task. ``Task.print_stack`` fails for a compiled one, which has no line number."""
+    return await calling
 
 
 def _parameters_of(function: Callable[..., Any]) -> list[inspect.Parameter]:

@@ -24,7 +24,7 @@ from zmqcluster.bus.endpoint import Endpoint
 from zmqcluster.bus.holders import Holder, current_holder
 from zmqcluster.bus.outbox import Unsent
 from zmqcluster.bus.portal import Portal
-from zmqcluster.core import Delivery, Scheduler, at_end
+from zmqcluster.core import Delivery, RequestRoute, Scheduler, at_end
 from zmqcluster.errors import UsageError
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
@@ -78,6 +78,7 @@ class Session:
         self.is_open = False
         self.was_opened = False
         self.is_inherited = False
+        self.request_route: RequestRoute | None = None
         self.failure: Exception | None = None
         self._placer: int | None = None  # the thread that is giving it a node
         self._own_node: OwnNode | None = None
@@ -128,6 +129,7 @@ class Session:
             self._leave_node()
             self.close()
             return
+        self.request_route = RequestRoute(self.portal, self.endpoint.services.caller)
         self.was_opened = True
         self.is_open = not self.has_ended
         self.portal.open(self.endpoint.topics)

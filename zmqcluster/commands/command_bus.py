@@ -74,7 +74,8 @@ class CommandBus(Bus):
 
     def request_encoded(self, name: str, arguments: tuple[bytes, ...], timeout_s: float) -> bytes:
         """As ``request``, without the classes of the result."""
-        return self._on_node(partial(self._lifetime.session().endpoint.services.request, name, arguments, timeout_s))
+        caller = self._lifetime.session().endpoint.services.caller
+        return self._on_node(partial(caller.request, name, arguments, timeout_s))
 
     def _on_node(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         portal = self._lifetime.session().portal

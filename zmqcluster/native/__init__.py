@@ -21,7 +21,6 @@ Extension modules of their own:
     long_payload.pyx     long payloads, which are passed on without a copy
     heartbeat.pyx        the heartbeat thread, which needs no GIL
     lease_table.pyx      the leases of strong names, for that thread
-    reentrant_lock.pyx   a lock for compiled code
 
 The Python of the codec:
 

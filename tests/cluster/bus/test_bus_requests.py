@@ -139,3 +139,64 @@ def test_stack_of_a_waiting_request_can_be_printed():
         assert "request" in printed.getvalue()
 
     run(scenario)
+
+
+def test_replies_of_a_thread_do_not_overtake_what_it_has_published():
+    seen = set()
+
+    async def read(messages):
+        async for message in messages:
+            seen.add(message.value)
+
+    async def is_seen_after_request(bus, number):
+        await bus.request("work", number)
+        await asyncio.sleep(0)  # the reader may have been woken in the same iteration of the loop
+        return number in seen
+
+    async def scenario(bus):
+        publisher = zc.Bus("shop")
+        await bus.serve("work", lambda number: publisher.publish("numbers", number))
+        async with bus.subscribe("numbers") as messages:
+            reading = asyncio.create_task(read(messages))
+            await bus.request("work", -1)
+            await asyncio.to_thread(publisher.publish, "numbers", -2)
+            assert all(await asyncio.gather(*(is_seen_after_request(bus, number) for number in range(100))))
+        await reading
+        await asyncio.to_thread(publisher.close)
+
+    run(scenario)
+
+
+def test_a_request_that_fails_at_once_lets_the_loop_run():
+    async def scenario(bus):
+        turns = []
+        asyncio.get_running_loop().call_soon(turns.append, 1)
+        with pytest.raises(zc.NoMember):
+            await bus.request("nobody", timeout_s=0)
+        assert turns
+
+    run(scenario)
+
+
+def test_a_request_is_a_coroutine_that_cannot_be_taken_for_its_result():
+    class Delegating:
+        def __init__(self, coroutine):
+            self.coroutine = coroutine
+
+        def __await__(self):
+            return (yield from self.coroutine.__await__())
+
+    async def scenario(bus):
+        await bus.serve("work", divmod)
+        requesting = bus.request("work", 7, 2)
+        for misuse in (list, lambda result: result[0], lambda result: result.price):
+            with pytest.raises(zc.UsageError, match=r"await bus\.request"):
+                misuse(requesting)
+        assert await Delegating(requesting) == (3, 1)
+        with pytest.raises(RuntimeError, match="reuse"):
+            await requesting
+        requesting = bus.request("work", 7, 2)
+        with pytest.warns(RuntimeWarning, match="never awaited"):
+            del requesting
+
+    run(scenario)

@@ -11,7 +11,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.bus.services import ask, started
-from zmqcluster.bus import service_queue
+from zmqcluster.bus import service_member
 from zmqcluster.bus.services import Services
 
 
@@ -62,7 +62,7 @@ def test_no_request_ends_a_service(pool, function, caller):
         with pytest.raises(zc.RemoteError):
             pool.ask(caller, *arguments)
     with pytest.raises(zc.RemoteError, match="argument 1"):
-        pool.cluster.run_on(caller, lambda: pool.services[caller].request("work", (b"\xc1",), 1))
+        pool.cluster.run_on(caller, lambda: pool.services[caller].caller.request("work", (b"\xc1",), 1))
     assert pool.ask(caller, 11) == "fine"
 
 
@@ -74,6 +74,16 @@ def test_a_request_waits_for_a_first_server(pool):
     pool.serve("a")
     pool.cluster.run_ms(200)
     assert 0 in pool.answers
+
+
+def test_a_new_server_wakes_the_requests_that_wait_for_it(pool):
+    pool.cluster.spawn("b", lambda: ask(pool.services["b"], 7, timeout_s=None))
+    pool.cluster.run_ms(2_100)
+    searches_count, _ = pool.services["b"].caller.requests.totals()
+    assert searches_count < 8
+    pool.serve("a")
+    pool.cluster.run_ms(100)
+    assert pool.runs == {7: 1}
 
 
 def test_plain_functions_run_in_as_many_threads_as_allowed(pool):
@@ -111,6 +121,89 @@ def test_a_slow_member_does_not_collect_the_sequential_callers(pool, work_s):
     assert len(pool.errors) <= 1
 
 
+def keep_asking_at_once(pool, name, callers_count):
+    """Unlike those of ``keep_asking``, these callers share one Bus. Return the errors that they get."""
+    errors = []
+
+    async def caller():
+        while True:
+            try:
+                await ask(pool.services[name], 0)
+            except zc.ClusterError as error:
+                errors.append(error)
+
+    for _ in range(callers_count):
+        pool.cluster.spawn(name, caller)
+    return errors
+
+
+def test_concurrent_requests_share_their_probes(pool, monkeypatch):
+    probes = []
+
+    class Counting(service_member.ServiceMember):
+        def handle_call(self, request, caller):
+            if request == "load":
+                probes.append(self)
+            return super().handle_call(request, caller)
+
+    monkeypatch.setattr("zmqcluster.bus.services.ServiceMember", Counting)
+    for name in "ab":
+        pool.serve(name, work_s=0, concurrency=100)
+    pool.cluster.run_ms(100)
+    errors = keep_asking_at_once(pool, "c", 50)
+    pool.cluster.run_ms(100)
+    assert not errors
+    assert pool.shares["a"] == pytest.approx(pool.shares["b"], rel=0.2)
+    assert 0 < len(probes) < pool.shares.total() / 20
+
+
+def test_concurrent_requests_avoid_a_member_that_another_caller_keeps_busy(pool):
+    pool.serve("a", work_s=0.002)
+    pool.ask("c", 2)
+    for _ in range(300):
+        pool.cluster.spawn("a", lambda: ask(pool.services["a"], 1))
+    pool.cluster.run_ms(10)
+    pool.serve("b", work_s=0.002)
+    pool.cluster.run_ms(100)
+    keep_asking_at_once(pool, "c", 8)
+    pool.cluster.run_ms(300)
+    assert pool.runs[1] < 300 and pool.runs[0] > 100
+    sent = {each.node: each.count for each in pool.services["c"].caller.requests.busiest(3)}
+    assert sent[pool.cluster.full_name("a")] == 1
+
+
+def test_a_member_that_hangs_gets_only_its_share_of_concurrent_requests(pool):
+    for name in "ab":
+        pool.serve(name, work_s=0.001, concurrency=100)
+    pool.cluster.run_ms(100)
+    keep_asking_at_once(pool, "c", 20)
+    pool.cluster.run_ms(50)
+    pool.cluster.block("b")
+    pool.shares.clear()
+    pool.cluster.run_ms(200)
+    assert pool.shares["a"] > 200
+    pool.cluster.block("a")
+    pool.cluster.resume("b")
+    pool.cluster.run_ms(1)
+    assert pool.shares["b"] <= 10
+
+
+def test_a_member_that_hangs_does_not_collect_quick_sequential_callers(pool):
+    async def hang_once(number):
+        pool.shares["b"] += 1
+        if pool.shares["b"] == 20:
+            await asyncio.sleep(1_000)
+        return number
+
+    pool.serve("a", work_s=0)
+    pool.serve("b", hang_once)
+    pool.cluster.run_ms(100)
+    for _ in range(6):
+        pool.keep_asking("c", timeout_s=0.3)
+    pool.cluster.run_ms(500)
+    assert 1 <= len(pool.errors) <= 4
+
+
 def test_a_member_whose_loop_is_blocked_gets_nothing(pool):
     for name in "abc":
         pool.serve(name)
@@ -125,7 +218,7 @@ def test_a_member_whose_loop_is_blocked_gets_nothing(pool):
 @pytest.mark.parametrize("caller", "ab")
 @pytest.mark.parametrize(("bound", "value"), [("WAITING_MAX", 2), ("WAITING_BYTES_MAX", 90)])
 def test_waiting_requests_are_bounded_and_expire(pool, monkeypatch, caller, bound, value):
-    monkeypatch.setattr(service_queue, bound, value)
+    monkeypatch.setattr(service_member, bound, value)
     pool.serve("a", work_s=3)
     errors = pool.ask_at_once(caller, range(5), timeout_s=1)
     assert sorted(type(error).__name__ for error in errors) == ["CallTimeout"] * 3 + ["Overloaded"] * 2

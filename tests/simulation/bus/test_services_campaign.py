@@ -8,7 +8,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.bus.services import started
-from zmqcluster.bus import services
+from zmqcluster.bus import service_caller
 from zmqcluster.cluster.groups.handle import GroupsServer
 from zmqcluster.testing import Conditions
 
@@ -67,7 +67,7 @@ def test_campaign(seed, events):
 
 
 def test_it_finds_a_retry_after_a_lost_connection(monkeypatch):
-    monkeypatch.setattr(services, "DID_NOT_RUN", (*services.DID_NOT_RUN, zc.NoConnectionError))
+    monkeypatch.setattr(service_caller, "DID_NOT_RUN", (*service_caller.DID_NOT_RUN, zc.NoConnectionError))
     with pytest.raises(AssertionError, match="ran twice"):
         for seed in SEEDS:
             run(seed, FAULTS)

@@ -16,6 +16,7 @@ from tests.support.layouts import both_layouts
 from tests.support.nodes.slow_links import SlowLinks
 from zmqcluster.bus.service_member import ServiceMember
 from zmqcluster.constants import BUFFER_BYTES_MAX
+from zmqcluster.core import decode
 from zmqcluster.otp import erpc
 
 INVOICE = bytes(100_000)  # not sent in parts
@@ -142,10 +143,13 @@ def test_remote_functions_whose_results_fill_the_connection_return_them(pool):
 
 
 def test_request_whose_reply_a_server_of_0_5_has_dropped_is_not_repeated(pool, monkeypatch):
-    def drop_reply(member, caller, outcome):
-        caller.fail(zc.LinkBusy(pool.cluster.full_name("a"), "there is no room for the reply"))
+    class Dropping(ServiceMember):
+        def handle_call(self, request, caller):
+            pool.runs[decode(request[0])] += 1
+            caller.fail(zc.LinkBusy(pool.cluster.full_name("a"), "there is no room for the reply"))
+            return zc.NoReply()
 
-    monkeypatch.setattr(ServiceMember, "_reply", drop_reply)
+    monkeypatch.setattr("zmqcluster.bus.services.ServiceMember", Dropping)
     pool.serve("a")
     with pytest.raises(zc.RemoteError, match=r"UnsendableReply.*handled the request"):
         pool.ask("b", 7)

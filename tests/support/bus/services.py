@@ -14,7 +14,7 @@ from zmqcluster.testing import Simulation
 
 
 async def ask(services, *arguments, timeout_s=5):
-    return decoder_for()(await services.request("work", tuple(map(encode_value, arguments)), timeout_s))
+    return decoder_for()(await services.caller.request("work", tuple(map(encode_value, arguments)), timeout_s))
 
 
 class Pool:

@@ -27,7 +27,7 @@ from typing import Any, cast
 from zmqcluster.cluster.groups.drain import MemberDrain, reply_after_calls, reply_after_leave
 from zmqcluster.cluster.groups.protocol.group_monitors import Joined, Left
 from zmqcluster.cluster.groups.protocol.memberships import Memberships
-from zmqcluster.cluster.groups.protocol.picker import DEFAULT_PROFILE, NodeProfile
+from zmqcluster.cluster.groups.protocol.picker import DEFAULT_PROFILE, Candidates, NodeProfile
 from zmqcluster.cluster.groups.routes import GroupRoutes
 from zmqcluster.cluster.map_replica import CatchUp, MapReplica, pause_writer
 from zmqcluster.cluster.replica import PeerMessage, notify_replica, replica_core, replica_name, running_replica
@@ -48,7 +48,7 @@ from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import alias, is_alive, receive, unalias
 from zmqcluster.runtime.subscribers import Lagged, publish_locally
 
-__all__ = ["Groups", "GroupsServer", "drain_member", "pickable_members", "start_for_node"]
+__all__ = ["Groups", "GroupsServer", "cached_candidates", "drain_member", "pickable_members", "start_for_node"]
 
 log = logging.getLogger("zmqcluster.cluster")
 
@@ -362,14 +362,20 @@ async def start_for_node(groups: Groups) -> None:
 
 def pickable_members(groups: Groups, group: str) -> list[Pid]:
     """Return the members among which ``pick`` chooses, for a caller that chooses itself. They are drained alike."""
-    core = get_node_local(groups._key) or groups._core()
-    candidates = core.picker.candidates
+    if get_node_local(groups._key) is None:  # the replica does not run yet
+        return []
+    candidates = cached_candidates(groups)
     if None not in candidates.get(group, ()):
         try:
             groups.pick(group)
         except NoMember:
             return []
     return candidates[group][None].pids
+
+
+def cached_candidates(groups: Groups) -> dict[Key, dict[str | None, Candidates]]:
+    """Return the cache of ``pick``, by group. ``pickable_members`` are unchanged while their entry is the same."""
+    return groups._core().picker.candidates
 
 
 async def drain_member(groups: Groups, group: Any, member: Pid, peers: Iterable[str], limit_s: float) -> bool:

@@ -106,7 +106,7 @@ class ScopeCounts:
             return ()
         merged: dict[tuple[str, str], Count] = {}
         for services in self._bus.services():
-            for each in self._busiest(services.requests):
+            for each in self._busiest(services.caller.requests):
                 merged[each.name, each.node] = _sum(each, merged.get((each.name, each.node)))
         self._note_length(len(merged))
         return tuple(merged.values())[: self._rows_max]

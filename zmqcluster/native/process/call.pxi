@@ -23,6 +23,7 @@ cdef class Call(Runnable):
     cdef object value               # the reply or the exception; near and after a timeout its cycle, see below
     cdef list callbacks             # of asyncio Tasks and gather, each with its context
     cdef Process waiter             # a process that awaits the call, woken through the run queue
+    cdef Runnable listener          # a request of a Bus that waits for it, woken likewise
     cdef Process callee             # the server that took the call and has not replied yet
     cdef Call next_open
     cdef Call previous_open
@@ -116,11 +117,6 @@ cdef class Call(Runnable):
         else:
             self.fail_for_server(error)
 
-    @property
-    def has_room_for_reply(self):
-        """False while the connection to the caller's node is full: then the call must not begin. In any thread."""
-        return not lacks_room_for_reply(self)
-
     def refuse_as_busy(self):
         """Fail a call that has not begun, because it had no room for its reply."""
         if self.connection is not None:
@@ -190,6 +186,9 @@ cdef class Call(Runnable):
             self.waiter = None
             waiter.waiting_for = None
             enqueue(waiter)
+        if self.listener is not None:
+            enqueue(self.listener)
+            self.listener = None
         if self.callbacks is not None:
             enqueue(self)
         return 0
@@ -461,6 +460,7 @@ zc_set_resume(<PyTypeObject*>Call, resume_call)
 
 
 cdef inline bint lacks_room_for_reply(Call call) except -1:
+    """Whether the connection to the caller's node is full: then the call must not begin. In any thread."""
     return call.incoming and call.connection is not None and call.connection.is_full(REPLY)
 
 

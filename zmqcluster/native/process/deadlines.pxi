@@ -44,7 +44,7 @@ cdef inline double clock_s(Scheduler scheduler) except? -1:
 
 
 cdef inline bint is_awaited(Call call) noexcept:
-    return call.incoming or call.waiter is not None or call.callbacks is not None
+    return call.incoming or call.waiter is not None or call.listener is not None or call.callbacks is not None
 
 
 cdef bint has_caller_gone(Call call) except -1:

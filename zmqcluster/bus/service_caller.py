@@ -1,0 +1,148 @@
+"""The calling side of services, for what is rare: a change of the members, a missing server, and errors.
+
+The core makes the calls: see native/bus/requests.pxi, and balancer.pxi there.
+
+Invariant: a request is sent again only after an error of ``DID_NOT_RUN``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from copy import copy
+from typing import Any
+
+from zmqcluster.cluster.groups.handle import Groups, cached_candidates, pickable_members, start_for_node
+from zmqcluster.core import Balancer, PendingRequest, Tallies, current_scheduler
+from zmqcluster.errors import (
+    CallTimeout,
+    LinkBusy,
+    NoMember,
+    NoProcessError,
+    Overloaded,
+    RemoteError,
+    UnsendableReply,
+    UsageError,
+)
+from zmqcluster.exits import Shutdown
+from zmqcluster.ids import Pid
+from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.process import receive
+from zmqcluster.runtime.remote.remote_errors import remote_error, restored
+
+__all__ = ["ServiceCaller"]
+
+DID_NOT_RUN = (NoProcessError, Overloaded, LinkBusy)
+BALANCERS_MAX = 4096
+WATCH_S = 0.5  # a watcher for which no request waits any more ends within this time
+
+
+class ServiceCaller:
+    """The requests of one open Bus. It is used only on the node's loop, in the node's context."""
+
+    def __init__(self, scope: str, groups: Groups) -> None:
+        self._scheduler = current_scheduler()
+        self.requests = Tallies(self._scheduler)  # by the node of the server; "" counts the searches for one
+        self.balancers: dict[str, Balancer] = {}  # by service
+        self._scope = scope
+        self._groups = groups
+        self._watchers: dict[Balancer, Pid] = {}
+        self._is_closed = False
+
+    def start(self, request: PendingRequest) -> None:
+        request.start(self.balancer_for(request.name))
+
+    def balancer_for(self, name: str) -> Balancer:
+        if name not in self.balancers:
+            if len(self.balancers) >= BALANCERS_MAX:
+                self.balancers.clear()  # each still serves the requests that it has
+            self.balancers[name] = Balancer(self._scheduler, self, name)
+        return self.balancers[name]
+
+    async def request(self, name: str, arguments: tuple[bytes, ...], timeout_s: float | None) -> bytes:
+        """Return the encoded result of one member of the service ``name``.
+
+        Raises:
+            RemoteError: the function has raised, its arguments do not fit, or its result cannot be sent.
+            NoMember, Overloaded, FrameTooLarge: the request did not run.
+            CallTimeout, NoConnectionError, ServerExited: it may have run.
+        """
+        request = PendingRequest(name, arguments, timeout_s)
+        self.start(request)
+        try:
+            await (request.completion() or asyncio.sleep(0))
+        finally:
+            request.cancel()
+        return request.result()
+
+    def close(self) -> None:
+        """Refuse all requests that have not been sent."""
+        self._is_closed = True
+        for balancer in self.balancers.values():
+            balancer.set_members([], 0, {})
+            balancer.wake()
+        for watcher in list(self._watchers.values()):
+            self._scheduler.exit(watcher, watcher, Shutdown("the bus is closed"))
+
+    # --- members
+
+    def look_up(self, balancer: Balancer) -> None:
+        """Give ``balancer`` the current members. Without any, wake it when there is one."""
+        name = balancer.name
+        if self._is_closed:
+            raise UsageError(f"the Bus {self._scope!r} is closed; the request to {name!r} did not run")
+        members = pickable_members(self._groups, name)
+        if members:
+            balancer.set_members(members, members.index(self._groups.pick(name)), cached_candidates(self._groups))
+            return
+        balancer.set_members([], 0, {})
+        self.requests.add("", name, ())
+        if balancer not in self._watchers:
+            label = f"Bus({self._scope!r}) waits for {name!r}"
+            self._watchers[balancer] = self._scheduler.spawn(self._watch(balancer), label=label)
+
+    async def _watch(self, balancer: Balancer) -> None:
+        """Run as a process, which ends when the service has a member or no request waits for one."""
+        try:
+            await start_for_node(self._groups)
+            self._groups.monitor(balancer.name)
+            while balancer.waiting and not pickable_members(self._groups, balancer.name):
+                with suppress(TimeoutError):
+                    await receive(timeout_s=WATCH_S)
+            balancer.wake()
+        except Exception as error:
+            for request in list(balancer.waiting):
+                request.finish(copy(error))
+        finally:
+            del self._watchers[balancer]
+
+    # --- errors
+
+    def on_failure(self, request: PendingRequest, member: Pid, failure: Any) -> None:
+        """``failure`` is the error of a call to ``member``, or its reply: the fields of a RemoteError."""
+        error = _error_for_caller(request, member, failure)
+        if isinstance(failure, DID_NOT_RUN):
+            request.retry(member, error)
+        else:
+            request.finish(error)
+
+    def timeout_error(self, request: PendingRequest, has_members: bool) -> Exception:
+        """Return the error of a request whose time is over before it is sent."""
+        if has_members:
+            return CallTimeout(f"the service {request.name!r}", request.timeout_s)
+        problem = f"nobody serves {request.name!r} on the Bus {self._scope!r}; the request did not run"
+        return NoMember("; ".join([problem, *node().reasons_to_be_alone()]))
+
+
+def _error_for_caller(request: PendingRequest, member: Pid, failure: Any) -> BaseException:
+    service = f"the service {request.name!r}"
+    match failure:
+        case Overloaded():
+            return Overloaded(service, request.timeout_s, failure.queue_length, failure.cause)
+        case CallTimeout():
+            return CallTimeout(service, request.timeout_s)
+        case UnsendableReply():
+            return restored(remote_error(member.node, request.name, failure))
+        case BaseException():
+            return failure
+    return restored(RemoteError(*failure))

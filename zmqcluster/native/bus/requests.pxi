@@ -1,0 +1,245 @@
+# One request to a service, from its start on the node's loop to its outcome. It needs no task.
+#
+#    start ──> attempt ──a member is chosen──> call ──the result──> finish ──> the caller wakes, and decodes
+#               ^ ^  └──none yet──> wait ─┐     └──it fails──> ServiceCaller.on_failure ──┬──> finish
+#               │ └── an answer, a timer ─┘                                               │
+#               └──────────────────────────── it surely did not run: retry ───────────────┘
+#
+# Invariant: a request has one call at a time, and only ``retry`` leads to another. So it runs at most once.
+# Rule: the look at the group and the call are one step, because the drain of a member relies on that.
+# What is rare is in bus/service_caller.py: changes of the group, and errors.
+
+from libc.math cimport INFINITY
+
+cdef double CHOICE_S_MAX = 0.5          # then a choice begins anew, although a member has not answered
+cdef double CHOICE_PAUSE_S_MIN = 0.001  # before it does, if all members have refused or cannot be reached
+cdef double CHOICE_PAUSE_S_MAX = 0.05
+
+
+@cython.final
+cdef class PendingRequest(Runnable):
+    """A request with its encoded arguments. Its methods are for the node's loop, unless they say otherwise."""
+    cdef readonly str name
+    cdef readonly object timeout_s
+    cdef tuple arguments
+
+    # shared with the caller's thread
+    cdef Mutex outcome_lock
+    cdef bint is_settled                # it has had its outcome, or the caller has given up
+    cdef object outcome                 # the encoded result or an exception, until the caller takes it
+    cdef object wake                    # of a caller that waits outside of the loop
+
+    cdef Call promise                   # of a caller that waits on the loop
+    cdef Balancer balancer              # from the start to the end
+    cdef double deadline_s
+    cdef Call call                      # until its outcome is handled
+    cdef MemberLoad member              # that of the call
+    cdef dict refusals                  # Pid -> the error with which it has refused; None without any
+
+    # the current choice: see balancer.pxi
+    cdef double choice_began_s
+    cdef uint64_t answers_before        # the answers to probes that had arrived by then
+    cdef double answer_due_s            # when the next answer that it waits for is overdue
+    cdef double pause_s
+    cdef bint is_waiting
+
+    def __init__(self, str name not None, tuple arguments not None, timeout_s):
+        self.name = name
+        self.arguments = arguments
+        self.timeout_s = timeout_s
+
+    def __dealloc__(self):
+        disarm(self)
+
+    # --- in any thread
+
+    def call_when_settled(self, wake):
+        """Before the start: let it call ``wake``, in any thread, when it has an outcome."""
+        self.wake = wake
+
+    def abandon(self, error not None):
+        """Give the caller ``error``, unless it has an outcome. ``cancel`` must follow."""
+        self.settle(error)
+
+    cpdef bint withdraw(self) except -1:
+        """The caller waits no longer. Return whether it gives up without an outcome; then ``cancel`` must follow."""
+        lock(&self.outcome_lock)
+        cdef bint gives_up = not self.is_settled
+        self.is_settled = True
+        unlock(&self.outcome_lock)
+        return gives_up
+
+    cpdef result(self):
+        """Return the encoded result, or raise the error. Only once, and after the wait has ended."""
+        outcome = self.outcome
+        self.outcome = None                         # the traceback of an error will refer to this object
+        if type(outcome) is bytes:
+            return outcome
+        raise CallTimeout(self.name, self.timeout_s) if outcome is None else outcome
+
+    cdef int settle(self, object outcome) except -1:
+        lock(&self.outcome_lock)
+        cdef bint is_first = not self.is_settled
+        if is_first:
+            self.is_settled = True
+            self.outcome = outcome
+        unlock(&self.outcome_lock)
+        if is_first and self.wake is not None:
+            self.wake()
+        return 0
+
+    # --- the start and the end
+
+    cpdef start(self, Balancer balancer):
+        """The timeout counts from now."""
+        if self.is_settled:
+            return
+        cdef double now_s = clock_s(balancer.scheduler)
+        self.scheduler = balancer.scheduler
+        self.deadline_s = INFINITY if self.timeout_s is None else now_s + <double>self.timeout_s
+        self.balancer = balancer
+        balancer.requests_count += 1
+        self.begin_choice(now_s)
+        context = PyContext_Copy(self.scheduler.context)    # the call is the node's, whichever task has asked
+        PyContext_Enter(context)
+        try:
+            self.attempt(now_s)
+        finally:
+            PyContext_Exit(context)
+
+    cpdef Call completion(self):
+        """After the start: return what a task on the loop awaits, or None if it has ended."""
+        if self.promise is None and self.balancer is not None:
+            self.promise = new_promise(self.scheduler, self.name, None)
+        return self.promise
+
+    cpdef finish(self, outcome):
+        """End it with the encoded result, or with an error."""
+        self.settle(outcome)
+        self.cancel()
+
+    cpdef cancel(self):
+        """End it, unless it has ended. A call that was sent may still run."""
+        if self.balancer is None:
+            return
+        self.stop_waiting()
+        self.balancer.requests_count -= 1
+        self.balancer = None
+        self.refusals = None
+        if self.call is not None:
+            self.take_call().cancel()
+        if self.promise is not None:
+            self.promise.reply_with(None)
+            self.promise = None
+
+    # --- attempts
+
+    def retry(self, Pid member not None, refusal):
+        """Choose again, because the request surely did not run at ``member``."""
+        if self.balancer is None:
+            return
+        if self.refusals is None:
+            self.refusals = {}
+        self.refusals[member] = refusal
+        self.begin_choice(clock_s(self.scheduler))
+        enqueue(self)
+
+    cdef int run(self) except -1:
+        self.stop_waiting()
+        if self.call is not None:
+            if self.call.state != OPEN:
+                self.on_call_done(self.take_call())
+        elif self.balancer is not None and not self.is_settled:
+            self.attempt(clock_s(self.scheduler))
+        return 1
+
+    cdef int on_timer(self) except -1:
+        return enqueue(self)
+
+    cdef inline void begin_choice(self, double now_s) noexcept:
+        self.choice_began_s = now_s
+        self.answers_before = self.balancer.answers_count
+
+    cdef int attempt(self, double now_s) except -1:
+        cdef MemberLoad member
+        cdef list members
+        try:
+            members = self.balancer.current_members()
+            if self.refusals is not None:
+                members = [member for member in members if member.pid not in self.refusals]
+            if now_s >= self.deadline_s:
+                raise self.balancer.caller.timeout_error(self, len(members) > 0)
+            member = self.balancer.choose(members, self, now_s)
+            if member is None:
+                self.wait_until(self.next_attempt_s(members, now_s), now_s)
+            else:
+                self.send(member, now_s)
+        except Exception as error:
+            self.finish(error)
+        return 0
+
+    cdef int send(self, MemberLoad member, double now_s) except -1:
+        timeout_s = None if self.deadline_s == INFINITY else self.deadline_s - now_s
+        try:
+            self.call = call_to(self.scheduler, member.pid, self.arguments, timeout_s, None, None, HANDLE_CALL)
+        except ClusterError as error:
+            self.balancer.caller.on_failure(self, member.pid, error)
+            return 0
+        self.member = member
+        self.call.unawaited = 0
+        if self.call.state == OPEN:
+            self.call.listener = self
+        else:
+            enqueue(self)
+        return self.balancer.count_call(member, self.arguments, now_s)
+
+    cdef inline Call take_call(self):
+        cdef Call call = self.call
+        self.call = None
+        self.member.own_count -= 1
+        return call
+
+    cdef int on_call_done(self, Call call) except -1:
+        if call.state == REPLIED and type(call.value) is bytes:
+            self.finish(call.value)
+            return 0
+        try:
+            failure = call.value if call.state == REPLIED else call.failure()
+            self.balancer.caller.on_failure(self, self.member.pid, failure)
+        except Exception as error:                  # the reply is not that of a service
+            self.finish(error)
+        return 0
+
+    # --- waiting
+
+    cdef double next_attempt_s(self, list members, double now_s) except? -1:
+        """Return when to try again, if nothing happens before. Raises the Overloaded of a member if none is left."""
+        cdef MemberLoad member
+        cdef double choice_end_s = self.choice_began_s + CHOICE_S_MAX
+        if self.answer_due_s < INFINITY:
+            return self.answer_due_s
+        for member in members:
+            if member.is_probed and now_s < choice_end_s:
+                return choice_end_s
+        if self.refusals is not None:
+            for refusal in self.refusals.values():
+                if isinstance(refusal, Overloaded):
+                    raise refusal
+            self.refusals = None
+        self.begin_choice(now_s)
+        if not self.balancer.members:               # the first one wakes it; until then it only counts as a search
+            return now_s + CHOICE_S_MAX
+        self.pause_s = min(max(2 * self.pause_s, CHOICE_PAUSE_S_MIN), CHOICE_PAUSE_S_MAX)
+        return now_s + self.pause_s
+
+    cdef int wait_until(self, double until_s, double now_s) except -1:
+        self.is_waiting = True
+        self.balancer.waiting[self] = None
+        return arm(self, min(until_s, self.deadline_s) - now_s)
+
+    cdef inline int stop_waiting(self) except -1:
+        if self.is_waiting:
+            self.is_waiting = False
+            disarm(self)
+            del self.balancer.waiting[self]
+        return 0

@@ -1,0 +1,100 @@
+# Calls the function of a service: one call with encoded arguments, and a task that makes one after another.
+#
+# Invariant: whatever decoding, the function or encoding raises, also SystemExit or CancelledError, becomes an outcome.
+
+cdef double SERVICE_TASK_S_MAX = 0.001  # an older task takes no further request, so that the loop sends the replies
+
+
+@cython.final
+cdef class EncodedFunction:
+    """``function`` with encoded arguments, in any thread. Its outcome is the encoded result, or ``failure(error)``.
+
+    Args:
+        decoders: one for each of the first arguments. The others go to ``further_decoder``.
+    """
+    cdef object function
+    cdef list decoders
+    cdef BaseDecoder further_decoder
+    cdef object failure
+
+    def __cinit__(self, function, list decoders not None, BaseDecoder further_decoder not None, failure):
+        self.function = function
+        self.decoders = decoders
+        self.further_decoder = further_decoder
+        self.failure = failure
+
+    def call(self, tuple arguments not None):
+        """Return the outcome of a plain function, or the awaitable that it has returned."""
+        try:
+            result = self.function(*self.decoded(arguments))
+            if may_be_awaitable(result) and inspect.isawaitable(result):
+                return result
+            return encode_declaring(result)
+        except BaseException as error:
+            return self.failure(error)
+
+    async def await_call(self, tuple arguments not None, begun):
+        """Return the outcome of an async function, or of the awaitable ``begun`` that ``call`` has returned."""
+        try:
+            if begun is None:
+                begun = self.function(*self.decoded(arguments))
+            return encode_declaring(await begun)
+        except BaseException as error:
+            return self.failure(error)
+
+    cdef tuple decoded(self, tuple arguments):
+        cdef Py_ssize_t position
+        cdef BaseDecoder decoder
+        cdef tuple values = PyTuple_New(len(arguments))
+        for position in range(len(arguments)):
+            decoder = self.decoders[position] if position < len(self.decoders) else self.further_decoder
+            try:
+                value = decode_payload(decoder, arguments[position])
+            except DecodeError as error:
+                raise DecodeError(error.offset, f"argument {position + 1}: {error.problem}") from None
+            Py_INCREF(value)
+            PyTuple_SET_ITEM(values, position, value)
+        return values
+
+
+cdef extern from *:
+    """
+    /* The quick part of inspect.isawaitable. A generator may be a coroutine of types.coroutine. */
+    static inline int zc_may_be_awaitable(PyObject *value) {
+        PyAsyncMethods *methods = Py_TYPE(value)->tp_as_async;
+        return PyGen_Check(value) || (methods != NULL && methods->am_await != NULL);
+    }
+    """
+    bint may_be_awaitable "zc_may_be_awaitable"(object value) noexcept
+
+
+@cython.final
+cdef class ServiceTask:
+    """The work of one task of a member: ``request``, and for an async function the next ones of ``queue``."""
+    cdef ServiceQueue queue
+    cdef readonly QueuedRequest request     # the one that it has to answer, or None
+
+    def __cinit__(self, ServiceQueue queue not None, QueuedRequest request not None):
+        self.queue = queue
+        self.request = request
+
+    async def run(self, function, begun, reply_with_error):
+        """``function`` is a ServiceFunction. A request that changes the task or its variables is the last one."""
+        cdef double until_s = clock_s(self.queue.scheduler) + SERVICE_TASK_S_MAX
+        cdef bint is_async = function.is_async
+        run_function = function.run
+        first_context = function.context
+        cancelling = asyncio.current_task().cancelling
+        while self.request is not None:
+            outcome = await run_function(self.request.arguments, begun)
+            caller = self.request.caller
+            self.queue.finish(self.request)
+            self.request = None
+            if type(outcome) is bytes:
+                caller.reply(outcome)
+            else:
+                reply_with_error(caller, outcome)
+            context = PyContext_CopyCurrent()
+            is_unchanged = not cancelling() and zc_are_contexts_equal(<PyObject*>context, <PyObject*>first_context)
+            if is_async and is_unchanged and clock_s(self.queue.scheduler) < until_s:
+                self.request = self.queue.take()

@@ -1,0 +1,202 @@
+# The requests of one member of a service. The node's loop adds them, and the member's tasks and threads take them.
+#
+#    add ──> waiting ──release──> may be taken ──take──> running ──finish──> gone
+#               └── its deadline passes, or its reply has no room ──> the call fails, and did not run
+#
+# Invariants: a request leaves the waiting ones exactly once. At most ``concurrency`` are running.
+# Rule: a request is released only after the turn in which it has arrived, so that it does not overtake messages.
+
+cdef Py_ssize_t ARGUMENT_OVERHEAD_BYTES = 48    # the memory of an argument beside its content
+cdef double DURATION_SMOOTHING = 0.25           # the weight of the latest request in the mean duration
+cdef double EXPIRY_S_MIN = 0.02                 # between two searches for expired requests
+
+
+@cython.final
+cdef class QueuedRequest:
+    cdef readonly Call caller
+    cdef readonly tuple arguments
+    cdef uint64_t number
+    cdef Py_ssize_t size_bytes
+    cdef double deadline_s
+    cdef double began_s
+
+
+@cython.final
+cdef class ServiceQueue(Runnable):
+    """``take``, ``finish`` and ``len`` are for any thread, and the other methods for the node's loop.
+
+    Args:
+        on_released: called on the loop when further requests may be taken.
+        call_on_loop: lets the loop call a function with arguments, from any thread.
+    """
+    cdef str name
+    cdef Py_ssize_t concurrency
+    cdef Py_ssize_t waiting_max
+    cdef Py_ssize_t waiting_bytes_max
+    cdef object on_released
+    cdef object call_on_loop
+    cdef bint is_releasing              # the loop will call ``release``
+    cdef double expiry_s                # the deadline for which the timer is set
+
+    cdef ReentrantLock lock             # for the following fields
+    cdef object waiting                 # a deque
+    cdef dict running                   # the oldest first
+    cdef Py_ssize_t waiting_bytes
+    cdef uint64_t added_count
+    cdef uint64_t released_count
+    cdef double mean_s
+
+    def __cinit__(self, Scheduler scheduler not None, str name not None, concurrency, *, waiting_max,
+                  waiting_bytes_max, on_released, call_on_loop):
+        self.scheduler = scheduler
+        self.name = name
+        self.concurrency = min(concurrency, sys.maxsize)
+        self.waiting_max = waiting_max
+        self.waiting_bytes_max = waiting_bytes_max
+        self.on_released = on_released
+        self.call_on_loop = call_on_loop
+        self.expiry_s = INFINITY
+        self.lock = ReentrantLock()
+        self.waiting = collections.deque()
+        self.running = {}
+
+    def __dealloc__(self):
+        disarm(self)
+
+    def __len__(self):
+        """The number of waiting requests."""
+        return len(self.waiting)
+
+    def add(self, Call caller not None):
+        """Queue a call, or fail it with Overloaded. Return False if it is no request: a tuple of encoded arguments."""
+        if type(caller.request) is not tuple:
+            return False
+        cdef QueuedRequest request = QueuedRequest.__new__(QueuedRequest)
+        cdef double now_s = 0
+        request.caller = caller
+        request.arguments = <tuple>caller.request
+        for argument in request.arguments:
+            if type(argument) is not bytes:
+                return False
+            request.size_bytes += len(<bytes>argument) + ARGUMENT_OVERHEAD_BYTES
+        request.deadline_s = INFINITY
+        if has_deadline(caller):
+            now_s = clock_s(self.scheduler)
+            request.deadline_s = min(deadline_s(caller), now_s + caller.timeout_s)
+        if not self.append(request):
+            left_s = max(0.0, request.deadline_s - now_s) if has_deadline(caller) else None
+            caller.fail(Overloaded(self.name, left_s, len(self.waiting), "its queue is full"))
+            return True
+        if request.deadline_s + EXPIRY_S_MIN < self.expiry_s:
+            self.expire_at(request.deadline_s)
+        if not self.is_releasing:
+            self.is_releasing = True
+            self.scheduler.call_soon(self.release, context=PyContext_Copy(self.scheduler.context))
+        return True
+
+    cdef bint append(self, QueuedRequest request) except -1:
+        """Return False if there is no room. A request that can begin at once does not count for the bounds."""
+        cdef Py_ssize_t ahead_count
+        self.lock.acquire()
+        try:
+            ahead_count = len(self.running) + len(self.waiting) - self.concurrency
+            if ahead_count >= self.waiting_max or self.waiting_bytes >= self.waiting_bytes_max:
+                return False
+            if ahead_count < 0:
+                request.size_bytes = 0
+            self.waiting_bytes += request.size_bytes
+            self.added_count += 1
+            request.number = self.added_count
+            self.waiting.append(request)
+            return True
+        finally:
+            self.lock.release()
+
+    def release(self):
+        """Let the requests that were added until now be taken."""
+        self.is_releasing = False
+        with self.lock:
+            self.released_count = self.added_count
+        self.on_released()
+
+    cpdef QueuedRequest take(self):
+        """Return the next request that may begin now, or None."""
+        cdef QueuedRequest request
+        self.lock.acquire()
+        try:
+            while self.may_begin_next():
+                request = self.waiting.popleft()
+                self.waiting_bytes -= request.size_bytes
+                request.began_s = clock_s(self.scheduler)
+                if request.began_s >= request.deadline_s or request.caller.state != OPEN:
+                    self.call_on_loop(self.time_out, request.caller)
+                elif lacks_room_for_reply(request.caller):
+                    self.call_on_loop(Call.refuse_as_busy, request.caller)
+                else:
+                    self.running[request] = None
+                    return request
+            return None
+        finally:
+            self.lock.release()
+
+    cdef inline bint may_begin_next(self) except -1:
+        if len(self.running) >= self.concurrency or len(self.waiting) == 0:
+            return False
+        return (<QueuedRequest>self.waiting[0]).number <= self.released_count
+
+    cpdef finish(self, QueuedRequest request):
+        cdef double duration_s = clock_s(self.scheduler) - request.began_s
+        self.lock.acquire()
+        try:
+            del self.running[request]
+            self.mean_s += DURATION_SMOOTHING * (duration_s - self.mean_s)
+        finally:
+            self.lock.release()
+
+    def load(self):
+        """Return the answer to a probe: the requests that run or wait, the concurrency, and the duration of one."""
+        cdef QueuedRequest newest
+        with self.lock:
+            duration_s = self.mean_s
+            if self.running:    # if even the newest request is old, the function is blocked, however fast it used to be
+                newest = next(reversed(self.running))
+                duration_s = max(duration_s, clock_s(self.scheduler) - newest.began_s)
+            return len(self.running) + len(self.waiting), self.concurrency, duration_s
+
+    def clear(self):
+        """Remove the waiting requests, and return their calls."""
+        return self.remove_due(INFINITY)
+
+    # --- deadlines
+
+    def time_out(self, Call caller not None):
+        caller.fail(CallTimeout(self.name, 0.0))
+
+    cdef int on_timer(self) except -1:
+        for caller in self.remove_due(clock_s(self.scheduler)):
+            self.time_out(caller)
+        return 0
+
+    cdef list remove_due(self, double until_s):
+        """Remove the waiting requests whose deadline is at most ``until_s``, and return their calls."""
+        cdef QueuedRequest request
+        cdef list callers = []
+        cdef double next_deadline_s = INFINITY
+        with self.lock:
+            for _ in range(len(self.waiting)):
+                request = self.waiting.popleft()
+                if request.deadline_s <= until_s:
+                    self.waiting_bytes -= request.size_bytes
+                    callers.append(request.caller)
+                else:
+                    next_deadline_s = min(next_deadline_s, request.deadline_s)
+                    self.waiting.append(request)
+        self.expire_at(next_deadline_s)
+        return callers
+
+    cdef int expire_at(self, double until_s) except -1:
+        self.expiry_s = until_s
+        if until_s == INFINITY:
+            disarm(self)
+            return 0
+        return arm(self, max(until_s - clock_s(self.scheduler), EXPIRY_S_MIN))
