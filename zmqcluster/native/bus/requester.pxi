@@ -70,6 +70,10 @@ cdef class RequestRoute:
         self.open_requests = portal.requests
         self.balancers = caller.balancers
 
+    cdef inline bint may_skip_outbox(self) except -1:
+        """Unlike ``may_be_skipped``, this does not ask for the running loop, which is a system call in Python 3.11."""
+        return is_usable(self.outbox) and not is_other_thread(self.outbox.scheduler) and is_clear_for_task(self.outbox)
+
 
 @cython.final
 @cython.freelist(128)
@@ -91,7 +95,7 @@ cdef class RequestCoroutine:
         self.has_begun = True
         session = self.lifetime.current
         cdef RequestRoute route = None if session is None else session.request_route
-        if route is None or not route.outbox.may_be_skipped():
+        if route is None or not route.may_skip_outbox():
             self.rest = self.requester.await_through_outbox(self.request, self.lifetime)
             return 0
         balancer = route.balancers.get(self.request.name)
