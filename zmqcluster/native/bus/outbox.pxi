@@ -218,7 +218,7 @@ cdef class BaseOutbox:
 
     def _run(self):
         cdef bint has_more
-        if not self.flush():
+        if not flush_and_send(self):
             drop_withdrawn(self)
             self.scheduler.loop.call_later(OUTBOX_RETRY_S, self._run)
             return
@@ -326,6 +326,24 @@ cdef int wake_loop(BaseOutbox outbox) except -1:
 
 
 # --- removing
+
+cdef bint flush_and_send(BaseOutbox outbox) except -1:
+    """``flush``, and send the frames at once. A turn for that would let the loop poll once more."""
+    cdef Scheduler scheduler = outbox.scheduler
+    if scheduler.turn_requested:
+        return outbox.flush()
+    scheduler.turn_requested = 1
+    try:
+        return outbox.flush()
+    finally:
+        try:
+            if scheduler.dirty and not scheduler.ready.used:
+                flush_connections(scheduler)
+        finally:
+            scheduler.turn_requested = 0
+            if scheduler.dirty or scheduler.ready.used:
+                request_turn(scheduler)
+
 
 cdef inline object first_item(BaseOutbox outbox):
     outbox.lock.acquire()

@@ -14,6 +14,7 @@ cdef class Reader:
     """What does not depend on how the reader waits. ``message_class`` is the dataclass ``Message``."""
     cdef readonly object block
     cdef BaseOutbox outbox              # of its session, which retires that in a forked child
+    cdef object check                   # for a wait outside of the loop
     cdef BaseBacklog backlog
     cdef BaseDecoder decoder
     cdef bint has_ended
@@ -24,6 +25,7 @@ cdef class Reader:
         self.block = block
         self.outbox = <BaseOutbox?>block.session.outbox
         self.backlog = <BaseBacklog?>block.backlog
+        self.check = block.session.check
         self.decoder = decoder
         self.message_class = message_class
         self.topic_offset = offset_of_slot(message_class, "topic")
@@ -76,6 +78,11 @@ cdef inline object message_of(Reader reader, Delivery delivery):
 
 @cython.final
 cdef class ThreadReader(Reader):
+    cdef list idle_waiters              # each with its method ``wake``
+
+    def __cinit__(self, *_):
+        self.idle_waiters = []
+
     def __iter__(self):
         return self
 
@@ -101,9 +108,13 @@ cdef class ThreadReader(Reader):
         return item
 
     cdef object wait(self, double left_s, timeout_s):
-        check = self.block.check_of_thread()
-        cdef ThreadWaiter waiter = ThreadWaiter.__new__(ThreadWaiter)
-        wake = waiter.wake
+        cdef Scheduler scheduler = self.outbox.scheduler
+        cdef ThreadWaiter waiter
+        check = self.check
+        if scheduler is None or scheduler.virtual or not is_other_thread(scheduler):
+            check = self.block.check_of_thread()
+        idle = self.idle_waiter()
+        waiter, wake = idle
         try:
             item = take_message(self, wake)
             if item is not None:
@@ -112,12 +123,23 @@ cdef class ThreadReader(Reader):
                 raise self.block.timeout(timeout_s)
         finally:
             forget_wake(self.backlog, wake)
+        waiter.renew()
+        self.idle_waiters.append(idle)
         return take_message(self, None)
+
+    cdef tuple idle_waiter(self):
+        """A new lock for each wait would cost as much as the message."""
+        try:
+            return self.idle_waiters.pop()
+        except IndexError:
+            waiter = ThreadWaiter()
+            return waiter, waiter.wake
 
 
 @cython.final
 cdef class TaskReader(Reader):
     cdef Turns turns
+    cdef object unchecked_loop          # on which a wait needs no ``check``, once that is known
 
     def __cinit__(self, *_):
         self.turns = Turns(asyncio.get_running_loop())
@@ -137,13 +159,24 @@ cdef class TaskReader(Reader):
 
     async def _read_after(self, item, timeout_s):
         """Go on after ``take_in_turn`` has returned something else than a message."""
-        cdef double until_s = self.turns.now_s() + timeout_s
+        cdef double until_s = INFINITY if timeout_s is FOREVER else self.turns.now_s() + timeout_s
+        cdef TaskWaiter waiter
         while True:
             if item is END_OF_TURN:
                 await self.turns.pass_on(catch_up=self.backlog.latest)
                 item = take_message(self, None)
             if item is None:
-                item = await self._wait(until_s - self.turns.now_s(), timeout_s)
+                waiter = TaskWaiter.__new__(TaskWaiter)
+                wake = waiter.wake
+                try:
+                    item = take_message(self, wake)
+                    if item is None and not await self.wait_for(waiter, until_s):
+                        raise self.block.timeout(timeout_s)
+                finally:
+                    forget_wake(self.backlog, wake)
+                if item is None:
+                    self.turns.begin()
+                    item = take_message(self, None)
             if is_message(self, item):
                 return item
             if item is END_OF_MESSAGES:
@@ -156,19 +189,14 @@ cdef class TaskReader(Reader):
                     raise self.block.timeout(timeout_s)
             item = self.take_in_turn()
 
-    async def _wait(self, double left_s, timeout_s):
-        cdef TaskWaiter waiter = TaskWaiter.__new__(TaskWaiter)
-        wake = waiter.wake
-        try:
-            item = take_message(self, wake)
-            if item is not None:
-                return item
-            if not await waiter.wait(left_s, self.block.portal.periodic_check()):
-                raise self.block.timeout(timeout_s)
-        finally:
-            forget_wake(self.backlog, wake)
-        self.turns.begin()
-        return take_message(self, None)
+    cdef object wait_for(self, TaskWaiter waiter, double until_s):
+        """Return an awaitable whose result says whether the waiter was woken in time."""
+        check = None if waiter.loop is self.unchecked_loop else self.block.portal.periodic_check()
+        if check is None:
+            self.unchecked_loop = waiter.loop
+            if until_s == INFINITY:
+                return waiter.step
+        return waiter.wait(until_s - self.turns.now_s(), check)
 
 
 cdef object read_waiting_message(QuickCoroutine call):

@@ -4,6 +4,8 @@
 
 import threading
 
+cdef object current_loop = asyncio.get_running_loop
+
 cdef double CHECK_S = 0.25
 cdef double TASK_TURN_S = 0.002         # a task yields after this time,
 cdef int TASK_TURN_CALLS_MAX = 512      # or after this many calls
@@ -22,6 +24,13 @@ cdef class ThreadWaiter:
     def __cinit__(self):
         self.held_lock = threading.Lock()
         self.held_lock.acquire()
+
+    cdef int renew(self) except -1:
+        """Prepare another wait. Nobody may still call ``wake`` for the last one."""
+        self.held_lock.acquire(False)
+        self.is_woken = False
+        self.condition = None
+        return 0
 
     def wake(self, _=None):
         self.is_woken = True
@@ -63,7 +72,7 @@ cdef class TaskWaiter:
     cdef bint is_woken
 
     def __cinit__(self):
-        self.loop = asyncio.get_running_loop()
+        self.loop = current_loop()
         self.step = self.loop.create_future()
 
     def wake(self, _=None):
@@ -82,7 +91,7 @@ cdef class TaskWaiter:
 
     cpdef _end_step(self):
         if not self.step.done():
-            self.step.set_result(None)
+            self.step.set_result(self.is_woken)
 
     async def wait(self, double left_s, check):
         cdef double step_s
