@@ -21,10 +21,12 @@ ROOT = Path(__file__).parents[1]
 ON_ONE_HOST = "ours a Unix socket, the others plain TCP"
 FROM_A_CLIENT = "ours a Unix socket to a node on PostgreSQL, Restate HTTP; DBOS has no client"
 HEADLINES = {  # name: its text, the format of a figure, and the transports
-    "bus.broadcast": ("broadcasts of a dataclass to another node", "{}/s", "ours encrypted TCP, the others plain TCP"),
     "shapes.bursts_cpu_us": ("CPU time for a message of a `Bus`, in bursts", "{} µs", "Unix sockets"),
     "shapes.steady_cpu_us": ("the same for 500 single messages a second", "{} µs", "Unix sockets"),
     "shapes.frames_cpu_us": ("the same for a frame of 6 MB", "{} µs", "shared memory; pyzmq a Unix socket"),
+    "shapes.flood_rate": ("a flood of dataclasses between two plain scripts", "{}/s", "Unix sockets"),
+    "shapes.request_100_rate": ("requests of a `Bus`, by 100 callers", "{}/s", "Unix sockets; NATS plain TCP"),
+    "bus.broadcast": ("broadcasts of a dataclass to another node", "{}/s", "ours encrypted TCP, the others plain TCP"),
     "bus.call_100": ("calls with a dataclass to another node, by 100 callers", "{}/s", "encrypted TCP for both"),
     "link.one_way": ("messages to another node of the same host", "{}/s", ON_ONE_HOST),
     "link.call_p50_us": ("a single call to such a node, p50", "{} µs", ON_ONE_HOST),
@@ -45,7 +47,7 @@ PEERS = {  # title: its baselines, each with what the README says about its meth
         "zmq_blocking": "blocking",
         "zmq_blocking_batched": "in batches",
         "raw_echo": "blocking, without encoding",
-        "pyzmq": "PUB/SUB",
+        "pyzmq": "",
     },
     "NATS": {"nats": ""},
     "Redis": {"redis": ""},

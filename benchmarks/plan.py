@@ -109,17 +109,29 @@ BROKERLESS = ("zenoh", "pyzmq")
 WITH_REQUESTS = ("nats", "zenoh")
 LIMIT = "no_bus"
 COSTS = ("cpu_us", "p50_us", "p99_us")
-MESSAGE_SHAPES = {  # each with the goal of its CPU time on one host
-    "bursts": 0.5,
-    "bursts_bystanders": 0.5,
-    "bursts_blocking": 0.8,
-    "steady": 1,
-    "steady_bystanders": 1,
+CPU_GOALS = {  # on one host, over the better of BROKERLESS
+    "bursts": 0.6,
+    "bursts_bystanders": 0.6,
+    "bursts_blocking": 0.5,
+    "blocking_bystanders": 0.5,
+    "bursts_queue": 0.8,
+    "bursts_latest": 0.6,
+    "steady": 1.45,
+    "steady_bystanders": 1.45,
+    "steady_blocking": 1.45,
     "frames": 0.8,
     "frames_bystanders": 0.8,
     "frames_4": 0.5,
+    "direct_steady": 1.1,
+    "direct_bystanders": 1.1,
+    "direct_blocking": 1.1,
 }
-DIRECT_SHAPES = {"direct_steady": 0.7, "direct_bystanders": 0.7}
+FLOOD_GOALS = {"flood": 2, "flood_bytes": 3}  # likewise, of rates
+REQUEST_GOALS = {"request_100": 6, "request_100_servers": 4}  # over the better of WITH_REQUESTS
+ALSO_ENCRYPTED = (
+    *("bursts", "bursts_bystanders", "bursts_blocking", "steady", "steady_bystanders"),
+    *("frames", "frames_bystanders", "frames_4"),
+)
 WITH_LIMIT = dict.fromkeys(("bursts", "bursts_blocking", "direct_steady", "frames", "frames_4"), (*BROKERLESS, LIMIT))
 
 
@@ -131,13 +143,15 @@ def shape(
 
 
 MEASURES += [  # Bus and AsyncBus; shapes/driver.py has the loads
-    *(shape(name, WITH_LIMIT.get(name, BROKERLESS)) for name in MESSAGE_SHAPES | DIRECT_SHAPES),
-    shape("request_100", (*WITH_REQUESTS, LIMIT), ("rate", *COSTS), RATE, "requests/s"),
+    *(shape(name, WITH_LIMIT.get(name, BROKERLESS)) for name in CPU_GOALS),
+    *(shape(name, BROKERLESS, ("rate",), RATE, "messages/s") for name in FLOOD_GOALS),
+    shape("request_100", (*WITH_REQUESTS, "pyzmq", LIMIT), ("rate", *COSTS), RATE, "requests/s"),
+    shape("request_100_servers", (*WITH_REQUESTS, "pyzmq"), ("rate", *COSTS), RATE, "requests/s"),
     shape("request", WITH_REQUESTS),
     shape("request_thread", WITH_REQUESTS),
     shape("script", ("nats", LIMIT), ("cpu_ms", "elapsed_ms"), unit="ms"),
     shape("idle", ("zenoh", LIMIT), ("cpu",), unit="% of a core"),
-    *(shape(f"tcp_{name}", BROKERLESS) for name in MESSAGE_SHAPES),
+    *(shape(f"tcp_{name}", BROKERLESS) for name in ALSO_ENCRYPTED),
     shape("tcp_request_100", WITH_REQUESTS, ("rate", *COSTS), RATE, "requests/s"),
     shape("tcp_request", WITH_REQUESTS),
 ]
@@ -358,14 +372,23 @@ MEASURES += [
     Measure("simulation.five_idle", RATE, "x real time", MACHINE),
 ]
 
-HEADLINES = {  # the requests that `make bench` measures, each with what it tells the user
+MAIN_SHAPES = (
+    *("bursts", "bursts_bystanders", "bursts_blocking", "blocking_bystanders", "bursts_queue", "bursts_latest"),
+    *("steady", "steady_blocking", "direct_steady", "direct_blocking", "tcp_bursts", "tcp_frames"),
+    *FLOOD_GOALS,
+    *REQUEST_GOALS,
+)
+GROUPS = {"main_shapes": {f"shapes.{name}" for name in MAIN_SHAPES}}  # further words for --only, with their requests
+
+HEADLINES = {  # the requests that `make bench` measures, in this order, each with what it tells the user
+    "shapes.bursts": "a Bus on one host: bursts of 500 dataclasses",
+    "shapes.flood": "a Bus on one host: a flood of dataclasses between two plain scripts",
+    "shapes.steady": "a Bus on one host: 500 single messages a second",
+    "shapes.frames": "a Bus on one host: frames of 6 MB",
+    "shapes.request_100": "a Bus on one host: the requests of 100 callers",
     "local.call": "calls to a process of the same node",
     "link.one_way": "messages to another node",
     "link.call": "a single call to another node",
-    "bus.broadcast": "broadcasts of a dataclass to a listener, over encrypted TCP",
-    "shapes.bursts": "a Bus on one host: bursts of 500 dataclasses",
-    "shapes.steady": "a Bus on one host: 500 single messages a second",
-    "shapes.frames": "a Bus on one host: frames of 6 MB",
     "durable.sqlite": "committed changes of 1,000 workers, on SQLite",
     "workers.call": "calls to a worker by its key",
     "workers.failover_ms": "from a kill -9 of its node to a worker's next answer",
@@ -427,12 +450,12 @@ GOALS: dict[Pair, float] = {
     ("bus.codec_payment_us", "msgspec"): 1.5,
     ("bus.codec_pydantic_us", "pydantic"): 1,
     ("bus.codec_array_us", "bytes"): 5,
-    **{  # a goal against the better of two peers is a goal against each
-        (f"shapes.{name}_cpu_us", peer): goal
-        for name, goal in (MESSAGE_SHAPES | DIRECT_SHAPES).items()
-        for peer in BROKERLESS
-    },
-    **{("shapes.request_100_rate", peer): 5 for peer in WITH_REQUESTS},
+    # A goal against the better of two peers is a goal against each.
+    **{(f"shapes.{name}_cpu_us", peer): goal for name, goal in CPU_GOALS.items() for peer in BROKERLESS},
+    **{(f"shapes.{name}_rate", peer): goal for name, goal in FLOOD_GOALS.items() for peer in BROKERLESS},
+    **{(f"shapes.{name}_rate", peer): goal for name, goal in REQUEST_GOALS.items() for peer in WITH_REQUESTS},
+    ("shapes.tcp_bursts_cpu_us", "pyzmq"): 0.6,
+    ("shapes.tcp_frames_cpu_us", "pyzmq"): 1.1,
     ("shapes.request_p50_us", "nats"): 0.7,
     ("shapes.request_thread_p50_us", "nats"): 0.7,
     ("shapes.script_cpu_ms", "nats"): 1.5,

@@ -36,7 +36,7 @@ import zmqcluster as zc
 from benchmarks.figures import rounded, shown_baseline, write_pages
 from benchmarks.harness import beam, releases
 from benchmarks.harness.contender_process import ContenderError, ContenderProcess
-from benchmarks.plan import FLOORS, GOALS, HEADLINES, MEASURES, Measure, Pair, holds
+from benchmarks.plan import FLOORS, GOALS, GROUPS, HEADLINES, MEASURES, Measure, Pair, holds
 from tests.support.postgres_server import postgres_program
 
 OURS = "zmqcluster"
@@ -460,22 +460,27 @@ def refuse_quick_record(parser: argparse.ArgumentParser, options: argparse.Names
         parser.error("the figures of BENCH_QUICK=1 say nothing about speed, so --record does not write them")
 
 
+def selects(word: str, measure: Measure) -> bool:
+    """A word of ``--only`` is the name of a group, or the beginning of a request."""
+    return measure.request in GROUPS[word] if word in GROUPS else measure.request.startswith(word)
+
+
 def chosen_measures(
-    parser: argparse.ArgumentParser, starts: list[str] | None, requests_of_other: Collection[str] | None
+    parser: argparse.ArgumentParser, words: list[str] | None, requests_of_other: Collection[str] | None
 ) -> list[Measure]:
-    """Return the measures that begin with one of ``starts``, or all; with another checkout, only those that it has."""
+    """Return the measures that one of ``words`` selects, or all; with another checkout, only those that it has."""
     known = [each for each in MEASURES if requests_of_other is None or each.request in requests_of_other]
-    for start in starts or ():
-        if not any(each.request.startswith(start) for each in known):
+    for word in words or ():
+        if not any(selects(word, each) for each in known):
             where = "" if requests_of_other is None else " in both checkouts"
-            parser.error(f"no row{where} begins with {start}: benchmarks/plan.py lists them")
-    return [each for each in known if not starts or each.request.startswith(tuple(starts))]
+            parser.error(f"no row{where} begins with {word}: benchmarks/plan.py lists them")
+    return [each for each in known if not words or any(selects(word, each) for word in words)]
 
 
 def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="benchmarks.run", description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--all", action="store_true", help="measure the whole plan, not only the headline rows")
-    parser.add_argument("--only", nargs="+", help="measure the rows of the whole plan that begin with one of these")
+    parser.add_argument("--only", nargs="+", help="measure the rows that begin with one of these, or main_shapes")
     parser.add_argument("--record", action="store_true", help="write the measured rows, and the tables that quote them")
     parser.add_argument("--rounds", type=positive_count, help=f"of each row; by default about {ROUNDS_COUNT}")
     parser.add_argument("--check", action="store_true", help="exit 1 where a floor does not hold; goals do not count")
@@ -487,7 +492,7 @@ def main(arguments: list[str]) -> int:
     measures = chosen_measures(parser, options.only, requests)
     is_headlines = not options.all and not options.only
     if is_headlines:
-        measures = [each for each in measures if each.request in HEADLINES]
+        measures = [each for request in HEADLINES for each in measures if each.request == request]
 
     rows, summary = measure_run(measures, pace_of(options, is_headlines), options.timeout, other=options.against)
     if is_headlines:

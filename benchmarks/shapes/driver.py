@@ -20,7 +20,7 @@ from functools import partial
 import msgspec
 
 from benchmarks.bus.loads import ROUND_S, Requests, serve_rows
-from benchmarks.harness.contender import Figures, answer, percentile
+from benchmarks.harness.contender import Figures, answer, percentile, scaled
 from benchmarks.harness.peer import free_ports
 from benchmarks.shapes.roles import FEED, Role, Shape
 
@@ -29,6 +29,7 @@ IDLE_ROUND_S = 5 * ROUND_S  # the interval of Zenoh's keep-alives
 SETTLING_S = 8 * IDLE_ROUND_S  # for so long after their start, Zenoh's programs take more than when idle
 BURSTS = Shape("bursts", parts_count=2, bursts_count=15, burst_size=500, pause_s=0.01)
 STEADY = Shape("steady", bursts_count=250, pause_s=0.002)
+FLOOD = Shape("flood", bursts_count=1, burst_size=scaled(100_000), is_blocking=True)  # fits into a default backlog
 FRAMES = Shape("frames", parts_count=2, bursts_count=4, pause_s=0.05)
 ON_BOTH_TRANSPORTS = {
     "bursts": BURSTS,
@@ -54,8 +55,16 @@ def encrypted(shape: Shape) -> Shape:
 SHAPES = {
     **ON_BOTH_TRANSPORTS,
     **{f"tcp_{name}": encrypted(shape) for name, shape in ON_BOTH_TRANSPORTS.items()},
+    "blocking_bystanders": replace(BURSTS, is_blocking=True, bystanders_count=14),
+    "bursts_queue": replace(BURSTS, is_queue=True),
+    "bursts_latest": replace(BURSTS, is_latest=True),
+    "flood": FLOOD,
+    "flood_bytes": replace(FLOOD, is_bytes=True),
+    "steady_blocking": replace(STEADY, is_blocking=True),
     "direct_steady": replace(STEADY, is_direct=True),
+    "direct_blocking": replace(STEADY, is_direct=True, is_blocking=True),
     "direct_bystanders": replace(STEADY, is_direct=True, bystanders_count=14),
+    "request_100_servers": Shape("requests", callers_count=100, servers_count=3),
     "request_thread": Shape("requests", is_blocking=True),
     "script": Shape("script"),
     "idle": Shape("idle", bystanders_count=14),
@@ -216,8 +225,18 @@ def message_rounds(system: System) -> Iterator[Figures]:
             yield figures_of(cpu_s / messages_count, latencies_s)
 
 
+def flood_rounds(system: System) -> Iterator[Figures]:
+    """The time is from the first ``publish`` until the subscriber has decoded the last message."""
+    publisher, subscribers = start_topic(system)
+    publish_part(publisher, subscribers)  # warms up
+    while True:
+        latencies_s = publish_part(publisher, subscribers)
+        yield {"rate": system.shape.burst_size / statistics.median(latencies_s)}
+
+
 def request_rounds(system: System) -> Iterator[Figures]:
-    read_report(system.start("serve"))
+    for _ in range(system.shape.servers_count):
+        read_report(system.start("serve"))
     caller = system.start("call")
     read_report(caller)
     while True:
@@ -253,6 +272,7 @@ def idle_rounds(system: System) -> Iterator[Figures]:
 
 ROUNDS = {
     **dict.fromkeys(("bursts", "steady", "frames"), message_rounds),
+    "flood": flood_rounds,
     "requests": request_rounds,
     "script": script_rounds,
     "idle": idle_rounds,

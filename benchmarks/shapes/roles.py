@@ -7,10 +7,11 @@ part of the load. A publisher or a caller begins a part for each line of its inp
 from __future__ import annotations
 
 import asyncio
+import itertools
 import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import msgspec
@@ -22,6 +23,8 @@ SERVICE = "echo"
 IMAGE = (1080, 1920, 3)
 IMAGE_BYTES = 1080 * 1920 * 3
 TICK = BATCH[0]
+SMALL_BYTES = bytes(range(64))
+FIRST_CLOSING_ID = 1_000_000  # above the ids of BATCH
 
 encode_tick = msgspec.msgpack.Encoder().encode
 decode_tick = msgspec.msgpack.Decoder(Tick).decode
@@ -31,7 +34,7 @@ decode_tick = msgspec.msgpack.Decoder(Tick).decode
 class Shape:
     """The programs of a row and their load. A burst is what the publisher sends between two pauses."""
 
-    load: str  # bursts, steady, frames, requests, script or idle
+    load: str  # bursts, steady, flood, frames, requests, script or idle
     parts_count: int = 1  # of a round; a part begins when the last one has arrived, so that no queue overflows
     bursts_count: int = 0  # of a part
     burst_size: int = 1
@@ -39,6 +42,10 @@ class Shape:
     subscribers_count: int = 1
     bystanders_count: int = 0
     callers_count: int = 1
+    servers_count: int = 1
+    is_bytes: bool = False  # a message is 64 bytes, and not a dataclass
+    is_queue: bool = False  # the subscriber is the only member of a queue
+    is_latest: bool = False  # the subscriber needs only the newest message
     is_blocking: bool = False  # no program of zmqcluster uses asyncio
     is_direct: bool = False
     is_encrypted: bool = False
@@ -46,7 +53,7 @@ class Shape:
 
 @dataclass(frozen=True)
 class Role:
-    """What a program is told. Program number 0 listens, on ``port`` or in ``folder``."""
+    """What a program is told. Program number 0 and all servers listen, on ``port`` or in ``folder``."""
 
     job: str  # publish, subscribe, serve or call
     topic: str
@@ -87,56 +94,88 @@ def image_decoder() -> Callable[[Any], Any]:
     return lambda buffer: numpy.ndarray(IMAGE, numpy.uint8, buffer)
 
 
+def codec_of(shape: Shape) -> tuple[Callable[[Any], bytes], Callable[[bytes], Any]]:
+    """Return the functions with which a peer encodes and decodes a small message."""
+    return (bytes, bytes) if shape.is_bytes else (encode_tick, decode_tick)
+
+
 def burst_of(shape: Shape) -> list[Any]:
     if shape.load == "frames":
         return [image_decoder()(bytearray(b"\x01" * IMAGE_BYTES))]
-    return BATCH[: shape.burst_size]
+    values = [SMALL_BYTES] if shape.is_bytes else BATCH
+    return list(itertools.islice(itertools.cycle(values), shape.burst_size))
+
+
+def endless_bursts(shape: Shape) -> Iterator[list[Any]]:
+    """Where the subscriber may skip messages, the id of the last tick tells it which burst has ended."""
+    burst = burst_of(shape)
+    if not shape.is_latest:
+        return itertools.repeat(burst)
+    return ([*burst[:-1], replace(TICK, id=number)] for number in itertools.count(FIRST_CLOSING_ID))
 
 
 def bursts(shape: Shape) -> Iterator[list[Any]]:
     """Yield each burst when it is due, and report these times."""
-    burst = burst_of(shape)
+    source = endless_bursts(shape)
     for _ in parts():
         times_s = []
-        for _ in range(shape.bursts_count):
+        for burst in itertools.islice(source, shape.bursts_count):
             times_s.append(time.monotonic())
             yield burst
             time.sleep(shape.pause_s)
+        if shape.is_latest:  # ZMQ_CONFLATE can lose the newest message if that arrives during a read
+            yield burst[-1:]
         report(times_s)
 
 
 async def async_bursts(shape: Shape) -> AsyncIterator[list[Any]]:
     """As ``bursts``."""
-    burst = burst_of(shape)
+    source = endless_bursts(shape)
     async for _ in await async_parts():
         times_s = []
-        for _ in range(shape.bursts_count):
+        for burst in itertools.islice(source, shape.bursts_count):
             times_s.append(time.monotonic())
             yield burst
             await asyncio.sleep(shape.pause_s)
+        if shape.is_latest:
+            yield burst[-1:]
         report(times_s)
 
 
-def new_counter(shape: Shape) -> Callable[[object], None]:
+def new_counter(shape: Shape) -> Callable[[Any], None]:
     """Return the function that takes each decoded message. It reports when each burst of a part was complete.
 
-    After a lost message it reports nothing, so the row gets no figure.
+    After a lost message it raises or reports nothing, so the row gets no figure.
     """
     times_s: list[float] = []
     missing_count = shape.burst_size
+    closing_id = FIRST_CLOSING_ID
+    last = None if shape.load == "frames" else burst_of(shape)[-1]
 
-    def take(_: object) -> None:
-        nonlocal missing_count
-        missing_count -= 1
-        if missing_count:
-            return
-        missing_count = shape.burst_size
+    def end_burst() -> None:
         times_s.append(time.monotonic())
         if len(times_s) == shape.bursts_count:
             report(times_s)
             times_s.clear()
 
-    return take
+    def take(value: Any) -> None:
+        nonlocal missing_count
+        missing_count -= 1
+        if missing_count:
+            return
+        missing_count = shape.burst_size
+        is_as_sent = value[-1, -1, -1] == 1 if shape.load == "frames" else value == last
+        if not is_as_sent:
+            raise RuntimeError("a burst has not ended with its last message")
+        end_burst()
+
+    def take_latest(tick: Tick) -> None:
+        nonlocal closing_id
+        while closing_id <= tick.id:  # a newer burst may have replaced the end of an earlier one
+            closing_id += 1
+            end_burst()
+
+    return take_latest if shape.is_latest else take
 
 
 def call_blocking(request: Callable[[Tick], object]) -> None:
@@ -162,10 +201,11 @@ async def call_in_tasks(request: Callable[[Tick], Awaitable[object]], callers_co
         start_s = time.monotonic()
         end_s = start_s + ROUND_S
         while start_s < end_s:
-            await request(TICK)
+            reply = await request(TICK)
             now_s = time.monotonic()
             latencies_s.append(now_s - start_s)
             start_s = now_s
+        assert reply == TICK
 
     assert await request(TICK) == TICK
     async for _ in await async_parts():

@@ -51,7 +51,7 @@ async def run(role: Role) -> None:
         return decode_tick(reply.data)
 
     if role.job == "serve":
-        await connection.subscribe(SERVICE, cb=echo)
+        await connection.subscribe(SERVICE, queue="servers", cb=echo)
         await connection.flush()
         roles.report_ready()
         await asyncio.Event().wait()

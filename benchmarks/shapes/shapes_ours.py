@@ -46,10 +46,19 @@ def options_of(role: Role) -> dict[str, Any]:
     return {"topologies": [zc.Static([first])]}
 
 
-def type_of_messages(role: Role) -> type:
-    if role.topic != FEED:
-        return Tick
-    return type(roles.burst_of(role.shape)[0])
+def refuse_gap(lagged: zc.Lagged) -> None:
+    raise SystemExit(f"messages were lost: {lagged}")
+
+
+def subscription_of(role: Role) -> dict[str, Any]:
+    """Return the arguments of ``subscribe``."""
+    return {
+        "topic": role.topic,
+        "kind": type(roles.burst_of(role.shape)[0]) if role.topic == FEED else Tick,
+        "latest": role.shape.is_latest,
+        "queue": "workers" if role.shape.is_queue else None,
+        "on_lagged": refuse_gap,
+    }
 
 
 def echo(value: Tick) -> Tick:
@@ -68,7 +77,7 @@ def run_blocking(role: Role) -> None:
                     bus.publish(FEED, value)
         elif role.job == "subscribe":
             take = roles.new_counter(role.shape)
-            with bus.subscribe(role.topic, type_of_messages(role)) as messages:
+            with bus.subscribe(**subscription_of(role)) as messages:
                 roles.report_ready()
                 for message in messages:
                     take(message.value)
@@ -88,7 +97,7 @@ async def run_async(role: Role) -> None:
                     await bus.publish(FEED, value)
         elif role.job == "subscribe":
             take = roles.new_counter(role.shape)
-            async with bus.subscribe(role.topic, type_of_messages(role)) as messages:
+            async with bus.subscribe(**subscription_of(role)) as messages:
                 roles.report_ready()
                 async for message in messages:
                     take(message.value)

@@ -1,17 +1,24 @@
-"""Baseline pyzmq: blocking PUB/SUB sockets, over ipc or over TCP with CURVE."""
+"""Baseline pyzmq: blocking sockets, over ipc or over TCP with CURVE.
+
+Messages use PUB and SUB, a queue PUSH and PULL, and requests DEALER and ROUTER.
+"""
 
 from __future__ import annotations
 
+import asyncio
+import itertools
 import sys
 from pathlib import Path
 
 import zmq
 
+from benchmarks.bus.loads import Tick, run_on_best_loop
 from benchmarks.shapes import roles
 from benchmarks.shapes.driver import Library, System
 from benchmarks.shapes.roles import FEED, Role, decode_tick, encode_tick
 
 PREFIX = FEED.encode()
+REQUEST_ID_BYTES = 4
 SOCKET_BUFFER_BYTES = 4 << 20
 
 
@@ -20,10 +27,10 @@ def prepare(system: System) -> None:
     Path(system.folder, "key").write_bytes(secret_key)
 
 
-def address_of(role: Role) -> str:
+def address_of(role: Role, number: int = 0) -> str:
     if role.shape.is_encrypted:
         return f"tcp://127.0.0.1:{role.port}"
-    return f"ipc://{role.folder}/feed"
+    return f"ipc://{role.folder}/{number}"
 
 
 def new_socket(role: Role, kind: int) -> zmq.Socket[bytes]:
@@ -44,11 +51,16 @@ def new_socket(role: Role, kind: int) -> zmq.Socket[bytes]:
 
 
 def publish(role: Role) -> None:
-    socket = new_socket(role, zmq.XPUB)  # a PUB that tells of each subscription
-    socket.setsockopt(zmq.XPUB_VERBOSE, 1)
+    if role.shape.is_queue:
+        socket = new_socket(role, zmq.PUSH)
+        awaited_count = 0
+    else:
+        socket = new_socket(role, zmq.XPUB)  # a PUB that tells of each subscription
+        socket.setsockopt(zmq.XPUB_VERBOSE, 1)
+        awaited_count = role.shape.subscribers_count + role.shape.bystanders_count
     socket.bind(address_of(role))
     send = super(zmq.Socket, socket).send  # the compiled method, without its wrapper in Python
-    awaited_count = role.shape.subscribers_count + role.shape.bystanders_count
+    encode, _ = roles.codec_of(role.shape)
     for burst in roles.bursts(role.shape):
         while awaited_count:
             socket.recv()
@@ -56,13 +68,17 @@ def publish(role: Role) -> None:
         if role.shape.load == "frames":
             socket.send_multipart([PREFIX, *burst], copy=False)
         else:
-            for tick in burst:
-                send(PREFIX + encode_tick(tick))
+            for value in burst:
+                send(PREFIX + encode(value))
 
 
 def subscribe(role: Role) -> None:
-    socket = new_socket(role, zmq.SUB)
-    socket.subscribe(role.topic)
+    if role.shape.is_queue:
+        socket = new_socket(role, zmq.PULL)
+    else:
+        socket = new_socket(role, zmq.SUB)
+        socket.subscribe(role.topic)
+    socket.conflate = role.shape.is_latest
     socket.connect(address_of(role))
     take = roles.new_counter(role.shape)
     roles.report_ready()
@@ -71,12 +87,49 @@ def subscribe(role: Role) -> None:
         while True:
             take(decode_image(socket.recv_multipart(copy=False)[1]))
     receive = socket.recv
+    _, decode = roles.codec_of(role.shape)
     start = len(PREFIX)
     while True:
-        take(decode_tick(receive()[start:]))
+        take(decode(receive()[start:]))
 
 
-JOBS = {"publish": publish, "subscribe": subscribe}
+def serve(role: Role) -> None:
+    socket = new_socket(role, zmq.ROUTER)
+    socket.bind(address_of(role, role.number))
+    send = super(zmq.Socket, socket).send
+    receive = socket.recv
+    more = int(zmq.SNDMORE)
+    roles.report_ready()
+    while True:
+        caller = receive()
+        request = receive()
+        send(caller, more)
+        send(request[:REQUEST_ID_BYTES] + encode_tick(decode_tick(request[REQUEST_ID_BYTES:])))
+
+
+def call(role: Role) -> None:
+    socket = new_socket(role, zmq.DEALER)  # it sends to its servers in turn
+    for number in range(role.shape.servers_count):
+        socket.connect(address_of(role, number))
+    send = super(zmq.Socket, socket).send
+    receive = socket.recv
+    numbers = itertools.count()
+    replies: dict[bytes, bytes] = {}
+
+    async def request(tick: Tick) -> Tick:
+        """As with Zenoh, a task blocks the loop for its reply. It has no timeout."""
+        request_id = next(numbers).to_bytes(REQUEST_ID_BYTES)
+        send(request_id + encode_tick(tick))
+        await asyncio.sleep(0)  # the other callers send theirs
+        while request_id not in replies:
+            reply = receive()
+            replies[reply[:REQUEST_ID_BYTES]] = reply[REQUEST_ID_BYTES:]
+        return decode_tick(replies.pop(request_id))
+
+    run_on_best_loop(roles.call_in_tasks(request, role.shape.callers_count))
+
+
+JOBS = {"publish": publish, "subscribe": subscribe, "serve": serve, "call": call}
 LIBRARY = Library("benchmarks.shapes.shapes_pyzmq", prepare)
 
 if __name__ == "__main__":

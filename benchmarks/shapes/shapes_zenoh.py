@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import subprocess
 import sys
@@ -34,7 +35,7 @@ def uses_low_latency(shape: Shape) -> bool:
     """That transport neither batches messages nor splits large ones."""
     if shape.load == "frames":
         return uses_shared_memory(shape)
-    return shape.load != "bursts" and shape.callers_count == 1
+    return shape.load not in ("bursts", "flood") and shape.callers_count == 1
 
 
 def uses_shared_memory(shape: Shape) -> bool:
@@ -48,7 +49,7 @@ def endpoint_of(role: Role, number: int) -> str:
 
 
 def open_session(role: Role) -> zenoh.Session:
-    """Connect to the first program alone. Idle programs all connect to each other, so that any of them could talk."""
+    """Connect only to the publisher or the servers. Idle programs all connect, so that any of them could talk."""
     is_mesh = role.shape.load == "idle"
     config: dict[str, Any] = {
         "scouting": {"multicast": {"enabled": False}, "gossip": {"enabled": is_mesh}},
@@ -59,10 +60,11 @@ def open_session(role: Role) -> zenoh.Session:
             "link": {},
         },
     }
-    if role.number == 0 or is_mesh:
+    is_connecting = role.job in ("subscribe", "call")
+    if is_mesh or not is_connecting:
         config["listen"] = {"endpoints": [endpoint_of(role, role.number)]}
-    if role.number > 0:
-        config["connect"] = {"endpoints": [endpoint_of(role, 0)]}
+    if is_connecting:
+        config["connect"] = {"endpoints": [endpoint_of(role, number) for number in range(role.shape.servers_count)]}
     if role.shape.is_encrypted and role.shape.load == "frames":
         config["transport"]["link"] = {"tx": {"queue": {"size": {"data": 16}}}, "rx": {"buffer_size": POOL_BYTES}}
     if role.shape.is_encrypted:
@@ -79,16 +81,21 @@ def echo(query: zenoh.Query) -> None:
         query.reply(query.key_expr, encode_tick(decode_tick(query.payload.to_bytes())))
 
 
-def wait_for_first_program(session: zenoh.Session) -> None:
+def key_of(number: int) -> str:
+    """Zenoh does not balance queries, so each server has a key of its own, and the callers use them in turn."""
+    return f"{SERVICE}{number}"
+
+
+def wait_for_program(session: zenoh.Session, number: int) -> None:
     """Return when it has answered a query. It then knows all that this session has declared."""
-    while not list(session.get(SERVICE, payload=encode_tick(TICK))):
+    while not list(session.get(key_of(number), payload=encode_tick(TICK))):
         time.sleep(0.01)
 
 
 def encoder_of(shape: Shape) -> Callable[[Any], Any]:
     """Zenoh takes no array, so it gets the bytearray that holds an image, which saves it a copy."""
     if shape.load != "frames":
-        return encode_tick
+        return roles.codec_of(shape)[0]
     if not uses_shared_memory(shape):
         return lambda image: image.base
     provider = zenoh.shm.ShmProvider.default_backend(POOL_BYTES)
@@ -103,7 +110,7 @@ def encoder_of(shape: Shape) -> Callable[[Any], Any]:
 
 
 def publish(session: zenoh.Session, role: Role) -> None:
-    session.declare_queryable(SERVICE, echo)
+    session.declare_queryable(key_of(role.number), echo)
     put = session.declare_publisher(FEED, congestion_control=zenoh.CongestionControl.BLOCK).put
     encode = encoder_of(role.shape)
     for burst in roles.bursts(role.shape):
@@ -113,34 +120,38 @@ def publish(session: zenoh.Session, role: Role) -> None:
 
 def subscribe(session: zenoh.Session, role: Role) -> None:
     take = roles.new_counter(role.shape)
-    decode = decode_tick
+    _, decode = roles.codec_of(role.shape)
     if role.shape.load == "frames" and role.topic == FEED:
         decode = roles.image_decoder()
-    samples = session.declare_subscriber(role.topic, zenoh.handlers.FifoChannel(CHANNEL_SIZE))
-    wait_for_first_program(session)
+    channel = zenoh.handlers.RingChannel(1) if role.shape.is_latest else zenoh.handlers.FifoChannel(CHANNEL_SIZE)
+    samples = session.declare_subscriber(role.topic, channel)
+    wait_for_program(session, 0)
     roles.report_ready()
     for sample in samples:
         take(decode(sample.payload.to_bytes()))
 
 
-def serve(session: zenoh.Session, _: Role) -> None:
-    queries = session.declare_queryable(SERVICE, complete=True)
+def serve(session: zenoh.Session, role: Role) -> None:
+    queries = session.declare_queryable(key_of(role.number), complete=True)
     roles.report_ready()
     for query in queries:
         echo(query)
 
 
 def call(session: zenoh.Session, role: Role) -> None:
-    querier = session.declare_querier(SERVICE, consolidation=zenoh.ConsolidationMode.NONE)
-    wait_for_first_program(session)
+    declared = []
+    for number in range(role.shape.servers_count):
+        declared.append(session.declare_querier(key_of(number), consolidation=zenoh.ConsolidationMode.NONE))
+        wait_for_program(session, number)
+    queriers = itertools.cycle(declared)
 
     def request(tick: Tick) -> Tick:
-        reply = querier.get(payload=encode_tick(tick)).recv()
+        reply = next(queriers).get(payload=encode_tick(tick)).recv()
         return decode_tick(reply.ok.payload.to_bytes())
 
     async def async_request(tick: Tick) -> Tick:
         """Zenoh has no async API. This blocks the loop, but is twice as fast as a callback that sets a future."""
-        replies = querier.get(payload=encode_tick(tick))
+        replies = next(queriers).get(payload=encode_tick(tick))
         await asyncio.sleep(0)  # the other callers send theirs
         return decode_tick(replies.recv().ok.payload.to_bytes())
 

@@ -90,10 +90,17 @@ def test_headline_rows_show_progress_and_name_the_baselines_that_are_absent(copy
     steps = re.findall(r"(?m)^\[(\d+)/(\d+),", ended.stdout)
     assert 8 <= len(steps) <= 12
     assert steps == [(str(number + 1), str(len(steps))) for number in range(len(steps))]
+    assert "a Bus" in re.findall(r"(?m)^\[1/.*", ended.stdout)[0]
     assert "the rows against nats are left out" in ended.stdout
     assert "the rows against zenoh are left out (make bench-peers)" in ended.stdout
     assert "restate" not in ended.stdout and "initdb" not in ended.stdout
     assert changed_files(copy) == set()
+
+
+def test_each_main_shape_is_compared_with_pyzmq_without_the_optional_peers(copy: Path) -> None:
+    ended = python(copy, *SCRIPTED, "run", "--only", "main_shapes", ABSENT="nats zenoh")
+    rows = re.split(r"(?m)^\[\d+/\d+,", ended.stdout)[1:]
+    assert [" pyzmq " in row for row in rows] == [True] * 16, ended.stdout + ended.stderr
 
 
 def test_row_shows_ratio_floor_and_goal_or_only_its_figure_without_a_baseline(copy: Path) -> None:
@@ -146,8 +153,8 @@ def test_one_run_gives_new_rows_their_figures_and_floors_also_if_another_row_fai
     ended = python(copy, *SCRIPTED, *arguments, ABSENT="zenoh", FAILING="shapes.idle", SLOWDOWN="1.2", SLOW_ANSWERS="2")
     assert (ended.returncode, ended.stderr) == (1, "")
     table = (copy / "benchmarks/RESULTS.md").read_text(encoding="utf-8")
-    assert re.findall(r"(?m)^\| `shapes.*", table) == [
-        "| `shapes.request_100_rate` | 1 requests/s | nats: 1 | 1 | ≥ 0.625 | ≥ 5 **missed** |",
+    assert re.findall(r"(?m)^\| `shapes(?!.*pyzmq).*", table) == [
+        "| `shapes.request_100_rate` | 1 requests/s | nats: 1 | 1 | ≥ 0.625 | ≥ 6 **missed** |",
         "| `shapes.request_100_rate` | 1 requests/s | no_bus: 1 | 1 | ≥ 0.625 | |",
         "| `shapes.request_100_cpu_us` | 1 us | nats: 1 | 1 | ≤ 1.6 | |",
         "| `shapes.request_100_cpu_us` | 1 us | no_bus: 1 | 1 | ≤ 1.6 | |",

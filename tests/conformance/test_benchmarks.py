@@ -195,6 +195,27 @@ def test_shape_keeps_its_programs_for_all_rounds_and_has_no_figure_without_one(n
     assert "RuntimeError: a program has ended" in ended.stderr
 
 
+COUNTED_BURSTS = """
+import sys
+from benchmarks.shapes import roles
+
+shape = roles.Shape("bursts", bursts_count=2, burst_size=3, is_latest=sys.argv[1] == "latest")
+source = roles.endless_bursts(shape)
+take = roles.new_counter(shape)
+for value in [*next(source), *next(source), *next(source)[:1]][int(sys.argv[2]) :]:
+    take(value)
+"""
+
+
+@pytest.mark.parametrize(
+    ("mode", "lost_count", "is_reported"),
+    [("all", 0, True), ("all", 1, False), ("latest", 5, True), ("latest", 6, False)],
+)
+def test_shape_reports_its_bursts_only_if_the_due_messages_came(mode: str, lost_count: int, is_reported: bool) -> None:
+    ended = python("-c", COUNTED_BURSTS, mode, str(lost_count))
+    assert ended.stdout.count("\n") == is_reported, ended.stderr
+
+
 def test_baselines_without_their_programs_are_named_and_left_out(tmp_path: Path) -> None:
     program = """
 from benchmarks.plan import TIME, Measure
