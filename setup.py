@@ -114,6 +114,19 @@ def compilers_count() -> int:
 class ParallelBuild(build_ext):
     """Compiles each module as soon as Cython has translated it. Only what has changed is translated or compiled."""
 
+    def run(self) -> None:
+        self.remove_outdated(Path(self.build_lib))
+        if self.inplace:
+            self.remove_outdated(Path())
+        super().run()
+
+    def remove_outdated(self, root: Path) -> None:
+        """Remove the extensions of files that are no longer compiled. Python would import them instead of the files."""
+        for built in (root / PACKAGE).rglob("*.so"):
+            name = ".".join([*built.relative_to(root).parent.parts, built.name.partition(".")[0]])
+            if name not in MODULES:
+                built.unlink()
+
     def build_extensions(self) -> None:
         flags = [*self.optimisation(), *FLAGS]
         self.numbers, self.translating = itertools.count(1), threading.Lock()  # Cython is not thread-safe
