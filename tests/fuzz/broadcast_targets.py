@@ -15,6 +15,7 @@ from typing import Any
 
 import zmqcluster as zc
 from tests.fuzz.choices import Choices, message_of
+from tests.fuzz.message_targets import stamp
 from tests.support.native.scheduler_network import Recorder
 from tests.support.nodes.memory_cluster import A, B, MemoryCluster, as_process
 from zmqcluster.cluster.replica import PeerMessage
@@ -336,6 +337,17 @@ def _send_addressed(nodes: Nodes, choices: Choices) -> None:
     _send(nodes, encode(head), choices.of((encode(1), b"", b"\xc1", b"\x92\1")))
 
 
+def _send_stamped(nodes: Nodes, choices: Choices) -> None:
+    """Send a stamp that is whole, cut off or doubled, before or after an uptime, and before a head or a notice."""
+    whole = stamp(choices.of((1, 0, 2**64 - 1)), choices.of((1, 0, 2**64 - 1)))
+    stamps = choices.of((whole, whole, whole * 2, whole[: choices.of(range(1, len(whole)))]))
+    uptime = encode(choices.of(TIMES_MS))
+    head = _seldom_odd(choices, _scope(choices), "t", None, choices.of(NUMBERS))
+    total = message_of("broadcast.total", [encode(each) for each in (_scope(choices), 1, 0)])
+    rest = choices.of((encode(head[:3]) + encode(1), encode(head) + encode(1), encode(head[:3]), total, b""))
+    _send(nodes, choices.of((stamps, uptime + stamps, stamps + uptime, stamps + uptime + stamps)), rest)
+
+
 def _send_profile(nodes: Nodes, choices: Choices) -> None:
     """Send it as a message, or as the call of a node that stops."""
     fields = _fields(choices, tuple(_fields(choices, "region=eu")), False, True)
@@ -355,5 +367,5 @@ async def _call(parcel: PeerMessage) -> None:
 SENDERS = (
     *(_send_broadcast, _send_dropped, _send_total, _send_profile, _send_first),
     *(_send_greeting, _send_departed, _send_interest, _send_confirmed, _send_discarding),
-    *(_send_mark, _send_count, _send_member, _send_retaining, _send_retained_wanted, _send_addressed),
+    *(_send_mark, _send_count, _send_member, _send_retaining, _send_retained_wanted, _send_addressed, _send_stamped),
 )

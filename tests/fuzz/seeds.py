@@ -5,6 +5,7 @@ Findings stay in the corpus as ``found-...`` and are not overwritten.
 
 from __future__ import annotations
 
+import dataclasses
 import datetime
 import decimal
 import struct
@@ -15,8 +16,10 @@ from typing import Any
 import numpy
 
 from tests.fuzz.array_targets import Frame, Model, Pair
+from tests.fuzz.message_targets import READING, stamp
 from tests.fuzz.targets import COOKIE, CORPUS, NOW_MS, OWN, PEER, with_parts
 from tests.support.protocols import sessions
+from zmqcluster.bus.values import encode_value
 from zmqcluster.core import encode
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.protocol.session.handshake import Goodbye, GoodbyeAck, Ready, Refused
@@ -153,12 +156,42 @@ def data_frames() -> dict[str, bytes]:
         "broadcast-confirmed": encode(Confirmed("scope", ((("a.*", True, False), 5), (None, 0)))),
         "broadcast-discarding": encode(Discarding()),
         "broadcast-first": encode(0) + encode(("scope", "a.b", None)) + encode(1),
+        "broadcast-stamp": encode(0) + stamp(7, NOW_MS) + encode(("scope", "a.b", None)) + encode(1),
         "broadcast-first-dropped": encode(70_000) + encode(Dropped("scope", None, 3)),
     }
     seeds |= {name: with_parts(one(1, b"\x11" + content)) for name, content in broadcasts.items()}
     seeds["pressure"] = with_parts(one(1, b"\x18" + by_name + b"\x02\x64"))
     seeds["acknowledgement"] = with_parts(one(0))
     return seeds
+
+
+def broadcast_envelopes() -> dict[str, bytes]:
+    def broadcast(topic: object, *address: int) -> bytes:
+        return encode(("scope", topic, None, *address)) + encode([1, "x"])
+
+    whole, plain, notice = stamp(7, NOW_MS), broadcast("a.b"), encode(Total("scope", 3, 0))
+    return {
+        "stamps": with_parts(whole + plain, plain, stamp(2**64 - 1, 0) + plain),
+        "cut-off": with_parts(whole[:1], whole[:-1], whole, whole[:9] + plain),
+        "doubled": with_parts(whole + whole + plain, whole + encode(0) + whole + plain),
+        "notices": with_parts(whole + notice, notice, encode(0) + whole + notice),
+        "uptimes": with_parts(encode(0) + whole + plain, encode(70_000) + whole + plain, whole + encode(0) + plain),
+        "addressed": with_parts(*(whole + broadcast("a.b", address) for address in (0, 1, 2, 1))),
+        "similar": with_parts(*(broadcast(topic) for topic in ("a.b", "a.c", b"a.b", "a.b", "a.bb"))),
+        "long": with_parts(*(broadcast("x" * length) for length in (115, 116, 115, 300))),
+    }
+
+
+def records() -> dict[str, bytes]:
+    changes: dict[str, dict[str, Any]] = {
+        "fitting": {},
+        "long": {"sensor": "é" * 200, "count": 2**70, "remark": "x"},
+        "converted": {"celsius": 21, "raw": bytearray(b"ab")},
+        "misfit": {"count": True, "remark": [1]},
+        "nested": {"remark": READING},
+    }
+    seeds = {name: encode_value(dataclasses.replace(READING, **fields)) for name, fields in changes.items()}
+    return seeds | {"dict": encode_value(vars(READING)), "other-class": encode_value(Pair(b"ab", 2.0))}
 
 
 def gateway_messages() -> dict[str, bytes]:
@@ -187,6 +220,8 @@ def main() -> None:
         "data_frame": data_frames(),
         "patterns": PATTERNS,
         "broadcasts": choices(32),
+        "heads": broadcast_envelopes(),
+        "record": records(),
     }
     for target, seeds in corpus.items():
         folder = CORPUS / target

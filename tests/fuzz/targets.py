@@ -11,6 +11,8 @@ zap              a ZAP request               given to the ZAP handler
 data_frame       data frames                 given to the core in a session that is up
 patterns         patterns and topics         a subscriber gets what a naive matcher says, from its node and a peer
 broadcasts       heads, notices, profiles    given to a whole node, which goes on working
+heads            stamps and heads            a session that has cached heads reads them as a new one does
+record           a payload of a dataclass    a decoder gives the same with its RecordReader as without it
 gateway          frames of a plain socket    refused, or plain values within the pattern of the endpoint
 """
 
@@ -24,6 +26,7 @@ from typing import Any
 from tests.fuzz.array_targets import array_bytes, array_structure
 from tests.fuzz.broadcast_targets import broadcasts, patterns
 from tests.fuzz.gateway_target import check_frames
+from tests.fuzz.message_targets import check_envelopes, record
 from tests.reference import decoder as reference
 from tests.support.native.scheduler_network import SchedulerNetwork
 from tests.support.protocols import sessions
@@ -131,6 +134,10 @@ def gateway(content: bytes) -> None:
     check_frames(split_parts(content))
 
 
+def heads(content: bytes) -> None:
+    check_envelopes(split_parts(content))
+
+
 def data_frame(content: bytes) -> None:
     """Give the core frames of a peer. They may end the session, and then a new one is set up."""
     if NETWORK["a"].connection_to("b") is None:
@@ -190,4 +197,6 @@ TARGETS: Mapping[str, Callable[[bytes], None]] = {
     "data_frame": data_frame,
     "patterns": patterns,
     "broadcasts": broadcasts,
+    "heads": heads,
+    "record": record,
 }

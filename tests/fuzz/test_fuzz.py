@@ -15,7 +15,14 @@ from tests.fuzz.mutation import inputs
 from tests.fuzz.targets import CORPUS, TARGETS, split_parts, with_parts
 
 RUNS_COUNT = 3_000
-SLOW_RUNS_COUNTS = {"array_bytes": 1_000, "array_structure": 500, "patterns": 200, "broadcasts": 300}
+SLOW_RUNS_COUNTS = {
+    "array_bytes": 1_000,
+    "array_structure": 500,
+    "patterns": 200,
+    "broadcasts": 300,
+    "heads": 500,
+    "record": 1_000,
+}
 SEED = 20_261_123
 
 
