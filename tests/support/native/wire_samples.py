@@ -25,6 +25,7 @@ from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import zmqcluster
+from tests.support.native.broadcast_ends import link_over
 from tests.support.native.scheduler_network import DATA_HEADER_BYTES, Echo, Recorder, SchedulerNetwork, start_echo
 from zmqcluster import _core as core
 from zmqcluster import exits
@@ -394,6 +395,10 @@ def _broadcast(envelope_log: EnvelopeLog) -> None:
     connection = envelope_log.network["a"].connection_to("b")
     head = core.encode(("zmqcluster.pubsub:events", "prices", None))
     envelope_log.record("BROADCAST", lambda: connection.send_broadcast(head + core.encode("hello")))
+    link = link_over(connection, reads_stamps=True)
+    stamped = core.Delivery("prices", core.encode("hello"), number=0x0102030405060708, time_ns=1_700_000_000 * 10**9)
+    envelope_log.record("BROADCAST with a stamp", lambda: link.send(head, stamped, 0))
+    envelope_log.record("BROADCAST with an uptime and a stamp", lambda: link.send(head, stamped, 0, core.encode(250)))
 
 
 class SharingSample:

@@ -15,9 +15,11 @@ from random import Random
 
 import pytest
 
+from tests.support.native.broadcast_ends import RecordingRoutes, RecordingSource, link_over
 from tests.support.native.scheduler_network import DATA_HEADER_BYTES, Recorder, SchedulerNetwork, outcome, start_echo
 from zmqcluster.bus.values import allocate_shared
 from zmqcluster.constants import WINDOW_BYTES_MAX
+from zmqcluster.core import Delivery, encode
 from zmqcluster.errors import EncodeError
 from zmqcluster.native.codec import decode, encode_noted, encode_payload
 from zmqcluster.transport.shared_memory import sharing
@@ -110,6 +112,21 @@ def test_calls_and_replies_bypass_the_wire(shared: SharingNetwork) -> None:
     shared.turn()
     assert shared.run_counting() < LONG_BYTES
     assert outcome(call) == long(1) * 4
+
+
+@pytest.mark.parametrize("reads_stamps", [True, False])
+def test_a_long_broadcast_bypasses_the_wire_with_its_stamp(shared: SharingNetwork, reads_stamps: bool) -> None:
+    shared.warmed_up("b")
+    routes = RecordingRoutes(shared["b"], "plant")
+    RecordingSource(shared.connection("b", "a"))
+    message = Delivery("image", encode_payload(long(1), allocate_shared), number=7, time_ns=8)
+    link_over(shared.connection("a", "b"), reads_stamps=reads_stamps).send(encode(("plant", "image", None)), message, 0)
+    del message  # it occupies the arena
+    shared.turn()
+    assert shared.run_counting() < LONG_BYTES
+    (arrived,) = routes.take()
+    assert (arrived.number, arrived.time_ns) == ((7, 8) if reads_stamps else (0, 0))
+    assert decode(arrived.payload) == long(1)
 
 
 def test_the_window_bounds_what_a_silent_peer_holds(shared: SharingNetwork) -> None:
