@@ -20,6 +20,7 @@ pip := $(python) -m pip install --quiet --disable-pip-version-check
 pytest_of = exec $(1) -I -S benchmarks/harness/reaper.py --foreground $$PPID $(1) -m pytest
 pytest = $(call pytest_of,$(python))
 lowest := build/lowest
+sanitized := build/sanitized
 # The commits of the last release, 0.5.0, and of 0.4.0, 0.3.0, 0.2.0 and 0.1.0.
 released := 2c7c1638
 fourth := b57d7293
@@ -45,6 +46,8 @@ library_tests := tests/unit/transport tests/unit/wire tests/unit/native tests/cl
 	tests/unit/testing tests/conformance/test_plugin.py tests/conformance/test_asyncio_interoperability.py \
 	tests/unit/durable/server/test_fields.py tests/unit/durable/mail/test_transactional.py tests/unit/test_django_tasks.py \
 	tests/cluster/django_apps/test_django_orm.py tests/cluster/django_apps/test_django_caches.py
+sanitized_tests := tests/unit/bus tests/unit/native/bus tests/fuzz \
+	$(patsubst %,tests/simulation/bus/test_%.py,bus_endpoints cached_heads history services stamps)
 suites := python3.11 python3.12 python3.13 python3.14 python3.15
 libraries_of = $$($(1) -c 'import sysconfig; print(sysconfig.get_path("purelib"))')
 install = $(python) .ci/requirements $(if $(LOWEST),--lowest) $(1) >$(venv)/requirements.txt \
@@ -53,7 +56,7 @@ install = $(python) .ci/requirements $(if $(LOWEST),--lowest) $(1) >$(venv)/requ
 # Without bytecode each of the many processes that tests start compiles the package again, which doubles its start.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help develop demo test test-rest test-all released released-path test-lowest test-kubernetes test-image test-arm64 test-failover test-overload test-upgrade bench bench-all bench-scale bench-core bench-install bench-peers instructions asyncio-suite asyncio-suite-one fuzz docs picture docs-tools lint lint-workflows lint-tools build dist clean
+.PHONY: help develop demo test test-rest test-all released released-path test-lowest test-kubernetes test-image test-arm64 test-sanitized test-failover test-overload test-upgrade bench bench-all bench-scale bench-core bench-install bench-peers instructions asyncio-suite asyncio-suite-one fuzz docs picture docs-tools lint lint-workflows lint-tools build dist clean
 .DELETE_ON_ERROR:
 
 help:  ## list the targets
@@ -92,6 +95,18 @@ test-image: $(venv)/.built  ## build the image with buildah, podman or docker, a
 
 test-arm64: $(venv)/.required  ## cross-compile, and run the core's tests under qemu-user; needs Debian on x86-64
 	@.ci/arm64 $(python) $(or $(ARGS),tests/unit/native)
+
+# In a copy of this folder. Python and Cython must return each object to malloc, or the sanitizer misses its later use.
+# libstdc++ is loaded first for the exceptions of libzmq. Python does not free everything at its end, so leaks are ignored.
+test-sanitized: $(venv)/.test  ## compile with AddressSanitizer, and run the tests of the Bus and the fuzzer; needs gcc on Linux
+	@mkdir -p $(sanitized) && find $(sanitized) -name '*.py' -delete
+	@tar -c --exclude '*.so' --exclude __pycache__ $(filter-out build dist,$(wildcard *)) | tar -x -C $(sanitized)
+	@cd $(sanitized) && ZMQCLUSTER_BUILD=development LDFLAGS=-fsanitize=address \
+		CFLAGS="-fsanitize=address -fno-omit-frame-pointer -DCYTHON_USE_FREELISTS=0" \
+		$(CURDIR)/$(python) setup.py --quiet build_ext --inplace 2>build.log || { tail -n 40 build.log; exit 1; }
+	@cd $(sanitized) && export PYTHONPATH="$$PWD" PYTHONMALLOC=malloc ASAN_OPTIONS=detect_leaks=0 \
+		LD_PRELOAD="$$(gcc -print-file-name=libasan.so) $$(gcc -print-file-name=libstdc++.so)" \
+		&& $(call pytest_of,$(CURDIR)/$(python)) --capture=sys $(or $(ARGS),$(sanitized_tests))
 
 test-failover: $(venv)/.built  ## kill, freeze and cut off a PostgreSQL primary under load; needs root, patroni, etcd and pgbouncer
 	@$(pytest) -m soak -s tests/netlab/test_postgres_failover.py $(ARGS)
