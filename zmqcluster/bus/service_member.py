@@ -159,6 +159,8 @@ class ServiceMember(SystemServer):
             task.add_done_callback(self._on_task_done, context=self._context)
 
     async def _run_in_task(self, work: ServiceTask, begun: Awaitable[Any] | None) -> None:
+        if asyncio.current_task() not in self._tasks:  # an eager task: ``_start_all`` would never let the loop run
+            await asyncio.sleep(0)
         await work.run(self._function, begun, self._reply)
 
     def _on_task_done(self, task: asyncio.Task[None]) -> None:

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import io
+import sys
 import threading
 from contextvars import ContextVar
 
 import pytest
 
 import zmqcluster as zc
+from zmqcluster.core import PendingRequest
 
 USER = ContextVar("user", default=None)
 
@@ -20,6 +23,16 @@ def run(scenario):
             await asyncio.create_task(scenario(bus))
 
     zc.run(main)
+
+
+async def with_plain_node(scenario):
+    node = zc.Node()
+    await node.start()
+    try:
+        async with zc.AsyncBus("shop") as bus:
+            await scenario(bus)
+    finally:
+        await node.stop()
 
 
 async def ask_at_once(bus, values, **options):
@@ -93,6 +106,63 @@ def test_requests_that_were_given_up_behind_a_blocked_thread_never_run():
 
     run(scenario)
     assert runs == ["first", "last"]
+
+
+def test_a_request_that_is_cancelled_just_before_its_turn_never_runs():
+    runs = []
+
+    async def scenario(bus):
+        async def work(number):
+            runs.append(number)
+            if number == 0:
+                requests[1].cancel()
+
+        await bus.serve("work", work)
+        requests = [asyncio.create_task(bus.request("work", number)) for number in range(3)]
+        await asyncio.wait(requests)
+        assert requests[1].cancelled()
+
+    run(scenario)
+    assert runs == [0, 2]
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="eager tasks are new in Python 3.12")
+def test_eager_tasks_let_the_loop_run_between_requests():
+    turns = []
+
+    async def work(number):
+        USER.set(number)  # so each request gets a task of its own
+        asyncio.get_running_loop().call_soon(turns.append, number)
+        return len(turns)
+
+    async def scenario(bus):
+        asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)
+        await bus.serve("work", work)
+        assert await ask_at_once(bus, range(10)) == list(range(10))
+
+    asyncio.run(with_plain_node(scenario))
+
+
+def test_the_stop_of_its_node_ends_a_request_that_waits_for_a_server():
+    async def scenario(bus):
+        requesting = asyncio.create_task(bus.request("nobody", timeout_s=30))
+        await asyncio.sleep(0)
+        await zc.node().stop()
+        with pytest.raises(zc.NoConnectionError, match="has stopped"):
+            await requesting
+
+    asyncio.run(with_plain_node(scenario))
+
+
+def test_a_task_does_not_keep_the_arguments_of_its_request():
+    async def scenario(bus):
+        await bus.serve("work", len)
+        tasks = [asyncio.create_task(bus.request(name, "text", timeout_s=0)) for name in ("work", "nobody")]
+        await asyncio.gather(*tasks, return_exceptions=True)
+        for task in tasks:
+            assert not any(isinstance(each, PendingRequest) for each in gc.get_referents(task.get_coro()))
+
+    run(scenario)
 
 
 def test_a_request_does_not_overtake_an_earlier_message():

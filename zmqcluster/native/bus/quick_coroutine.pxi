@@ -1,6 +1,6 @@
 # A coroutine whose first step is a function in C. Usually that has the result, and no frame is ever made. If it has to
-# wait, it leaves an ordinary coroutine in ``rest``, which gets all further steps. If it only has to yield, as
-# ``asyncio.sleep(0)`` does, it names its ``next_step``.
+# wait, it leaves an ordinary coroutine in ``rest``, which gets all further steps. Or it names its ``next_step``,
+# and returns what to yield: a future, or None as ``asyncio.sleep(0)`` does.
 #
 # To asyncio, AnyIO and ``collections.abc`` it is a coroutine like any other. See process/awaitable.pxi for ``await``.
 
@@ -11,10 +11,13 @@ ctypedef object (*QuickStep)(QuickCoroutine)
 
 
 @cython.final
-@cython.freelist(16)
+@cython.freelist(128)
 cdef class QuickCoroutine:
     cdef QuickStep next_step            # or NULL
+    cdef QuickStep on_interrupt         # or NULL; it replaces ``next_step`` at a cancellation or a close
     cdef bint has_begun
+    cdef bint is_awaited
+    cdef bint explains_misuse           # if it is taken for its result, it raises ``owner.missing_await()``
     cdef const char* name
     cdef object owner, argument         # for those steps
     cdef object rest
@@ -24,9 +27,7 @@ cdef class QuickCoroutine:
             PyErr_WarnFormat(RuntimeWarning, 1, "coroutine '%s' was never awaited", self.name)
 
     def __await__(self):
-        return self
-
-    def __iter__(self):
+        self.is_awaited = True
         return self
 
     def send(self, value):
@@ -44,7 +45,10 @@ cdef class QuickCoroutine:
     cdef object without_quick_steps(self):
         if self.rest is None:
             self.has_begun = True
-            self.next_step = NULL
+            if self.next_step != NULL:
+                self.next_step = NULL
+                if self.on_interrupt != NULL:
+                    self.on_interrupt(self)
             self.argument = None
             self.rest = empty_coroutine()
         return self.rest
@@ -77,6 +81,23 @@ cdef class QuickCoroutine:
 
     def __repr__(self):
         return f"<coroutine object {self.__qualname__} at {id(self):#x}>"
+
+    # --- what a program does with a result
+
+    def __iter__(self):
+        if self.explains_misuse and not self.is_awaited:    # otherwise this is ``yield from coroutine.__await__()``
+            raise self.owner.missing_await()
+        return self
+
+    def __getattr__(self, name):
+        if self.explains_misuse and not name.startswith(("_", "cr_", "gi_", "ag_")):    # asyncio looks for these
+            raise self.owner.missing_await()
+        raise AttributeError(f"'coroutine' object has no attribute {name!r}")
+
+    def __getitem__(self, key):
+        if self.explains_misuse:
+            raise self.owner.missing_await()
+        raise TypeError("'coroutine' object is not subscriptable")
 
 
 async def empty_coroutine():

@@ -28,10 +28,9 @@ cdef class BaseRequester:
         """The body of ``AsyncBus.request``: take the arguments as they are now, and return the coroutine."""
         require_await(self.await_checks, "bus.request(name, ...)")
         cdef PendingRequest request = checked_request(self, name, arguments, timeout_s)
-        cdef RequestCoroutine coroutine = RequestCoroutine.__new__(RequestCoroutine)
-        coroutine.requester = self
-        coroutine.lifetime = lifetime
-        coroutine.request = request
+        request.lifetime = lifetime
+        cdef QuickCoroutine coroutine = quick_coroutine("AsyncBus.request", begin_request, self, request)
+        coroutine.explains_misuse = True
         return coroutine
 
 
@@ -74,148 +73,61 @@ cdef class RequestRoute:
         """Unlike ``may_be_skipped``, this does not ask for the running loop, which is a system call in Python 3.11."""
         return is_usable(self.outbox) and not is_other_thread(self.outbox.scheduler) and is_clear_for_task(self.outbox)
 
-
-@cython.final
-@cython.freelist(128)
-cdef class RequestCoroutine:
-    """The coroutine of ``AsyncBus.request``. It says what to write if it is taken for its result."""
-    cdef BaseRequester requester
-    cdef object lifetime
-    cdef PendingRequest request
-    cdef RequestRoute route             # while it waits on the node's loop
-    cdef object rest                    # an ordinary coroutine that gets all steps, if the request uses the outbox
-    cdef bint has_begun
-    cdef bint is_awaited
-
-    def __dealloc__(self):
-        if not self.has_begun:
-            warnings.warn("coroutine 'AsyncBus.request' was never awaited", RuntimeWarning)
-
-    cdef int begin(self) except -1:
-        self.has_begun = True
-        session = self.lifetime.current
-        cdef RequestRoute route = None if session is None else session.request_route
-        if route is None or not route.may_skip_outbox():
-            self.rest = self.requester.await_through_outbox(self.request, self.lifetime)
-            return 0
-        balancer = route.balancers.get(self.request.name)
-        if balancer is None:
-            balancer = route.caller.balancer_for(self.request.name)
-        self.route = route
-        route.open_requests[self.request] = None
-        self.request.start(<Balancer>balancer)
+    cdef int check_node(self) except -1:
+        """End the Bus if its node has stopped, as the callers that use the outbox do while they wait."""
+        if self.outbox.scheduler.has_left:
+            check = self.portal.periodic_check()
+            if check is not None:
+                check()
         return 0
 
-    cdef int end_wait(self) except -1:
-        cdef RequestRoute route = self.route
-        self.route = None
-        del route.open_requests[self.request]
-        if not self.request.withdraw():
-            return 0
-        if running_loop() is self.request.scheduler.loop:
-            self.request.cancel()       # at once, so that a server of this node does not begin it
-        else:                           # the garbage collector closes it
-            route.portal.call_soon(self.request.cancel)
-        return 0
 
-    # --- the interface of a coroutine
+# --- the steps of ``AsyncBus.request``
 
-    def __await__(self):
-        self.is_awaited = True
-        return self
-
-    def send(self, value):
-        cdef PyObject* result = NULL
-        if resume_request(<PyObject*>self, <PyObject*>value, &result) == PYGEN_RETURN:
-            raise StopIteration(steal(result))
-        return steal(result)
-
-    def throw(self, kind, value=None, trace=None):
-        error = kind if value is None else value
-        if self.rest is not None:
-            return self.rest.throw(error)
-        self.close()
-        raise error
-
-    def close(self):
-        self.has_begun = True
-        if self.rest is not None:
-            self.rest.close()
-        elif self.route is not None:
-            self.end_wait()
-
-    # --- for tasks and debuggers
-
-    @property
-    def __name__(self):
-        return "request"
-
-    @property
-    def __qualname__(self):
-        return "AsyncBus.request"
-
-    @property
-    def cr_frame(self):
+cdef object begin_request(QuickCoroutine call):
+    cdef PendingRequest request = <PendingRequest>call.argument
+    session = request.lifetime.current
+    cdef RequestRoute route = None if session is None else session.request_route
+    if route is None or not route.may_skip_outbox():
+        call.rest = call.owner.await_through_outbox(request, request.lifetime)
         return None
-
-    @property
-    def cr_running(self):
-        return self.rest is not None and self.rest.cr_running
-
-    @property
-    def cr_await(self):
-        return self.request.promise if self.rest is None else self.rest.cr_await
-
-    @property
-    def cr_suspended(self):
-        return self.route is not None or self.cr_await is not None
-
-    def __repr__(self):
-        return f"<coroutine object {self.__qualname__} at {id(self):#x}>"
-
-    # --- what a program does with a result
-
-    def __iter__(self):
-        if not self.is_awaited:         # otherwise this is ``yield from coroutine.__await__()``
-            raise self.requester.missing_await()
-        return self
-
-    def __getattr__(self, name):
-        if name.startswith(("_", "cr_", "gi_", "ag_")):     # asyncio and debuggers look for these
-            raise AttributeError(f"'coroutine' object has no attribute {name!r}")
-        raise self.requester.missing_await()
-
-    def __getitem__(self, key):
-        raise self.requester.missing_await()
+    balancer = route.balancers.get(request.name)
+    if balancer is None:
+        balancer = route.caller.balancer_for(request.name)
+    request.route = route
+    route.open_requests[request] = None
+    call.on_interrupt = end_request
+    try:
+        request.start(<Balancer>balancer)
+    except BaseException:
+        end_request(call)
+        raise
+    return await_outcome(call, request.completion())
 
 
-cdef PySendResult resume_request(PyObject* awaited, PyObject* sent, PyObject** result) except PYGEN_ERROR:
-    cdef RequestCoroutine coroutine = <RequestCoroutine>awaited
-    cdef Call promise
-    cdef PySendResult status
-    cdef bint is_first_step = not coroutine.has_begun
-    result[0] = NULL
-    if is_first_step:
-        coroutine.begin()
-    if coroutine.rest is not None:
-        status = PyIter_Send(<PyObject*>coroutine.rest, sent, result)
-        if status == PYGEN_ERROR:
-            raise_current_error()
-        return status
-    if coroutine.route is None:
-        raise RuntimeError("cannot reuse already awaited coroutine")
-    if is_first_step or coroutine.request.promise is not None:
-        promise = coroutine.request.completion()            # None lets the loop run once, as asyncio.sleep(0) does
-        if promise is not None:
-            promise._asyncio_future_blocking = True
-        Py_INCREF(promise)
-        result[0] = <PyObject*>promise
-        return PYGEN_NEXT
-    coroutine.end_wait()
-    value = decode_payload(coroutine.requester.decoder, coroutine.request.result())
-    Py_INCREF(value)
-    result[0] = <PyObject*>value
-    return PYGEN_RETURN
+cdef inline object await_outcome(QuickCoroutine call, Call promise):
+    """``promise`` is None if the request has ended at once. Then the loop still runs once."""
+    call.next_step = take_outcome
+    if promise is not None:
+        promise._asyncio_future_blocking = True
+    return promise
 
 
-zc_set_resume(<PyTypeObject*>RequestCoroutine, resume_request)
+cdef object take_outcome(QuickCoroutine call):
+    cdef PendingRequest request = <PendingRequest>call.argument
+    if request.promise is not None:
+        return await_outcome(call, request.promise)
+    end_request(call)
+    return decode_payload((<BaseRequester>call.owner).decoder, request.result())
+
+
+cdef object end_request(QuickCoroutine call):
+    cdef PendingRequest request = <PendingRequest>call.argument
+    call.argument = None                # a task keeps its coroutine, also after an error
+    del request.route.open_requests[request]
+    if not request.withdraw():
+        return None
+    if running_loop() is request.route.outbox.scheduler.loop:
+        request.cancel()                # at once, so that a server of this node does not begin it
+    else:                               # the garbage collector closes it
+        request.route.portal.call_soon(request.cancel)

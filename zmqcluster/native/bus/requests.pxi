@@ -22,6 +22,8 @@ cdef class PendingRequest(Runnable):
     cdef readonly str name
     cdef readonly object timeout_s
     cdef tuple arguments
+    cdef object lifetime                # of its AsyncBus, or None
+    cdef RequestRoute route             # None, unless it has skipped the outbox
 
     # shared with the caller's thread
     cdef Mutex outcome_lock
@@ -111,6 +113,7 @@ cdef class PendingRequest(Runnable):
         """After the start: return what a task on the loop awaits, or None if it has ended."""
         if self.promise is None and self.balancer is not None:
             self.promise = new_promise(self.scheduler, self.name, None)
+            self.promise.request = self             # so that its ``cancel`` calls ours
         return self.promise
 
     cpdef finish(self, outcome):
@@ -149,7 +152,10 @@ cdef class PendingRequest(Runnable):
         if self.call is not None:
             if self.call.state != OPEN:
                 self.on_call_done(self.take_call())
-        elif self.balancer is not None and not self.is_settled:
+            return 1
+        if self.route is not None:
+            self.route.check_node()
+        if self.balancer is not None and not self.is_settled:
             self.attempt(clock_s(self.scheduler))
         return 1
 

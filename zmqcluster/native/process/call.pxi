@@ -297,6 +297,8 @@ cdef class Call(Runnable):
         self.state = CANCELLED
         self.value = msg
         self.settle()
+        if type(self.request) is PendingRequest:    # its task wakes only later, and a server might begin it meanwhile
+            (<PendingRequest>self.request).cancel()
         return True
 
     # Used by ``gather``, which asks its last child, cancelled or not.
