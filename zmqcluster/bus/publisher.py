@@ -43,9 +43,7 @@ class Publisher(Outlet):
         else:
             session = self._lifetime.session()
             try:
-                sent = session.enqueue(message)
-                if sent is not None:
-                    session.portal.result(sent)
+                session.enqueue(message)
             except (UsageError, NoConnectionError):
                 HOST.end_daemon_thread()
                 raise
@@ -72,10 +70,7 @@ class Publisher(Outlet):
         """``publish_with_care`` for a task, and also for a process or a busy link."""
         session = await self._lifetime.async_session()
         outbox = session.outbox
-        if message.is_retained or not outbox.route_at_once(message):
-            sent = session.enqueue(message)
-            if sent is not None:
-                await session.portal.outcome(sent)
-                return
-        if outbox.turns.is_over():
+        is_routed = not message.is_retained and outbox.route_at_once(message)
+        has_waited = not is_routed and await session.enqueue_from_task(message)
+        if not has_waited and outbox.turns.is_over():
             await outbox.turns.pass_on()

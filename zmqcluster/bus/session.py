@@ -159,10 +159,25 @@ class Session:
 
     # --- messages that the core has left to Python
 
-    def enqueue(self, message: Delivery) -> Future[None] | None:
-        """Return a future if the caller has to wait. On the loop it always has to, or the outbox would never run."""
+    def enqueue(self, message: Delivery) -> None:
+        """Block while the outbox is full, and until a retained value is accepted."""
+        sent = self.outbox.put_message(self._step_for(message), message, message.is_retained)
+        try:
+            if sent is not None:
+                self.portal.result(sent)
+        finally:
+            del sent  # as in ``Portal.result``
+
+    async def enqueue_from_task(self, message: Delivery) -> bool:
+        """Return whether it had to wait. On the node's loop it always has to, or the outbox would never run."""
         is_on_loop = asyncio._get_running_loop() is self.portal.loop
-        return self.outbox.put_message(self._publish, message, message.is_retained or is_on_loop)
+        sent = self.outbox.put_message(self._step_for(message), message, message.is_retained or is_on_loop)
+        try:
+            if sent is not None:
+                await self.portal.outcome(sent)
+            return sent is not None
+        finally:
+            del sent
 
     def is_stopped_by_wait(self) -> bool:
         """Return whether the caller would stop its start or its node's loop by a wait."""
@@ -170,13 +185,17 @@ class Session:
 
     def publish_or_drop(self, message: Delivery) -> None:
         """For a caller that cannot wait, even for the start. Raises only if it has ended or is closing."""
-        self.outbox.put_or_drop(self._publish, message, self._report_dropped)
+        self.outbox.put_or_drop(self._step_for(message), message, self._report_dropped)
+
+    def _step_for(self, message: Delivery) -> Callable[[Delivery], None]:
+        """It is chosen once, because the first try to route a message clears ``is_retained``."""
+        return self._publish_retained if message.is_retained else self._publish
 
     def _publish(self, message: Delivery) -> None:
-        if message.is_retained:
-            self.endpoint.publish_retained(message)
-        else:
-            self.endpoint.topics.publish(message)
+        self.endpoint.topics.publish(message)
+
+    def _publish_retained(self, message: Delivery) -> None:
+        self.endpoint.publish_retained(message)
 
     def _report_dropped(self, dropped: Unsent) -> None:
         self.endpoint.report_unsent(dropped)

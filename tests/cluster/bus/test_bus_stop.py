@@ -43,7 +43,7 @@ CONSUME = """
     def consume(orders):
         for order in orders:
             has_begun.set()
-            while orders._reader is not None and not orders._reader.backlog.is_closed:
+            while orders._reader is not None and not orders._reader.block.backlog.is_closed:
                 time.sleep(0.01)
             time.sleep(0.3)  # the work that remains when the stop begins
             print("packed")

@@ -574,3 +574,21 @@ def test_stop_beside_a_blocked_peer_is_short_and_hides_no_loss(world, options, b
         assert world.read(backlog)[-1] in ("last", "gap")
     elif "queue" in options:
         assert "no member is left" in caplog.text
+
+
+@pytest.mark.parametrize("has_other_member", [False, True])
+def test_member_whose_session_has_just_ended_is_not_taken_for_a_local_one(world, has_other_member):
+    """A send can end a session, after the route has found the members. Both subscriptions have the number 1."""
+    world.start("a", "b", "c")
+    local = world.subscribe("a", "payments", queue="cashiers")
+    world.subscribe("b", queue="packers")
+    other = world.subscribe("c", queue="packers" if has_other_member else "auditors")
+    topics = world.of["a"].topics
+    members = topics.addressing.table.members_of(topics.scope, "packers")
+    world.cluster.crash("b")
+    world.cluster.run_ms(5_000)
+    for number in range(4):
+        message = Delivery("t", zc.encode(number))
+        world.cluster.at("a", lambda message=message: topics.addressing.assign(topics.scope, members, message, 0))
+    assert world.read(local) == []
+    assert [each for each in world.read(other) if each != "gap"] == ([0, 1, 2, 3] if has_other_member else [])

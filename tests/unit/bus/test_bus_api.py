@@ -19,6 +19,7 @@ import pytest
 import zmqcluster as zc
 from zmqcluster.bus.outbox import OUTBOX_MAX, Outbox
 from zmqcluster.cluster.pubsub.topics import Topics
+from zmqcluster.core import Delivery
 from zmqcluster.testing import Simulation
 
 OF_MODULE = zc.Bus("factory", name="web", topologies=[zc.Static(["hub@127.0.0.1:1"])])
@@ -275,3 +276,19 @@ def test_ctrl_c_at_the_start_of_a_subscription_is_raised_as_it_is(
     monkeypatch.setattr("zmqcluster.bus.subscriptions.Backlog", Mock(side_effect=KeyboardInterrupt))
     with zc.Bus("factory") as bus, pytest.raises(KeyboardInterrupt), bus.subscribe("n"):
         pass
+
+
+def test_value_that_has_waited_for_a_busy_link_is_retained(node: zc.Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    refusals = [zc.LinkBusy("b@host", "slow")]
+    publish = Topics.publish
+
+    def publish_then_refuse_once(topics: Topics, message: Delivery) -> None:
+        publish(topics, message)
+        if refusals:
+            raise refusals.pop()
+
+    monkeypatch.setattr(Topics, "publish", publish_then_refuse_once)
+    with zc.Bus("factory") as bus:
+        bus.publish("speed", 7, retain=True)
+        with bus.subscribe("speed") as speeds:
+            assert speeds.get(1).value == 7

@@ -98,6 +98,9 @@ cdef int assign_to_member(BaseAddressing addressing, str scope, Route route, lis
         members = addressing.with_room(members, sender) or members
     cdef BaseMember member = pick_member(addressing.table, members)
     cdef BroadcastLink link = addressing.links.get(member.node)
+    if link is None and member.node != addressing.scheduler.node:       # an earlier send has ended its session
+        members = [each for each in members if each is not member]
+        return assign_to_member(addressing, scope, route, members, message, sender) if members else 0
     if link is not None:
         link.totals.add_one(scope)
         is_sent = send_unless_full(link, scope, None, addressed_head(scope, route, member.address), message, sender)
