@@ -94,7 +94,7 @@ functions, one topic per file. Read the files in this order, which is also that 
         window.pxi              how many bytes may be in flight
         peer_pressure.pxi       reports full mailboxes to peers
         internal_traffic.pxi    the messages of the package's own processes, which no full connection refuses
-        broadcast_totals.pxi    counts the broadcasts of each scope
+        broadcast_totals.pxi    counts the broadcasts of each scope, and keeps the time of the latest
         broadcast_links.pxi     encodes a broadcast once for all nodes
         incoming_broadcasts.pxi decodes it there, and finds its route
         broadcast_queues.pxi    lets other messages pass the broadcasts that wait

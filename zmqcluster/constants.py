@@ -16,6 +16,7 @@ NODE_NAME_BYTES_MAX = 255  # gossip frames have one byte for the length
 TURN_NS_MAX = 200_000  # the run queue yields to the loop after this; under a flood, timers are a few turns late
 LONG_TURN_NS_MAX = 5 * TURN_NS_MAX  # hard limit for a turn, however long the loop's other callbacks took
 TURNS_MAX = 8  # consecutive turns before the loop reads its sockets and fires its timers
+TASK_TURN_S = 0.002  # a task that publishes or reads on a Bus, and never has to wait, yields after this time
 BATCH_NS_MAX = 3 * TURN_NS_MAX  # time limit for reading peers' frames; a frame may hold a thousand messages
 BUSY_POLL_NS = 250_000  # busy poll for a reply; about the round trip of a call within a host whose threads sleep
 POLL_CALLS = 10  # a batch of this many calls starts a busy poll too, of BUSY_POLL_NS per this many calls

@@ -19,6 +19,7 @@ from typing import Any
 import zmqcluster as zc
 from benchmarks.bus.loads import BATCH, Tick, run_on_best_loop
 from benchmarks.core.marks import mark
+from zmqcluster import constants
 
 __all__ = ["ROWS"]
 
@@ -26,9 +27,11 @@ TOPIC = "feed"
 SERVICE = "echo"
 BURST = BATCH[:500]
 LAST_ID = BURST[-1].id
-# Valgrind makes a program about 50 times slower. These keep heartbeats and thread switches as rare as they are without.
+# Valgrind makes a program about 50 times slower. These keep heartbeats, thread switches and the turns of tasks as rare
+# as they are without it.
 TIMING = replace(zc.Timing.of(5_000, beats_lost=5, delay_ms=10_000), setup_ms=10_000)
 SWITCH_INTERVAL_S = 0.25
+TASK_TURN_S = 50 * constants.TASK_TURN_S
 TIMEOUT_S = 300.0
 STARTING_S = TIMING.setup_ms / 1000 + 2  # so long a node also keeps its broadcasts, for peers that it has yet to meet
 
@@ -188,6 +191,7 @@ def run_blocking(side: str, rows: list[Row]) -> None:
 
 def main(side: str, *names: str) -> None:
     sys.setswitchinterval(SWITCH_INTERVAL_S)
+    constants.TASK_TURN_S = TASK_TURN_S
     rows = [ROWS[name] for name in names]
     if async_rows := [row for row in rows if not row.is_blocking]:
         run_on_best_loop(run_async(side, async_rows))

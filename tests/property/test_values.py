@@ -23,7 +23,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.support.bus.values import exported, foreign, imported, received
-from zmqcluster.bus.values import decoder_for, encode_value
+from zmqcluster.bus.values import Decoder, encode_value
 from zmqcluster.errors import DecodeError
 
 NUMBERS = itertools.count(100_000)  # of one length, so that no name begins with another
@@ -118,7 +118,7 @@ def records(draw: st.DrawFn, library: str, depth: int = 1) -> Field:
 @given(data=st.data())
 def test_a_dict_becomes_what_its_library_makes_of_it(library: str, data: st.DataObject) -> None:
     kind, dicts = data.draw(records(library))
-    decode = decoder_for(kind)
+    decode = Decoder(kind).decode
     parse = pydantic.TypeAdapter(kind).validate_python if library == "pydantic" else None
     for sent in data.draw(st.lists(dicts, min_size=4, max_size=4)):
         try:
@@ -261,7 +261,7 @@ RECEIVERS: list[Any] = [*SINGLES, str | None, int | str, Literal["HEX", "hex"], 
 @given(data=st.data())
 def test_a_value_arrives_the_same_from_another_program_or_is_refused(library: str, data: st.DataObject) -> None:
     kind = data.draw(st.sampled_from([str, int, *RECEIVERS]))
-    decode = decoder_for(record_of(library, Drawn(kind, st.nothing(), [])).kind)
+    decode = Decoder(record_of(library, Drawn(kind, st.nothing(), [])).kind).decode
     for part in (*Shade, *Grade, *Bolt, *Right, Pair(1, b""), data.draw(st.one_of(*SINGLES.values()))):
         payloads = [encode_value({"part": part}), foreign({"part": part}, *{Pair, *ENUMS} - {kind})]
         within, between = (outcome(lambda each=each: decode(each), DecodeError) for each in payloads)  # type: ignore[misc]
@@ -344,7 +344,7 @@ def calls_of(function: Callable[[], Any]) -> int:
 @settings(max_examples=10)
 @given(ops=st.lists(st.sampled_from(["every", "any"]), min_size=3, max_size=10), is_faulty=st.booleans())
 def test_work_grows_linearly_with_the_depth(kind: Any, ops: list[str], is_faulty: bool) -> None:
-    decode = decoder_for(kind)
+    decode = Decoder(kind).decode
     short = nested(ops, is_faulty=is_faulty)
     long = nested(ops * 3, is_faulty=is_faulty)
     assert (outcome(lambda: decode(short), DecodeError) is REFUSED) == is_faulty
@@ -353,6 +353,6 @@ def test_work_grows_linearly_with_the_depth(kind: Any, ops: list[str], is_faulty
 
 def test_converters_of_attrs_do_not_double_the_work_with_each_level() -> None:
     """Each converter gets its own copy of all that is below it, so the work grows with the square of the depth."""
-    decode = decoder_for(Folder)
+    decode = Decoder(Folder).decode
     assert decode(nested(["a"])) == Folder([Folder([], "any")], "a")
     assert calls_of(lambda: decode(nested(["a"] * 12))) <= 4 * calls_of(lambda: decode(nested(["a"] * 6)))

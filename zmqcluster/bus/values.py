@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -19,7 +18,7 @@ from zmqcluster.values.reader import HintReader, check_message_type
 from zmqcluster.values.records import RecordConverter
 from zmqcluster.values.rules import BUS
 
-__all__ = ["Decoder", "allocate_shared", "decoder_for", "encode_value"]
+__all__ = ["Decoder", "allocate_shared", "encode_value"]
 
 LONG_NUMBER = NUMBER_TAG.encode()
 
@@ -29,11 +28,6 @@ allocate_shared = partial(allocate_slot, PROCESS)  # a long broadcast is written
 def encode_value(value: object) -> bytes:
     """Return the bytes of ``value``, whose classes need no declaration. Raises EncodeError."""
     return encode_declaring(value)
-
-
-def decoder_for(kind: Any = None) -> Callable[[bytes], Any]:
-    """Return ``Decoder(kind).decode``."""
-    return Decoder(kind).decode
 
 
 class Decoder(BaseDecoder):

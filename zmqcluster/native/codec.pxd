@@ -88,6 +88,7 @@ cdef class RecordReader:
     cdef object compiled
     cdef bytes header
     cdef tuple classes  # of each field, those that it may have
+    cdef list texts  # of each field, the last short str that it had, or None
     cdef object read(self, bytes payload)
 
 

@@ -9,12 +9,12 @@ from itertools import count
 
 import zmqcluster as zc
 from zmqcluster.bus.services import Services
-from zmqcluster.bus.values import decoder_for, encode_value
+from zmqcluster.bus.values import Decoder, encode_value
 from zmqcluster.testing import Simulation
 
 
 async def ask(services, *arguments, timeout_s=5):
-    return decoder_for()(await services.caller.request("work", tuple(map(encode_value, arguments)), timeout_s))
+    return Decoder().decode(await services.caller.request("work", tuple(map(encode_value, arguments)), timeout_s))
 
 
 class Pool:

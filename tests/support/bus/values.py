@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextvars import copy_context
 from typing import Any
 
-from zmqcluster.bus.values import decoder_for, encode_value
+from zmqcluster.bus.values import Decoder, encode_value
 from zmqcluster.gateway.formats import FORMATS
 from zmqcluster.values.plain import IS_EXPORTING
 
@@ -14,7 +14,7 @@ BYTES_MAX = 2**20
 
 def received(kind: Any, value: object) -> Any:
     """Return what a subscriber in the publisher's program gets."""
-    return decoder_for(kind)(encode_value(value))
+    return Decoder(kind).decode(encode_value(value))
 
 
 def foreign(value: object, *classes: type) -> bytes:
@@ -30,7 +30,7 @@ def exported(payload: bytes, format_name: str = "json") -> bytes:
     """Return what the gateway sends to its peers."""
     context = copy_context()
     context.run(IS_EXPORTING.set, True)
-    return FORMATS[format_name](BYTES_MAX).encode(context.run(decoder_for(), payload))
+    return FORMATS[format_name](BYTES_MAX).encode(context.run(Decoder().decode, payload))
 
 
 def imported(kind: Any, frame: bytes, format_name: str = "json") -> Any:

@@ -24,7 +24,7 @@ import numpy.typing as npt
 import pydantic
 import pytest
 
-from zmqcluster.bus.values import decoder_for, encode_value
+from zmqcluster.bus.values import Decoder, encode_value
 from zmqcluster.core import decode, encode
 from zmqcluster.durable.once.kept_replies import hash_of_arguments
 from zmqcluster.errors import ConfigError, DecodeError, EncodeError
@@ -110,14 +110,14 @@ def foreign() -> bytes:
 
 
 def test_another_programs_copy_arrives_as_the_subscribers_class(foreign: bytes) -> None:
-    survey = decoder_for(Survey)(foreign)
+    survey = Decoder(Survey).decode(foreign)
     assert (survey.probes, survey.folder, survey.extra) == ([Probe(4.5), None], Path("a"), {"mood": "GOOD"})
     assert survey.pixels.tolist() == [1, 1]
     assert survey.pixels.flags.writeable
 
 
 def test_a_program_without_the_classes_gets_plain_forms(foreign: bytes) -> None:
-    program = "import sys, zmqcluster.bus.values as v; print(v.decoder_for()(sys.stdin.buffer.read()))"
+    program = "import sys, zmqcluster.bus.values as v; print(v.Decoder().decode(sys.stdin.buffer.read()))"
     assert subprocess.check_output([sys.executable, "-c", program], input=foreign).decode() == (
         "{'probes': [{'scale': 'CELSIUS', 'value': 4.5, 'added': 1}, None], "
         "'pixels': array([1, 1], dtype=uint8), 'folder': 'a', 'extra': {'mood': 'GOOD'}}\n"
@@ -150,8 +150,8 @@ FITTING: list[tuple[Any, Any, Any]] = [
 
 @pytest.mark.parametrize(("kind", "sent", "expected"), FITTING)
 def test_a_value_is_converted_by_the_annotations(kind: Any, sent: Any, expected: Any) -> None:
-    assert repr(decoder_for(kind)(encode_value(sent))) == repr(expected)
-    assert repr(decoder_for(kind)(encode_value(expected))) == repr(expected)
+    assert repr(Decoder(kind).decode(encode_value(sent))) == repr(expected)
+    assert repr(Decoder(kind).decode(encode_value(expected))) == repr(expected)
 
 
 @pytest.mark.parametrize(
@@ -173,20 +173,20 @@ def test_a_value_is_converted_by_the_annotations(kind: Any, sent: Any, expected:
 )
 def test_what_does_not_fit_is_refused_with_the_reason(kind: Any, sent: Any, reason: str) -> None:
     with pytest.raises(DecodeError, match=re.escape(reason)):
-        decoder_for(kind)(encode_value(sent))
+        Decoder(kind).decode(encode_value(sent))
 
 
 @pytest.mark.parametrize("kind", [5, "Probe", print, Probe(1), [Probe], Opaque, Opaque | None])
 def test_what_is_no_type_of_messages_is_refused(kind: Any) -> None:
     with pytest.raises(ConfigError):
-        decoder_for(kind)
+        Decoder(kind)
 
 
 def test_each_definition_of_a_class_gets_the_values_of_all_in_any_thread() -> None:
     classes = [make_dataclass("Rerun", [("n", int)]) for _ in range(8)]
 
     def receive(cls: Any) -> list[Any]:
-        return [decoder_for(cls)(encode_value(each(1))) for each in classes]
+        return [Decoder(cls).decode(encode_value(each(1))) for each in classes]
 
     with ThreadPoolExecutor(8) as pool:
         assert list(pool.map(receive, classes)) == [[cls(1)] * 8 for cls in classes]
@@ -202,7 +202,7 @@ def test_publishing_declares_a_class_and_changes_no_hash() -> None:
 
 def test_damaged_payloads_raise_only_decode_errors(foreign: bytes) -> None:
     choices = random.Random(1)
-    for decoder in (decoder_for(), decoder_for(Survey)):
+    for decoder in (Decoder().decode, Decoder(Survey).decode):
         for index in range(0, len(foreign), 3):
             with pytest.raises(DecodeError):
                 decoder(foreign[:index])
@@ -213,15 +213,15 @@ def test_damaged_payloads_raise_only_decode_errors(foreign: bytes) -> None:
 def test_a_run_of_unknown_objects_is_read_like_single_ones() -> None:
     unknown = encode_value(Siren(1.5)).replace(b"Siren", b"Nerys")
     nested = encode_value(Branch(Siren(1))).replace(b"Siren", b"Nerys").replace(b"Branch", b"Brunch")
-    read = decoder_for()
+    read = Decoder().decode
     for payload in (unknown, nested, *map(encode_value, (Siren(2), Scale.CELSIUS, (1,), Path("a"), None))):
         assert read(unknown) == {"value": 1.5}
-        assert read(payload) == decoder_for()(payload)
+        assert read(payload) == Decoder().decode(payload)
     for end in range(len(unknown)):
         with pytest.raises(DecodeError):
             read(unknown[:end])
     late = make_dataclass("Nerys", ["value"])
-    decoder_for(late)
+    Decoder(late)
     assert read(unknown) == late(1.5)
 
 
@@ -229,7 +229,7 @@ def test_a_copy_gives_way_to_the_class_that_gets_its_tag() -> None:
     copy = make_dataclass("Horns", ["value"])
     copy.__module__ = "subscriber"
     payload = encode_value(Siren(1)).replace(b"Siren", b"Horns")
-    assert decoder_for(copy)(payload) == decode(payload) == copy(1)
+    assert Decoder(copy).decode(payload) == decode(payload) == copy(1)
     original = make_dataclass("Horns", ["value"])
     original.__module__ = __name__
     encode_value(original(1))

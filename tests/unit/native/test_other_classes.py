@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.bus.values import decoder_for, encode_value
+from zmqcluster.bus.values import Decoder, encode_value
 from zmqcluster.durable.jobs.fingerprints import fingerprint
 from zmqcluster.durable.once.kept_replies import hash_of_arguments
 from zmqcluster.native.data_copies import copy_data
@@ -96,8 +96,8 @@ def test_a_struct_is_copied_with_its_parts() -> None:
 
 
 def test_functions_encode_and_decode_any_class() -> None:
-    assert decoder_for(list[Ratio])(encode_value([Ratio(1)]))[0].number == 1
-    assert decoder_for()(encode_value(Ratio(1)).replace(b"Ratio", b"Xatio")) == 1
+    assert Decoder(list[Ratio]).decode(encode_value([Ratio(1)]))[0].number == 1
+    assert Decoder().decode(encode_value(Ratio(1)).replace(b"Ratio", b"Xatio")) == 1
     with pytest.raises(zc.EncodeError, match=r"message\[0\]: the encode function of Ratio raised ZeroDivisionError"):
         zc.encode([Ratio(0)])
     with pytest.raises(zc.DecodeError, match="the decode function of Ratio raised ZeroDivisionError"):

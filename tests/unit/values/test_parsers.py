@@ -21,7 +21,7 @@ from pydantic import BaseModel, Field
 import zmqcluster as zc
 from tests.support.bus.values import exported, foreign, imported, received
 from tests.support.node_process import ROOT
-from zmqcluster.bus.values import decoder_for, encode_value
+from zmqcluster.bus.values import Decoder, encode_value
 from zmqcluster.commands.shell_values import typed_value
 from zmqcluster.monitoring.readable_state import readable_value
 from zmqcluster.monitoring.typed_arguments import typed_arguments
@@ -257,8 +257,8 @@ def test_the_shell_also_gives_a_parser_the_plain_value() -> None:
 )
 def test_the_name_of_an_unknown_member_is_no_text(kind: Any, sent: Any) -> None:
     with pytest.raises(zc.DecodeError, match=r"is 'BOLT' of the enum .* send the member's value"):
-        decoder_for(kind)(foreign(sent, Part))
-    assert decoder_for()(foreign(Part.BOLT, Part)) == "BOLT"
+        Decoder(kind).decode(foreign(sent, Part))
+    assert Decoder().decode(foreign(Part.BOLT, Part)) == "BOLT"
 
 
 def test_a_long_number_keeps_its_digits_for_a_decimal_only() -> None:
@@ -275,7 +275,7 @@ def test_excluded_fields_stay_within_the_cluster() -> None:
     values = [Login(user="ada", password="secret"), Fee(PRICE, 5)]
     assert exported(foreign(values, Login, Fee)) == b'[{"user":"ada"},{"amount":"19.99"}]'
     assert received(list[Login | Fee], values) == values
-    assert decoder_for()(foreign(values[0], Login)) == {"user": "ada", "password": "secret"}
+    assert Decoder().decode(foreign(values[0], Login)) == {"user": "ada", "password": "secret"}
     assert b"#excluded" not in encode_noted(values)[0], "saved values and the hashes of arguments would change"
 
 

@@ -260,20 +260,28 @@ cdef inline bint is_clear_for_task(BaseOutbox outbox) noexcept:
     return running_id() == 0 and outbox.items.used == 0 and outbox.refusal is None
 
 
+# For a caller that handles the error itself: a ``try`` would take as long as the lookup of the route.
+ctypedef int (*unchecked_publish)(Routes, Delivery, double) noexcept
+
+
 cdef bint route_at_once(BaseOutbox outbox, Delivery message, double now_s) except -1:
     """In the thread of the running loop: route a message in the node's context, unless it has to wait."""
     if outbox.is_in_context or not is_clear_for_task(outbox):
         return False
     PyContext_Enter(outbox.context)
     outbox.is_in_context = True
+    cdef bint is_routed = (<unchecked_publish>publish_message)(outbox.routes, message, now_s) == 0
+    outbox.is_in_context = False
+    PyContext_Exit(outbox.context)
+    return is_routed or ignore_link_busy()
+
+
+cdef bint ignore_link_busy() except -1:
+    """Clear the error that is set if it is LinkBusy, and return False."""
     try:
-        publish_message(outbox.routes, message, now_s)
+        raise_current_error()
     except LinkBusy:
         return False
-    finally:
-        outbox.is_in_context = False
-        PyContext_Exit(outbox.context)
-    return True
 
 
 cdef inline bint offer_message(BaseOutbox outbox, Delivery message) except -1:

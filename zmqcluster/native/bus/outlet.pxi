@@ -6,6 +6,7 @@ cdef enum:
     VALID_TOPICS_MAX = 4096             # then the cache is emptied
 
 cdef set valid_topics = set()
+cdef object last_valid_topic = object()         # only with the GIL
 
 
 cdef class Outlet:
@@ -51,15 +52,24 @@ cdef class Outlet:
 
 
 cdef Delivery encode_message(Outlet outlet, object topic, object value, object retain):
-    """Until the message is routed, ``is_retained`` says that it is to be retained."""
+    """Until the first try to route the message, ``is_retained`` says that it is to be retained."""
+    if topic is not last_valid_topic or retain is not False:
+        topic = checked_topic(outlet, topic, retain)
+    cdef Delivery message = new_delivery(<str>topic, encode_payload(value, outlet.allocate), "")
+    message.is_retained = retain is True
+    return message
+
+
+cdef object checked_topic(Outlet outlet, object topic, object retain):
+    global last_valid_topic
     if retain is not False or type(topic) is not str or not PySet_Contains(valid_topics, topic):
         topic = outlet.checked(topic, retain)
         if len(valid_topics) >= VALID_TOPICS_MAX:
             valid_topics.clear()
         valid_topics.add(topic)
-    cdef Delivery message = new_delivery(<str>topic, encode_payload(value, outlet.allocate), "")
-    message.is_retained = retain is True
-    return message
+    if not FREE_THREADED:
+        last_valid_topic = topic
+    return topic
 
 
 cdef BaseOutbox current_outbox(Outlet outlet):

@@ -5,6 +5,10 @@
 # To asyncio, AnyIO and ``collections.abc`` it is a coroutine like any other. See process/awaitable.pxi for ``await``.
 
 cdef extern from "Python.h":
+    """
+    #define zc_has_weak_references(value) (*(PyObject **)((char *)(value) + Py_TYPE(value)->tp_weaklistoffset) != NULL)
+    """
+    bint has_weak_references "zc_has_weak_references"(object value) noexcept
     int PyErr_WarnFormat(object category, Py_ssize_t stack_level, const char* format, ...) except -1
 
 ctypedef object (*QuickStep)(QuickCoroutine)
@@ -21,6 +25,7 @@ cdef class QuickCoroutine:
     cdef const char* name
     cdef object owner, argument         # for those steps
     cdef object rest
+    cdef object __weakref__
 
     def __dealloc__(self):
         if not self.has_begun:
@@ -29,6 +34,9 @@ cdef class QuickCoroutine:
     def __await__(self):
         self.is_awaited = True
         return self
+
+    def __next__(self):
+        return self.send(None)
 
     def send(self, value):
         cdef PyObject* result = NULL
@@ -100,12 +108,24 @@ cdef class QuickCoroutine:
         raise TypeError("'coroutine' object is not subscriptable")
 
 
+# The last one that has finished without a ``rest``. It is used again if nothing else refers to it, as ``zip`` does.
+cdef QuickCoroutine finished_coroutine = None
+
+
 async def empty_coroutine():
     pass
 
 
 cdef inline QuickCoroutine quick_coroutine(const char* name, QuickStep first_step, object owner, object argument):
-    cdef QuickCoroutine coroutine = QuickCoroutine.__new__(QuickCoroutine)
+    global finished_coroutine
+    cdef QuickCoroutine coroutine
+    if not FREE_THREADED and finished_coroutine is not None and Py_REFCNT(<PyObject*>finished_coroutine) == 1:
+        coroutine = finished_coroutine
+        finished_coroutine = None
+        coroutine.has_begun = coroutine.is_awaited = False
+        coroutine.on_interrupt = NULL
+    else:
+        coroutine = QuickCoroutine.__new__(QuickCoroutine)
     coroutine.name = name
     coroutine.next_step = first_step
     coroutine.owner = owner
@@ -114,6 +134,7 @@ cdef inline QuickCoroutine quick_coroutine(const char* name, QuickStep first_ste
 
 
 cdef PySendResult resume_quickly(PyObject* awaited, PyObject* sent, PyObject** result) except PYGEN_ERROR:
+    global finished_coroutine
     cdef QuickCoroutine coroutine = <QuickCoroutine>awaited
     cdef QuickStep step = coroutine.next_step
     result[0] = NULL
@@ -122,7 +143,10 @@ cdef PySendResult resume_quickly(PyObject* awaited, PyObject* sent, PyObject** r
         coroutine.next_step = NULL
         value = step(coroutine)
         if coroutine.next_step == NULL:
-            coroutine.argument = None   # a task keeps its coroutine
+            coroutine.owner = coroutine.argument = None     # a task keeps its coroutine
+            coroutine.explains_misuse = False
+            if not FREE_THREADED and coroutine.rest is None and not has_weak_references(coroutine):
+                finished_coroutine = coroutine
         if coroutine.rest is None:
             Py_INCREF(value)
             result[0] = <PyObject*>value

@@ -7,8 +7,7 @@ import threading
 cdef object current_loop = asyncio.get_running_loop
 
 cdef double CHECK_S = 0.25
-cdef double TASK_TURN_S = 0.002         # a task yields after this time,
-cdef int TASK_TURN_CALLS_MAX = 512      # or after this many calls
+cdef int TASK_TURN_CALLS_MAX = 512      # a task yields after this many calls, or after ``constants.TASK_TURN_S``
 cdef double STALE_S = 0.01              # if the loop has not run for so long, newer messages may wait in its sockets
 cdef double CATCH_UP_S_MAX = 0.05
 cdef double PROBE_S = 0.001
@@ -115,10 +114,11 @@ cdef class TaskWaiter:
 cdef class Turns:
     """Tells a task that publishes or reads in a loop when to yield."""
     cdef object virtual_clock           # None for a real loop, because the clock of uvloop stands still during a turn
-    cdef double began_s
+    cdef double began_s, length_s
     cdef int calls_count
 
     def __cinit__(self, loop):
+        self.length_s = constants.TASK_TURN_S
         if getattr(loop, "is_virtual", False):
             self.virtual_clock = loop.time
         self.begin()
@@ -135,7 +135,7 @@ cdef class Turns:
 
     cdef inline bint is_over_at(self, double now_s) noexcept:
         self.calls_count += 1
-        return self.calls_count >= TASK_TURN_CALLS_MAX or now_s - self.began_s >= TASK_TURN_S
+        return self.calls_count >= TASK_TURN_CALLS_MAX or now_s - self.began_s >= self.length_s
 
     cpdef bint is_over(self) except -1:
         return self.is_over_at(self.now_s())

@@ -63,7 +63,7 @@ cdef class Publisher:
     cdef Scheduler scheduler
     cdef Buffer spare                   # kept for the next broadcast
     cdef public int64_t links_version   # changes when the links of all routes become stale
-    cdef public dict latest_s           # by scope, the time of the latest broadcast to the whole cluster
+    cdef public LatestTimes latest_s    # of the latest broadcast to the whole cluster
     cdef readonly Histories histories
     cdef public bint has_visible_peer
     cdef public double published_s
@@ -74,7 +74,7 @@ cdef class Publisher:
     def __init__(self, Scheduler scheduler not None, Histories histories not None):
         self.scheduler = scheduler
         self.histories = histories
-        self.latest_s = {}
+        self.latest_s = LatestTimes()
         self.published_s = self.heard_here_s = float("-inf")
 
     def __dealloc__(self):
@@ -106,9 +106,7 @@ cdef int note_published(Publisher publisher, Routes routes, Route route, size_t 
                         bint is_heard_here) except -1:
     count_published(routes, route, size_bytes, publisher.published_s)
     route.published_s = publisher.published_s
-    if routes.latest_s != publisher.published_s:
-        routes.latest_s = publisher.published_s
-        publisher.latest_s[routes.scope] = publisher.published_s
+    publisher.latest_s.note(routes.scope, publisher.published_s)
     if not is_heard_here and not publisher.has_visible_peer:
         publisher.has_published_alone = True
     return 0

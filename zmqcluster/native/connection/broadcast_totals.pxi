@@ -1,43 +1,80 @@
-# Counts of broadcasts by scope, for the ledger of losses. To Python this is a ``defaultdict(int)``.
+# What the ledger of losses needs to know of each broadcast, by scope: how many there were, and when the latest was.
 #
-# A row of broadcasts in one scope is counted in a C field, because a dict takes two lookups and a new int for each.
+# To Python these are dicts. A row of broadcasts in one scope changes only a C field, because a dict would take a lookup
+# and a new number for each.
 
-@cython.final
-cdef class Totals:
-    cdef dict counts
-    cdef str latest_scope
-    cdef uint64_t unsaved_count         # of ``latest_scope``, which is not in ``counts`` yet
+cdef class ByScope:
+    cdef dict numbers
+    cdef str latest_scope               # its number is in a field of the subclass; None if all are saved
 
     def __cinit__(self):
-        self.counts = {}
+        self.numbers = {}
 
-    cdef inline int add_one(self, str scope) except -1:
+    cdef int save_latest(self) except -1:
+        raise NotImplementedError
+
+    cdef inline int select(self, str scope) except -1:
         if scope is not self.latest_scope:
             self.saved()
             self.latest_scope = scope
-        self.unsaved_count += 1
         return 0
 
     cdef dict saved(self):
-        if self.unsaved_count:
-            self.counts[self.latest_scope] = self.counts.get(self.latest_scope, 0) + self.unsaved_count
-            self.unsaved_count = 0
-        return self.counts
+        if self.latest_scope is not None:
+            self.save_latest()
+            self.latest_scope = None
+        return self.numbers
 
-    def __getitem__(self, scope):
-        return self.saved().setdefault(scope, 0)
+    def get(self, scope, default):
+        return self.saved().get(scope, default)
 
-    def __setitem__(self, scope, count):
-        self.saved()[scope] = count
+    def setdefault(self, scope, number):
+        return self.saved().setdefault(scope, number)
 
-    def setdefault(self, scope, count):
-        return self.saved().setdefault(scope, count)
+    def copy(self):
+        return self.saved().copy()
+
+    def __setitem__(self, scope, number):
+        self.saved()[scope] = number
 
     def __contains__(self, scope):
         return scope in self.saved()
 
     def __iter__(self):
-        return iter(list(self.saved()))
+        return iter(self.copy())
 
     def __len__(self):
         return len(self.saved())
+
+
+@cython.final
+cdef class Totals(ByScope):
+    """Counts. A scope that is read begins at 0, as in a ``defaultdict``."""
+    cdef uint64_t unsaved_count
+
+    cdef inline int add_one(self, str scope) except -1:
+        self.select(scope)
+        self.unsaved_count += 1
+        return 0
+
+    cdef int save_latest(self) except -1:
+        self.numbers[self.latest_scope] = self.numbers.get(self.latest_scope, 0) + self.unsaved_count
+        self.unsaved_count = 0
+        return 0
+
+    def __getitem__(self, scope):
+        return self.setdefault(scope, 0)
+
+
+@cython.final
+cdef class LatestTimes(ByScope):
+    cdef double unsaved_s
+
+    cdef inline int note(self, str scope, double time_s) except -1:
+        self.select(scope)
+        self.unsaved_s = time_s
+        return 0
+
+    cdef int save_latest(self) except -1:
+        self.numbers[self.latest_scope] = self.unsaved_s
+        return 0

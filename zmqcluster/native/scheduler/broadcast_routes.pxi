@@ -69,7 +69,6 @@ cdef class Routes:
     cdef public BaseAddressing addressing
     cdef readonly dict addressed
     cdef Route last_route
-    cdef double latest_s                # what it has last written to that of the Publisher
     cdef History history                # None until the first message of a Bus
 
     def __init__(self, Scheduler scheduler not None, str scope not None):
@@ -77,7 +76,6 @@ cdef class Routes:
         self.scope = scope
         self.cache = {}
         self.addressed = {}
-        self.latest_s = -INFINITY
 
     def broadcast(self, key, message, skipped=None):
         """Send to the receivers of ``key`` on all nodes, except ``skipped``.

@@ -247,7 +247,7 @@ class Stopping:
         return [node for node in concerned if not self._has_died(node)]
 
     def _latest_s(self) -> float:
-        return max(self._ledger.latest_s.values(), default=-inf)
+        return max(self._ledger.latest_s.copy().values(), default=-inf)
 
 
 def _has_named_its_peers(link: Link) -> bool:

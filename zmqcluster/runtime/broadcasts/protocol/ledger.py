@@ -31,7 +31,7 @@ from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Any, NamedTuple
 
-from zmqcluster.core import Totals
+from zmqcluster.core import LatestTimes, Totals
 from zmqcluster.frozen import frozen
 from zmqcluster.protocol.replication.keys import Key
 from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import FirstBroadcasts, KeptBroadcast
@@ -157,7 +157,7 @@ class Ledger:
     def __init__(self, name: str, now_s: float, first: FirstBroadcasts) -> None:
         self.started_s = now_s
         self.first = first
-        self.latest_s: dict[str, float] = {}
+        self.latest_s = LatestTimes()
         self.up: dict[str, Account] = {}
         self._name = name
         self._lost: dict[str, Account] = {}  # after a session that ended without a goodbye, the oldest first
@@ -189,7 +189,7 @@ class Ledger:
     def _account_for_absence(self, account: Account, now_s: float) -> list[Effect]:
         """Return what this node says of its own broadcasts at the start of a session."""
         node = account.peer.node
-        missed_s = dict(self.latest_s)
+        missed_s = self.latest_s.copy()
         for scope, time_s in self._missed_s.pop(node, {}).items():
             missed_s[scope] = max(time_s, missed_s.get(scope, -inf))
         if not account.gets_broadcasts:
@@ -333,7 +333,7 @@ class Ledger:
         account.has_greeted = True
         if greeting.is_listening and not account.gets_broadcasts:
             account.is_listening = True
-            return self._begin_first_session(account, self.latest_s, now_s)
+            return self._begin_first_session(account, self.latest_s.copy(), now_s)
         if not account.peer.is_meshed:
             return []
         return [
