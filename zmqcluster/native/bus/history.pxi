@@ -13,6 +13,10 @@
 cdef enum:
     HISTORY_ENTRY_BYTES = 130           # the memory of a Delivery, without its payload
     FIRST_ENTRY_BYTES = 200             # what a first broadcast counts, without its head and its payload
+    PREFETCHED_ENTRIES = 4              # the oldest have left the processor's caches long before their eviction
+
+cdef extern from *:
+    void prefetch "__builtin_prefetch"(const void* address) noexcept
 
 
 @cython.final
@@ -126,6 +130,9 @@ cdef inline void evict_oldest(History history) noexcept:
         oldest = ring_pop(&history.entries)
         history.size_bytes -= HISTORY_ENTRY_BYTES + (<Delivery>oldest).size_bytes
         Py_XDECREF(oldest)
+        if history.entries.used > 2 * PREFETCHED_ENTRIES:
+            prefetch(ring_at(&history.entries, 2 * PREFETCHED_ENTRIES))
+            prefetch(<PyObject*>(<Delivery>ring_at(&history.entries, PREFETCHED_ENTRIES)).payload)
 
 
 # --- first broadcasts

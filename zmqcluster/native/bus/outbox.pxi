@@ -107,7 +107,7 @@ cdef class BaseOutbox:
 
     def route_at_once(self, Delivery message not None):
         """Route a message if the outbox may be skipped and no link is busy. Return whether it was routed."""
-        return self.may_be_skipped() and route_at_once(self, message, clock_s(self.scheduler))
+        return self.may_be_skipped() and route_at_once(self, message, clock_s(self.scheduler), False)
 
     cpdef put(self, function, tuple arguments=(), bint confirm=False):
         """Add a step. If it returns a future, the caller must wait for it, or cancel it to withdraw the step."""
@@ -231,6 +231,26 @@ cdef class BaseOutbox:
             self.scheduler.loop.call_soon(self._run)
 
 
+cdef inline bint defer_turn(Scheduler scheduler) noexcept:
+    """Let nothing request a turn until ``send_without_turn``. Return False if one will run anyway."""
+    if scheduler.turn_requested:
+        return False
+    scheduler.turn_requested = 1
+    return True
+
+
+cdef int send_without_turn(Scheduler scheduler) except -1:
+    """Send the frames at once, unless processes are ready. A turn for them alone costs more than a single message."""
+    try:
+        if scheduler.dirty and not scheduler.ready.used:
+            flush_connections(scheduler)
+    finally:
+        scheduler.turn_requested = 0
+        if scheduler.dirty or scheduler.ready.used:
+            request_turn(scheduler)
+    return 0
+
+
 cdef inline int64_t links_version_of(Scheduler scheduler) noexcept:
     return 0 if scheduler.publisher is None else scheduler.publisher.links_version
 
@@ -264,16 +284,29 @@ cdef inline bint is_clear_for_task(BaseOutbox outbox) noexcept:
 ctypedef int (*unchecked_publish)(Routes, Delivery, double) noexcept
 
 
-cdef bint route_at_once(BaseOutbox outbox, Delivery message, double now_s) except -1:
-    """In the thread of the running loop: route a message in the node's context, unless it has to wait."""
+cdef bint route_at_once(BaseOutbox outbox, Delivery message, double now_s, bint is_last) except -1:
+    """In the thread of the running loop: route a message in the node's context, unless it has to wait.
+
+    After the last message of a task's turn, the frames are sent too.
+    """
     if outbox.is_in_context or not is_clear_for_task(outbox):
         return False
+    cdef unchecked_publish route = <unchecked_publish>(publish_and_send if is_last else publish_message)
     PyContext_Enter(outbox.context)
     outbox.is_in_context = True
-    cdef bint is_routed = (<unchecked_publish>publish_message)(outbox.routes, message, now_s) == 0
+    cdef bint is_routed = route(outbox.routes, message, now_s) == 0
     outbox.is_in_context = False
     PyContext_Exit(outbox.context)
     return is_routed or ignore_link_busy()
+
+
+cdef int publish_and_send(Routes routes, Delivery message, double now_s) except -1:
+    cdef bint has_deferred = defer_turn(routes.scheduler)
+    try:
+        return publish_message(routes, message, now_s)
+    finally:
+        if has_deferred:
+            send_without_turn(routes.scheduler)
 
 
 cdef bint ignore_link_busy() except -1:
@@ -336,21 +369,12 @@ cdef int wake_loop(BaseOutbox outbox) except -1:
 # --- removing
 
 cdef bint flush_and_send(BaseOutbox outbox) except -1:
-    """``flush``, and send the frames at once. A turn for that would let the loop poll once more."""
-    cdef Scheduler scheduler = outbox.scheduler
-    if scheduler.turn_requested:
-        return outbox.flush()
-    scheduler.turn_requested = 1
+    cdef bint has_deferred = defer_turn(outbox.scheduler)
     try:
         return outbox.flush()
     finally:
-        try:
-            if scheduler.dirty and not scheduler.ready.used:
-                flush_connections(scheduler)
-        finally:
-            scheduler.turn_requested = 0
-            if scheduler.dirty or scheduler.ready.used:
-                request_turn(scheduler)
+        if has_deferred:
+            send_without_turn(outbox.scheduler)
 
 
 cdef inline object first_item(BaseOutbox outbox):

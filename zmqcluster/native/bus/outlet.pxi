@@ -89,14 +89,15 @@ cdef object publish_prepared(QuickCoroutine call):
         if not is_usable(outbox):
             return await_with_care(call)
     cdef double now_s = clock_s(outbox.scheduler)
+    cdef bint is_last = outbox.turns.is_over_at(now_s)
     if message.is_retained:
         return await_with_care(call)
     if is_other_thread(outbox.scheduler):
         if not offer_message(outbox, message):
             return await_with_care(call)
-    elif not route_at_once(outbox, message, now_s):
+    elif not route_at_once(outbox, message, now_s, is_last):
         return await_with_care(call)
-    if outbox.turns.is_over_at(now_s):
+    if is_last:
         call.argument = outbox.turns
         call.next_step = begin_next_turn
     return None

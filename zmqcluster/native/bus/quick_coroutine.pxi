@@ -40,6 +40,8 @@ cdef class QuickCoroutine:
 
     def send(self, value):
         cdef PyObject* result = NULL
+        if value is not None and not self.has_begun:
+            raise TypeError("can't send non-None value to a just-started coroutine")
         if resume_quickly(<PyObject*>self, <PyObject*>value, &result) == PYGEN_RETURN:
             raise StopIteration(steal(result))
         return steal(result)

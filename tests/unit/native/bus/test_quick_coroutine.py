@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from functools import wraps
 from typing import Any
@@ -161,3 +162,14 @@ async def test_it_ends_in_the_step_after_its_yield(bus: zc.AsyncBus, messages: A
     with pytest.raises(StopIteration):
         call.send(None)
     assert len(await values_in(messages)) == len(earlier) + 1
+
+
+@with_bus
+async def test_first_step_takes_no_value_and_a_weak_reference_dies(bus, _):
+    call = bus.publish("t", 1)
+    with pytest.raises(TypeError, match="just-started"):
+        call.send(5)
+    reference = weakref.ref(call)
+    await call
+    del call
+    assert reference() is None
