@@ -73,7 +73,8 @@ class ServiceFunction:
 
     def call_in_thread(self, arguments: tuple[bytes, ...]) -> Outcome | Awaitable[Any]:
         """Call a plain function, in one of ``threads``."""
-        work: Callable[[], Outcome | Awaitable[Any]] = partial(self.context.copy().run, self._encoded.call, arguments)
+        run: Callable[..., Outcome | Awaitable[Any]] = self.context.copy().run
+        work: Callable[[], Outcome | Awaitable[Any]] = partial(run, self._encoded.call, arguments)
         pool = self._scheduler.node_local.get(THREAD_POOL)
         if pool is not None:
             work = partial(pool.call_through, work)  # manages Django's connections
