@@ -195,7 +195,7 @@ class Endpoint:
         """``closer`` closes the Bus. With a ``failure``, the readers of the queues raise it."""
         for backlog, holders in list(self._holders.items()):
             backlog.close(failure)
-            self._end(backlog, holders.verdict_at_close(closer, has_message=bool(backlog.in_hand)), limit_s)
+            self._end(backlog, holders.verdict_at_close(closer, has_message=backlog.has_in_hand), limit_s)
         return list(self._drains.values())
 
     def unfinished_work(self) -> list[str]:

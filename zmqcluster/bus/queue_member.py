@@ -127,11 +127,11 @@ class QueueReceiver(Receiver):
         """After ``stop_reading``: say what has become of the message in hand, if there is one."""
         if in_hand is InHand.BUSY:
             return
-        if in_hand is InHand.FAILED and self._read.in_hand:
+        if in_hand is InHand.FAILED and self._read.has_in_hand:
             self._tell_of_gap()
             log.warning("a member of the queue %r has ended while it handled a message, which is a gap", self.queue)
         with self.backlog.lock:
-            while self._read.in_hand:
+            while self._read.has_in_hand:
                 self._read.finish()
                 self._tell_soon()
 
@@ -145,7 +145,7 @@ class QueueReceiver(Receiver):
                 await barrier.wait(min(step_s, CONFIRMATION_S_MAX))
                 if self._has_late_publisher(marks):
                     await barrier.wait(max(0.0, step_s - CONFIRMATION_S_MAX))
-            await wait_until(lambda: self._hand_over() and not self._read.in_hand, step_s)
+            await wait_until(lambda: self._hand_over() and not self._read.has_in_hand, step_s)
         finally:
             if not self._hand_over():
                 self._tell_of_gap()

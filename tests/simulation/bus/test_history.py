@@ -37,7 +37,7 @@ def test_the_oldest_messages_are_evicted_beyond_the_bound(world):
     world.start("a")
     world.finish_start()
     published = [world.publish(FILLER) for _ in range(FLOOD_COUNT)]
-    entry_bytes = ENTRY_BYTES + len(published[0].payload)
+    entry_bytes = ENTRY_BYTES + len(published[0].topic) + len(published[0].payload)
     kept_count = HISTORY_BYTES // entry_bytes
     assert kept(world) == published[-kept_count:]
     assert history_of(world).size_bytes == kept_count * entry_bytes

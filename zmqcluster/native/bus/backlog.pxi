@@ -18,12 +18,11 @@ cdef class BaseBacklog:
 
     Attributes:
         error: why it was closed, unless that was the end of the subscription.
-        in_hand: for a queue, the publishers of the messages that readers are handling.
         lock: hold it to combine several calls.
         is_observed: whether the observer needs to see each message. It always learns of gaps.
         dropped_count: the messages for which it had no room. Those of ``missed_count`` were lost on their way.
     """
-    cdef readonly object topic, queue, error, in_hand
+    cdef readonly object topic, queue, error
     cdef readonly bint is_pattern, latest, is_closed
     cdef readonly size_t size_bytes
     cdef readonly uint64_t put_count, dropped_count, missed_count
@@ -35,7 +34,8 @@ cdef class BaseBacklog:
     cdef size_t live_count              # retained values do not count, or one subscription could never get them all
     cdef size_t count_max, bytes_max
     cdef list wakes
-    cdef list finished                  # the publishers of the messages that were in hand
+    cdef Ring in_hand                   # for a queue, the publishers of the messages that readers are handling
+    cdef Totals finished                # by publisher, the messages that were in hand; None without any
     cdef BacklogSink observer
 
     def __init__(self, topic, bint is_pattern, bint latest, queue, size_t count_max, size_t bytes_max,
@@ -48,19 +48,22 @@ cdef class BaseBacklog:
         self.bytes_max = bytes_max
         self.lock = shared_lock or ReentrantLock()
         self.is_observed = queue is None
-        self.in_hand = collections.deque()
         self.newest = {}
         self.wakes = []
-        self.finished = []
 
     def __dealloc__(self):
         ring_clear(&self.items)
+        ring_clear(&self.in_hand)
 
     def __len__(self):
         return self.items.used
 
     def __bool__(self):
         return True
+
+    @property
+    def has_in_hand(self):
+        return self.in_hand.used > 0
 
     # --- for readers
 
@@ -121,11 +124,11 @@ cdef class BaseBacklog:
         return [item for item in items if type(item) is Delivery]
 
     def take_finished(self):
-        """Return the publisher of each message that was handled since the last call."""
-        cdef list finished = []
+        """Return the numbers of the messages that were handled since the last call, by publisher."""
         with self.lock:
-            finished, self.finished = self.finished, finished
-        return finished
+            finished = self.finished
+            self.finished = None
+        return {} if finished is None else finished.copy()
 
     def take_all(self):
         with self.lock:
@@ -153,7 +156,7 @@ cdef object take_item(BaseBacklog backlog, object wake):
                 backlog.observer.on_gap_read()
             return item
         if backlog.queue is not None:
-            backlog.in_hand.append((<Delivery>item).publisher)
+            ring_push(&backlog.in_hand, (<Delivery>item).publisher)
         if backlog.is_observed and backlog.observer is not None:
             backlog.observer.on_taken(item)
         return item
@@ -189,9 +192,11 @@ cdef int forget_wake(BaseBacklog backlog, object wake) except -1:
 # --- the callers of these hold the lock
 
 cdef inline bint finish_in_hand(BaseBacklog backlog) except -1:
-    if len(backlog.in_hand):
-        backlog.finished.append(backlog.in_hand.popleft())
-    return len(backlog.finished) > 0
+    if backlog.in_hand.used:
+        if backlog.finished is None:
+            backlog.finished = Totals.__new__(Totals)
+        backlog.finished.add_one(<str>steal(ring_pop(&backlog.in_hand)))
+    return backlog.finished is not None
 
 
 cdef list add_to_backlog(BaseBacklog backlog, Delivery delivery):

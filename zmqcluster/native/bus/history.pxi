@@ -10,8 +10,10 @@
 # runtime/broadcasts/protocol/first_broadcasts.py. When one does not fit, the earlier ones are set aside until the start
 # is over. So what is kept of them has no gap.
 
+from cpython.unicode cimport PyUnicode_GET_LENGTH
+
 cdef enum:
-    HISTORY_ENTRY_BYTES = 130           # the memory of a Delivery, without its payload
+    HISTORY_ENTRY_BYTES = 130           # the memory of a Delivery, without its topic and its payload
     FIRST_ENTRY_BYTES = 200             # what a first broadcast counts, without its head and its payload
     PREFETCHED_ENTRIES = 4              # the oldest have left the processor's caches long before their eviction
 
@@ -110,10 +112,15 @@ cdef int record_message(Histories histories, History history, Delivery message, 
             return 0
         message = with_own_payload(message)
     ring_push(&history.entries, message)
-    history.size_bytes += HISTORY_ENTRY_BYTES + message.size_bytes
+    history.size_bytes += history_bytes_of(message)
     if history.size_bytes > history.bytes_max:
         evict_oldest(history)
     return 0
+
+
+cdef inline size_t history_bytes_of(Delivery message) noexcept:
+    """The topic counts too, because each message may have its own."""
+    return HISTORY_ENTRY_BYTES + PyUnicode_GET_LENGTH(message.topic) + message.size_bytes
 
 
 cdef Delivery with_own_payload(Delivery message):
@@ -128,7 +135,7 @@ cdef inline void evict_oldest(History history) noexcept:
     cdef PyObject* oldest
     while history.size_bytes > history.bytes_max and not history.is_complete:
         oldest = ring_pop(&history.entries)
-        history.size_bytes -= HISTORY_ENTRY_BYTES + (<Delivery>oldest).size_bytes
+        history.size_bytes -= history_bytes_of(<Delivery>oldest)
         Py_XDECREF(oldest)
         if history.entries.used > 2 * PREFETCHED_ENTRIES:
             prefetch(ring_at(&history.entries, 2 * PREFETCHED_ENTRIES))

@@ -57,10 +57,14 @@ cdef class BaseAddressing:
         assign_to_member(self, scope, Route(message.topic), members, message, sender)
 
 
+cdef inline bint has_waiting_broadcasts(Scheduler scheduler) noexcept:
+    return scheduler.publisher is not None and scheduler.publisher.is_reviewing
+
+
 cdef bint may_have_full_member(BaseAddressing addressing, list members) except -1:
     """A quick test that never misses a full link."""
     cdef BaseMember member
-    if addressing.scheduler.publisher is None or not addressing.scheduler.publisher.is_reviewing:
+    if not has_waiting_broadcasts(addressing.scheduler):
         return False
     for member in members:
         link = addressing.links.get(member.node)
@@ -71,6 +75,8 @@ cdef bint may_have_full_member(BaseAddressing addressing, list members) except -
 
 cdef int check_room_of_queues(Routes routes, Route route) except -1:
     """Raises LinkBusy."""
+    if not has_waiting_broadcasts(routes.scheduler):
+        return 0
     for members in route.queues.values():
         if may_have_full_member(routes.addressing, <list>members):
             routes.addressing.check_room(members)

@@ -49,7 +49,7 @@ cdef class ByScope:
 
 @cython.final
 cdef class Totals(ByScope):
-    """Counts. A scope that is read begins at 0, as in a ``defaultdict``."""
+    """Counts, which a backlog also keeps by publisher. One that is read begins at 0, as in a ``defaultdict``."""
     cdef uint64_t unsaved_count
 
     cdef inline int add_one(self, str scope) except -1:
