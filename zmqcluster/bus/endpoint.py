@@ -19,6 +19,7 @@ from zmqcluster.cluster.pubsub.handle import KIND
 from zmqcluster.cluster.pubsub.topics import topics_of
 from zmqcluster.cluster.replica import replica_name
 from zmqcluster.core import Delivery, Scheduler, current_scheduler, running_sender
+from zmqcluster.errors import UsageError
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import RetainedWanted, Retaining
@@ -127,6 +128,7 @@ class Endpoint:
         self.has_state = False
         self._shared = shared
         self._shutdown_s = shutdown_s
+        self._is_closing = False
         self._receivers: dict[Backlog, TopicReceiver | QueueReceiver] = {}
         self._holders: dict[Backlog, Holders] = {}
         self._drains: dict[Backlog, asyncio.Task[None]] = {}
@@ -161,6 +163,8 @@ class Endpoint:
 
     async def subscribe(self, backlog: Backlog, holders: Holders | None = None) -> None:
         """Return when every later broadcast of a connected node reaches ``backlog``, or its queue."""
+        if self._is_closing:  # the close has sent the outbox, in which this has waited
+            raise UsageError(f"the Bus {self.scope!r} is closed, so it cannot subscribe to {backlog.topic!r}")
         receiver: TopicReceiver | QueueReceiver
         if backlog.queue is None:
             receiver = TopicReceiver(self.topics, backlog, self._shared.retained)
@@ -209,6 +213,7 @@ class Endpoint:
             backlog.close(failure)
 
     async def close(self, failure: Exception | None = None) -> None:
+        self._is_closing = True
         if failure is not None:
             self.close_backlogs(failure)
         for backlog in list(self._receivers):

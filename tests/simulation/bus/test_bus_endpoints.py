@@ -592,3 +592,23 @@ def test_member_whose_session_has_just_ended_is_not_taken_for_a_local_one(world,
         world.cluster.at("a", lambda message=message: topics.addressing.assign(topics.scope, members, message, 0))
     assert world.read(local) == []
     assert [each for each in world.read(other) if each != "gap"] == ([0, 1, 2, 3] if has_other_member else [])
+
+
+def test_queue_gets_a_gap_behind_the_first_messages_if_later_ones_were_not_kept(world):
+    world.start("b")
+    member = world.subscribe("b", queue="packers")
+    world.cluster.start("a")
+    world.cluster.cut("a", "b")
+    world.of["a"] = world.cluster.run_on("a", lambda: Endpoint("bus"))
+    world.publish(1, 2, bytes(5_000_000), 4)
+    world.cluster.heal()
+    world.cluster.run_ms(5_000)
+    world.publish(5)
+    assert world.read(member)[-4:] == [1, 2, "gap", 5]
+
+
+def test_subscription_that_begins_after_the_close_is_refused(world):
+    world.start("a")
+    world.cluster.run_on("a", world.of["a"].close)
+    with pytest.raises(zc.UsageError, match="is closed"):
+        world.subscribe("a", queue="packers")

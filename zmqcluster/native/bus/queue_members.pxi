@@ -100,9 +100,10 @@ cdef int assign_to_queues(Routes routes, Route route, Delivery message) except -
 cdef int assign_to_member(BaseAddressing addressing, str scope, Route route, list members, Delivery message,
                           uint64_t sender) except -1:
     cdef bint is_sent = True
+    cdef list preferred = members
     if may_have_full_member(addressing, members):
-        members = addressing.with_room(members, sender) or members
-    cdef BaseMember member = pick_member(addressing.table, members)
+        preferred = addressing.with_room(members, sender) or members
+    cdef BaseMember member = pick_member(addressing.table, preferred)
     cdef BroadcastLink link = addressing.links.get(member.node)
     if link is None and member.node != addressing.scheduler.node:       # an earlier send has ended its session
         members = [each for each in members if each is not member]

@@ -8,7 +8,7 @@ cdef extern from "Python.h":
     """
     #define zc_has_weak_references(value) (*(PyObject **)((char *)(value) + Py_TYPE(value)->tp_weaklistoffset) != NULL)
     """
-    bint has_weak_references "zc_has_weak_references"(object value) noexcept
+    bint has_weak_references "zc_has_weak_references"(PyObject* value) noexcept
     int PyErr_WarnFormat(object category, Py_ssize_t stack_level, const char* format, ...) except -1
 
 ctypedef object (*QuickStep)(QuickCoroutine)
@@ -114,6 +114,13 @@ cdef class QuickCoroutine:
 cdef QuickCoroutine finished_coroutine = None
 
 
+cdef inline bint may_reuse_finished() noexcept:
+    """The program may have closed it since, which gives it a ``rest``."""
+    if Py_REFCNT(<PyObject*>finished_coroutine) != 1:
+        return False
+    return finished_coroutine.rest is None and not has_weak_references(<PyObject*>finished_coroutine)
+
+
 async def empty_coroutine():
     pass
 
@@ -121,7 +128,7 @@ async def empty_coroutine():
 cdef inline QuickCoroutine quick_coroutine(const char* name, QuickStep first_step, object owner, object argument):
     global finished_coroutine
     cdef QuickCoroutine coroutine
-    if not FREE_THREADED and finished_coroutine is not None and Py_REFCNT(<PyObject*>finished_coroutine) == 1:
+    if not FREE_THREADED and finished_coroutine is not None and may_reuse_finished():
         coroutine = finished_coroutine
         finished_coroutine = None
         coroutine.has_begun = coroutine.is_awaited = False
@@ -147,7 +154,7 @@ cdef PySendResult resume_quickly(PyObject* awaited, PyObject* sent, PyObject** r
         if coroutine.next_step == NULL:
             coroutine.owner = coroutine.argument = None     # a task keeps its coroutine
             coroutine.explains_misuse = False
-            if not FREE_THREADED and coroutine.rest is None and not has_weak_references(coroutine):
+            if not FREE_THREADED and coroutine.rest is None and not has_weak_references(awaited):
                 finished_coroutine = coroutine
         if coroutine.rest is None:
             Py_INCREF(value)

@@ -72,6 +72,7 @@ class Addressing(BaseAddressing):
         self._scheduler = scheduler
         self._publishing = publishing
         self._is_joining = is_joining
+        self._met_late: set[tuple[str, str]] = set()  # scopes and queues that were met after a broadcast was not kept
 
     # --- what this node tells its peers
 
@@ -133,7 +134,10 @@ class Addressing(BaseAddressing):
         self.table.on_notice(link.node, notice, link.up_s - notice.age_ms / 1000)
         if is_first and self._has_skipped(link, notice.scope, notice.age_ms / 1000):
             self.tell_queue_of_gap(notice.scope, notice.queue)
-        if self._publishing.ledger.first.has_any(notice.scope) and not self.has_unassigned:
+        first = self._publishing.ledger.first
+        if is_first and first.has_any(notice.scope) and not first.is_complete(notice.scope):
+            self._met_late.add((notice.scope, notice.queue))
+        if first.has_any(notice.scope) and not self.has_unassigned:
             self.has_unassigned = True
             self._poll_later(round(JOINING_S_MAX / POLL_S))
 
@@ -224,11 +228,15 @@ class Addressing(BaseAddressing):
             self.assign_first_broadcasts()
 
     def assign_first_broadcasts(self) -> None:
-        """Give each queue the kept broadcasts that it lacks, if it had a member at the time."""
+        """Give each queue the kept broadcasts that it lacks, if it had a member at the time.
+
+        One that was met too late for the broadcasts after those gets a gap in their place.
+        """
         if self._publishing is None or not self.has_unassigned:
             return
         self.has_unassigned = False
         first = self._publishing.ledger.first
+        served = set()
         for kept in first.meant_for_all():
             if not isinstance(kept.key, str):
                 continue
@@ -237,3 +245,7 @@ class Addressing(BaseAddressing):
                 had_member = any(each.since_s <= kept.time_s and each.node in self.links for each in members)
                 if first.claim(kept.number, queue, had_member=had_member):
                     self.assign(kept.scope, members, message, kept.sender)
+                    served.add((kept.scope, queue))
+        for scope, queue in sorted(served & self._met_late):
+            self.tell_queue_of_gap(scope, queue)
+        self._met_late.clear()

@@ -165,6 +165,15 @@ async def test_it_ends_in_the_step_after_its_yield(bus: zc.AsyncBus, messages: A
 
 
 @with_bus
+async def test_close_after_the_end_does_not_concern_the_next_call(bus, messages):
+    call = bus.publish("t", 1)
+    await call
+    call.close()
+    del call
+    assert (await messages.get()).value == 1
+
+
+@with_bus
 async def test_first_step_takes_no_value_and_a_weak_reference_dies(bus, _):
     call = bus.publish("t", 1)
     with pytest.raises(TypeError, match="just-started"):
