@@ -155,11 +155,11 @@ def test_warning_of_a_skipped_record_does_not_feed_itself_forever(start):
         with bus, bus.subscribe("logs.zmqcluster", int) as numbers:
             bus.publish("logs.zmqcluster", "no number")
             while True:
-                rejected_count = numbers._reader.backlog.rejected_count
+                rejected_count = numbers._reader.block.backlog.rejected_count
                 try:
                     numbers.get(timeout_s=0.2)
                 except TimeoutError:
-                    if 0 < rejected_count == numbers._reader.backlog.rejected_count:
+                    if 0 < rejected_count == numbers._reader.block.backlog.rejected_count:
                         break
     """
     output(start(with_handler(source)))
