@@ -100,3 +100,18 @@ def test_child_that_cannot_handle_sigterm_says_so(program: Program) -> None:
 def test_main_program_keeps_its_exit_and_its_signals(program: Program) -> None:
     before = "import os, signal, zmqcluster as zc; state = lambda: (os._exit, signal.getsignal(15)); before = state()"
     program.run(sys.executable, "-c", f"{before}; zc.Background().start(); assert state() == before")
+
+
+def test_stop_joins_the_thread_although_the_end_of_its_lease_is_handled_late(program: Program) -> None:
+    """Otherwise the interpreter's exit freezes that thread, and a pool's SIGTERM then waits for it in vain."""
+    source = """if True:
+        import threading, time
+        from zmqcluster.program.host.lease import Lease
+        from zmqcluster.program.host.node_host import HOST
+        lease = Lease(Lease.until_released, 20, is_of_bus=False)
+        lease.ended.add_done_callback(lambda _: time.sleep(0.3))  # as a busy host would
+        HOST.start(lease)
+        HOST.stop(lease)
+        print(threading.active_count())
+    """
+    assert program.run(sys.executable, "-c", source).stdout == "1\n"

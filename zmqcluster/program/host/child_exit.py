@@ -82,7 +82,8 @@ def _exit(exit_now: Callable[[int], NoReturn], status: int) -> NoReturn:
 
 def _on_sigterm(*_: object) -> None:
     try:
-        _run_callbacks()
+        if not sys.is_finalizing():  # then they have run at ``atexit``, and no other thread runs any more
+            _run_callbacks()
     finally:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
         signal.raise_signal(signal.SIGTERM)

@@ -137,6 +137,8 @@ class NodeHost:
         for lease in leases:
             if lease.loop is None or lease.loop is not asyncio._get_running_loop():
                 self._wait_for(lease, max(0.0, began_s + lease.shutdown_s - time.monotonic()))
+                if lease.ended.done():  # a future wakes its waiters before it runs its callbacks
+                    self._on_lease_ended(lease, None)
                 self.wait_if_idle(lease.shutdown_s)
 
     def _wait_for(self, lease: Lease, limit_s: float) -> None:
