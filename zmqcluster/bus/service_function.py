@@ -73,7 +73,7 @@ class ServiceFunction:
 
     def call_in_thread(self, arguments: tuple[bytes, ...]) -> Outcome | Awaitable[Any]:
         """Call a plain function, in one of ``threads``."""
-        run: Callable[..., Outcome | Awaitable[Any]] = self.context.copy().run
+        run: Callable[..., Any] = self.context.copy().run
         work: Callable[[], Outcome | Awaitable[Any]] = partial(run, self._encoded.call, arguments)
         pool = self._scheduler.node_local.get(THREAD_POOL)
         if pool is not None:
