@@ -391,3 +391,34 @@ def test_refused_value_is_freed_without_the_garbage_collector(start: Start) -> N
         asyncio.run(main())
     """)
     assert output(program).split() == ["refused", "[]", "refused", "[]"]
+
+
+def test_message_behind_a_change_of_the_links_has_a_later_time_than_that(start):
+    """Both messages are in one batch. If a session is lost in between, the time decides whether its node gets a gap."""
+    program = start("""
+        import threading, time
+        from zmqcluster.cluster.pubsub.topics import Topics
+
+        changed_s = []
+        find_sinks = Topics.find_sinks
+
+        def change_links(topics, topic):
+            if topic == "first":
+                topics.driver.publishing.on_links_changed()
+                changed_s.append(time.monotonic())
+            return find_sinks(topics, topic)
+
+        Topics.find_sinks = change_links
+        with zc.Bus("f") as bus:
+            session = bus._lifetime.current
+            is_queued = threading.Event()
+            session.portal.call_soon(is_queued.wait)
+            bus.publish("first", 1)
+            bus.publish("second", 2)
+            is_queued.set()
+            bus.unretain("other")  # it returns behind them
+            topics = session.endpoint.topics
+            _, second = topics.driver.publishing.histories.of(topics.scope).all_entries()
+            print(second.routed_s >= changed_s[0])
+    """)
+    assert output(program) == "True"
