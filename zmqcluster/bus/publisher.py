@@ -1,4 +1,4 @@
-"""``Publisher``: the calls of ``bus.publish`` that the core cannot finish by itself. See native/bus/outlet.pxi.
+"""``Publisher``: the calls of ``bus.publish`` that the core cannot finish by itself. See native/bus/publisher.pxi.
 
 A blocking ``publish`` waits for the start, and while the outbox is full. Some callers would wait forever: one on the
 node's own loop, a handler of logging, and a signal handler that has interrupted the start. They use the reserve of the
@@ -13,14 +13,14 @@ from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.log_calls import LogCall, current_log_call
 from zmqcluster.bus.session import CLOSED
 from zmqcluster.bus.values import allocate_shared
-from zmqcluster.core import Delivery, Outlet
+from zmqcluster.core import BasePublisher, Delivery
 from zmqcluster.errors import ClusterError, NoConnectionError, UsageError
 from zmqcluster.program.host.node_host import HOST
 
 __all__ = ["Publisher"]
 
 
-class Publisher(Outlet):
+class Publisher(BasePublisher):
     """Publishes for one Bus, in any thread. The core calls these methods."""
 
     def __init__(self, lifetime: Lifetime) -> None:

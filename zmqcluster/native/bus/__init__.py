@@ -19,7 +19,7 @@ bus/ and runtime/broadcasts/ are plain Python, and decide all that is rare.
     await_checks.pxi      finds out whether a caller awaits its result
     quick_coroutine.pxi   a coroutine that costs little unless it has to wait
     waiting.pxi           how threads and tasks wait for the loop, and when a task yields
-    outlet.pxi            the caller's side of ``publish``
+    publisher.pxi         the caller's side of ``publish``
     outbox.pxi            the queue from the callers to the node's loop
     routing.pxi           takes a message to its links and sinks
     history.pxi           the recent messages of each scope, and the first broadcasts of a node

@@ -49,12 +49,13 @@ cdef bint is_withdrawn(object item) except -1:
 
 cdef class BaseOutbox:
     """A subclass defines ``new_future``, ``settle``, ``on_failure`` and ``on_link_busy``: see bus/outbox.py."""
-    cdef ReentrantLock lock             # guards the next five
+    cdef ReentrantLock lock             # guards the fields down to ``runs_count``
     cdef Ring items
     cdef size_t size_bytes
     cdef object refusal                 # what ``put`` raises, or None
     cdef dict dropped                   # numbers of messages, by topic
     cdef uint64_t runs_count
+
     cdef uint32_t count_max, reserve_count_max
     cdef size_t bytes_max, reserve_bytes_max
     cdef bint is_scheduled
@@ -62,7 +63,7 @@ cdef class BaseOutbox:
     cdef bint has_first_waited          # for a busy link
     cdef bint is_retired
 
-    cdef bint is_open                   # the rest is set then, and never changes
+    cdef bint is_open                   # the fields below are set by ``open``
     cdef Scheduler scheduler
     cdef Routes routes
     cdef object is_loop_running
@@ -101,13 +102,11 @@ cdef class BaseOutbox:
 
     # --- for callers
 
-    cpdef bint may_be_skipped(self) except -1:
-        """Return whether the caller may send by itself: a plain task on the loop, if nothing waits here."""
-        return self.is_open and running_loop() is self.scheduler.loop and is_clear_for_task(self)
-
     def route_at_once(self, Delivery message not None):
-        """Route a message if the outbox may be skipped and no link is busy. Return whether it was routed."""
-        return self.may_be_skipped() and route_at_once(self, message, clock_s(self.scheduler), False)
+        """Return whether a message was routed. Only a plain task on the loop can do so, if nothing has to wait."""
+        if not self.is_open or running_loop() is not self.scheduler.loop:
+            return False
+        return route_at_once(self, message, clock_s(self.scheduler), False)
 
     cpdef put(self, function, tuple arguments=(), bint confirm=False):
         """Add a step. If it returns a future, the caller must wait for it, or cancel it to withdraw the step."""
@@ -183,8 +182,12 @@ cdef class BaseOutbox:
     # --- on the loop
 
     cpdef bint flush(self) except -1:
-        """Run the items that wait now. Return False if a link is busy."""
-        cdef double now_s = -1          # one reading serves a row of messages, unless a session ends in between
+        """Run the items that wait now. Return False if a link is busy.
+
+        Consecutive messages share one reading of the clock. It is read again when the links change, or the ledger
+        would take a message that a lost node has missed for one from before that loss.
+        """
+        cdef double now_s = -1
         cdef int64_t version = 0
         cdef uint32_t _
         for _ in range(self.items.used):
@@ -229,26 +232,6 @@ cdef class BaseOutbox:
         self.lock.release()
         if has_more:
             self.scheduler.loop.call_soon(self._run)
-
-
-cdef inline bint defer_turn(Scheduler scheduler) noexcept:
-    """Let nothing request a turn until ``send_without_turn``. Return False if one will run anyway."""
-    if scheduler.turn_requested:
-        return False
-    scheduler.turn_requested = 1
-    return True
-
-
-cdef int send_without_turn(Scheduler scheduler) except -1:
-    """Send the frames at once, unless processes are ready. A turn for them alone costs more than a single message."""
-    try:
-        if scheduler.dirty and not scheduler.ready.used:
-            flush_connections(scheduler)
-    finally:
-        scheduler.turn_requested = 0
-        if scheduler.dirty or scheduler.ready.used:
-            request_turn(scheduler)
-    return 0
 
 
 cdef inline int64_t links_version_of(Scheduler scheduler) noexcept:

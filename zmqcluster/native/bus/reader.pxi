@@ -13,7 +13,7 @@ cdef object FOREVER = INFINITY
 cdef class Reader:
     """What does not depend on how the reader waits. ``message_class`` is the dataclass ``Message``."""
     cdef readonly object block
-    cdef BaseOutbox outbox              # of its session, which retires that in a forked child
+    cdef BaseOutbox outbox              # of its session. A fork retires it, which is quick to test
     cdef object check                   # for a wait outside of the loop
     cdef BaseBacklog backlog
     cdef BaseDecoder decoder
@@ -158,7 +158,7 @@ cdef class TaskReader(Reader):
         return END_OF_TURN if self.turns.is_over_at(self.turns.now_s()) else take_message(self, None)
 
     async def _read_after(self, item, timeout_s):
-        """Go on after ``take_in_turn`` has returned something else than a message."""
+        """Go on after ``take_in_turn`` has returned something other than a message."""
         cdef double until_s = INFINITY if timeout_s is FOREVER else self.turns.now_s() + timeout_s
         cdef TaskWaiter waiter
         while True:

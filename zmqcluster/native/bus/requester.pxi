@@ -70,7 +70,7 @@ cdef class RequestRoute:
         self.balancers = caller.balancers
 
     cdef inline bint may_skip_outbox(self) except -1:
-        """Unlike ``may_be_skipped``, this does not ask for the running loop, which is a system call in Python 3.11."""
+        """This does not ask for the running loop, which is a system call in Python 3.11."""
         return is_usable(self.outbox) and not is_other_thread(self.outbox.scheduler) and is_clear_for_task(self.outbox)
 
     cdef int check_node(self) except -1:

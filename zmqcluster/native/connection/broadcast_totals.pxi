@@ -1,7 +1,7 @@
 # What the ledger of losses needs to know of each broadcast, by scope: how many there were, and when the latest was.
 #
-# To Python these are dicts. A row of broadcasts in one scope changes only a C field, because a dict would take a lookup
-# and a new number for each.
+# To Python these are dicts. Consecutive broadcasts in one scope change only a C field, because a dict would take a
+# lookup and a new number for each.
 
 cdef class ByScope:
     cdef dict numbers

@@ -33,6 +33,26 @@ cdef int request_turn(Scheduler scheduler) except -1:
     return 0
 
 
+cdef inline bint defer_turn(Scheduler scheduler) noexcept:
+    """Let nothing request a turn until ``send_without_turn``. Return False if one will run anyway."""
+    if scheduler.turn_requested:
+        return False
+    scheduler.turn_requested = 1
+    return True
+
+
+cdef int send_without_turn(Scheduler scheduler) except -1:
+    """Send the frames at once, unless processes are ready. A turn for them alone costs more than a single message."""
+    try:
+        if scheduler.dirty and not scheduler.ready.used:
+            flush_connections(scheduler)
+    finally:
+        scheduler.turn_requested = 0
+        if scheduler.dirty or scheduler.ready.used:
+            request_turn(scheduler)
+    return 0
+
+
 cdef int drain(Scheduler scheduler) except -1:
     """Run one turn, then send what the processes wrote to other nodes.
 

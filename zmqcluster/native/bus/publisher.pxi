@@ -9,7 +9,7 @@ cdef set valid_topics = set()
 cdef object last_valid_topic = object()         # only with the GIL
 
 
-cdef class Outlet:
+cdef class BasePublisher:
     """Publishes for one Bus, in any thread.
 
     A subclass defines ``checked``, ``publish_with_care``, ``await_with_care`` and ``on_published_after_exit``.
@@ -36,10 +36,9 @@ cdef class Outlet:
         cdef Delivery message = encode_message(self, topic, value, retain)
         cdef BaseOutbox outbox = <BaseOutbox>shared_item(self.last_outbox, 0)
         message.time_ns = wall_clock_ns()
-        if is_usable(outbox) and not message.is_retained and offer_message(outbox, message):
+        if offer_plain_message(outbox, message):
             return
-        outbox = current_outbox(self)
-        if not is_usable(outbox) or message.is_retained or not offer_message(outbox, message):
+        if not offer_plain_message(current_outbox(self), message):
             self.publish_with_care(message)
         if self.host.has_exited:
             self.last_outbox[0] = None
@@ -51,19 +50,20 @@ cdef class Outlet:
         return quick_coroutine("AsyncBus.publish", publish_prepared, self, encode_message(self, topic, value, retain))
 
 
-cdef Delivery encode_message(Outlet outlet, object topic, object value, object retain):
+cdef Delivery encode_message(BasePublisher publisher, object topic, object value, object retain):
     """Until the first try to route the message, ``is_retained`` says that it is to be retained."""
     if topic is not last_valid_topic or retain is not False:
-        topic = checked_topic(outlet, topic, retain)
-    cdef Delivery message = new_delivery(<str>topic, encode_payload(value, outlet.allocate), "")
+        topic = valid_topic(publisher, topic, retain)
+    cdef Delivery message = new_delivery(<str>topic, encode_payload(value, publisher.allocate), "")
     message.is_retained = retain is True
     return message
 
 
-cdef object checked_topic(Outlet outlet, object topic, object retain):
+cdef object valid_topic(BasePublisher publisher, object topic, object retain):
+    """Return the topic as a plain ``str``, and remember it. Raises ConfigError."""
     global last_valid_topic
     if retain is not False or type(topic) is not str or not PySet_Contains(valid_topics, topic):
-        topic = outlet.checked(topic, retain)
+        topic = publisher.checked(topic, retain)
         if len(valid_topics) >= VALID_TOPICS_MAX:
             valid_topics.clear()
         valid_topics.add(topic)
@@ -72,20 +72,24 @@ cdef object checked_topic(Outlet outlet, object topic, object retain):
     return topic
 
 
-cdef BaseOutbox current_outbox(Outlet outlet):
+cdef inline bint offer_plain_message(BaseOutbox outbox, Delivery message) except -1:
+    return is_usable(outbox) and not message.is_retained and offer_message(outbox, message)
+
+
+cdef BaseOutbox current_outbox(BasePublisher publisher):
     """Return the outbox of the session that the Bus has now, or None."""
-    session = outlet.lifetime.current
+    session = publisher.lifetime.current
     cdef BaseOutbox outbox = None if session is None else session.outbox
-    outlet.last_outbox[0] = outbox
+    publisher.last_outbox[0] = outbox
     return outbox
 
 
 cdef object publish_prepared(QuickCoroutine call):
     cdef Delivery message = <Delivery>call.argument
-    cdef BaseOutbox outbox = <BaseOutbox>shared_item((<Outlet>call.owner).last_outbox, 0)
+    cdef BaseOutbox outbox = <BaseOutbox>shared_item((<BasePublisher>call.owner).last_outbox, 0)
     message.time_ns = wall_clock_ns()
     if not is_usable(outbox):
-        outbox = current_outbox(<Outlet>call.owner)
+        outbox = current_outbox(<BasePublisher>call.owner)
         if not is_usable(outbox):
             return await_with_care(call)
     cdef double now_s = clock_s(outbox.scheduler)
