@@ -51,17 +51,19 @@ class QueueReceiver(Receiver):
         self._addressing.announce(self._notice)
         if self._topics.driver is not None:
             self._topics.driver.on_joined(self._topics.scope)
-        marks = {link: self._mark(link, behind_queues=False) for link in self._possible_publishers()}
-        awaited = {link.node: asyncio.shield(mark) for link, mark in marks.items() if not link.is_overdue}
-        with Barrier(awaited) as barrier:
+        awaited = [link for link in self._possible_publishers() if not link.is_overdue]
+        marks = {link: self._mark(link, behind_queues=False) for link in list(self._addressing.links.values())}
+        with Barrier({link.node: asyncio.shield(marks[link]) for link in awaited}) as barrier:
             await barrier.wait(CONFIRMATION_S_MAX)
+        for link in awaited:
+            if not marks[link].done():
+                link.on_overdue()
         for link, mark in marks.items():
             if not mark.done():
-                link.on_overdue()
                 mark.add_done_callback(partial(self._on_late_answer, link))
 
     def _on_late_answer(self, link: Link, _: object) -> None:
-        """A blocked publisher may have known no member, and skipped the queue."""
+        """A blocked node may have known no member, and skipped the queue. It may even have begun to publish since."""
         if self._topics.scope in link.account.received:
             self.report_gap(0)
 
@@ -127,13 +129,17 @@ class QueueReceiver(Receiver):
         """After ``stop_reading``: say what has become of the message in hand, if there is one."""
         if in_hand is InHand.BUSY:
             return
+        stays_outstanding = False
         if in_hand is InHand.FAILED and self._read.has_in_hand:
-            self._tell_of_gap()
+            self._tell_publishers()
+            stays_outstanding = not self._tell_of_gap()  # its publisher may know a member that this node has not met
             log.warning("a member of the queue %r has ended while it handled a message, which is a gap", self.queue)
         with self.backlog.lock:
             while self._read.has_in_hand:
                 self._read.finish()
                 self._tell_soon()
+        if stays_outstanding:
+            self._read.take_finished()
 
     async def drain(self, limit_s: float) -> None:
         """After ``stop_reading``: give the other members all that was assigned to this one, and leave."""
@@ -171,15 +177,18 @@ class QueueReceiver(Receiver):
                 self._unread.popleft()
                 continue
             try:
-                self._lost_count += not self._addressing.hand_over(self._topics.scope, self.queue, item)
+                is_taken = self._addressing.hand_over(self._topics.scope, self.queue, item)
             except LinkBusy:
                 return False
-            self._handled[item.publisher] += 1
+            if is_taken:
+                self._handled[item.publisher] += 1
+            else:  # it stays outstanding, because its publisher may know a member that this node has not met
+                self._lost_count += 1
             self._unread.popleft()
         return True
 
-    def _tell_of_gap(self) -> None:
-        self._addressing.tell_queue_of_gap(self._topics.scope, self.queue)
+    def _tell_of_gap(self) -> bool:
+        return self._addressing.tell_queue_of_gap(self._topics.scope, self.queue)
 
 
 def _runs_visibly(link: Link, scope: str) -> bool:

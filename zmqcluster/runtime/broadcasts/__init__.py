@@ -16,6 +16,7 @@
     protocol/patterns.py          finds the patterns that match a topic
     protocol/topic_index.py       finds the topics that a pattern matches
     protocol/queue_table.py       the members of queues, and the choice among them
+    protocol/queue_losses.py      what a queue has lost while its publisher knew no member
     protocol/pacing.py            which nodes may slow the publishers down
     protocol/notices.py           what nodes tell each other about broadcasts
 

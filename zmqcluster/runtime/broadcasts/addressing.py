@@ -6,6 +6,9 @@ all peers of its members.
 
 A starting node meets its peers one by one. It assigns its first broadcasts when it has met them all, or the first
 member would get everything.
+
+Invariant: a broadcast that no member finishes is a gap for a member that had joined, however late this node meets that:
+see protocol/queue_losses.py.
 """
 
 from __future__ import annotations
@@ -21,8 +24,16 @@ from zmqcluster.core import BaseAddressing, Delivery, Scheduler, running_sender
 from zmqcluster.errors import LinkBusy
 from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.broadcasts.link import Link
-from zmqcluster.runtime.broadcasts.protocol.ledger import uptime_to_report_s
-from zmqcluster.runtime.broadcasts.protocol.notices import LEFT, Handled, QueueMember, RetainedWanted, Retaining
+from zmqcluster.runtime.broadcasts.protocol.notices import (
+    JOINED,
+    LEAVING,
+    LEFT,
+    Handled,
+    QueueMember,
+    RetainedWanted,
+    Retaining,
+)
+from zmqcluster.runtime.broadcasts.protocol.queue_losses import QueueLosses
 from zmqcluster.runtime.broadcasts.protocol.queue_table import Member, QueueTable
 from zmqcluster.runtime.broadcasts.publishing import Publishing
 
@@ -72,14 +83,17 @@ class Addressing(BaseAddressing):
         self._scheduler = scheduler
         self._publishing = publishing
         self._is_joining = is_joining
-        self._met_late: set[tuple[str, str]] = set()  # scopes and queues that were met after a broadcast was not kept
+        self._losses = QueueLosses()
+        self._due_gaps: set[tuple[str, str]] = set()  # the scopes and queues that get one after the first broadcasts
+
+    def _now_s(self) -> float:
+        return 0.0 if self._publishing is None else self._publishing.now_s()
 
     # --- what this node tells its peers
 
     def announce(self, notice: QueueMember) -> None:
         """A member on this node has joined, is leaving, or has left."""
-        now_s = 0.0 if self._publishing is None else self._publishing.now_s()
-        self.table.on_notice(self._scheduler.node, notice, now_s)
+        self._update_member(self._scheduler.node, notice, self._now_s())
         self.tell_all(notice)
 
     def tell_all(self, notice: QueueMember | Retaining) -> None:
@@ -124,45 +138,61 @@ class Addressing(BaseAddressing):
                 self.addressees[scope].on_retained_wanted(link, notice)
 
     def _on_member(self, link: Link, notice: QueueMember) -> None:
+        has_lost_work = notice.state == LEFT and self.table.is_owed_work(link.node, notice.subscription)
+        since_s = inf if notice.age_ms is None else link.up_s - notice.age_ms / 1000
+        self._update_member(link.node, notice, since_s)
+        if has_lost_work:  # it could not hand that over, or this node was blocked and has assigned it too late
+            self._report_lost_work(link.node, notice)
+        if notice.state == JOINED and since_s < inf:
+            self._catch_up(notice, since_s)
+
+    def _update_member(self, node: str, notice: QueueMember, since_s: float) -> None:
+        if notice.state == LEAVING:
+            self.assign_first_broadcasts()  # while it can still hand them over
+        was_covered = self.table.is_covered(notice)
+        self.table.on_notice(node, notice, since_s)
+        if notice.state == JOINED and not was_covered:
+            self._losses.on_first_member(notice, self._published_s(notice))
+        elif notice.state != JOINED and was_covered:
+            self._losses.on_member_gone(notice, self._now_s())
+
+    def _published_s(self, member: QueueMember) -> float:
+        """Return when this node last broadcast to the topic or pattern of a member. The result is never too early."""
+        if self._publishing is None:
+            return -inf
+        routes = self._scheduler.routes.get(member.scope)
+        if routes is None:
+            return self._publishing.latest_s.get(member.scope, -inf)
+        return max(routes.latest_broadcasts((member.topic, member.is_pattern, False)).values(), default=-inf)
+
+    def _catch_up(self, member: QueueMember, since_s: float) -> None:
+        """A member is older than its session. Its queue gets the first broadcasts that it lacks, and then a gap."""
         assert self._publishing is not None
-        if notice.state == LEFT and self.table.is_owed_work(link.node, notice.subscription):
-            self._report_lost_work(link.node, notice)  # this node was blocked, and has assigned it too late
-        if notice.age_ms is None:
-            self.table.on_notice(link.node, notice)
-            return
-        is_first = not self.table.members_of(notice.scope, notice.queue)
-        self.table.on_notice(link.node, notice, link.up_s - notice.age_ms / 1000)
-        if is_first and self._has_skipped(link, notice.scope, notice.age_ms / 1000):
-            self.tell_queue_of_gap(notice.scope, notice.queue)
         first = self._publishing.ledger.first
-        if is_first and first.has_any(notice.scope) and not first.is_complete(notice.scope):
-            self._met_late.add((notice.scope, notice.queue))
-        if first.has_any(notice.scope) and not self.has_unassigned:
+        has_skipped = self._losses.claim_skipped(member, since_s) and not first.is_complete(member.scope)
+        if self._losses.claim_untold(member, since_s) or has_skipped:
+            self._due_gaps.add((member.scope, member.queue))
+        if first.has_any(member.scope) and not self.has_unassigned:
             self.has_unassigned = True
             self._poll_later(round(JOINING_S_MAX / POLL_S))
-
-    def _has_skipped(self, link: Link, scope: str, age_s: float) -> bool:
-        """Return whether this node has broadcast since the session began, unaware of a member that was owed that."""
-        assert self._publishing is not None
-        ledger = self._publishing.ledger
-        if ledger.first.is_complete(scope) or ledger.latest_s.get(scope, -inf) < link.up_s:
-            return False
-        return link.account.lost_s > -inf or age_s >= uptime_to_report_s(link.up_s - ledger.started_s, 0.0)
+        if not self.has_unassigned:
+            self._tell_due_gaps()
 
     def on_down(self, node: str, *, is_leaving: bool) -> None:
         """A member that leaves gracefully says so before its session ends. Any other may have had unread messages."""
         members = self.table.remove_node(node)
         for member in members:
-            if member.outstanding_count > 0 and not is_leaving:  # the other members may not have lost that node
+            if member.notice.state == JOINED:
+                self._losses.on_member_gone(member.notice, self._now_s())
+            is_owed_work = member.has_unfinished_work or self.has_unassigned
+            if is_owed_work and not is_leaving:  # the other members may not have lost that node
                 self._report_lost_work(node, member.notice)
         for scope, queue in sorted({(each.notice.scope, each.notice.queue) for each in members}):
             if scope in self.addressees:
                 self.addressees[scope].on_member_lost(queue)
 
     def _report_lost_work(self, node: str, member: QueueMember) -> None:
-        if self.table.members_of(member.scope, member.queue):
-            self.tell_queue_of_gap(member.scope, member.queue)
-        else:
+        if not self.tell_queue_of_gap(member.scope, member.queue):
             log.warning("messages of the queue %r may be lost with %s, and no member is left", member.queue, node)
 
     # --- sending
@@ -190,17 +220,34 @@ class Addressing(BaseAddressing):
         """Assign a message of a member that leaves. Return whether there is another. Raises LinkBusy."""
         members = self.table.queues_of(scope, message.topic).get(queue)
         if not members:
+            self._losses.on_untold_gap(scope, queue, self._now_s())
             return False
         self.check_room(members)
         self._use_scope(scope)
         self.assign(scope, members, Delivery(message.topic, message.payload), running_sender())
         return True
 
-    def tell_queue_of_gap(self, scope: str, queue: str) -> None:
+    def tell_queue_of_gap(self, scope: str, queue: str) -> bool:
+        """Return whether a member is known. If that one leaves before the gap has arrived, another gets it."""
         members = self.table.members_of(scope, queue)
-        if members:
-            self._use_scope(scope)
-            self.assign(scope, members, Delivery("", b""), running_sender())
+        if not members:
+            self._losses.on_untold_gap(scope, queue, self._now_s())
+            return False
+        member = min(self.with_room(members, running_sender()) or members, key=lambda each: each.outstanding_count)
+        member.on_gap_sent()
+        self._use_scope(scope)
+        self.assign(scope, [member], Delivery("", b""), running_sender())
+        if member.node in self.links:
+            self.links[member.node].mark(member.on_gap_arrived, after=running_sender())
+        else:
+            member.on_gap_arrived()
+        return True
+
+    def _tell_due_gaps(self) -> None:
+        due = sorted(self._due_gaps)
+        self._due_gaps.clear()
+        for scope, queue in due:
+            self.tell_queue_of_gap(scope, queue)
 
     def _use_scope(self, scope: str) -> None:
         if self._publishing is not None:
@@ -228,15 +275,11 @@ class Addressing(BaseAddressing):
             self.assign_first_broadcasts()
 
     def assign_first_broadcasts(self) -> None:
-        """Give each queue the kept broadcasts that it lacks, if it had a member at the time.
-
-        One that was met too late for the broadcasts after those gets a gap in their place.
-        """
+        """Give each queue the kept broadcasts that it lacks, if it had a member at the time."""
         if self._publishing is None or not self.has_unassigned:
             return
         self.has_unassigned = False
         first = self._publishing.ledger.first
-        served = set()
         for kept in first.meant_for_all():
             if not isinstance(kept.key, str):
                 continue
@@ -245,7 +288,4 @@ class Addressing(BaseAddressing):
                 had_member = any(each.since_s <= kept.time_s and each.node in self.links for each in members)
                 if first.claim(kept.number, queue, had_member=had_member):
                     self.assign(kept.scope, members, message, kept.sender)
-                    served.add((kept.scope, queue))
-        for scope, queue in sorted(served & self._met_late):
-            self.tell_queue_of_gap(scope, queue)
-        self._met_late.clear()
+        self._tell_due_gaps()

@@ -39,7 +39,6 @@ from zmqcluster.runtime.broadcasts.protocol.notices import FIRST_USE, Departed, 
 
 __all__ = [
     "RETURN_S", "STARTING_S", "Account", "Effect", "EndOfKept", "Ledger", "Peer", "Report", "SendKept", "Tell",
-    "uptime_to_report_s",
 ]
 
 STARTING_S = 10.0

@@ -25,6 +25,17 @@ class Member(BaseMember):
         super().__init__(node, notice.subscription, last_turn)
         self.notice = notice
         self.since_s = since_s  # when it joined, if that was before the session; else infinite
+        self._gaps_in_flight_count = 0
+
+    @property
+    def has_unfinished_work(self) -> bool:
+        return self.outstanding_count > 0 or self._gaps_in_flight_count > 0
+
+    def on_gap_sent(self) -> None:
+        self._gaps_in_flight_count += 1
+
+    def on_gap_arrived(self) -> None:
+        self._gaps_in_flight_count -= 1
 
     def matches(self, topic: str) -> bool:
         if self.notice.is_pattern:
@@ -69,6 +80,11 @@ class QueueTable(BaseQueueTable):
     def members_of(self, scope: str, queue: str) -> list[Member]:
         return [member for member in self._staying(scope) if member.notice.queue == queue]
 
+    def is_covered(self, notice: QueueMember) -> bool:
+        """Return whether the queue of a member has one with the same topic or pattern."""
+        others = (each.notice for each in self.members_of(notice.scope, notice.queue))
+        return any(each.topic == notice.topic and each.is_pattern == notice.is_pattern for each in others)
+
     def queues_of(self, scope: str, topic: str) -> dict[str, list[Member]]:
         """Return the members that may get a broadcast, by their queue."""
         if not self._members:
@@ -94,7 +110,7 @@ class QueueTable(BaseQueueTable):
 
     def is_owed_work(self, node: str, subscription: int) -> bool:
         member = self._members.get((node, subscription))
-        return member is not None and member.outstanding_count > 0
+        return member is not None and member.has_unfinished_work
 
     def on_handled(self, node: str, subscription: int, count: int) -> None:
         member = self._members.get((node, subscription))

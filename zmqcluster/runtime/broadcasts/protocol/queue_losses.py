@@ -1,0 +1,70 @@
+"""The losses of queues of which one publisher could not yet tell a member.
+
+A broadcast is *skipped* if the publisher knows no member for its topic. A gap is *untold* if it knows no member of the
+queue. In both cases there may be one that it has yet to meet. So it remembers when that last happened, and a member
+that had joined by then gets a gap when it is met.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from math import inf
+from typing import Any
+
+from zmqcluster.runtime.broadcasts.protocol.notices import QueueMember
+
+__all__ = ["QueueLosses"]
+
+QUEUES_MAX = 10_000  # the oldest is forgotten. Then each broadcast to its topic so far counts as skipped
+
+
+@dataclass(slots=True)
+class Coverage:
+    """What the members of one queue have got of one topic or pattern."""
+
+    until_s: float = -inf  # when such a member last stopped taking broadcasts
+    skipped_s: float = -inf
+
+
+class QueueLosses:
+    def __init__(self) -> None:
+        self._coverages: dict[tuple[str, str, str, bool], Coverage] = {}
+        self._untold_s: dict[tuple[str, str], float] = {}  # by scope and queue
+
+    def on_first_member(self, member: QueueMember, published_s: float) -> None:
+        """A topic or pattern has a member in its queue again. ``published_s`` is the time of its latest broadcast."""
+        coverage = self._coverage_of(member)
+        if published_s >= coverage.until_s:
+            coverage.skipped_s = published_s
+
+    def on_member_gone(self, member: QueueMember, now_s: float) -> None:
+        self._coverage_of(member).until_s = now_s
+
+    def on_untold_gap(self, scope: str, queue: str, now_s: float) -> None:
+        self._untold_s[scope, queue] = now_s
+        _forget_oldest(self._untold_s)
+
+    def claim_skipped(self, member: QueueMember, since_s: float) -> bool:
+        """Return whether a broadcast for a member was skipped after it had joined. Each is claimed only once."""
+        coverage = self._coverage_of(member)
+        if coverage.skipped_s < since_s:
+            return False
+        coverage.skipped_s = -inf
+        return True
+
+    def claim_untold(self, member: QueueMember, since_s: float) -> bool:
+        """The same for a gap of its queue."""
+        if self._untold_s.get((member.scope, member.queue), -inf) < since_s:
+            return False
+        del self._untold_s[member.scope, member.queue]
+        return True
+
+    def _coverage_of(self, member: QueueMember) -> Coverage:
+        coverage = self._coverages.setdefault((member.scope, member.queue, member.topic, member.is_pattern), Coverage())
+        _forget_oldest(self._coverages)
+        return coverage
+
+
+def _forget_oldest(records: dict[Any, Any]) -> None:
+    if len(records) > QUEUES_MAX:
+        del records[next(iter(records))]
