@@ -14,12 +14,15 @@ from zmqcluster.ids import NodeName
 from zmqcluster.program.client_options import client_options
 from zmqcluster.program.run import completed_options
 from zmqcluster.program.settings import complete
+from zmqcluster.protocol.session.handshake import CLIENT
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_identity import of_client
 from zmqcluster.runtime.node_options import OPTIONS, NodeOptions
 from zmqcluster.transport.run_directory import is_of_this_host
 
-__all__ = ["BusOptions", "check_options", "comparable", "has_addresses", "own_node", "unreached_addresses"]
+__all__ = [
+    "BusOptions", "check_options", "comparable", "dial_round_s", "has_addresses", "own_node", "unreached_addresses",
+]
 
 LABEL = re.compile(r"[A-Za-z0-9_.-]{1,40}")
 DEPTH_MAX = 8
@@ -97,6 +100,18 @@ def _with_local_buses(options: NodeOptions) -> NodeOptions:
 def has_addresses(node: Node) -> bool:
     """Return whether the program has said where other nodes are, so that it is a failure to reach none."""
     return not all(isinstance(each, Local | AnnounceOnly | Multicast) for each in node.topologies)
+
+
+def dial_round_s(node: Node) -> float:
+    """Return the time in which each program that lists this node has dialled it; 0 if no other host can list it.
+
+    A port on loopback counts, because a tunnel or a container may lead there.
+    """
+    name = NodeName.parse(node.name)
+    if CLIENT in node.capabilities or (is_of_this_host(name) and name.port is None):
+        return 0.0
+    longest_pause_ms = node.timing.retry_ms_max * 3 // 2  # with its jitter
+    return (longest_pause_ms + node.timing.catch_up_ms) / 1000
 
 
 def unreached_addresses(node: Node) -> list[str]:

@@ -11,7 +11,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from functools import cache, partial
 
-from zmqcluster.bus.own_node import BusOptions, has_addresses, own_node, unreached_addresses
+from zmqcluster.bus.own_node import BusOptions, dial_round_s, has_addresses, own_node, unreached_addresses
 from zmqcluster.bus.session import Session
 from zmqcluster.core import Scheduler
 from zmqcluster.errors import UsageError
@@ -110,7 +110,12 @@ class SharedNode:
         self.node = own_node(self.options)
         async with running_node(self.node, None, (), lease.time) as node:
             stopping = node.scheduler.node_local[BROADCAST_DRIVER].stopping
-            rules = BusRules(not has_addresses(node), partial(unreached_addresses, node), lambda: lease.time.left_s)
+            rules = BusRules(
+                may_be_alone=not has_addresses(node),
+                unreached_addresses=partial(unreached_addresses, node),
+                time_left_s=lambda: lease.time.left_s,
+                dial_round_s=dial_round_s(node),
+            )
             stopping.use_for_bus(rules)
             await wait_until(lambda: not stopping.is_joining(), JOIN_S_MAX)
             with HOST.lock:

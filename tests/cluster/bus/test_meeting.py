@@ -146,6 +146,25 @@ with zc.Bus("f", name="{free_name("camera")}", {listing(hub)}) as bus:
     assert publisher.process.wait(WITHIN_S) == 0
 
 
+def test_listening_script_reaches_a_subscriber_that_dials_it(programs: Programs) -> None:
+    """The script has met a program of its own host, which does not end its wait."""
+    camera = f"camera@127.0.0.1:{free_port()}"
+    programs.serve("")
+    subscriber = programs.start(f"""
+with zc.Bus("f", {listing(camera)}) as bus, bus.subscribe("n") as messages:
+    print("subscribed")
+    print("got", messages.get().value)
+""", user="bob")
+    subscriber.expect("subscribed")
+    script = programs.start(f"""
+with zc.Bus("f", name={camera!r}) as bus:
+    bus.publish("n", bus.request("ping", timeout_s=30))
+""")
+    subscriber.expect("got pong")
+    assert script.process.wait(WITHIN_S) == 0
+    assert "may not have reached" not in script.output()
+
+
 def test_command_that_names_a_node_does_not_settle_for_its_own_host(programs: Programs) -> None:
     programs.serve("")
     words = [sys.executable, "-m", "zmqcluster", "request", "f", "ping", "--node", free_name("hub")]

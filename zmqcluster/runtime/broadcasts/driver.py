@@ -83,10 +83,14 @@ class BroadcastDriver:
     def _keep_first_broadcasts(self, seconds: int) -> None:
         """Count the seconds one by one: while a program blocks the loop, as to load a model, it meets no peer."""
         if seconds > 0:
-            self._keeping_timer = self._scheduler.loop.call_later(1, self._keep_first_broadcasts, seconds - 1)
+            self._keeping_timer = self._scheduler.loop.call_later(1, self._on_second_of_start, seconds - 1)
         else:
             self.addressing.assign_first_broadcasts()
             self.publishing.stop_keeping()
+
+    def _on_second_of_start(self, seconds_left: int) -> None:
+        self.stopping.on_second_of_start()
+        self._keep_first_broadcasts(seconds_left)
 
     async def leave(self) -> None:
         """End all sessions gracefully."""

@@ -3,6 +3,10 @@
 A script may end before its first connection is up. If it has broadcast, it waits while it is *joining*: until its
 topologies have answered, its peers have named the other nodes, and no first attempt to connect is under way. So a node
 that is down does not prolong this, and neither does a *bystander*, which runs none of this node's scopes.
+
+A script that listens knows nothing of the programs on other hosts that dial it. If none has done so when it ends, it
+stays until it has listened for one *round of dials*, in which each of them tries once. It stays beyond the first that
+arrives, because nobody knows how many there are.
 """
 
 from __future__ import annotations
@@ -28,6 +32,7 @@ __all__ = ["ANY_NODE", "BusRules", "Stopping"]
 log = logging.getLogger("zmqcluster.node")
 
 ANY_NODE = "any node"  # in place of names that are not known
+DIALLERS = "the programs that dial this one"
 
 
 class BusRules(NamedTuple):
@@ -36,6 +41,7 @@ class BusRules(NamedTuple):
     may_be_alone: bool  # it is no failure to have broadcast while no other node was known
     unreached_addresses: Callable[[], list[str]]  # the nodes that the program has listed, if it has reached none
     time_left_s: Callable[[], float]  # of ``shutdown_s``
+    dial_round_s: float  # 0 unless other hosts can know the node's address
 
 
 class LostLink(NamedTuple):
@@ -79,6 +85,10 @@ class Stopping:
         self._lost: dict[str, LostLink] = {}  # the oldest first
         self._expected: dict[str, float] = {}  # the clients that are about to dial this node, and until when
         self._last_running: list[str] = []  # as far as a client knew when it last lost a peer
+        self._listened_s = 0  # while the loop was turning, and only during the start
+        self._has_met_other_host = False
+        self._has_met_receiver = False  # among the sessions that have ended
+        self._awaits_dials = False
 
     def use_for_bus(self, rules: BusRules) -> None:
         """Buses have started this node."""
@@ -94,6 +104,11 @@ class Stopping:
         local_nodes = self._local_nodes()
         if local_nodes is not None and local_nodes.is_running(node):
             self._of_this_host.add(node)
+        elif not self._links[node].is_hidden:
+            self._has_met_other_host = True
+
+    def on_second_of_start(self) -> None:
+        self._listened_s += 1
 
     def expect(self, clients: Iterable[str], until_s: float) -> None:
         """A peer has named its clients. This node cannot dial them, but they dial it."""
@@ -108,7 +123,10 @@ class Stopping:
         if link.is_hidden:
             return
         self._last_running = [link.node, *self._connections.relay.named_nodes()]
-        if reason == nodedown_reasons.LEFT or self._is_bystander(link):
+        if self._is_bystander(link):
+            return
+        self._has_met_receiver = True
+        if reason == nodedown_reasons.LEFT:
             return
         now_s = self._publishing.now_s()
         self._lost[link.node] = LostLink(now_s, link.is_client, link.is_unconfirmed, is_of_this_host)
@@ -123,13 +141,24 @@ class Stopping:
 
     # --- waiting
 
+    def begin(self) -> None:
+        """The node broadcasts nothing more."""
+        self.send_held()
+        self._awaits_dials = self._latest_s() > -inf and not self._has_met_other_host
+
     def unsent_nodes(self) -> list[str]:
         """Return the nodes to wait for: broadcasts wait for them, and they make progress or are being connected."""
         behind = [link.node for link in self._links.values() if link.is_behind and not self._is_bystander(link)]
         progressing = [node for node in behind if not self._publishing.pacing.is_stalled(node)]
         if not self._ledger.latest_s:
             return progressing
-        return [*progressing, *self._nodes_to_join()]
+        return [*progressing, *self._nodes_to_join(), *self._awaited_diallers()]
+
+    def _awaited_diallers(self) -> list[str]:
+        is_round_over = self._bus is None or self._listened_s >= self._bus.dial_round_s
+        if self._awaits_dials and self._ledger.first.is_open and not is_round_over:
+            return [DIALLERS]
+        return []
 
     def is_joining(self) -> bool:
         """Return whether peers that were discovered or named have yet to answer."""
@@ -178,6 +207,8 @@ class Stopping:
         listed = []
         if self._bus is not None and self._publishing.published_s > self._publishing.heard_here_s:
             listed = self._bus.unreached_addresses()
+            if self._bus.dial_round_s > 0 and not (listed or out_of_reach or self._has_met_any_receiver()):
+                listed = [ANY_NODE]
         if self._is_client:  # a node that listens may have had its receivers among those that dial it, so it only warns
             out_of_reach += listed
         unanswered = await self._say_goodbye()
@@ -189,6 +220,9 @@ class Stopping:
             fields = log_fields("broadcasts.unsent", node=name, peers=missed)
             text = "%s has stopped, and its broadcasts may not have reached %s"
             log.warning(text, name, ", ".join(missed), extra=fields)
+
+    def _has_met_any_receiver(self) -> bool:
+        return self._has_met_receiver or not all(map(self._is_bystander, self._links.values()))
 
     async def _say_goodbye(self) -> list[str]:
         if self._bus is None:

@@ -185,7 +185,7 @@ async def send_broadcasts(scheduler: Scheduler, time: ShutdownTime) -> None:
     """Wait while broadcasts wait for nodes that make progress, or that this node is still connecting to."""
     driver = scheduler.node_local.get(BROADCAST_DRIVER)
     if driver is not None:
-        driver.stopping.send_held()
+        driver.stopping.begin()
         await time.wait_until(
             lambda: not driver.stopping.unsent_nodes() and not driver.addressing.has_unassigned,
             lambda: [f"the broadcasts to {node}" for node in driver.stopping.unsent_nodes()],
