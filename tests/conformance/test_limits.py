@@ -105,6 +105,7 @@ def figures() -> dict[str, list[float]]:
         "retained values of": [of("bus.retained.RETAINED_MAX"), of("bus.retained.RETAINED_BYTES_MAX") / MIB],
         "the message that a member": [of("bus.queue_member.DRAIN_S_MAX")],
         "latest values that": [of("native.bus.conflation.HELD_BYTES_MAX") / MIB],
+        "queues, each with": [of("runtime.broadcasts.protocol.queue_losses.QUEUES_MAX")],
         "ended publishers": [of("runtime.broadcasts.protocol.ledger.DEPARTURES_MAX")],
         "waiting for a lost node": [of("runtime.connections.peer_connections.WAITING_BYTES_MAX") / KIB],
         "gossip": [of("transport.zeromq.sockets.GOSSIP_FRAMES_MAX")],

@@ -158,7 +158,7 @@ class QueueReceiver(Receiver):
             self.settle_in_hand(InHand.FAILED)
             self._tell_publishers()  # a publisher reports what is still outstanding after the next notice
             self._addressing.announce(replace(self._notice, state=LEFT))
-            lost_count = self._lost_count + len(self._unread)
+            lost_count = self._lost_count + len(self._unread) + len(self.backlog)
             if lost_count:
                 text = "a member of the queue %r has left %d unread messages, which no other member could take"
                 log.warning(text, self.queue, lost_count)
@@ -167,7 +167,10 @@ class QueueReceiver(Receiver):
         return any(not mark.done() and self._topics.scope in link.account.received for link, mark in marks.items())
 
     def _hand_over(self) -> bool:
-        """Return whether all is handed over. Otherwise the links to the other members are full."""
+        """Return whether all is handed over. Otherwise the links to the other members are full, or not up yet."""
+        has_unread = bool(self._unread) or len(self.backlog) > 0
+        if has_unread and self._addressing.may_meet_member(self._topics.scope, self.queue):
+            return False
         while self._unread or len(self.backlog) > 0:
             if not self._unread:
                 self._unread.extend(self.backlog.take_all())

@@ -145,3 +145,14 @@ def test_member_that_leaves_takes_the_first_messages_that_wait_for_others(world,
     assert len(member) == 0
     world.leave("b", member)
     assert "has left 1 unread messages" in caplog.text
+
+
+def test_member_of_a_starting_node_hands_over_to_one_that_it_has_yet_to_meet(world):
+    staying = world.subscribe("b", queue="q")
+    world.cluster.weather(latency_ms=(20, 20))
+    world.start("d")
+    leaving = world.subscribe("d", queue="q")
+    world.cluster.at("d", lambda: world.endpoints["d", "bus"].topics.publish(Delivery("t", zc.encode(1))))
+    assert len(leaving) == 1
+    world.leave("d", leaving)
+    assert world.values(staying) == [1]

@@ -84,7 +84,7 @@ class Addressing(BaseAddressing):
         self._publishing = publishing
         self._is_joining = is_joining
         self._losses = QueueLosses()
-        self._due_gaps: set[tuple[str, str]] = set()  # the scopes and queues that get one after the first broadcasts
+        self._due_gaps: list[Member] = []  # these get one after the first broadcasts
 
     def _now_s(self) -> float:
         return 0.0 if self._publishing is None else self._publishing.now_s()
@@ -144,7 +144,7 @@ class Addressing(BaseAddressing):
         if has_lost_work:  # it could not hand that over, or this node was blocked and has assigned it too late
             self._report_lost_work(link.node, notice)
         if notice.state == JOINED and since_s < inf:
-            self._catch_up(notice, since_s)
+            self._catch_up(self.table.member(link.node, notice.subscription), since_s)
 
     def _update_member(self, node: str, notice: QueueMember, since_s: float) -> None:
         if notice.state == LEAVING:
@@ -165,14 +165,15 @@ class Addressing(BaseAddressing):
             return self._publishing.latest_s.get(member.scope, -inf)
         return max(routes.latest_broadcasts((member.topic, member.is_pattern, False)).values(), default=-inf)
 
-    def _catch_up(self, member: QueueMember, since_s: float) -> None:
+    def _catch_up(self, member: Member, since_s: float) -> None:
         """A member is older than its session. Its queue gets the first broadcasts that it lacks, and then a gap."""
         assert self._publishing is not None
+        notice = member.notice
         first = self._publishing.ledger.first
-        has_skipped = self._losses.claim_skipped(member, since_s) and not first.is_complete(member.scope)
-        if self._losses.claim_untold(member, since_s) or has_skipped:
-            self._due_gaps.add((member.scope, member.queue))
-        if first.has_any(member.scope) and not self.has_unassigned:
+        has_skipped = self._losses.claim_skipped(notice, since_s) and not first.is_complete(notice.scope)
+        if self._losses.claim_untold(notice, since_s) or has_skipped:
+            self._due_gaps.append(member)
+        if first.has_any(notice.scope) and not self.has_unassigned:
             self.has_unassigned = True
             self._poll_later(round(JOINING_S_MAX / POLL_S))
         if not self.has_unassigned:
@@ -216,6 +217,10 @@ class Addressing(BaseAddressing):
             return members
         return [each for each in members if each.node not in self.links or self.links[each.node].has_room_for(sender)]
 
+    def may_meet_member(self, scope: str, queue: str) -> bool:
+        """Return whether a queue has no member so far, and this node has yet to meet some peers."""
+        return not self.table.members_of(scope, queue) and self._is_joining()
+
     def hand_over(self, scope: str, queue: str, message: Delivery) -> bool:
         """Assign a message of a member that leaves. Return whether there is another. Raises LinkBusy."""
         members = self.table.queues_of(scope, message.topic).get(queue)
@@ -233,21 +238,27 @@ class Addressing(BaseAddressing):
         if not members:
             self._losses.on_untold_gap(scope, queue, self._now_s())
             return False
-        member = min(self.with_room(members, running_sender()) or members, key=lambda each: each.outstanding_count)
+        with_room = self.with_room(members, running_sender())
+        self._send_gap(min(with_room or members, key=lambda each: each.outstanding_count))
+        return True
+
+    def _send_gap(self, member: Member) -> None:
         member.on_gap_sent()
-        self._use_scope(scope)
-        self.assign(scope, [member], Delivery("", b""), running_sender())
+        self._use_scope(member.notice.scope)
+        self.assign(member.notice.scope, [member], Delivery("", b""), running_sender())
         if member.node in self.links:
             self.links[member.node].mark(member.on_gap_arrived, after=running_sender())
         else:
             member.on_gap_arrived()
-        return True
 
     def _tell_due_gaps(self) -> None:
-        due = sorted(self._due_gaps)
-        self._due_gaps.clear()
-        for scope, queue in due:
-            self.tell_queue_of_gap(scope, queue)
+        while self._due_gaps:
+            member = self._due_gaps.pop()
+            scope = member.notice.scope
+            if member in self.table.members_of(scope, member.notice.queue):
+                self._send_gap(member)
+            else:
+                self.tell_queue_of_gap(scope, member.notice.queue)
 
     def _use_scope(self, scope: str) -> None:
         if self._publishing is not None:

@@ -74,6 +74,9 @@ class QueueTable(BaseQueueTable):
             self._on_change()
         return members
 
+    def member(self, node: str, subscription: int) -> Member:
+        return self._members[node, subscription]
+
     def members_on(self, node: str) -> list[Member]:
         return [member for member in self._members.values() if member.node == node]
 
