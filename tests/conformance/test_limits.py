@@ -84,7 +84,7 @@ def figures() -> dict[str, list[float]]:
         ],
         "a published message that": [of("constants.HUGE_BROADCAST_BYTES") / MIB],
         "history of the messages": [
-            of("cluster.pubsub.topics.HISTORY_BYTES") / MIB,
+            of("bus.endpoint.HISTORY_BYTES") / MIB,
             of("constants.LONG_ENVELOPE_BYTES") / KIB,
         ],
         "first broadcasts of": [

@@ -14,7 +14,8 @@
     endpoint.py      one open Bus, as its node sees it
     backlog.py       the messages that wait for the reader of one subscription
     receiver.py      fills a backlog, within the budget of the node
-    retained.py      retained values, and the subscriptions that ask for them
+    retained.py      the retained values of a publisher
+    topic_receiver.py  a subscription without a queue, which asks for them
     queue_member.py  a subscription that shares its topic with others; holders.py judges its last message
     values.py        payloads, and the decoder of a subscriber
     services.py      ``serve``; service_caller.py finds the servers for requests, and has their errors
@@ -22,4 +23,5 @@
 
 What each message needs is in the core: native/bus has the picture of its path.
 Routes, links and the ledger of losses are those of PubSub: see cluster/pubsub and runtime/broadcasts.
+What a subscription has missed is sent again by runtime/broadcasts/replay.
 """

@@ -14,8 +14,9 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
 from zmqcluster.bus.awaits import Done, MustAwait, mark_async, require_await
-from zmqcluster.bus.backlog import BACKLOG_MAX
+from zmqcluster.bus.backlog import BACKLOG_MAX, REPLAY_S
 from zmqcluster.bus.checks import checked_service, checked_topic
+from zmqcluster.bus.endpoint import HISTORY_BYTES
 from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.own_node import BusOptions
 from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, REQUESTER
@@ -60,8 +61,15 @@ class AsyncBus:
     It has the arguments and methods of ``Bus``.
     """
 
-    def __init__(self, scope: str, *, shutdown_s: float | None = None, **node: Unpack[BusOptions]) -> None:
-        self._lifetime = Lifetime(scope, node, shutdown_s, is_blocking=False)
+    def __init__(
+        self,
+        scope: str,
+        *,
+        shutdown_s: float | None = None,
+        history_bytes: int = HISTORY_BYTES,
+        **node: Unpack[BusOptions],
+    ) -> None:
+        self._lifetime = Lifetime(scope, node, shutdown_s, history_bytes, is_blocking=False)
         self._publisher = Publisher(self._lifetime)
         self.scope = self._lifetime.scope
 
@@ -125,6 +133,8 @@ class AsyncBus:
         queue: str | None = None,
         on_lagged: OnLagged | None = None,
         backlog_max: int = BACKLOG_MAX,
+        replay_s: float = REPLAY_S,
+        past_s: float = 0.0,
     ) -> AsyncSubscription[T]: ...
     @overload
     def subscribe(
@@ -136,6 +146,8 @@ class AsyncBus:
         queue: str | None = None,
         on_lagged: OnLagged | None = None,
         backlog_max: int = BACKLOG_MAX,
+        replay_s: float = REPLAY_S,
+        past_s: float = 0.0,
     ) -> AsyncSubscription[Any]: ...
     def subscribe(
         self,
@@ -146,9 +158,11 @@ class AsyncBus:
         queue: str | None = None,
         on_lagged: OnLagged | None = None,
         backlog_max: int = BACKLOG_MAX,
+        replay_s: float = REPLAY_S,
+        past_s: float = 0.0,
     ) -> AsyncSubscription[Any]:
         """As ``Bus.subscribe``, for ``async with``. ``on_lagged`` may be an async function."""
-        return AsyncSubscription(self._lifetime, topic, kind, latest, queue, on_lagged, backlog_max)
+        return AsyncSubscription(self._lifetime, topic, kind, latest, queue, on_lagged, backlog_max, replay_s, past_s)
 
     @mark_async
     def serve(

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import time
 
-from zmqcluster.core import BaseBacklog, ReentrantLock
+from zmqcluster.core import BaseBacklog, Delivery, ReentrantLock
 
-__all__ = ["BACKLOG_MAX", "Backlog"]
+__all__ = ["BACKLOG_MAX", "REPLAY_S", "Backlog"]
 
 BACKLOG_MAX = 250_000  # messages, by default
 BACKLOG_BYTES_MAX = 64 * 1024 * 1024
+REPLAY_S = 10.0  # by default
 
 
 class Backlog(BaseBacklog):
@@ -24,19 +25,24 @@ class Backlog(BaseBacklog):
         latest: bool = False,
         queue: str | None = None,
         backlog_max: int = BACKLOG_MAX,
+        replay_s: float = REPLAY_S,
+        past_s: float = 0.0,
         shared_lock: ReentrantLock | None = None,
     ) -> None:
         super().__init__(topic, is_pattern, latest, queue, backlog_max, BACKLOG_BYTES_MAX, shared_lock)
         self.scope = scope
+        self.replay_s = replay_s
+        self.past_s = past_s
         self.rejected_count = 0
         self._rejection: tuple[str, str, str, float] | None = None
 
-    def on_rejected(self, topic: str, publisher: str, problem: str) -> None:
+    def on_rejected(self, delivery: Delivery, problem: str) -> None:
         """A reader cannot decode a message."""
-        rejection = (topic, publisher, problem, time.monotonic())
+        rejection = (delivery.topic, delivery.publisher, problem, time.monotonic())
         with self.lock:
             self.rejected_count += 1
             self._rejection = rejection
+        self.reject(delivery)
 
     def last_rejection(self) -> tuple[str, str, str, float] | None:
         """Return the topic, the publisher, the problem and the monotonic time of the latest ``on_rejected``."""

@@ -10,8 +10,9 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
 from zmqcluster.bus.awaits import refuse_await
-from zmqcluster.bus.backlog import BACKLOG_MAX
+from zmqcluster.bus.backlog import BACKLOG_MAX, REPLAY_S
 from zmqcluster.bus.checks import checked_service, checked_topic
+from zmqcluster.bus.endpoint import HISTORY_BYTES
 from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.own_node import BusOptions
 from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, REQUESTER
@@ -56,6 +57,8 @@ class Bus:
     Args:
         scope: the name of the bus. It shares its topics with a ``PubSub`` of that scope.
         shutdown_s: the deadline of ``close``, by default 60 s.
+        history_bytes: it keeps so much of its recent messages, to send them again after a cut or a pause. Each counts
+            130 bytes more than its topic and its value. The Buses of a scope on one node share the largest history.
         node: as for ``zc.client``. Without ``node``, it uses the caller's node if there is one. Buses with
             equal arguments share a node. ``name="camera"`` is what tools show. With ``name="camera@10.0.0.5"`` it
             listens, so that other hosts can connect to it. ``health="127.0.0.1:9180"`` serves probes and metrics.
@@ -64,9 +67,16 @@ class Bus:
         UsageError: it is used on its node's event loop, which needs ``AsyncBus``, or after it was closed.
     """
 
-    def __init__(self, scope: str, *, shutdown_s: float | None = None, **node: Unpack[BusOptions]) -> None:
+    def __init__(
+        self,
+        scope: str,
+        *,
+        shutdown_s: float | None = None,
+        history_bytes: int = HISTORY_BYTES,
+        **node: Unpack[BusOptions],
+    ) -> None:
         refuse_await("with zc.Bus(...) as bus:")
-        self._lifetime = Lifetime(scope, node, shutdown_s, is_blocking=True)
+        self._lifetime = Lifetime(scope, node, shutdown_s, history_bytes, is_blocking=True)
         self._publisher = Publisher(self._lifetime)
         self.scope = self._lifetime.scope
 
@@ -135,6 +145,8 @@ class Bus:
         queue: str | None = None,
         on_lagged: OnLagged | None = None,
         backlog_max: int = BACKLOG_MAX,
+        replay_s: float = REPLAY_S,
+        past_s: float = 0.0,
     ) -> Subscription[T]: ...
     @overload
     def subscribe(
@@ -146,6 +158,8 @@ class Bus:
         queue: str | None = None,
         on_lagged: OnLagged | None = None,
         backlog_max: int = BACKLOG_MAX,
+        replay_s: float = REPLAY_S,
+        past_s: float = 0.0,
     ) -> Subscription[Any]: ...
     def subscribe(
         self,
@@ -156,6 +170,8 @@ class Bus:
         queue: str | None = None,
         on_lagged: OnLagged | None = None,
         backlog_max: int = BACKLOG_MAX,
+        replay_s: float = REPLAY_S,
+        past_s: float = 0.0,
     ) -> Subscription[Any]:
         """Return a subscription, which is in effect during its block: ``with bus.subscribe("sensor.>") as readings:``.
 
@@ -166,12 +182,16 @@ class Bus:
             queue: each message goes to only one of the subscriptions with this name.
             on_lagged: the reader calls it with a ``Lagged`` at each gap. By default a warning is logged.
             backlog_max: with more unread messages, the oldest are lost.
+            replay_s: a message that could not be sent at once is sent later, if it is at most this old. Otherwise it
+                is a gap. This is no deadline: a message that waits in a connection or in the backlog arrives late.
+            past_s: begin this long in the past, as far as the running publishers have kept it.
         Raises:
-            ConfigError: an argument is malformed, or ``latest`` is combined with ``queue``.
+            ConfigError: an argument is malformed, or ``queue`` is combined with ``latest``, ``replay_s`` or
+                ``past_s``.
         """
         if inspect.iscoroutinefunction(on_lagged):
             raise ConfigError("zc.Bus cannot await on_lagged: define it with `def`, or use zc.AsyncBus")
-        return Subscription(self._lifetime, topic, kind, latest, queue, on_lagged, backlog_max)
+        return Subscription(self._lifetime, topic, kind, latest, queue, on_lagged, backlog_max, replay_s, past_s)
 
     def serve(self, name: str, function: Callable[..., object], *, concurrency: int = 1) -> Service:
         """Answer the requests to ``name`` in the background, at most ``concurrency`` at a time.

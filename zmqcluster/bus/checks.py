@@ -14,10 +14,12 @@ from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST, check_pat
 __all__ = [
     "TOPIC_LENGTH_MAX",
     "check_flag",
+    "check_history_bytes",
     "check_on_lagged",
     "check_scope",
     "checked_filter",
     "checked_name",
+    "checked_seconds",
     "checked_service",
     "checked_service_name",
     "checked_timeout",
@@ -25,6 +27,7 @@ __all__ = [
 ]
 
 TOPIC_LENGTH_MAX = 256  # characters; also of a pattern, and of the name of a queue or a service
+HISTORY_BYTES_MAX = 64 * 2**30
 NUMBERS = (float, int)
 MQTT_WILDCARDS = {"+": ONE, "#": REST}
 
@@ -142,3 +145,17 @@ def checked_timeout(timeout_s: object, name: str = "timeout_s") -> float:
     if isinstance(timeout_s, bool) or not isinstance(timeout_s, NUMBERS) or not timeout_s >= 0:
         raise ConfigError(f"{name} is a number of seconds, at least 0, or None, not {timeout_s!r:.100}")
     return timeout_s
+
+
+def checked_seconds(seconds: object, name: str) -> float:
+    if isinstance(seconds, bool) or not isinstance(seconds, NUMBERS) or not 0 <= seconds < 2**53:
+        raise ConfigError(f"{name} is a finite number of seconds, at least 0, not {seconds!r:.100}")
+    return float(seconds)
+
+
+def check_history_bytes(history_bytes: object) -> None:
+    if type(history_bytes) is not int or not 0 <= history_bytes <= HISTORY_BYTES_MAX:
+        raise ConfigError(
+            f"history_bytes is a whole number of bytes, from 0 to {HISTORY_BYTES_MAX // 2**30} GiB, not "
+            f"{history_bytes!r:.100}: write history_bytes=64 * 2**20"
+        )

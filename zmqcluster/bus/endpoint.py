@@ -13,19 +13,22 @@ from zmqcluster.bus.backlog import Backlog
 from zmqcluster.bus.holders import Holder, Holders, InHand
 from zmqcluster.bus.queue_member import QueueReceiver
 from zmqcluster.bus.reruns import Origin, replace_earlier
-from zmqcluster.bus.retained import Retained, RetainedValues, TopicReceiver
+from zmqcluster.bus.retained import RetainedValues
 from zmqcluster.bus.services import Server, Services
+from zmqcluster.bus.topic_receiver import TopicReceiver
 from zmqcluster.cluster.pubsub.handle import KIND
 from zmqcluster.cluster.pubsub.topics import topics_of
 from zmqcluster.cluster.replica import replica_name
-from zmqcluster.core import Delivery, Scheduler, current_scheduler, running_sender
+from zmqcluster.core import Delivery, Gap, Scheduler, current_scheduler, running_sender
 from zmqcluster.errors import UsageError
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import RetainedWanted, Retaining
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, DRAINS, SHUTDOWN_S
 
-__all__ = ["Endpoint"]
+__all__ = ["HISTORY_BYTES", "Endpoint"]
+
+HISTORY_BYTES = 8 * 1024 * 1024  # by default, of the recent messages that the Buses of one scope have published
 
 
 class BusScope:
@@ -46,17 +49,22 @@ class BusScope:
             self._scheduler.node_local.setdefault(DRAINS, {})[self._name] = self._drain
             self.topics.set_bus(is_open=True)
         self._endpoints.append(endpoint)
+        self._bound_history()
 
     def remove(self, endpoint: Endpoint) -> None:
         if endpoint not in self._endpoints:
             return
         self._endpoints.remove(endpoint)
         self.retained.remove_those_of(endpoint)
+        self._bound_history()
         if not self._endpoints:
             del self._addressing.addressees[self._name]
             del self._scheduler.node_local[DRAINS][self._name]
             self.topics.set_bus(is_open=False)
             self.topics.remove_if_unused()
+
+    def _bound_history(self) -> None:
+        self.topics.keep_history(max((each.history_bytes for each in self._endpoints), default=None))
 
     def _drain(self, limit_s: float) -> asyncio.Future[Any]:
         drains = [drain for each in self._endpoints for drain in each.leave_queues(limit_s)]
@@ -71,9 +79,11 @@ class BusScope:
         if not self.retained.is_used:
             self.retained.is_used = True
             self._addressing.tell_all(Retaining(self._name))
+            for receiver in self.receivers.values():
+                if isinstance(receiver, TopicReceiver):
+                    receiver.backlog.remember()
         self.topics.publish(message)
-        payload = bytes(message.payload)  # in no shared slot
-        self.retained.put(message.topic, Retained(payload, running_sender(), owner))
+        self.retained.put(message, running_sender(), owner)
 
     # --- for monitoring/traffic, in any thread
 
@@ -101,14 +111,14 @@ class BusScope:
     def on_retained_wanted(self, link: Link, wanted: RetainedWanted) -> None:
         values = self.retained.matching(wanted.topic, is_pattern=wanted.is_pattern)
         link.send_held(lambda scope, topic: scope == self._name and topic in values)  # they are not newer
-        for topic, value in values.items():
-            link.send_retained(self._name, wanted.subscription, Delivery(topic, value.payload), value.sender)
+        for value in values.values():
+            link.send_retained(self._name, wanted.subscription, value.message, value.sender)
         self._addressing.review_if_behind(link)
 
     def on_member_lost(self, queue: str) -> None:
         for receiver in self.receivers.values():
             if isinstance(receiver, QueueReceiver) and receiver.queue == queue:
-                receiver.report_gap(0)
+                receiver.report_gap(Gap(0, "lost"))
 
 
 class Endpoint:
@@ -118,11 +128,12 @@ class Endpoint:
         has_state: whether it has served or retained anything, which a later session of that Bus would lack.
     """
 
-    def __init__(self, scope: str, shutdown_s: float = SHUTDOWN_S) -> None:
+    def __init__(self, scope: str, shutdown_s: float = SHUTDOWN_S, history_bytes: int = HISTORY_BYTES) -> None:
         scheduler = current_scheduler()
         name = replica_name(f"{KIND}:", scope, "a Bus")
         shared = cast(BusScope | None, addressing_of(scheduler).addressees.get(name)) or BusScope(scheduler, name)
         self.scope = scope
+        self.history_bytes = history_bytes
         self.services = Services(scope, DRAIN_SHARE * shutdown_s)
         self.topics = shared.topics
         self.has_state = False

@@ -13,7 +13,7 @@ from copy import copy
 from typing import NoReturn
 from weakref import WeakSet
 
-from zmqcluster.bus.checks import check_scope, checked_timeout
+from zmqcluster.bus.checks import check_history_bytes, check_scope, checked_timeout
 from zmqcluster.bus.own_node import BusOptions
 from zmqcluster.bus.placement import Placement
 from zmqcluster.bus.session import CLOSED, Session
@@ -33,12 +33,16 @@ INTERRUPTED = "this signal handler has interrupted the start of the bus, so it c
 
 
 class Lifetime:
-    def __init__(self, scope: str, options: BusOptions, shutdown_s: float | None, *, is_blocking: bool) -> None:
+    def __init__(
+        self, scope: str, options: BusOptions, shutdown_s: float | None, history_bytes: int, *, is_blocking: bool
+    ) -> None:
         check_scope(scope)
         checked_timeout(shutdown_s, "shutdown_s")
+        check_history_bytes(history_bytes)
         self.scope = str.__str__(scope)
         self.current: Session | None = None
         self._placement = Placement(self.scope, options, shutdown_s, is_blocking=is_blocking)
+        self._history_bytes = history_bytes
         self._lock = threading.RLock()
         self.blocks_count = 0
         self._is_closed = False
@@ -81,7 +85,7 @@ class Lifetime:
             return session
         HOST.end_daemon_thread()
         self.running()
-        new = self._placement.new_session()
+        new = self._placement.new_session(self._history_bytes)
         with new.being_placed():
             with self._lock:
                 ended = self.current

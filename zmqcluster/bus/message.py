@@ -3,15 +3,30 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Generic, TypeVar
+from typing import Any, Generic, Self, TypeVar
 
 __all__ = ["Message"]
 
 T = TypeVar("T")
 
 
+class Stamped:
+    """The attributes of a ``Message`` that are no fields, so that they change neither its construction nor equality."""
+
+    __slots__ = ("number", "time_s")
+
+    number: int | None
+    time_s: float | None
+
+    def __new__(cls, *_: Any, **__: Any) -> Self:
+        message = super().__new__(cls)
+        for name in Stamped.__slots__:  # a subclass may have its own attribute of that name
+            vars(Stamped)[name].__set__(message, None)
+        return message
+
+
 @dataclass(slots=True)
-class Message(Generic[T]):
+class Message(Stamped, Generic[T]):
     """One published value, as a subscription of a ``Bus`` yields it.
 
     Attributes:
@@ -19,6 +34,9 @@ class Message(Generic[T]):
         value: this subscription's own copy of the value.
         publisher: the name of the publisher's node, or of a member of the queue that has passed it on when it left.
         retained: it was published earlier with ``retain=True``, and is the topic's current value.
+        number: it rises with each message of that publisher, also across its restarts, and may skip.
+        time_s: the publisher's ``time.time()`` at ``publish``. It is None, and so is ``number``, for a broadcast of a
+            PubSub, a message of release 0.5, and one that a member of a queue has passed on.
     """
 
     topic: str

@@ -37,7 +37,7 @@ class BusOptions(NodeOptions, total=False):
 def check_options(options: BusOptions) -> None:
     """Raise ConfigError for what is wrong even if no node is started."""
     for unknown in sorted(options.keys() - {*OPTIONS, "health"}):
-        similar = get_close_matches(unknown, [*OPTIONS, "health"], 1)
+        similar = get_close_matches(unknown, [*OPTIONS, "health", "history_bytes"], 1)
         if similar:
             raise ConfigError(f"a Bus has no argument {unknown!r}: did you mean {similar[0]}?")
         raise ConfigError(

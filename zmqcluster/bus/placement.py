@@ -47,10 +47,10 @@ class Placement:
         self._shutdown_s = shutdown_s
         self._is_blocking = is_blocking
 
-    def new_session(self) -> Session:
+    def new_session(self, history_bytes: int) -> Session:
         if self._shutdown_s is None:
-            return Session(self._scope, complete({})[1].shutdown_s)
-        return Session(self._scope, self._shutdown_s)
+            return Session(self._scope, complete({})[1].shutdown_s, history_bytes)
+        return Session(self._scope, self._shutdown_s, history_bytes)
 
     def place(self, session: Session, *, has_block: bool, will_block: bool) -> None:
         """Give a new session its node, and begin to open it.

@@ -20,7 +20,7 @@ from zmqcluster.bus.backlog import Backlog
 from zmqcluster.bus.holders import InHand
 from zmqcluster.bus.receiver import Receiver
 from zmqcluster.cluster.pubsub.topics import Topics
-from zmqcluster.core import Delivery
+from zmqcluster.core import Delivery, Gap
 from zmqcluster.errors import LinkBusy
 from zmqcluster.runtime.barrier import Barrier
 from zmqcluster.runtime.broadcasts.interest import CONFIRMATION_S_MAX
@@ -40,7 +40,7 @@ class QueueReceiver(Receiver):
         super().__init__(topics, backlog)
         self.queue = queue
         self._notice = QueueMember(topics.scope, self.number, queue, backlog.topic, backlog.is_pattern, JOINED, None)
-        self._unread: deque[Delivery | int] = deque()  # once it is leaving; a number is a gap
+        self._unread: deque[Delivery | Gap] = deque()  # once it is leaving
         self._lost_count = 0
         self._read = backlog  # that of the readers, also after ``stop_reading``
         # These are guarded by the lock of the backlog.
@@ -48,6 +48,7 @@ class QueueReceiver(Receiver):
         self._handled: Counter[str] = Counter()  # by publisher, those of which it has not been told
 
     async def begin(self) -> None:
+        self._begin_recovery()
         self._addressing.announce(self._notice)
         if self._topics.driver is not None:
             self._topics.driver.on_joined(self._topics.scope)
@@ -65,7 +66,7 @@ class QueueReceiver(Receiver):
     def _on_late_answer(self, link: Link, _: object) -> None:
         """A blocked node may have known no member, and skipped the queue. It may even have begun to publish since."""
         if self._topics.scope in link.account.received:
-            self.report_gap(0)
+            self.report_gap(Gap(0, "lost", link.node))
 
     def _possible_publishers(self) -> list[Link]:
         scope = self._topics.scope
@@ -175,7 +176,7 @@ class QueueReceiver(Receiver):
             if not self._unread:
                 self._unread.extend(self.backlog.take_all())
             item = self._unread[0]
-            if isinstance(item, int):
+            if isinstance(item, Gap):
                 self._tell_of_gap()
                 self._unread.popleft()
                 continue

@@ -14,7 +14,7 @@ from contextlib import suppress
 
 from zmqcluster.bus.backlog import Backlog
 from zmqcluster.cluster.pubsub.topics import Topics
-from zmqcluster.core import BacklogSink, BaseBudget, Delivery, Scheduler, current_scheduler
+from zmqcluster.core import BacklogSink, BaseBudget, Delivery, Gap, Scheduler, current_scheduler
 from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.overload import count_missed, report_overload
@@ -27,7 +27,10 @@ REFERENCE_BYTES = 8  # what a shared message costs each backlog
 
 
 class Receiver(BacklogSink):
-    """Base class: it fills a backlog. ``number`` addresses it among those of its node."""
+    """Base class: it fills a backlog. ``number`` addresses it among those of its node.
+
+    It is a ``Subscriber`` of runtime/broadcasts/replay/recovery.py.
+    """
 
     backlog: Backlog
 
@@ -38,6 +41,9 @@ class Receiver(BacklogSink):
         self._budget = _budget_of(self._scheduler)
         super().__init__(backlog, self._budget)
         self.number = next(self._addressing.subscription_numbers)
+        self.scope = topics.scope
+        self.replay_s = backlog.replay_s
+        self.past_s = backlog.past_s
 
     def attach(self) -> None:
         self.backlog.observe(self)
@@ -47,14 +53,30 @@ class Receiver(BacklogSink):
     def detach(self) -> None:
         del self._budget.receivers[self]
         self._topics.remove_sink(self)
+        if self._topics.driver is not None:
+            self._topics.driver.recoveries.remove(self)
 
-    def admits(self, delivery: Delivery) -> bool:
-        """For subclasses. The backlog is locked."""
-        return True
+    def _begin_recovery(self) -> None:
+        if self._topics.driver is not None:
+            self._topics.driver.recoveries.add(self)
 
-    def report_gap(self, count: int) -> None:
-        count_missed(self._scheduler, count)
-        self.backlog.put_gap(count)
+    def on_unusual(self, delivery: Delivery) -> None:
+        self.add(delivery)
+
+    def report_gap(self, gap: Gap) -> None:
+        self.pass_on(gap)
+
+    def pass_on(self, item: Delivery | Gap) -> None:
+        if isinstance(item, Gap):
+            count_missed(self._scheduler, item.count)
+            self.backlog.put_gap(item)
+        else:
+            self.add(item)
+
+    def has_newer(self, message: Delivery) -> bool:
+        with self.backlog.lock:
+            last_messages = self.backlog.last_messages
+            return last_messages is not None and last_messages.has_arrived(message, True)
 
     def on_dropped(self, dropped: Sequence[Delivery]) -> None:
         report_overload(self._scheduler, "subscriber_lagged", self.backlog.scope, len(dropped))
@@ -64,7 +86,7 @@ class Receiver(BacklogSink):
     def on_reader_ready(self) -> None:
         """For a member of a queue: a reader has handled a message."""
 
-    def on_taken(self, delivery: Delivery) -> None:
+    def on_rejected(self, delivery: Delivery) -> None:
         """For subclasses."""
 
     def on_gap_read(self) -> None:

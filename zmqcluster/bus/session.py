@@ -68,9 +68,10 @@ class Session:
 
     endpoint: Endpoint
 
-    def __init__(self, scope: str, shutdown_s: float) -> None:
+    def __init__(self, scope: str, shutdown_s: float, history_bytes: int) -> None:
         self.scope = scope
         self.shutdown_s = shutdown_s
+        self.history_bytes = history_bytes
         self.portal = Portal(scope, self.check)
         self.outbox = self.portal.outbox
         self.opened: Future[None] = SharedFuture()
@@ -123,7 +124,7 @@ class Session:
     def _open(self, scheduler: Scheduler) -> None:
         try:
             self._watch(scheduler)
-            self.endpoint = Endpoint(self.scope, self.shutdown_s)
+            self.endpoint = Endpoint(self.scope, self.shutdown_s, self.history_bytes)
         except Exception as error:
             self.fail(error)
             self._leave_node()

@@ -12,11 +12,11 @@ from copy import copy
 
 from zmqcluster.bus.backlog import Backlog
 from zmqcluster.bus.session import Session
-from zmqcluster.core import Delivery
+from zmqcluster.core import Delivery, Gap
 from zmqcluster.errors import DecodeError
 from zmqcluster.node_log import RateLimit
 from zmqcluster.program.host.node_host import HOST
-from zmqcluster.runtime.subscribers import Lagged
+from zmqcluster.runtime.subscribers import Lagged, lagged_of
 
 __all__ = ["OnLagged", "SubscriptionBlock"]
 
@@ -25,6 +25,13 @@ OnLagged = Callable[[Lagged], object]
 log = logging.getLogger("zmqcluster.bus")
 
 REJECTIONS_LOGGED_MAX = 20  # in a second
+EXPLANATIONS = {
+    "slow": "the reader or its connection is too slow for {}",
+    "invalid": "a value of {} could not be read",
+    "lost": "{} could not send them again",
+    "unreachable": "{} is unreachable",
+    "crashed": "{} has crashed",
+}
 
 
 class SubscriptionBlock:
@@ -42,23 +49,24 @@ class SubscriptionBlock:
         self.portal.check_may_block()
         return self.portal.periodic_check()
 
-    def on_gap(self, count: int) -> Lagged:
+    def on_gap(self, gap: Gap) -> Lagged:
         if self._on_lagged is None:  # which learns all that is known about it
-            loss = f"lost {count} or more messages" if count > 0 else "may have lost messages"
-            text = "Bus(%r): the subscription to %r has lagged, and %s"
-            log.warning(text, self.backlog.scope, self.backlog.topic, loss)
-        return self._gap(count)
+            loss = f"lost {gap.count} or more messages" if gap.count > 0 else "may have lost messages"
+            text = "Bus(%r): the subscription to %r has lagged, and %s: %s"
+            why = EXPLANATIONS[gap.cause].format(gap.publisher or "a publisher")
+            log.warning(text, self.backlog.scope, self.backlog.topic, loss, why)
+        return self._lagged(gap)
 
     def on_rejected(self, delivery: Delivery, error: DecodeError) -> Lagged:
         """The log has a limited rate, because a handler of logging may publish to the same subscription."""
-        self.backlog.on_rejected(delivery.topic, delivery.publisher, error.problem)
+        self.backlog.on_rejected(delivery, error.problem)
         if self._rejections.allows(self.backlog.rejected_count, int(time.monotonic() * 1000)):
             text = "Bus(%r): a message to %r from %s is skipped: %s"
             log.warning(text, self.backlog.scope, delivery.topic, delivery.publisher, error)
-        return self._gap(1)
+        return self._lagged(Gap(1, "invalid", delivery.publisher))
 
-    def _gap(self, count: int) -> Lagged:
-        return Lagged("pubsub", self.backlog.scope, self.backlog.topic, count)
+    def _lagged(self, gap: Gap) -> Lagged:
+        return lagged_of("pubsub", self.backlog.scope, self.backlog.topic, gap)
 
     def report(self, gap: Lagged) -> object:
         """Return the result of ``on_lagged``, which a task may have to await."""

@@ -10,8 +10,15 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, TypeVar
 
 from zmqcluster.bus.awaits import MustAwait, mark_async, refuse_await, require_await
-from zmqcluster.bus.backlog import Backlog
-from zmqcluster.bus.checks import check_flag, check_on_lagged, checked_filter, checked_name, checked_timeout
+from zmqcluster.bus.backlog import REPLAY_S, Backlog
+from zmqcluster.bus.checks import (
+    check_flag,
+    check_on_lagged,
+    checked_filter,
+    checked_name,
+    checked_seconds,
+    checked_timeout,
+)
 from zmqcluster.bus.holders import Holders, InHand, current_holder
 from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.message import Message
@@ -48,6 +55,8 @@ class BaseSubscription(Generic[R]):
         queue: str | None,
         on_lagged: OnLagged | None,
         backlog_max: int,
+        replay_s: float,
+        past_s: float,
     ) -> None:
         self._topic, is_pattern = checked_filter(topic)
         check_flag(latest, "latest")
@@ -58,6 +67,13 @@ class BaseSubscription(Generic[R]):
                 "latest=True skips messages, and a queue gives each one to a member: write either "
                 f"bus.subscribe({self._topic!r}, latest=True) or bus.subscribe({self._topic!r}, queue={queue!r})"
             )
+        if queue is not None and (replay_s is not REPLAY_S or past_s != 0):
+            raise ConfigError(
+                "a queue gets no replay, so it takes neither replay_s nor past_s: another member may have handled the "
+                "message. For work that must not be lost, use a durable job"
+            )
+        replay_s = checked_seconds(replay_s, "replay_s")
+        past_s = checked_seconds(past_s, "past_s")
         if type(backlog_max) is not int or not 1 <= backlog_max < 2**32:
             raise ConfigError(f"backlog_max is a number of messages, at least 1, not {backlog_max!r:.100}")
         check_on_lagged(on_lagged)
@@ -68,7 +84,7 @@ class BaseSubscription(Generic[R]):
         self._on_lagged = on_lagged
         self._new_backlog = partial(
             Backlog, lifetime.scope, self._topic, is_pattern=is_pattern, latest=latest, queue=queue,
-            backlog_max=backlog_max,
+            backlog_max=backlog_max, replay_s=replay_s, past_s=past_s,
         )  # fmt: skip
         self._reader: R | None = None
         self._holders: Holders | None = None  # of a queue

@@ -7,7 +7,7 @@ import time
 from collections import deque
 
 from zmqcluster.commands.tap_lines import Arrival, Loss
-from zmqcluster.core import Delivery, Sink, current_scheduler
+from zmqcluster.core import Delivery, Gap, Sink, current_scheduler
 from zmqcluster.runtime.overload import report_overload
 
 __all__ = ["BACKLOG_MAX", "TapBacklog"]
@@ -31,18 +31,18 @@ class TapBacklog(Sink):
 
     def put(self, delivery: Delivery) -> None:
         if len(self._items) >= BACKLOG_MAX or self._size_bytes >= BACKLOG_BYTES_MAX:
-            self.report_gap(1)
+            self.report_gap(Gap(1, "slow"))
             report_overload(current_scheduler(), "subscriber_lagged", self.scope, 1)
             return
         self._items.append(Arrival(time.time(), delivery.topic, delivery.publisher, bytes(delivery.payload)))
         self._size_bytes += len(delivery.payload)
         self.has_items.set()
 
-    def report_gap(self, count: int) -> None:
+    def report_gap(self, gap: Gap) -> None:
         if self._items and isinstance(self._items[-1], Loss):
-            self._items[-1].count += count
+            self._items[-1].count += gap.count
         else:
-            self._items.append(Loss(time.time(), self._pattern, count))
+            self._items.append(Loss(time.time(), self._pattern, gap.count))
         self.has_items.set()
 
     def take_batch(self) -> list[Arrival | Loss]:

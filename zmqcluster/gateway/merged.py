@@ -2,6 +2,7 @@
 
 Separate subscriptions would repeat a message, and lose the order between topics. So each message moves to one shared
 backlog at its arrival. The node gives one Delivery to all matching subscriptions in a row, which identifies a repeat.
+A replay for a new pattern may repeat earlier messages of another, which their numbers show.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from math import inf
 
 from zmqcluster.bus.backlog import Backlog
 from zmqcluster.bus.session import Session
-from zmqcluster.core import Delivery, TaskWaiter
+from zmqcluster.core import Delivery, Gap, TaskWaiter
 from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST
 
 __all__ = ["MergedSubscription"]
@@ -31,8 +32,8 @@ class MergedSubscription:
         self._last: Delivery | None = None
         self.sources: dict[str, Backlog] = {}
 
-    async def receive(self) -> list[Delivery | int]:
-        """Wait for messages or the counts of gaps, and return some; at the end, none. Other tasks run first."""
+    async def receive(self) -> list[Delivery | Gap]:
+        """Wait for messages or gaps, and return some; at the end, none. Other tasks run first."""
         await asyncio.sleep(0)
         waiter = TaskWaiter()
         item = self._merged.take(waiter.wake)
@@ -59,6 +60,8 @@ class MergedSubscription:
         for pattern in patterns - self.sources.keys():
             source = Backlog(self._merged.scope, pattern, is_pattern=ONE in pattern or REST in pattern)
             self.sources[pattern] = source
+            if len(self.sources) > 1:
+                self._merged.remember()
             self._move_from(source)
             changes.append(portal.submit(partial(endpoint.subscribe, source)))
         while changes:
@@ -78,10 +81,16 @@ class MergedSubscription:
             item = source.take(wake)
             if item is None:
                 break
-            if isinstance(item, int):
+            if isinstance(item, Gap):
                 self._merged.put_gap(item)
-            elif item is not self._last:
+            elif item is not self._last and not self._is_repeated(item):
                 self._last = item
                 self._merged.put(item)
         if source.error is not None:
             self._merged.close(source.error)
+
+    def _is_repeated(self, message: Delivery) -> bool:
+        last_messages = self._merged.last_messages
+        if last_messages is None or message.is_retained or not message.number:
+            return False
+        return last_messages.has_arrived(message, False)

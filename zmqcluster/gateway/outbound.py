@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 from zmqcluster.bus.asynchronous import session_of
 from zmqcluster.bus.values import Decoder
-from zmqcluster.core import Delivery
+from zmqcluster.core import Delivery, Gap
 from zmqcluster.errors import DecodeError
 from zmqcluster.gateway.bridge import Bridge
 from zmqcluster.gateway.counts import Refused
@@ -125,11 +125,11 @@ class Outbound(Bridge):
             await self._socket.send(*messages)  # together, so that libzmq's thread is woken less often
             self._counts.passed += len(messages)
 
-    def _encode(self, batch: list[Delivery | int]) -> list[list[bytes]]:
+    def _encode(self, batch: list[Delivery | Gap]) -> list[list[bytes]]:
         messages = []
         for item in batch:
-            if isinstance(item, int):
-                self._counts.add("lagged", "the gateway's subscription on the bus has a gap", max(1, item))
+            if isinstance(item, Gap):
+                self._counts.add("lagged", "the gateway's subscription on the bus has a gap", max(1, item.count))
                 self._sequences.skip_all()
                 continue
             topic = item.topic

@@ -7,7 +7,16 @@ For the dropped broadcasts of each subscription, one ``Lagged`` follows the even
 
 from __future__ import annotations
 
-from zmqcluster.core import Down, Exit, UndroppableMessage, current_scheduler, keep_origins, message_bytes, taken_origin
+from zmqcluster.core import (
+    Down,
+    Exit,
+    Gap,
+    UndroppableMessage,
+    current_scheduler,
+    keep_origins,
+    message_bytes,
+    taken_origin,
+)
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import MailboxFull
 from zmqcluster.otp.server.callback_arguments import Alarm
@@ -63,7 +72,7 @@ class PostponedEvents:
         """Remove and return all events."""
         events = self.events
         for subscription, count in self._losses.items():
-            events.append(self._event_of(gap_notice(subscription, count), subscription))
+            events.append(self._event_of(gap_notice(subscription, Gap(count, "slow")), subscription))
         self.events = []
         self._size_bytes = 0
         self._losses.clear()

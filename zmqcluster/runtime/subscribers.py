@@ -17,11 +17,12 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Hashable, Iterable
-from dataclasses import dataclass, field
-from typing import Any, Literal, cast
+from dataclasses import dataclass, field, fields
+from typing import Any, Literal, Self, cast
 
 from zmqcluster.constants import SUBSCRIBER_PERCENT
 from zmqcluster.core import (
+    Gap,
     Receivers,
     Scheduler,
     UndroppableMessage,
@@ -37,7 +38,9 @@ from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.overload import count_missed, report_overload
 from zmqcluster.runtime.stuck_subscribers import SubscriberBacklog, beyond_spared, is_far_costlier
 
-__all__ = ["Kind", "Lagged", "Pattern", "Subscribers", "Subscription", "gap_notice", "gaps_of", "publish_locally"]
+__all__ = [
+    "Kind", "Lagged", "Pattern", "Subscribers", "Subscription", "gap_notice", "gaps_of", "lagged_of", "publish_locally",
+]
 
 NODE_PERCENT = 65  # the rest is reserved for messages that must not be lost
 CROWD_PERCENT = 80  # thousands of stuck subscribers reach it with less than READING_BYTES_MAX each
@@ -56,8 +59,27 @@ class Pattern:
     text: str
 
 
+class ExplainedGap(UndroppableMessage):
+    """The attributes of ``Lagged`` that are no fields, so that they change neither its equality nor its encoding."""
+
+    __slots__ = ("cause", "publisher")
+
+    cause: Literal["slow", "invalid", "lost", "unreachable", "crashed"] | None
+    publisher: str | None
+
+    def __new__(cls, *_: Any, **__: Any) -> Self:
+        lagged = super().__new__(cls)
+        _explain(lagged, None)
+        return lagged
+
+
+def _explain(lagged: ExplainedGap, gap: Gap | None) -> None:
+    object.__setattr__(lagged, "cause", None if gap is None else gap.cause)
+    object.__setattr__(lagged, "publisher", None if gap is None else gap.publisher)
+
+
 @frozen
-class Lagged(UndroppableMessage):
+class Lagged(ExplainedGap):
     """Stands in for lost messages of one subscription: a mailbox or a connection was full, or a node was lost.
 
     Attributes:
@@ -65,12 +87,26 @@ class Lagged(UndroppableMessage):
         scope: the scope of the PubSub, the Groups or the registry; empty for node events and gossip.
         topic: the topic or pattern, the group, or the ref of a monitor of groups; else None.
         count: how many were lost. It is a lower bound, and may be 0, if the node of the publisher was not connected.
+        cause: "slow" if the reader or its connection had no room; "invalid" if a value did not fit; "lost" if the
+            publisher could not send them again; "unreachable" if it has not returned; "crashed" if it was seen to die.
+            Adjacent gaps are one, with the cause that is last in this list. None in a Lagged that a program has made.
+        publisher: the name of the publisher's node. None if that is not known, or if there are several.
     """
 
     kind: Kind
     scope: str
     topic: Any
     count: int
+
+    def __getstate__(self) -> list[Any]:
+        return [getattr(self, name) for name in self._state_names()]
+
+    def __setstate__(self, state: list[Any]) -> None:
+        for name, value in zip(self._state_names(), state, strict=False):  # one of 0.5 has only the fields
+            object.__setattr__(self, name, value)
+
+    def _state_names(self) -> list[str]:
+        return [*(each.name for each in fields(self)), *ExplainedGap.__slots__]
 
 
 Notice = Lagged | tuple[str, Lagged]
@@ -104,23 +140,23 @@ class Subscribers(Receivers):
         gaps.add_lost(pid, self.subscription, count)
         return False
 
-    def report_gap(self, count: int) -> None:
-        """Tell them of ``count`` broadcasts that never reached this node. For one that lags, these add to its gap."""
+    def report_gap(self, gap: Gap) -> None:
+        """Tell them of broadcasts that never reached this node. For one that lags, these add to its gap."""
         scheduler = current_scheduler()
-        notice = gap_notice(self.subscription, count)
+        notice = gap_notice(self.subscription, gap)
         for pid in self.pids:
-            if self.admit(scheduler, pid, None, count):
-                count_missed(scheduler, count)
+            if self.admit(scheduler, pid, None, gap.count):
+                count_missed(scheduler, gap.count)
                 scheduler.deliver_unpaused(pid, notice)
 
     @staticmethod
     def add_loss(subscription: Subscription, earlier: Notice | None) -> Notice:
         """Return the notice of one more lost message than ``earlier`` has, for the policy ``drop_old``."""
         if earlier is None:
-            return gap_notice(subscription, 1)
+            return gap_notice(subscription, Gap(1, "slow"))
         if isinstance(earlier, tuple):
             earlier = earlier[1]
-        return gap_notice(subscription, earlier.count + 1)
+        return gap_notice(subscription, Gap(earlier.count + 1, earlier.cause or "slow"))
 
 
 def publish_locally(scheduler: Scheduler, pids: Iterable[Pid], message: Any, subscription: Subscription) -> None:
@@ -135,12 +171,18 @@ def gaps_of(scheduler: Scheduler) -> Gaps:
     return scheduler.node_local.get(GAPS) or Gaps(scheduler)
 
 
-def gap_notice(subscription: Subscription, count: int) -> Notice:
+def gap_notice(subscription: Subscription, gap: Gap) -> Notice:
     """Return the message for a gap. The subscriber of a pattern gets only pairs, so this is one too."""
     kind, scope, topic = subscription
     if type(topic) is Pattern:
-        return topic.text, Lagged(kind, scope, topic.text, count)
-    return Lagged(kind, scope, topic, count)
+        return topic.text, lagged_of(kind, scope, topic.text, gap)
+    return lagged_of(kind, scope, topic, gap)
+
+
+def lagged_of(kind: Kind, scope: str, topic: Any, gap: Gap) -> Lagged:
+    lagged = Lagged(kind, scope, topic, gap.count)
+    _explain(lagged, gap)
+    return lagged
 
 
 def _alias_of(subscription: Subscription) -> Ref | None:
@@ -149,7 +191,7 @@ def _alias_of(subscription: Subscription) -> Ref | None:
 
 
 @dataclass(slots=True)
-class Gap:
+class Losses:
     """What one process has lost since it began to lag."""
 
     counts: Counter[Subscription] = field(default_factory=Counter)
@@ -162,7 +204,7 @@ class Gaps:
 
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
-        self._gaps: dict[Pid, Gap] = scheduler.lagging
+        self._gaps: dict[Pid, Losses] = scheduler.lagging
         self._highest_cost = math.inf  # of an evictable backlog, if a search since the last look has evicted none
 
     def has_room(self, pid: Pid, subscription: Subscription) -> bool:
@@ -179,11 +221,11 @@ class Gaps:
         self._evict_for(pid)
         return not self._is_full(pid, counts_others=True)
 
-    def open(self, pid: Pid, full_length: float = math.inf) -> Gap:
+    def open(self, pid: Pid, full_length: float = math.inf) -> Losses:
         """Make ``pid`` lag, at least until it has only half of ``full_length`` messages left."""
         self._keep_looking()
         if pid not in self._gaps:
-            self._gaps[pid] = Gap()
+            self._gaps[pid] = Losses()
         gap = self._gaps[pid]
         gap.resume_length = min(gap.resume_length, full_length / 2)
         return gap
@@ -244,7 +286,8 @@ class Gaps:
         if self._scheduler.mailbox_length(pid) > self._gaps[pid].resume_length or self._is_full(pid, True, times=2):
             return False
         for subscription, count in self._gaps.pop(pid).counts.items():
-            self._scheduler.deliver_unpaused(_alias_of(subscription) or pid, gap_notice(subscription, count))
+            notice = gap_notice(subscription, Gap(count, "slow"))
+            self._scheduler.deliver_unpaused(_alias_of(subscription) or pid, notice)
         return True
 
     def _keep_looking(self) -> None:

@@ -11,7 +11,7 @@ from zmqcluster.bus import receiver, retained
 from zmqcluster.bus.backlog import Backlog
 from zmqcluster.bus.endpoint import Endpoint
 from zmqcluster.constants import HUGE_BROADCAST_BYTES
-from zmqcluster.core import Delivery
+from zmqcluster.core import Delivery, Gap
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import Greeting
 from zmqcluster.runtime.overload import overload_counts
@@ -54,7 +54,7 @@ class Endpoints:
 
 
 def shown(item):
-    if isinstance(item, int):
+    if isinstance(item, Gap):
         return "gap"
     return [zc.decode(item.payload)] if item.is_retained else zc.decode(item.payload)
 
@@ -86,7 +86,7 @@ def test_full_backlog_loses_its_oldest(world):
     world.start("a", "b")
     backlog = world.subscribe("b", backlog_max=3)
     world.publish(*range(10))
-    assert backlog.take() == 7
+    assert backlog.take() == Gap(7, "slow", world.cluster.full_name("a"))
     assert world.read(backlog) == [7, 8, 9]
 
 
@@ -106,7 +106,7 @@ def test_stuck_subscriptions_share_a_budget_and_spare_a_healthy_one(world, monke
 
 
 def sizes_in(backlog):
-    return ["gap" if isinstance(item, int) else len(zc.decode(item.payload)) for item in iter(backlog.take, None)]
+    return ["gap" if isinstance(item, Gap) else len(zc.decode(item.payload)) for item in iter(backlog.take, None)]
 
 
 @pytest.fixture
@@ -266,8 +266,8 @@ def test_bus_waits_for_a_slow_node_only_if_no_other_keeps_up(world, has_fast_rec
         world.cluster.run_ms(50)
         for backlog, numbers in got.items():
             items = list(iter(backlog.take, None))
-            numbers += [shown(item)[0] for item in items if not isinstance(item, int)]
-            lost_count += sum(item for item in items if isinstance(item, int))
+            numbers += [shown(item)[0] for item in items if not isinstance(item, Gap)]
+            lost_count += sum(item.count for item in items if isinstance(item, Gap))
     counts = {reason: count for reason, _, count in overload_counts(world.cluster.node("a").scheduler)}
     if has_fast_receiver:
         assert got[fast] == list(range(20))
@@ -297,14 +297,14 @@ def test_latest_stays_fresh_behind_a_slow_link_and_ends_with_the_last(world, cap
     assert "slow" not in caplog.text
 
 
-def test_held_value_that_is_lost_with_its_session_is_a_gap(world):
+def test_held_value_that_is_lost_with_its_session_is_sent_again(world):
     world.start("a", "b")
     frames = world.subscribe("b", latest=True)
     world.publish(0)
     world.publish(bytes(100_000), 1, then_ms=0)
     world.cluster.reset("a", "b")
     world.cluster.run_ms(3_000)
-    assert world.read(frames)[-1] == "gap"
+    assert world.read(frames)[-1] == 1
 
 
 def test_held_value_does_not_outlast_its_filter(world):

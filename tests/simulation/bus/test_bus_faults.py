@@ -9,8 +9,7 @@ import pytest
 from tests.simulation.bus.bus_faults import run_seeds
 from tests.simulation.durable.campaigns import every
 from zmqcluster.bus.queue_member import QueueReceiver
-from zmqcluster.bus.receiver import Receiver
-from zmqcluster.bus.retained import TopicReceiver
+from zmqcluster.bus.topic_receiver import TopicReceiver
 from zmqcluster.runtime.broadcasts import publishing
 from zmqcluster.runtime.broadcasts.addressing import Addressing
 from zmqcluster.runtime.broadcasts.link import Link
@@ -45,7 +44,7 @@ class ForgetsQueues(FirstBroadcasts):
         (QueueReceiver, "_tell_publishers", lambda *_: None, "false alarm"),
         (QueueReceiver, "report_gap", lambda *_: None, "silent loss"),
         (TopicReceiver, "on_gap_read", lambda *_: None, "not current"),
-        (TopicReceiver, "admits", Receiver.admits, "repeated|stale"),
+        (TopicReceiver, "_is_due", lambda *_: True, "repeated|stale"),
         (Link, "send_due", lambda *_: None, "not current"),
     ],
 )

@@ -52,7 +52,9 @@ def test_a_long_payload_is_kept_only_during_the_start(world):
     world.finish_start()
     long, short = world.publish(LONG_VALUE), world.publish(1)
     assert first.number < long.number < short.number
-    assert kept(world) == [copy, short]
+    assert [(each.number, each.payload) for each in kept(world)] == [
+        (copy.number, copy.payload), (long.number, b""), (short.number, short.payload),
+    ]
 
 
 def test_first_broadcasts_survive_a_flood_until_the_start_is_over(world):
@@ -79,7 +81,7 @@ def test_a_flood_leaves_the_first_broadcasts_of_another_scope(world):
     assert kept(world, "lab") == [before, after]
 
 
-def test_the_history_is_released_when_the_last_bus_of_its_scope_closes(world):
+def test_the_history_is_released_ten_seconds_after_the_last_bus_of_its_scope_has_closed(world):
     world.start("a")
     one, other = world.endpoints["a", "bus"], world.open("a")
     world.finish_start()
@@ -87,6 +89,9 @@ def test_the_history_is_released_when_the_last_bus_of_its_scope_closes(world):
     world.cluster.run_on("a", one.close)
     assert kept(world) == [message]
     world.cluster.run_on("a", other.close)
+    world.cluster.run_ms(9_000)
+    assert kept(world) == [message]
+    world.cluster.run_ms(2_000)
     assert kept(world) == [] and history_of(world).size_bytes == 0
     world.open("a")
     later = world.publish(2)

@@ -46,14 +46,16 @@ def test_cut_below_the_silence_timeout_loses_nothing(timing: zc.Timing, cut_ms: 
     assert received_through_cut(timing, cut_ms) == list(range(COUNT))
 
 
-def test_longer_cut_loses_all_from_its_beginning_and_is_one_gap() -> None:
-    received = received_through_cut(zc.Timing.lan(), 3_000)
-    (gap,) = [each for each in received if isinstance(each, zc.Lagged)]
-    place = received.index(gap)
-    assert gap.count == 0
-    assert received[:place] == list(range(place))
-    assert place <= 51
-    resumed = received[place + 1]
-    assert isinstance(resumed, int)
-    assert resumed >= 79
-    assert received[place + 1 :] == list(range(resumed, COUNT))
+@pytest.mark.parametrize("cut_ms", [3_000, 5_000])
+def test_cut_that_ends_the_session_loses_nothing_either(cut_ms: int) -> None:
+    assert received_through_cut(zc.Timing.lan(), cut_ms) == list(range(COUNT))
+
+
+def test_long_cut_loses_what_is_older_than_ten_seconds() -> None:
+    received = received_through_cut(zc.Timing.lan(), 15_000)
+    unreachable, lost = [each for each in received if isinstance(each, zc.Lagged)]
+    assert (unreachable.cause, lost.cause) == ("unreachable", "lost")
+    place = received.index(unreachable)
+    resumed = place + lost.count
+    assert received == [*range(place), unreachable, lost, *range(resumed, COUNT)]
+    assert place <= 51 and 99 <= resumed <= 130

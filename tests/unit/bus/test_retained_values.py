@@ -9,11 +9,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from zmqcluster.bus.retained import Retained, RetainedValues
+from zmqcluster.bus.retained import RetainedValues
+from zmqcluster.core import Delivery
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
 from zmqcluster.runtime.broadcasts.protocol.topic_index import TOKENS_MAX
-
-VALUE = Retained(b"value", sender=0, owner=None)
 
 TOPICS = st.lists(st.sampled_from(["a", "b", "", "*", ">"]), min_size=1, max_size=3).map(".".join)
 PATTERNS = st.builds(
@@ -26,10 +25,10 @@ CHANGES = st.lists(st.tuples(TOPICS, st.none() | st.binary(max_size=2)), max_siz
 
 def calls_to_find(pattern: str, wanted: str, others: list[str], others_count: int) -> int:
     values = RetainedValues()
-    values.put(wanted, VALUE)
+    values.put(Delivery(wanted, b"value"), 0, None)
     for number in range(others_count):
         for other in others:
-            values.put(other.format(number), VALUE)
+            values.put(Delivery(other.format(number), b"value"), 0, None)
     with cProfile.Profile() as profile:
         found = values.matching(pattern, is_pattern=True)
     assert list(found) == [wanted]
@@ -56,14 +55,15 @@ def test_pattern_finds_what_a_scan_finds_the_oldest_first(
     beginning: str, changes: list[tuple[str, bytes | None]], pattern: str
 ) -> None:
     values = RetainedValues()
-    model: dict[str, Retained] = {}
-    for end, payload in changes:
+    model: dict[str, bytes] = {}
+    for number, (end, payload) in enumerate(changes, 1):
         topic = beginning + end
         model.pop(topic, None)
         if payload is None:
             values.remove(topic)
         else:
-            model[topic] = VALUE._replace(payload=payload)
-            values.put(topic, model[topic])
+            model[topic] = payload
+            values.put(Delivery(topic, payload, number=number), 0, None)
     expected = [(topic, value) for topic, value in model.items() if matches(beginning + pattern, topic)]
-    assert list(values.matching(beginning + pattern, is_pattern=True).items()) == expected
+    found = values.matching(beginning + pattern, is_pattern=True)
+    assert [(topic, value.message.payload) for topic, value in found.items()] == expected

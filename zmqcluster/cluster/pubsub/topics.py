@@ -11,27 +11,26 @@ A change of a subscription, here or on a peer, invalidates only the routes that 
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Container, Iterable
 from math import inf
 from typing import Any
 
 from zmqcluster.cluster.pubsub.sinks import Sinks
 from zmqcluster.cluster.pubsub.subscriber_index import SubscriberIndex
 from zmqcluster.cluster.pubsub.subscription import check_topic, text_of
-from zmqcluster.core import Route, Scheduler, Sink, Tallies
+from zmqcluster.core import Gap, Route, Scheduler, Sink, Tallies
 from zmqcluster.errors import DecodeError
 from zmqcluster.protocol.replication.keys import Key
 from zmqcluster.runtime.broadcasts.addressing import Addressing, addressing_of
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
 from zmqcluster.runtime.broadcasts.protocol.topic_index import LazyTopicIndex
-from zmqcluster.runtime.broadcasts.publishing import Publishing
+from zmqcluster.runtime.broadcasts.publishing import Publishing, new_histories
 from zmqcluster.runtime.broadcasts.routes import ScopeRoutes
 from zmqcluster.runtime.subscribers import Subscribers
 
 __all__ = ["Topics", "topics_of"]
 
-HISTORY_BYTES = 8 * 1024 * 1024  # of the recent messages that the Buses of one scope have published
 INVALIDATED_MAX = 256  # with more, all routes become stale, so that many changes of a broad pattern stay cheap
 
 
@@ -59,6 +58,15 @@ class Topics(ScopeRoutes):
         self._cached_topics = LazyTopicIndex()
         self._members_s: dict[str, float] = {}  # by the text of an enum's member, its latest broadcast
         self._uncached_s = self._latest_s()  # no other broadcast whose route is not in the cache was later
+        if self.driver is None:  # only the subscriptions of this node can ask for the past
+            self.use_histories(new_histories(scheduler))
+            self.histories.end_start()
+        else:
+            self.use_histories(self.driver.publishing.histories)
+
+    def now_s(self) -> float:
+        """The clock of the history."""
+        return self._scheduler.loop.time() if self.driver is None else self.driver.now_s()
 
     # --- its users
 
@@ -74,9 +82,14 @@ class Topics(ScopeRoutes):
 
     def set_bus(self, *, is_open: bool) -> None:
         self._has_bus = is_open
-        if self.driver is not None:
-            self.driver.publishing.histories.of(self.scope).set_bound(HISTORY_BYTES if is_open else 0)
         self._update_extent()
+
+    def keep_history(self, bytes_max: int | None) -> None:
+        """Set the bound of the history. With None, the last Bus has closed."""
+        if self.driver is None:
+            self.history.set_bound(bytes_max or 0)
+        else:
+            self.driver.publishing.keep_history(self.scope, bytes_max)
 
     def remove_if_unused(self) -> None:
         if self.subscribers is None and not self._has_bus:
@@ -203,7 +216,7 @@ class Topics(ScopeRoutes):
     def on_undecodable(self, key: Any, error: DecodeError) -> None:
         """A Bus of this node has published a value that the processes of its PubSub cannot get."""
         self._scheduler.hooks.on_undecodable(self._scheduler.node, error)
-        super().report_gap(key, 1)
+        super().report_gap(key, Gap(1, "invalid", self._scheduler.node))
 
     # --- losses
 
@@ -215,40 +228,36 @@ class Topics(ScopeRoutes):
             return []
         return self.subscribers.all()
 
-    def report_gap(self, key: Any, count: int) -> bool:
+    def report_gap(self, key: Any, gap: Gap, spared: Container[object] = ()) -> bool:
         """The result leaves out the sinks, whose readers log their gaps themselves."""
         if key is None:
             for sink in self._sinks:
-                sink.report_gap(0)
+                if sink not in spared:
+                    sink.report_gap(Gap(0, gap.cause, gap.publisher))
         else:
-            self._report_to_sinks(self.find_sinks(check_topic(key)), count)
-        return super().report_gap(key, count)
+            _report_to_sinks(self.find_sinks(check_topic(key)), gap, spared)
+        return super().report_gap(key, gap)
 
     def report_unsent(self, topic: str | None, count: int) -> None:
         """This node has dropped messages before their broadcast. Tell their subscribers and queues on all nodes."""
-        self.report_gap(topic, count)
+        self.report_gap(topic, Gap(count, "slow", self._scheduler.node))
         if self.driver is not None:
             self.driver.publishing.report_unsent(self.scope, topic, count)
         for queue in self.addressing.table.queue_names(self.scope, topic):
             self.addressing.tell_queue_of_gap(self.scope, queue)
 
-    def report_unknown_key(self) -> None:
-        super().report_unknown_key()
-        self._report_to_sinks(tuple(self._sinks), 0)
+    def report_unknown_key(self, gap: Gap) -> None:
+        super().report_unknown_key(gap)
+        _report_to_sinks(self._sinks, gap, ())
 
-    def _report_to_sinks(self, sinks: tuple[Sink, ...], count: int) -> None:
-        for sink in sinks:
-            if not sink.is_member:
-                sink.report_gap(count)
-
-    def report_skipped(self, wanted: Filter | None) -> None:
+    def report_skipped(self, wanted: Filter | None, gap: Gap, spared: Container[object]) -> None:
         if wanted is None:
-            super().report_gap(None, 0)
+            super().report_gap(None, gap)
             return
-        self._report_to_sinks(tuple(self._sinks.asking_for(wanted)), 0)
+        _report_to_sinks(tuple(self._sinks.asking_for(wanted)), gap, spared)
         if self.subscribers is not None:
             for subscribers in self.subscribers.asking_for(wanted):
-                subscribers.report_gap(0)
+                subscribers.report_gap(gap)
 
     def latest_broadcasts(self, wanted: Filter) -> dict[str | None, float]:
         text, is_pattern, _ = wanted
@@ -268,3 +277,9 @@ class Topics(ScopeRoutes):
         if self.driver is None:
             return -inf
         return self.driver.publishing.latest_s.get(self.scope, -inf)
+
+
+def _report_to_sinks(sinks: Iterable[Sink], gap: Gap, spared: Container[object]) -> None:
+    for sink in sinks:
+        if not sink.is_member and sink not in spared:
+            sink.report_gap(gap)

@@ -15,6 +15,7 @@ to it, so its payload is never copied between them. The classes here hold what e
 bus/ and runtime/broadcasts/ are plain Python, and decide all that is rare.
 
     deliveries.pxi        a message, with its number and its time
+    gaps.pxi              what stands for lost messages, with its cause
     lock.pxi              the lock of an outbox or a backlog
     await_checks.pxi      finds out whether a caller awaits its result
     quick_coroutine.pxi   a coroutine that costs little unless it has to wait
@@ -27,6 +28,7 @@ bus/ and runtime/broadcasts/ are plain Python, and decide all that is rare.
     conflation.pxi        holds messages back for a node that wants only the latest
     sinks.pxi             the node's side of a subscription
     backlog.pxi           the messages that wait for the reader of a subscription
+    last_messages.pxi     keeps a retained or replayed message from following a newer one
     decoder.pxi           decodes a payload, and checks its type
     reader.pxi            the iterators of a subscription
 

@@ -3,8 +3,8 @@
 #    the node's loop ──put──> m4 m5 gap m9 m10 ──take──> a reader, which decodes the bytes
 #                             └─ when it is full, the oldest are dropped, and one gap counts them
 #
-# An item of the ring is a Delivery, or the number of messages in a gap. With ``latest``, a topic stands in place of its
-# newest Delivery. The newest *huge* message does not count towards the bound in bytes: a legal one may exceed that.
+# An item of the ring is a Delivery or a Gap. With ``latest``, a topic stands in place of its newest Delivery.
+# The newest *huge* message does not count towards the bound in bytes: a legal one may exceed that.
 #
 # Invariant: the messages and the gaps add up to what was put, unless it keeps only the latest.
 # Rule: the usual ``take`` runs no interpreted code under the lock. A signal handler could run there, and close the Bus.
@@ -19,7 +19,7 @@ cdef class BaseBacklog:
     Attributes:
         error: why it was closed, unless that was the end of the subscription.
         lock: hold it to combine several calls.
-        is_observed: whether the observer needs to see each message. It always learns of gaps.
+        last_messages: None until ``remember`` is called, which ``latest`` does.
         dropped_count: the messages for which it had no room. Those of ``missed_count`` were lost on their way.
     """
     cdef readonly object topic, queue, error
@@ -27,10 +27,11 @@ cdef class BaseBacklog:
     cdef readonly size_t size_bytes
     cdef readonly uint64_t put_count, dropped_count, missed_count
     cdef readonly ReentrantLock lock
-    cdef public bint is_observed
+    cdef readonly LastMessages last_messages
     cdef Ring items
     cdef dict newest                    # with ``latest``: by topic
     cdef Delivery huge                  # the newest huge message, while it waits
+    cdef size_t messages_count
     cdef size_t live_count              # retained values do not count, or one subscription could never get them all
     cdef size_t count_max, bytes_max
     cdef list wakes
@@ -47,7 +48,7 @@ cdef class BaseBacklog:
         self.count_max = count_max
         self.bytes_max = bytes_max
         self.lock = shared_lock or ReentrantLock()
-        self.is_observed = queue is None
+        self.last_messages = LastMessages() if latest else None
         self.newest = {}
         self.wakes = []
 
@@ -68,13 +69,22 @@ cdef class BaseBacklog:
     # --- for readers
 
     def take(self, wake=None):
-        """Return the oldest message, or the count of a gap. After None, any thread calls ``wake`` at a change."""
+        """Return the oldest message or gap. After None, any thread calls ``wake`` at a change."""
         return take_item(self, wake)
 
     def finish(self):
         """Count the oldest message in hand as handled. Return whether any waits for ``take_finished``."""
         with self.lock:
             return finish_in_hand(self)
+
+    def reject(self, Delivery delivery not None):
+        """A message that was just taken is invalid, and so is a gap."""
+        with self.lock:
+            if self.last_messages is not None:
+                note_rejected(self.last_messages, delivery)
+                note_gap_read(self)
+            if self.observer is not None:
+                self.observer.on_rejected(delivery)
 
     def close(self, error=None):
         """End all waits. What is queued can still be taken."""
@@ -90,19 +100,25 @@ cdef class BaseBacklog:
         with self.lock:
             self.observer = observer
 
+    def remember(self):
+        """Keep ``last_messages`` from now on."""
+        with self.lock:
+            if self.last_messages is None:
+                self.last_messages = LastMessages()
+
     def put(self, Delivery delivery not None):
         """Add a message, and return those that were dropped to make room, or None."""
         with self.lock:
             return add_to_backlog(self, delivery)
 
-    def put_gap(self, count):
+    def put_gap(self, Gap gap not None):
         cdef uint32_t last
         with self.lock:
-            self.missed_count += count
+            self.missed_count += gap.count
             last = self.items.used - 1
-            if self.items.used and type(<object>ring_at(&self.items, last)) is int:
-                count += steal(ring_take(&self.items, last))
-            ring_push(&self.items, int(count))
+            if self.items.used and type(<object>ring_at(&self.items, last)) is Gap:
+                gap = gap.merged(<Gap>steal(ring_take(&self.items, last)))
+            ring_push(&self.items, gap)
             wake_readers(self)
 
     def bytes_without(self, size_t huge_id):
@@ -152,13 +168,15 @@ cdef object take_item(BaseBacklog backlog, object wake):
             return None
         item = pop_oldest(backlog)
         if type(item) is not Delivery:
+            if backlog.last_messages is not None:
+                note_gap_read(backlog)
             if backlog.observer is not None:
                 backlog.observer.on_gap_read()
             return item
         if backlog.queue is not None:
             ring_push(&backlog.in_hand, (<Delivery>item).publisher)
-        if backlog.is_observed and backlog.observer is not None:
-            backlog.observer.on_taken(item)
+        if backlog.last_messages is not None:
+            note_taken(backlog.last_messages, <Delivery>item)
         return item
     finally:
         backlog.lock.release()
@@ -199,6 +217,17 @@ cdef inline bint finish_in_hand(BaseBacklog backlog) except -1:
     return backlog.finished is not None
 
 
+cdef int note_gap_read(BaseBacklog backlog) except -1:
+    """Only the messages that wait remain current."""
+    if not backlog.latest:
+        backlog.last_messages.current_place = backlog.put_count - backlog.messages_count
+        return 0
+    backlog.last_messages.current_place = backlog.put_count
+    for delivery in backlog.newest.values():
+        note_arrived(backlog.last_messages, <Delivery>delivery, backlog.put_count)
+    return 0
+
+
 cdef list add_to_backlog(BaseBacklog backlog, Delivery delivery):
     """Return the messages that were dropped to make room, or None."""
     if backlog.latest:
@@ -213,7 +242,10 @@ cdef list add_to_backlog(BaseBacklog backlog, Delivery delivery):
     backlog.size_bytes += backlog_bytes_of(delivery)
     if backlog_bytes_of(delivery) > HUGE_BROADCAST_BYTES:
         backlog.huge = delivery
+    if backlog.last_messages is not None:
+        note_arrived(backlog.last_messages, delivery, backlog.put_count)
     backlog.put_count += 1
+    backlog.messages_count += 1
     backlog.live_count += not delivery.is_retained
     if backlog.wakes:
         wake_readers(backlog)
@@ -230,18 +262,16 @@ cdef inline size_t bytes_without(BaseBacklog backlog, size_t huge_id) noexcept:
 
 cdef list shrink_backlog(BaseBacklog backlog, size_t bytes_max, size_t huge_id):
     cdef list dropped = []
-    cdef bint has_gap = False
-    gap_count = 0
+    cdef Gap gap = None
     while backlog.live_count > backlog.count_max or bytes_without(backlog, huge_id) > bytes_max:
         item = pop_oldest(backlog)
-        has_gap = True
         if type(item) is Delivery:
             dropped.append(item)
-        else:
-            gap_count += item
+            item = new_gap(1, "slow", (<Delivery>item).publisher)
+        gap = (<Gap>item).merged(gap)
     backlog.dropped_count += len(dropped)
-    if has_gap:
-        ring_push_front(&backlog.items, gap_count + len(dropped))
+    if gap is not None:
+        ring_push_front(&backlog.items, gap)
     return dropped
 
 
@@ -256,6 +286,7 @@ cdef inline object pop_oldest(BaseBacklog backlog):
 
 cdef inline void subtract_from_backlog(BaseBacklog backlog, Delivery delivery) noexcept:
     backlog.size_bytes -= backlog_bytes_of(delivery)
+    backlog.messages_count -= 1
     backlog.live_count -= not delivery.is_retained
     if delivery is backlog.huge:
         backlog.huge = None

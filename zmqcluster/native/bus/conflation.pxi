@@ -42,8 +42,15 @@ cdef inline Held new_held(str scope, bytes head, Delivery message, uint64_t send
 
 @cython.final
 cdef class Conflation:
-    """The held broadcasts of one session. ``unmarked_bytes`` were sent since the node last reached a mark."""
+    """The held broadcasts of one session.
+
+    Attributes:
+        unmarked_bytes: were sent since the node last reached a mark.
+        held_number: of the first message that was held since the node last had all; 0 for none. Later ones may have
+            passed it, so a replay begins there.
+    """
     cdef readonly size_t unmarked_bytes
+    cdef public uint64_t held_number
     cdef dict held                      # by head, in the order of their turns
     cdef size_t held_bytes, held_bytes_max
 
@@ -74,6 +81,8 @@ cdef class Conflation:
         if self.held_bytes > self.held_bytes_max:
             self.held.pop(broadcast.head, None)
             return False
+        if self.held_number == 0:
+            self.held_number = broadcast.message.number
         self.held[broadcast.head] = broadcast
         self.held_bytes += broadcast.size_bytes
         return True
@@ -104,6 +113,8 @@ cdef class Conflation:
 
     def on_mark_reached(self):
         self.unmarked_bytes = 0
+        if not self.held:
+            self.held_number = 0
 
 
 cdef int send_latest(BroadcastLink link, Held broadcast) except -1:

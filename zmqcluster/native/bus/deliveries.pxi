@@ -21,7 +21,7 @@ cdef class Delivery:
     cdef uint8_t is_in_budget           # see sinks.pxi
 
     def __init__(self, str topic not None, payload, str publisher not None="", *, bint is_retained=False,
-                 uint64_t number=0, uint64_t time_ns=0):
+                 uint64_t number=0, uint64_t time_ns=0, double routed_s=0.0):
         if type(payload) is not bytes and type(payload) is not LongPayload:
             raise TypeError(f"a payload is bytes, not {type(payload).__name__}")
         self.topic = topic
@@ -31,6 +31,7 @@ cdef class Delivery:
         self.is_retained = is_retained
         self.number = number
         self.time_ns = time_ns
+        self.routed_s = routed_s
 
 
 cdef inline Delivery new_delivery(str topic, object payload, str publisher):
@@ -40,6 +41,12 @@ cdef inline Delivery new_delivery(str topic, object payload, str publisher):
     delivery.size_bytes = payload_bytes(payload)
     delivery.publisher = publisher
     return delivery
+
+
+cdef inline void copy_stamp(Delivery target, Delivery message) noexcept:
+    target.number = message.number
+    target.time_ns = message.time_ns
+    target.routed_s = message.routed_s
 
 
 cdef inline size_t payload_bytes(object payload) noexcept:

@@ -3,7 +3,8 @@
 #    evicted <── 1001 1002 1004 1005 1006 <── routed
 #
 # Numbers begin at the nanoseconds of the wall clock, so a restarted node does not repeat them. They rise, and may skip.
-# A long payload is not kept, because it may occupy shared memory.
+# A long payload is not kept, because it may occupy shared memory: its entry is a gap. The history remembers the last
+# evicted message of each topic, so that a flood of one topic is no gap in the others.
 #
 # While a node starts, the history is *complete*: it also has the broadcasts of PubSub and groups, and copies of long
 # payloads, and evicts nothing. These are its *first broadcasts*, for the peers that it has yet to meet: see
@@ -15,6 +16,7 @@ from cpython.unicode cimport PyUnicode_GET_LENGTH
 cdef enum:
     HISTORY_ENTRY_BYTES = 130           # the memory of a Delivery, without its topic and its payload
     FIRST_ENTRY_BYTES = 200             # what a first broadcast counts, without its head and its payload
+    EVICTED_TOPICS_MAX = 16_384         # then the older half is forgotten
     PREFETCHED_ENTRIES = 4              # the oldest have left the processor's caches long before their eviction
 
 cdef extern from *:
@@ -30,6 +32,18 @@ cdef class History:
     cdef readonly bint is_complete
     cdef readonly size_t first_bytes
     cdef list set_aside                 # the first broadcasts, once it is incomplete
+    cdef readonly uint64_t newest_number    # 0 before the first message
+    cdef readonly double newest_s
+    cdef public double unnumbered_s     # when this node last made a broadcast in the scope that is not in the history
+    cdef dict evicted                   # by topic, a gap with the stamp of its last evicted message
+    cdef Delivery last_evicted          # one of those
+    cdef Delivery forgotten             # the newest of those that were forgotten. Its topic is empty
+
+    def __cinit__(self):
+        self.set_aside = []
+        self.evicted = {}
+        self.forgotten = new_delivery("", b"", "")
+        self.newest_s = self.unnumbered_s = -INFINITY
 
     def __dealloc__(self):
         ring_clear(&self.entries)
@@ -44,6 +58,28 @@ cdef class History:
         """Keep so many bytes once it is no longer complete. The default is none."""
         self.bytes_max = bytes_max
         evict_oldest(self)
+
+    def messages_after(self, uint64_t number, double since_s):
+        """Return the messages that have a greater number, and were not routed earlier."""
+        cdef list messages = []
+        cdef uint32_t index = self.entries.used
+        while index > 0:
+            index -= 1
+            entry = <object>ring_at(&self.entries, index)
+            if type(entry) is Delivery:
+                if not is_after(<Delivery>entry, number, since_s):
+                    break
+                messages.append(entry)
+        messages.reverse()
+        return messages
+
+    def evicted_after(self, uint64_t number, double since_s):
+        """Return a gap for the last evicted one of those in each topic. The empty topic stands for any."""
+        gaps = [self.forgotten, *self.evicted.values()]
+        return [with_payload(each, b"") for each in gaps if is_after(each, number, since_s)]
+
+    def forget_topics(self):
+        forget_evicted(self, self.newest_number)
 
 
 @cython.final
@@ -76,7 +112,6 @@ cdef class Histories:
         if history is None:
             history = self.by_scope[scope] = History.__new__(History)
             history.is_complete = self.is_starting
-            history.set_aside = []
         return history
 
     cpdef keep_first(self, str scope, double time_s, uint64_t sender, key, bytes content, Py_ssize_t head_bytes,
@@ -108,9 +143,9 @@ cdef inline void stamp_message(Histories histories, Delivery message, double now
 cdef int record_message(Histories histories, History history, Delivery message, size_t head_bytes) except -1:
     cdef bint is_first = history.is_complete and admit_first(histories, history, head_bytes + message.size_bytes)
     if type(message.payload) is LongPayload:
-        if not is_first:
-            return 0
-        message = with_own_payload(message)
+        message = with_payload(message, bytes(message.payload) if is_first else b"")
+    history.newest_number = message.number
+    history.newest_s = message.routed_s
     ring_push(&history.entries, message)
     history.size_bytes += history_bytes_of(message)
     if history.size_bytes > history.bytes_max:
@@ -123,23 +158,55 @@ cdef inline size_t history_bytes_of(Delivery message) noexcept:
     return HISTORY_ENTRY_BYTES + PyUnicode_GET_LENGTH(message.topic) + message.size_bytes
 
 
-cdef Delivery with_own_payload(Delivery message):
-    cdef Delivery own = new_delivery(message.topic, bytes(message.payload), message.publisher)
-    own.number = message.number
-    own.time_ns = message.time_ns
-    own.routed_s = message.routed_s
-    return own
+cdef Delivery with_payload(Delivery message, bytes payload):
+    cdef Delivery entry = new_delivery(message.topic, payload, message.publisher)
+    copy_stamp(entry, message)
+    return entry
 
 
-cdef inline void evict_oldest(History history) noexcept:
-    cdef PyObject* oldest
+cdef inline bint is_after(Delivery message, uint64_t number, double since_s) noexcept:
+    return message.number > number and message.routed_s >= since_s
+
+
+# --- eviction
+
+cdef inline int evict_oldest(History history) except -1:
+    cdef Delivery oldest
     while history.size_bytes > history.bytes_max and not history.is_complete:
-        oldest = ring_pop(&history.entries)
-        history.size_bytes -= history_bytes_of(<Delivery>oldest)
-        Py_XDECREF(oldest)
+        oldest = <Delivery>steal(ring_pop(&history.entries))
+        history.size_bytes -= history_bytes_of(oldest)
+        if history.last_evicted is None or history.last_evicted.topic is not oldest.topic:
+            find_evicted(history, oldest.topic)
+        copy_stamp(history.last_evicted, oldest)
         if history.entries.used > 2 * PREFETCHED_ENTRIES:
             prefetch(ring_at(&history.entries, 2 * PREFETCHED_ENTRIES))
             prefetch(<PyObject*>(<Delivery>ring_at(&history.entries, PREFETCHED_ENTRIES)).payload)
+    return 0
+
+
+cdef int find_evicted(History history, str topic) except -1:
+    """Set ``last_evicted`` to the entry of a topic."""
+    cdef Delivery entry = history.evicted.get(topic)
+    if entry is None:
+        if len(history.evicted) >= EVICTED_TOPICS_MAX:
+            numbers = sorted([(<Delivery>each).number for each in history.evicted.values()])
+            forget_evicted(history, numbers[EVICTED_TOPICS_MAX // 2])
+        entry = history.evicted[topic] = new_delivery(topic, b"", "")
+    history.last_evicted = entry
+    return 0
+
+
+cdef int forget_evicted(History history, uint64_t until_number) except -1:
+    cdef Delivery entry
+    cdef dict remembered = {}
+    for entry in history.evicted.values():
+        if entry.number > until_number:
+            remembered[entry.topic] = entry
+        elif entry.number > history.forgotten.number:
+            copy_stamp(history.forgotten, entry)
+    history.evicted = remembered
+    history.last_evicted = None
+    return 0
 
 
 # --- first broadcasts

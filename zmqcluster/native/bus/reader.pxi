@@ -19,7 +19,7 @@ cdef class Reader:
     cdef BaseDecoder decoder
     cdef bint has_ended
     cdef object message_class
-    cdef Py_ssize_t topic_offset, value_offset, publisher_offset, retained_offset
+    cdef Py_ssize_t topic_offset, value_offset, publisher_offset, retained_offset, number_offset, time_offset
 
     def __init__(self, block, BaseDecoder decoder not None, message_class):
         self.block = block
@@ -32,6 +32,8 @@ cdef class Reader:
         self.value_offset = offset_of_slot(message_class, "value")
         self.publisher_offset = offset_of_slot(message_class, "publisher")
         self.retained_offset = offset_of_slot(message_class, "retained")
+        self.number_offset = offset_of_slot(message_class, "number")
+        self.time_offset = offset_of_slot(message_class, "time_s")
 
     def end(self):
         """Its block has ended."""
@@ -73,6 +75,8 @@ cdef inline object message_of(Reader reader, Delivery delivery):
     zc_set_slot(message, reader.value_offset, value)
     zc_set_slot(message, reader.publisher_offset, delivery.publisher)
     zc_set_slot(message, reader.retained_offset, delivery.is_retained)
+    zc_set_slot(message, reader.number_offset, <object>delivery.number if delivery.number else None)
+    zc_set_slot(message, reader.time_offset, <object>(delivery.time_ns / 1e9) if delivery.number else None)
     return message
 
 

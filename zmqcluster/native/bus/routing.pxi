@@ -18,6 +18,9 @@ cdef int publish_message(Routes routes, Delivery message, double now_s) except -
         publisher.published_s = now_s
         send_numbered(publisher, routes, route, message, is_heard_here)
         note_published(publisher, routes, route, message.size_bytes, is_heard_here)
+    else:
+        stamp_message(routes.histories, message, now_s)
+        record_message(routes.histories, routes.history, message, 0)
     if route.latest_links or route.queues:
         send_addressed_copies(routes, route, message)
     if route.sinks:
@@ -43,8 +46,6 @@ cdef int send_numbered(Publisher publisher, Routes routes, Route route, Delivery
     if route.links:
         content = content_of(head, message)
         send_to_links(publisher, route.links, routes.scope, route.key, &content, is_heard_here)
-    if routes.history is None:
-        routes.history = publisher.histories.of(routes.scope)
     return record_message(publisher.histories, routes.history, message, PyBytes_GET_SIZE(head))
 
 

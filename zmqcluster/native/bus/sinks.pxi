@@ -21,7 +21,7 @@ cdef class Sink:
         self.is_member = is_member
         self.is_latest = wanted[2]
 
-    def report_gap(self, count):
+    def report_gap(self, gap):
         raise NotImplementedError
 
     cdef int accept(self, Delivery delivery) except -1:
@@ -39,31 +39,60 @@ cdef class BaseBudget:
 
 
 cdef class BacklogSink(Sink):
-    """Fills a backlog. A subclass defines ``admits`` and ``on_dropped``, and what backlog.pxi calls."""
+    """Fills a backlog. A subclass defines ``on_unusual`` and ``on_dropped``, and what backlog.pxi calls.
+
+    ``on_unusual`` gets a retained value, and a message that must wait or is too early. It may call ``add``.
+    """
     cdef public BaseBacklog backlog
     cdef public bint is_telling         # while this is set, ``on_reader_ready`` is not called
+    cdef public bint is_in_effect
+    cdef readonly dict holds            # its keys are the publishers whose messages must wait for a replay
     cdef BaseBudget budget
+    cdef set publishers                 # from which it has had a message
+    cdef str last_publisher             # one of those, or None
 
     def __init__(self, BaseBacklog backlog not None, BaseBudget budget not None):
         super().__init__((backlog.topic, backlog.is_pattern, backlog.latest), backlog.queue is not None)
         self.backlog = backlog
         self.budget = budget
+        self.is_in_effect = self.is_member
+        self.holds = {}
+        self.publishers = set()
 
     def put(self, Delivery delivery not None):
         self.accept(delivery)
 
+    def add(self, Delivery delivery not None):
+        add_to_sink(self, delivery)
+
+    def forget_publisher(self, str publisher not None):
+        """Return whether it has had a message of that node since the last call."""
+        if publisher not in self.publishers:
+            return False
+        self.publishers.remove(publisher)
+        self.last_publisher = None
+        return True
+
     cdef int accept(self, Delivery delivery) except -1:
-        cdef BaseBacklog backlog = self.backlog
-        backlog.lock.acquire()
-        try:
-            if (backlog.is_observed or delivery.is_retained) and not self.admits(delivery):
-                return 0
-            dropped = add_to_backlog(backlog, delivery)
-        finally:
-            backlog.lock.release()
-        if dropped is not None:
-            self.on_dropped(dropped)
-        return count_in_budget(self.budget, delivery)
+        if delivery.is_retained or not self.is_in_effect or (self.holds and delivery.publisher in self.holds):
+            self.on_unusual(delivery)
+            return 0
+        return add_to_sink(self, delivery)
+
+
+cdef inline int add_to_sink(BacklogSink sink, Delivery delivery) except -1:
+    cdef BaseBacklog backlog = sink.backlog
+    if delivery.publisher is not sink.last_publisher:
+        sink.publishers.add(delivery.publisher)
+        sink.last_publisher = delivery.publisher
+    backlog.lock.acquire()
+    try:
+        dropped = add_to_backlog(backlog, delivery)
+    finally:
+        backlog.lock.release()
+    if dropped is not None:
+        sink.on_dropped(dropped)
+    return count_in_budget(sink.budget, delivery)
 
 
 cdef inline int count_in_budget(BaseBudget budget, Delivery delivery) except -1:
@@ -102,6 +131,6 @@ cdef int deliver_to_address(Routes routes, object address, Delivery delivery) ex
     if not sink.is_member:
         delivery.is_retained = True
     elif is_gap(delivery):
-        sink.report_gap(0)
+        sink.report_gap(new_gap(0, "lost", None))
         return 0
     return sink.accept(delivery)

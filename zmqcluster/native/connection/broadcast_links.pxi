@@ -99,6 +99,8 @@ cdef int publish(Publisher publisher, Routes routes, Route route, object message
     cdef Py_ssize_t size_bytes = send_on_route(publisher, routes.scope, route, message, skipped, is_heard_here, None)
     if size_bytes == 0 and type(message) is Delivery:
         size_bytes = (<Delivery>message).size_bytes
+    if routes.history is not None:
+        routes.history.unnumbered_s = publisher.published_s
     return note_published(publisher, routes, route, size_bytes, is_heard_here)
 
 

@@ -13,6 +13,7 @@ cdef class BroadcastSource:
     cdef public Totals totals           # the broadcasts that were received or reported as lost
     cdef public double next_listening_s  # from when on ``on_heard`` is called for a delivery
     cdef public int64_t uptime_ms       # of this node, when the session began
+    cdef readonly uint64_t last_number  # the greatest of the messages that have arrived
     cdef uint64_t discarded_bytes
     cdef list heads                     # Head or None, by a hash of its bytes
 
@@ -35,21 +36,24 @@ cdef class Head:
 cdef int receive_broadcast(Scheduler scheduler, PeerConnection connection, Cursor* cursor) except -1:
     """Deliver a broadcast, or hand on a notice."""
     cdef BroadcastSource source = connection.broadcast_source
-    cdef bint was_running = True
+    cdef bint is_first = False, was_running = True
     if source is None:
         return 0
     cdef const char* stamp = skip_stamp(cursor)
     cdef const char* head_at = cursor.at
     head = decode_head(source, cursor)
     if type(head) is int and stamp == NULL:     # the envelope is from before the session, for a node of that uptime
+        is_first = True
         was_running = source.uptime_ms >= head
         stamp = skip_stamp(cursor)
         head_at = cursor.at
         head = decode_head(source, cursor)
     if type(head) is not Head:
-        source.on_notice(head, was_running)
+        source.on_notice(head, is_first, was_running)
         return 0
     source.totals.add_one((<Head>head).scope)
+    if stamp != NULL:
+        source.last_number = max(source.last_number, load64(stamp + 1))
     if not was_running or scheduler.closed or not find_route(scheduler, <Head>head):
         return 0
     return deliver_arrival(connection, source, <Head>head, head_at, stamp, cursor)

@@ -61,6 +61,7 @@ cdef class Routes:
         published, received: the counts of this node's broadcasts, and of those of other nodes. Groups have None.
         addressing: knows the members of queues. Groups have None.
         addressed: the sinks that have an address, by that.
+        histories, history: those of the node, and that of this scope. Groups have None.
     """
     cdef Scheduler scheduler
     cdef readonly str scope
@@ -69,13 +70,18 @@ cdef class Routes:
     cdef public BaseAddressing addressing
     cdef readonly dict addressed
     cdef Route last_route
-    cdef History history                # None until the first message of a Bus
+    cdef readonly Histories histories
+    cdef readonly History history
 
     def __init__(self, Scheduler scheduler not None, str scope not None):
         self.scheduler = scheduler
         self.scope = scope
         self.cache = {}
         self.addressed = {}
+
+    def use_histories(self, Histories histories not None):
+        self.histories = histories
+        self.history = histories.of(self.scope)
 
     def broadcast(self, key, message, skipped=None):
         """Send to the receivers of ``key`` on all nodes, except ``skipped``.
@@ -86,7 +92,9 @@ cdef class Routes:
         broadcast_in(self, key, message, skipped)
 
     def publish(self, Delivery message not None):
-        """Send a message of a Bus. Raises as ``broadcast``."""
+        """Send a message of a Bus, after ``use_histories``. Raises as ``broadcast``."""
+        if self.history is None:
+            raise TypeError("the scope has no history")
         publish_message(self, message, clock_s(self.scheduler))
 
     def deliver(self, key, message, skipped=None):
@@ -138,7 +146,7 @@ cdef int share_with_sinks(Route route, Delivery encoded) except -1:
         return deliver_to_sinks(route, encoded)
     for sink in route.sinks:
         if not sink.is_member:
-            sink.report_gap(1)
+            sink.report_gap(new_gap(1, "invalid", encoded.publisher))
     return 0
 
 

@@ -14,12 +14,12 @@ from functools import partial
 from math import ceil, inf
 from typing import Any
 
-from zmqcluster.core import Route, Scheduler, current_scheduler
+from zmqcluster.core import Gap, Route, Scheduler, current_scheduler
 from zmqcluster.errors import DecodeError, LinkBusy
 from zmqcluster.node_local import NodeKey
 from zmqcluster.node_log import RateLimit, log_fields
 from zmqcluster.protocol.session import nodedown_reasons
-from zmqcluster.protocol.session.handshake import HIDDEN, MESH, NodeDescription
+from zmqcluster.protocol.session.handshake import HIDDEN, MESH, STAMPS, NodeDescription
 from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.broadcasts.addressing import ADDRESSING, Addressing
 from zmqcluster.runtime.broadcasts.interest import InterestDriver
@@ -27,6 +27,7 @@ from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.local_nodes import LOCAL_NODES
 from zmqcluster.runtime.broadcasts.protocol.ledger import STARTING_S, Effect, EndOfKept, Peer, Report, SendKept, Tell
 from zmqcluster.runtime.broadcasts.protocol.notices import (
+    FIRST_USE,
     Confirmed,
     Departed,
     Discarding,
@@ -40,6 +41,7 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
     is_well_formed,
 )
 from zmqcluster.runtime.broadcasts.publishing import Publishing
+from zmqcluster.runtime.broadcasts.replay.protocol.notices import PositionWanted, ReplayWanted, is_replay_notice
 from zmqcluster.runtime.broadcasts.source import Source
 from zmqcluster.runtime.broadcasts.stopping import Stopping
 from zmqcluster.runtime.connections.peer_connections import PeerConnections
@@ -52,6 +54,8 @@ log = logging.getLogger("zmqcluster.node")
 
 BROADCAST_DRIVER: NodeKey[BroadcastDriver] = NodeKey("runtime.broadcasts")  # on a node with a name
 GREETED_CLIENTS_MAX = 200  # a greeting must be short, or later envelopes would pass it
+NOT_CONNECTED = "the two nodes were not connected"
+DROPPED = "this node read them too slowly, or they could not be kept or encoded for it"
 
 
 class BroadcastDriver:
@@ -64,6 +68,7 @@ class BroadcastDriver:
         local_nodes = partial(scheduler.node_local.get, LOCAL_NODES)
         self.stopping = Stopping(self.publishing, connections, scheduler.routes, is_searching, local_nodes)
         self.interest = InterestDriver(scheduler, self.publishing)
+        self.recoveries = self.interest.recoveries
         self.addressing = Addressing(scheduler, self.publishing, self.stopping.is_joining)
         scheduler.node_local[ADDRESSING] = self.addressing
         self.now_s = self.publishing.now_s
@@ -98,6 +103,7 @@ class BroadcastDriver:
         self.addressing.assign_first_broadcasts()
         await self.stopping.leave()
         self.publishing.stop_keeping()
+        self.publishing.drop_closed_histories()
         if self._deadline_timer is not None:
             self._deadline_timer.cancel()
 
@@ -106,6 +112,7 @@ class BroadcastDriver:
     def publish_to(self, node: str, scope: str, key: str, message: Any) -> None:
         """Send a broadcast to the receivers on one other node. If that is not connected, it is kept or reported."""
         self.publishing.use_scope(scope)
+        self.publishing.note_unnumbered(scope)
         route = Route(key)
         link = self._links.get(node)
         topic = str.__str__(key)
@@ -150,20 +157,31 @@ class BroadcastDriver:
             is_hidden=HIDDEN in capabilities,
         )
         started_s = self._ledger.started_s + start_time_s(description.incarnation) - start_time_s(own.incarnation)
+        lost = self._ledger.lost_account(node)
+        doubted_scopes = () if lost is None else tuple(lost.foreign_gaps)
         effects = self._ledger.on_up(peer, started_s, self.now_s())
         connection = self._scheduler.connection_to(node)
         assert connection is not None
-        link = Link(self._ledger.up[node], connection, self.now_s(), capabilities)
+        usable = [each for each in capabilities if each != STAMPS or each in own.capabilities]
+        link = Link(self._ledger.up[node], connection, self.now_s(), usable)
         connection.broadcast_source = Source(link, self._on_notice, self._uptime_s)
         self.publishing.add_link(link)
         self.stopping.on_up(node)
+        self._perform([each for each in effects if isinstance(each, Report)])  # of its last incarnation
+        self.recoveries.on_up(link)
         link.greet(self._greeting_for(link))
         self.addressing.greet(link)
         self.interest.send_updates()
-        self._perform(effects)
+        if link.account.gets_broadcasts:
+            self._open_replays(link, sends_first=link.account.lost_s == -inf, doubted_scopes=doubted_scopes)
+        self._perform([each for each in effects if not isinstance(each, Report)])
         self.publishing.review_if_behind(link)
         if self._wants_broadcasts:
             link.notify(Listening())
+
+    def _open_replays(self, link: Link, *, sends_first: bool, doubted_scopes: tuple[str, ...] = ()) -> None:
+        if link.node in self.publishing.replays:
+            self.publishing.replays[link.node].open(sends_first=sends_first, doubted_scopes=doubted_scopes)
 
     def _greeting_for(self, link: Link) -> Greeting:
         scopes = self.interest.on_up(link)
@@ -176,14 +194,24 @@ class BroadcastDriver:
     def on_down(self, node: str, reason: str) -> None:
         link = self.publishing.remove_link(node)
         self.addressing.on_down(node, is_leaving=self._connections.is_leaving)
+        last_number = link.connection.broadcast_source.last_number
         link.on_down()
+        has_left = reason == nodedown_reasons.LEFT
+        self._scheduler.context.copy().run(self.recoveries.on_down, link, last_number, has_left=has_left)
         self.stopping.on_down(link, reason)
-        if reason == nodedown_reasons.LEFT:
+        if has_left:
             self._perform(self._ledger.on_goodbye(node, self.now_s()))
         else:
             self._ledger.on_lost(node, self.now_s())
             self._set_timer()
-        self.interest.on_down(link, has_left=reason == nodedown_reasons.LEFT)
+        self.interest.on_down(link, has_left=has_left)
+
+    def on_died(self, node: str, *, was_connected: bool) -> None:
+        """A lost node is known to have died. Unless it ``was_connected``, its session had been lost before."""
+        account = self._ledger.lost_account(node)
+        if account is not None and not account.has_died and not self._connections.is_leaving:
+            account.has_died = True
+            self._scheduler.context.copy().run(self.recoveries.on_died, account, was_connected=was_connected)
 
     def _set_timer(self) -> None:
         if self._deadline_timer is not None:
@@ -199,11 +227,14 @@ class BroadcastDriver:
 
     # --- notices
 
-    def _on_notice(self, link: Link, notice: Any, was_running: bool) -> None:
+    def _on_notice(self, link: Link, notice: Any, is_first: bool, was_running: bool) -> None:
         """Handle a BROADCAST envelope that has a notice in place of a broadcast."""
         node = link.node
         now_s = self.now_s()
         if not is_well_formed(notice):
+            if link.reads_stamps and is_replay_notice(notice):
+                self._on_replay_notice(link, notice)
+                return
             self._scheduler.hooks.on_undecodable(node, DecodeError(0, "the head of a broadcast is malformed"))
             return
         match notice:
@@ -216,11 +247,15 @@ class BroadcastDriver:
             case Confirmed():
                 self.interest.on_confirmed(link, notice)
             case Dropped():
-                self._perform(self._ledger.on_dropped(node, notice, was_running=was_running))
+                self._perform(self._ledger.on_dropped(node, notice, was_running=was_running, is_first=is_first))
             case Total():
+                if notice.scope not in link.account.received and notice.uptime_ms != FIRST_USE:
+                    self.recoveries.on_earlier_broadcasts(link, notice.scope)
                 self.interest.on_publishes(link, notice.scope)
                 self._perform(self._ledger.on_total(node, notice, now_s))
             case Greeting():
+                if notice.is_listening and not link.account.gets_broadcasts:
+                    self._open_replays(link, sends_first=True)
                 self._perform(self._ledger.on_greeting(node, notice, now_s))
                 self.publishing.review_if_behind(link)
                 self.interest.on_greeting(link, notice)
@@ -236,12 +271,22 @@ class BroadcastDriver:
             case _:
                 self.addressing.on_notice(link, notice)
 
+    def _on_replay_notice(self, link: Link, notice: Any) -> None:
+        match notice:
+            case PositionWanted(scope):
+                self.publishing.replays[link.node].on_position_wanted(scope)
+            case ReplayWanted():
+                self.publishing.replays[link.node].on_wanted(notice)
+            case _:
+                self.recoveries.on_notice(link, notice)
+
     def _on_listening(self, link: Link) -> None:
         """The node has a receiver. If it is hidden, it gets broadcasts from now on."""
         link.on_listening(self.now_s())
         if not link.account.gets_broadcasts:
             self._ledger.on_listening(link.node)
             self.publishing.on_links_changed()
+            self._open_replays(link, sends_first=False)
 
     # --- effects
 
@@ -265,13 +310,16 @@ class BroadcastDriver:
         routes = self._scheduler.routes.get(report.scope)
         if routes is None or self._connections.is_leaving:
             return
-        has_receivers = routes.report_gap(report.key, report.lost_count)
+        gap = Gap(report.lost_count, report.cause, report.publisher)
+        has_receivers = routes.report_gap(report.key, gap, self.recoveries.take_over(report))
         if has_receivers and self._warnings.allows((report.publisher, report.scope), int(self.now_s() * 1000)):
             name = self._scheduler.node
             scope = report.scope.partition(":")[2]
-            fields = log_fields("broadcasts.missed", node=name, peer=report.publisher, scope=scope, cause=report.cause)
+            is_dropped = report.cause == "slow" or report.key is not None or report.ends_first_broadcasts
+            cause = DROPPED if is_dropped else NOT_CONNECTED
+            fields = log_fields("broadcasts.missed", node=name, peer=report.publisher, scope=scope, cause=cause)
             text = "%s may have missed broadcasts of %s in %r: %s"
-            log.warning(text, name, report.publisher, scope, report.cause, extra=fields)
+            log.warning(text, name, report.publisher, scope, cause, extra=fields)
 
 
 def on_subscribed() -> None:

@@ -13,9 +13,10 @@ import asyncio
 from collections.abc import Iterable
 from math import inf
 
-from zmqcluster.core import Scheduler
+from zmqcluster.core import Gap, Scheduler
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.local_nodes import LOCAL_NODES
+from zmqcluster.runtime.broadcasts.protocol.ledger import Report
 from zmqcluster.runtime.broadcasts.protocol.notices import (
     ALL_TOPICS,
     EVERYTHING,
@@ -27,6 +28,7 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
 )
 from zmqcluster.runtime.broadcasts.protocol.own_interest import Missed, OwnInterest
 from zmqcluster.runtime.broadcasts.publishing import Publishing
+from zmqcluster.runtime.broadcasts.replay.recoveries import Recoveries
 from zmqcluster.shown_text import encodable
 
 __all__ = ["CONFIRMATION_S_MAX", "InterestDriver"]
@@ -44,6 +46,7 @@ class InterestDriver:
         self._ledger = publishing.ledger
         self._now_s = publishing.now_s
         self._own = OwnInterest()
+        self.recoveries = Recoveries(scheduler, publishing, self._own.is_confirmed)
         self._waiters: dict[str, dict[asyncio.Future[None], int]] = {}  # by scope, each with the number of its wish
         self._is_flush_due = False
         self._is_ticking = False
@@ -75,7 +78,7 @@ class InterestDriver:
             self._tick()
 
     async def take_effect(self, scope: str, wanted: Filter | None = None) -> None:
-        """Wait until all peers send the broadcasts of a filter, or of the scope. One that is late causes ``Lagged``."""
+        """Wait until all peers send the broadcasts of a filter, or of the scope. A late one causes a hole."""
         number = self._own.number_of(scope, wanted)
         if number <= self._own.number_in_effect(scope):
             return
@@ -118,6 +121,7 @@ class InterestDriver:
     def _flush(self) -> None:
         self._is_flush_due = False
         self.send_updates()
+        self.recoveries.review()
         for scope, waiters in self._waiters.items():
             in_effect = self._own.number_in_effect(scope)
             for waiter, number in waiters.items():
@@ -135,24 +139,29 @@ class InterestDriver:
         self._flush_soon()
 
     def on_confirmed(self, link: Link, confirmed: Confirmed) -> None:
-        self._report(self._own.on_confirmed(link.node, confirmed, self._now_s()))
+        self._report(link, self._own.on_confirmed(link.node, confirmed, self._now_s()))
+        self.recoveries.review()  # at once, because a publisher that stops waits only for the answer to its next mark
         self._flush_soon()
 
     def on_down(self, link: Link, *, has_left: bool) -> None:
         """The peer may have skipped what it has not confirmed. If it is lost, it may still do so."""
         unconfirmed = self._own.on_down(link.node)
         if has_left:
-            self._report(each for each in unconfirmed if each.scope in link.account.received)
+            self._report(link, [each for each in unconfirmed if each.scope in link.account.received])
         else:
             for scope in {each.scope for each in unconfirmed}:
                 self._ledger.on_widened(scope, self._now_s())
         self._flush_soon()
 
-    def _report(self, missed: Iterable[Missed]) -> None:
+    def _report(self, link: Link, missed: list[Missed]) -> None:
+        scopes = {each.scope for each in missed}
+        reports = [Report(link.node, scope, account=link.account, is_repairable=True) for scope in scopes]
+        spared = {report.scope: self.recoveries.take_over(report) for report in reports}
         for scope, wanted in missed:
             routes = self._scheduler.routes.get(scope)
             if routes is not None:
-                self._scheduler.context.copy().run(routes.report_skipped, wanted)
+                gap = Gap(0, "lost", link.node)
+                self._scheduler.context.copy().run(routes.report_skipped, wanted, gap, spared[scope])
 
     # --- what the peers want
 
@@ -181,6 +190,8 @@ class InterestDriver:
         if NOTHING in (before, interest.extent):  # its scope starts with our filters, which precede the answer
             self._own.on_peer_scopes_changed()
             self.send_updates()
+        if widened and link.node in self._publishing.replays:
+            self._publishing.replays[link.node].on_widened(scope, has_skipped=bool(skipped))
         link.notify(Confirmed(scope, tuple(skipped)))
         is_narrower = before == EVERYTHING or interest.extent == NOTHING
         link.on_narrowed([ALL_TOPICS] if is_narrower else interest.removed, now_s)

@@ -32,6 +32,7 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
 )
 from zmqcluster.runtime.broadcasts.protocol.pacing import Sample
 from zmqcluster.runtime.broadcasts.protocol.peer_interest import Filters, PeerInterest
+from zmqcluster.runtime.broadcasts.replay.protocol.notices import ReplayNotice
 
 __all__ = ["Link"]
 
@@ -63,6 +64,7 @@ class Link(BroadcastLink):
         self.skipped_directly_s: dict[str, float] = {}  # by scope, the latest direct broadcast that it did not want
         self.retaining_scopes: set[str] = set()  # in which the node has retained values
         self.conflation = Conflation()
+        self.conflation.held_number = account.held_number
         self.is_overdue = False  # it has not reached a mark in time, and is not waited for until it does
         self.questions: OrderedDict[int, tuple[RetainedWanted, Callable[[], None]]] = OrderedDict()  # by subscription
         self._is_asking = False
@@ -267,6 +269,7 @@ class Link(BroadcastLink):
 
     def on_down(self) -> None:
         self.connection.broadcast_source = None
+        self.account.held_number = self.conflation.held_number
         self.conflation = Conflation()
         while self.questions:
             _, on_answered = self.questions.popitem()[1]
@@ -320,6 +323,6 @@ class Link(BroadcastLink):
             self.connection.send_broadcast_notice(content, publisher)
         self.last_count = self.connection.sent_count
 
-    def notify(self, notice: Notice, publisher: int | None = None) -> None:
+    def notify(self, notice: Notice | ReplayNotice, publisher: int | None = None) -> None:
         """Send a notice after the waiting broadcasts of ``publisher``. Without one, no later broadcast passes it."""
         self.connection.send_broadcast_notice(encode(notice), publisher)

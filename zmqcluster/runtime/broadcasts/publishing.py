@@ -25,32 +25,42 @@ from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import BYTES_MAX, S
 from zmqcluster.runtime.broadcasts.protocol.ledger import Ledger
 from zmqcluster.runtime.broadcasts.protocol.notices import Dropped
 from zmqcluster.runtime.broadcasts.protocol.pacing import REVIEW_MS, Pacing
+from zmqcluster.runtime.broadcasts.replay.sender import ReplaySender
 
-__all__ = ["RECENT_S", "Publishing"]
+__all__ = ["RECENT_S", "Publishing", "new_histories"]
 
 log = logging.getLogger("zmqcluster.node")
 
 RECENT_S = 60.0  # a node is a receiver if a broadcast had a subscriber there within this time before the latest one
+KEPT_AFTER_CLOSE_S = 10.0  # a history, after the last Bus of its scope
+
+
+def new_histories(scheduler: Scheduler) -> Histories:
+    began_ns = int(scheduler.loop.time() * 1e9) if scheduler.virtual else time.time_ns()
+    return Histories(began_ns, SCOPE_BYTES_MAX, BYTES_MAX, scheduler.virtual)
 
 
 class Publishing(Publisher):
     """Sends the broadcasts of a node over ``links``, those of the sessions that are up."""
 
     def __init__(self, scheduler: Scheduler) -> None:
-        began_ns = int(scheduler.loop.time() * 1e9) if scheduler.virtual else time.time_ns()
-        super().__init__(scheduler, Histories(began_ns, SCOPE_BYTES_MAX, BYTES_MAX, scheduler.virtual))
+        super().__init__(scheduler, new_histories(scheduler))
         self.ledger = Ledger(scheduler.node, self.now_s(), FirstBroadcasts(self.histories))
         self.latest_s = self.ledger.latest_s
         self.links: dict[str, Link] = {}
+        self.replays: dict[str, ReplaySender] = {}  # for the links that read stamps
         self.pacing = Pacing()
         self._scheduler = scheduler
         self._unkept_errors: dict[str, str] = {}  # by scope, why a first broadcast could not be encoded
         self._review_timer: asyncio.TimerHandle | None = None
+        self._history_timers: dict[str, asyncio.TimerHandle] = {}  # by scope without a Bus
         self._reviewed_s = 0.0
         self._warnings = RateLimit()
 
     def add_link(self, link: Link) -> None:
         self.links[link.node] = link
+        if link.reads_stamps:
+            self.replays[link.node] = ReplaySender(link, self.histories, self._scheduler, self.now_s)
         link.connection.pace_publishers(link.can_pace and self.pacing.paces(link.node))
         if not link.is_hidden:
             self.has_published_alone = False
@@ -59,6 +69,8 @@ class Publishing(Publisher):
 
     def remove_link(self, node: str) -> Link:
         link = self.links.pop(node)
+        if link.reads_stamps:
+            self.replays.pop(node).on_down()
         self.on_links_changed()
         return link
 
@@ -77,11 +89,36 @@ class Publishing(Publisher):
         """Count broadcasts that were dropped before they got here. They are a gap on each node that runs the scope."""
         self.use_scope(scope)
         self.latest_s[scope] = self.published_s = self.now_s()  # for the nodes that are not connected now
+        self.note_unnumbered(scope)
         if self.ledger.first.is_complete(scope):
             self._keep_gap(scope, topic, None)
         for link in list(self.links.values()):
             if link.account.gets_broadcasts and link.interest.may_run(scope):
                 link.report_unsent(running_sender(), scope, topic, count)
+
+    # --- histories
+
+    def note_unnumbered(self, scope: str) -> None:
+        """A broadcast is not in the history, so no replay can account for it."""
+        if scope in self.histories.by_scope:
+            self.histories.of(scope).unnumbered_s = self.now_s()
+
+    def keep_history(self, scope: str, bytes_max: int | None) -> None:
+        """Set the bound of a history. With None its last Bus has closed, but a node may still ask for a replay."""
+        if scope in self._history_timers:
+            self._history_timers.pop(scope).cancel()
+        if bytes_max is None:
+            self._history_timers[scope] = self._scheduler.loop.call_later(KEPT_AFTER_CLOSE_S, self._drop_history, scope)
+        else:
+            self.histories.of(scope).set_bound(bytes_max)
+
+    def drop_closed_histories(self) -> None:
+        for scope in list(self._history_timers):
+            self._drop_history(scope)
+
+    def _drop_history(self, scope: str) -> None:
+        self.keep_history(scope, 0)
+        self.histories.of(scope).forget_topics()
 
     # --- first broadcasts
 
@@ -102,6 +139,7 @@ class Publishing(Publisher):
 
     def on_unencodable(self, scope: str, route: Route, error: Exception, only_to: str | None) -> None:
         """A broadcast cannot be encoded, and need not be: it is delivered on this node, and is a gap elsewhere."""
+        self.note_unnumbered(scope)
         if self.ledger.first.is_complete(scope):
             self._keep_gap(scope, route.key, only_to)
             if only_to is not None or not self._scheduler.routes[scope].receivers_of(route.key):

@@ -8,10 +8,10 @@ Invariant: each receiver sees the same order as if the sender had sent to it dir
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from typing import Any
 
-from zmqcluster.core import Route, Routes, Scheduler
+from zmqcluster.core import Gap, Route, Routes, Scheduler
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.broadcasts.publishing import Publishing
@@ -57,7 +57,7 @@ class ScopeRoutes(Routes):
         """Return when this node last broadcast to each topic of a filter. None stands for any of them."""
         return {}
 
-    def report_skipped(self, wanted: Filter | None) -> None:
+    def report_skipped(self, wanted: Filter | None, gap: Gap, spared: Container[object]) -> None:
         """Send ``Lagged`` to the subscribers of a filter, or to all: a publisher did not know of them in time."""
 
     # --- called by the core
@@ -88,22 +88,23 @@ class ScopeRoutes(Routes):
         if route is not None:
             route.invalidate()
 
-    def report_gap(self, key: Any, count: int) -> bool:
+    def report_gap(self, key: Any, gap: Gap, spared: Container[object] = ()) -> bool:
         """Send ``Lagged`` to the receivers of ``key``, and return whether there are any.
 
         With the key None all receivers get it. How many of the broadcasts were for each is then not known.
+        ``spared`` are sinks that do not get it.
         """
         if key is None:
             receivers = tuple(self.all_subscribers())
-            count = 0
+            gap = Gap(0, gap.cause, gap.publisher)
         else:
             receivers = self.receivers_of(key)
         for subscribers in receivers:
-            subscribers.report_gap(count)
+            subscribers.report_gap(gap)
         return bool(receivers)
 
-    def report_unknown_key(self) -> None:
+    def report_unknown_key(self, gap: Gap) -> None:
         """Report a broadcast whose key this node cannot decode. Only a pattern can have matched that."""
         for subscribers in self.all_subscribers():
             if subscribers.has_pattern:
-                subscribers.report_gap(0)
+                subscribers.report_gap(gap)

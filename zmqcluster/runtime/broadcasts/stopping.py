@@ -150,6 +150,7 @@ class Stopping:
         """Return the nodes to wait for: broadcasts wait for them, and they make progress or are being connected."""
         behind = [link.node for link in self._links.values() if link.is_behind and not self._is_bystander(link)]
         progressing = [node for node in behind if not self._publishing.pacing.is_stalled(node)]
+        progressing += [node for node, replays in self._publishing.replays.items() if replays.is_busy]
         if not self._ledger.latest_s:
             return progressing
         return [*progressing, *self._nodes_to_join(), *self._awaited_diallers()]

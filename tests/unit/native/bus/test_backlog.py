@@ -6,7 +6,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from zmqcluster.constants import HUGE_BROADCAST_BYTES
-from zmqcluster.core import BaseBacklog, Delivery
+from zmqcluster.core import BaseBacklog, Delivery, Gap
 
 ENTRY_BYTES = 120
 BYTES_MAX = 2_000
@@ -20,6 +20,10 @@ steps = st.lists(st.one_of(puts, gaps, shrinks, st.just(("take",))), min_size=10
 
 def bytes_of(message: Delivery) -> int:
     return ENTRY_BYTES + len(message.payload)
+
+
+def counted(item: Delivery | Gap | None) -> Delivery | int | None:
+    return item.count if isinstance(item, Gap) else item
 
 
 class Model:
@@ -80,27 +84,37 @@ def test_a_backlog_agrees_with_its_model(steps: list[tuple], count_max: int, lat
                 message = Delivery(topic, PAYLOADS[size], is_retained=is_retained)
                 assert (backlog.put(message) or []) == model.put(message)
             case "gap", count:
-                backlog.put_gap(count)
+                backlog.put_gap(Gap(count, "slow", ""))
                 model.put_gap(count)
             case "shrink", bytes_max:
                 assert backlog.shrink(bytes_max, id(model.huge)) == model.shrink(bytes_max)
             case _:
-                assert backlog.take() == model.take()
+                assert counted(backlog.take()) == model.take()
         assert len(backlog) == len(model.items)
         assert backlog.deliveries() == model.messages
         assert backlog.size_bytes == sum(map(bytes_of, model.messages))
         assert backlog.dropped_count == model.dropped_count
-    assert backlog.take_all() == model.items
+    assert list(map(counted, backlog.take_all())) == model.items
     assert backlog.size_bytes == 0
 
 
 def test_a_waiting_reader_is_woken_once_by_a_message_a_gap_or_the_close() -> None:
     backlog = BaseBacklog("t", False, False, None, 10, BYTES_MAX)
     wakes = []
-    for change in (lambda: backlog.put(Delivery("t", b"x")), lambda: backlog.put_gap(1), backlog.close):
+    for change in (lambda: backlog.put(Delivery("t", b"x")), lambda: backlog.put_gap(Gap(1, "lost")), backlog.close):
         assert backlog.take(lambda: wakes.append("woken")) is None
         change()
         change()
         assert wakes == ["woken"]
         wakes.clear()
         backlog.take_all()
+
+
+def test_adjacent_gaps_keep_the_graver_cause_and_a_common_publisher() -> None:
+    backlog = BaseBacklog("t", False, False, None, 10, BYTES_MAX)
+    for gap in (Gap(1, "slow", "a"), Gap(0, "crashed", "a"), Gap(2, "lost", "a")):
+        backlog.put_gap(gap)
+    assert backlog.take() == Gap(3, "crashed", "a")
+    for gap in (Gap(1, "lost", "a"), Gap(1, "lost", "b"), Gap(1, "lost", "b")):
+        backlog.put_gap(gap)
+    assert backlog.take() == Gap(3, "lost", None)

@@ -29,7 +29,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from math import inf
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from zmqcluster.core import LatestTimes, Totals
 from zmqcluster.frozen import frozen
@@ -47,9 +47,6 @@ UNNOTICED_S_MAX = 60.0  # a session may have carried nothing for this long befor
 LOST_NODES_MAX = 1_000  # the oldest is forgotten. If it returns, its counts differ, so it reports a gap
 DEPARTURES_MAX = 1_000
 TOLD_PEERS_MAX = 3  # each node tells so many of a departure, and they pass it on if it is news
-
-NOT_CONNECTED = "the two nodes were not connected"
-DROPPED = "this node read them too slowly, or they could not be kept or encoded for it"
 
 
 class Peer(NamedTuple):
@@ -86,13 +83,23 @@ class EndOfKept(NamedTuple):
 
 
 class Report(NamedTuple):
-    """Send ``Lagged`` to the receivers of ``key`` on this node; to all in the scope if that is None."""
+    """Send ``Lagged`` to the receivers of ``key`` on this node; to all in the scope if that is None.
+
+    Attributes:
+        account: of the publisher, if this node has one.
+        is_repairable: the publisher may send the messages of its Buses again: see replay/recoveries.py.
+        may_return: the publisher is unreachable, but is not known to have ended.
+    """
 
     publisher: str
     scope: str
     key: Key | None = None
     lost_count: int = 0
-    cause: str = NOT_CONNECTED
+    cause: Literal["slow", "lost", "unreachable"] = "lost"
+    account: Account | None = None
+    is_repairable: bool = False
+    ends_first_broadcasts: bool = False
+    may_return: bool = False
 
 
 Effect = Tell | SendKept | EndOfKept | Report
@@ -114,7 +121,9 @@ class Account:
     doubt_ends_s: float = inf
     widened_scopes: set[str] = field(default_factory=set)  # this node wanted more of them, unheard
     foreign_gaps: set[str] = field(default_factory=set)  # the scopes of departures that it will not be told of
+    held_number: int = 0  # see ``Conflation``
     has_greeted: bool = False
+    has_died: bool = False  # and the subscriptions of Buses have been told
     is_listening: bool = False  # it is hidden, and has asked for the broadcasts
 
     @property
@@ -249,7 +258,7 @@ class Ledger:
         account = self._lost.pop(peer.node, None)
         if account is not None and account.peer.incarnation != peer.incarnation:
             # Even if the doubt has been reported: the node may have broadcast since, until it ended.
-            effects += _reports(peer.node, account.received)
+            effects += _reports(peer.node, account.received, account)
             effects += self._depart(account, now_s, now_s, is_final=True)
             account = None
         if account is None:
@@ -266,7 +275,7 @@ class Ledger:
             hears_of_departure = lost.peer.is_meshed and account.peer.is_meshed
             if not hears_of_departure:
                 lost.foreign_gaps.update(account.received)
-        return _reports(node, account.doubted_scopes) + self._depart(account, now_s, now_s, is_final=True)
+        return _reports(node, account.doubted_scopes, account) + self._depart(account, now_s, now_s, is_final=True)
 
     def on_lost(self, node: str, now_s: float) -> None:
         account = self.up.pop(node)
@@ -279,6 +288,9 @@ class Ledger:
         self._lost[node] = account
         _forget_oldest(self._lost, LOST_NODES_MAX)
 
+    def lost_account(self, node: str) -> Account | None:
+        return self._lost.get(node)
+
     def deadline_s(self) -> float:
         return min((account.doubt_ends_s for account in self._accounts()), default=inf)
 
@@ -288,7 +300,7 @@ class Ledger:
         for account in self._accounts():
             if account.doubt_ends_s > now_s:
                 continue
-            effects += _reports(account.peer.node, account.doubted_scopes)
+            effects += _reports(account.peer.node, account.doubted_scopes, account, may_return=True)
             account.doubted_scopes = set()
             account.doubt_ends_s = inf
             if account.peer.node in self._lost:
@@ -314,14 +326,18 @@ class Ledger:
         account.doubted_scopes.discard(scope)
         account.widened_scopes.discard(scope)
         if was_running and (has_missed or may_be_uncounted):
-            return [Report(node, scope)]
+            return [Report(node, scope, account=account, is_repairable=True)]
         return []
 
-    def on_dropped(self, node: str, dropped: Dropped, *, was_running: bool) -> list[Effect]:
-        self.up[node].received[dropped.scope] += dropped.count
+    def on_dropped(self, node: str, dropped: Dropped, *, was_running: bool, is_first: bool = False) -> list[Effect]:
+        """With ``is_first``, the notice stands among the first broadcasts."""
+        account = self.up[node]
+        account.received[dropped.scope] += dropped.count
         if not was_running:
             return []
-        return [Report(node, dropped.scope, dropped.key, dropped.count, DROPPED)]
+        if is_first and dropped.key is None:
+            return [Report(node, dropped.scope, account=account, is_repairable=True, ends_first_broadcasts=True)]
+        return [Report(node, dropped.scope, dropped.key, dropped.count, "lost" if is_first else "slow", account)]
 
     # --- departures
 
@@ -355,7 +371,7 @@ class Ledger:
         effects: list[Effect] = []
         has_met = account is not None and account.has_greeted  # a session may have come up on this side alone
         if has_met or now_s - self.started_s >= uptime_to_report_s(now_s - started_s, now_s - ended_s):
-            effects += _reports(notice.node, notice.scopes)
+            effects += _reports(notice.node, notice.scopes, account, may_return=not notice.is_final)
         news = Departure(notice.node, notice.incarnation, notice.scopes, started_s, ended_s, now_s, notice.is_final)
         return effects + self._spread(news)
 
@@ -398,8 +414,8 @@ class Ledger:
         return [Tell(node, departure.notice(now_s)) for node in peers[:TOLD_PEERS_MAX]]
 
 
-def _reports(publisher: str, scopes: Iterable[str]) -> list[Effect]:
-    return [Report(publisher, scope) for scope in sorted(scopes)]
+def _reports(publisher: str, scopes: Iterable[str], account: Account | None, may_return: bool = False) -> list[Effect]:
+    return [Report(publisher, each, None, 0, "unreachable", account, may_return=may_return) for each in sorted(scopes)]
 
 
 def _forget_oldest(records: dict[str, Any], count_max: int) -> None:

@@ -299,6 +299,11 @@ class OwnInterest:
         """Return the number up to which nobody has to wait for the wishes of a scope."""
         return min((told.confirmed for _, told in self._awaited(name)), default=inf)
 
+    def is_confirmed(self, node: str, name: str, wanted: Filter) -> bool:
+        """Return whether a peer sends all broadcasts of a filter."""
+        told = self._scopes[name].told.get(node) if name in self._scopes else None
+        return told is not None and told.confirmed >= self.number_of(name, wanted)
+
     def give_up(self, name: str, number: int) -> None:
         """Stop waiting for the peers that have not confirmed a wish."""
         for peer, told in self._awaited(name):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from math import inf
+from unittest.mock import ANY
 
 import pytest
 
@@ -10,7 +11,6 @@ from zmqcluster.core import Histories
 from zmqcluster.runtime.broadcasts.protocol import ledger as ledger_module
 from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import SCOPE_BYTES_MAX, FirstBroadcasts
 from zmqcluster.runtime.broadcasts.protocol.ledger import (
-    DROPPED,
     RETURN_S,
     STARTING_S,
     Effect,
@@ -23,7 +23,12 @@ from zmqcluster.runtime.broadcasts.protocol.ledger import (
 )
 from zmqcluster.runtime.broadcasts.protocol.notices import FIRST_USE, Departed, Dropped, Greeting, Total
 
-GAP = Report("a", "shop")
+
+def gap(publisher="a", scope="shop", cause="unreachable"):
+    return Report(publisher, scope, None, 0, cause, ANY, ANY, ANY, ANY)
+
+
+GAP = gap(cause=ANY)
 
 
 class KeepingLedger(Ledger):
@@ -177,7 +182,8 @@ def test_dropped_broadcasts_are_not_reported_again_with_the_total(ledger: Ledger
     meet_publisher(ledger)
     dropped = Dropped("shop", "orders", 2)
     assert ledger.on_dropped("a", dropped, was_running=False) == []
-    assert ledger.on_dropped("a", dropped, was_running=True) == [Report("a", "shop", "orders", 2, DROPPED)]
+    report = Report("a", "shop", "orders", 2, "slow", ledger.up["a"])
+    assert ledger.on_dropped("a", dropped, was_running=True) == [report]
     assert ledger.on_total("a", Total("shop", 3 + 2 + 2, 0), 2.0) == []
 
 
@@ -275,12 +281,12 @@ def test_a_departure_is_reported_and_passed_on_only_if_it_is_news(ledger: Ledger
     connect(ledger, "b", 1.0)
     assert ledger.on_departed(departed(), 100.0) == [GAP, Tell("b", departed())]
     assert ledger.on_departed(departed(), 101.0) == []
-    assert Report("a", "bank") in ledger.on_departed(departed(scopes=("bank",)), 102.0)
+    assert gap(scope="bank") in ledger.on_departed(departed(scopes=("bank",)), 102.0)
 
 
 def test_a_healthy_start_reports_no_departure_of_an_older_publisher(ledger: Ledger) -> None:
     assert ledger.on_departed(departed(node="older", started_ago_s=100), 5.0) == []
-    assert ledger.on_departed(departed(node="younger", started_ago_s=4), 5.0) == [Report("younger", "shop")]
+    assert ledger.on_departed(departed(node="younger", started_ago_s=4), 5.0) == [gap("younger")]
 
 
 def test_news_of_this_node_or_of_a_connected_publisher_is_no_gap(ledger: Ledger) -> None:
@@ -293,7 +299,7 @@ def test_a_departure_adds_its_scopes_to_those_of_a_lost_publisher(ledger: Ledger
     meet_publisher(ledger)
     ledger.on_lost("a", 100.0)
     assert ledger.on_departed(departed(scopes=("shop", "bank")), 101.0) == []
-    assert ledger.on_tick(100.0 + RETURN_S) == [Report("a", "bank"), GAP]
+    assert ledger.on_tick(100.0 + RETURN_S) == [gap(scope="bank"), gap()]
 
 
 def test_a_lost_peer_outside_the_mesh_gets_a_gap_for_a_departure(ledger: Ledger) -> None:

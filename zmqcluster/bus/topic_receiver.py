@@ -1,0 +1,150 @@
+"""``TopicReceiver``: a subscription without a queue, and how it gets retained values.
+
+    subscriber   in effect ──RetainedWanted, Mark──> publisher ──its values, for that subscription; MarkReached──>
+
+A subscription asks when it begins, when a publisher that retains first connects, and when its reader has met a gap.
+Those of one node take turns, because all answers together might not fit into the link.
+Invariant: a retained value never follows a newer message of its topic and publisher, and follows itself only after a
+gap. native/bus/last_messages.pxi decides that.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from math import inf
+from weakref import WeakSet
+
+from zmqcluster.bus.backlog import Backlog
+from zmqcluster.bus.receiver import Receiver
+from zmqcluster.bus.retained import RETAINED_MAX, RetainedValues
+from zmqcluster.cluster.pubsub.topics import Topics
+from zmqcluster.core import Delivery, Gap
+from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.protocol.ledger import Account
+from zmqcluster.runtime.broadcasts.protocol.notices import RetainedWanted
+from zmqcluster.runtime.broadcasts.replay.recoveries import replay_own_past
+
+__all__ = ["TopicReceiver"]
+
+ASK_AGAIN_S = 1.0  # a reader that keeps losing messages asks at most this often
+
+
+class TopicReceiver(Receiver):
+    """``own`` are the retained values of its node."""
+
+    def __init__(self, topics: Topics, backlog: Backlog, own: RetainedValues) -> None:
+        super().__init__(topics, backlog)
+        self._own = own
+        self._asked_s = -inf
+        self._known: WeakSet[Account] = WeakSet()  # the publishers that it has ever asked
+        # These are guarded by the lock of the backlog.
+        self._answered: WeakSet[Account] = WeakSet()  # since the last gap
+        self._gaps_count = 0
+        self._invalid: dict[tuple[str, str], int] = {}  # by publisher and topic, the hash of its last invalid payload
+        self._is_asking_again = False
+
+    async def begin(self) -> None:
+        await self._topics.take_effect(self.filter)
+        if self.backlog.is_closed:
+            return
+        self.is_in_effect = True
+        if self._own.is_used:
+            self.backlog.remember()
+        if self.past_s:
+            replay_own_past(self, self._topics.history, self._scheduler.node, self._topics.now_s())
+        self._begin_recovery()
+        self._ask_all()
+
+    def detach(self) -> None:
+        super().detach()
+        for link in self._addressing.links.values():
+            link.questions.pop(self.number, None)
+
+    # --- arrivals
+
+    def on_unusual(self, delivery: Delivery) -> None:
+        self._hold_or_pass_on(delivery)
+
+    def report_gap(self, gap: Gap) -> None:
+        self._hold_or_pass_on(gap)
+
+    def _hold_or_pass_on(self, item: Delivery | Gap) -> None:
+        if item.publisher in self.holds:
+            self.holds[item.publisher].hold(self, item)
+        elif self.is_in_effect:
+            self.pass_on(item)
+
+    def pass_on(self, item: Delivery | Gap) -> None:
+        if isinstance(item, Gap) or not item.is_retained or self._is_due(item):
+            super().pass_on(item)
+
+    def _is_due(self, value: Delivery) -> bool:
+        backlog = self.backlog
+        with backlog.lock:
+            if self._is_asking_again or backlog.last_messages is None:  # it may be older than what the gap has lost
+                return False
+            if backlog.last_messages.is_stale(value, backlog.latest):
+                return False
+            invalid_hash = self._invalid.get((value.publisher, value.topic))
+        return invalid_hash is None or invalid_hash != hash(bytes(value.payload))
+
+    # --- asking
+
+    def ask(self, link: Link) -> None:
+        """Ask a publisher for its retained values."""
+        if not self.is_in_effect:
+            return
+        backlog = self.backlog
+        with backlog.lock:
+            if backlog.last_messages is not None and link.account not in self._known:
+                backlog.last_messages.forget(link.node)
+            backlog.remember()
+            self._known.add(link.account)
+            if link.account in self._answered or self._is_asking_again:
+                return
+            on_answered = partial(self._on_answered, link, self._gaps_count)
+        link.ask(RetainedWanted(self.scope, self.number, backlog.topic, backlog.is_pattern), on_answered)
+
+    def _on_answered(self, link: Link, gaps_count: int) -> None:
+        """This is also called when the session ends."""
+        with self.backlog.lock:
+            if gaps_count == self._gaps_count and self._addressing.links.get(link.node) is link:
+                self._answered.add(link.account)
+
+    def _ask_all(self) -> None:
+        with self.backlog.lock:
+            self._is_asking_again = False
+        if self.backlog.is_closed:
+            return
+        for value in self._own.matching(self.backlog.topic, is_pattern=self.backlog.is_pattern).values():
+            self.pass_on(value.message)
+        for link in list(self._addressing.links.values()):
+            if self.scope in link.retaining_scopes:
+                self.ask(link)
+
+    # --- in the reader's thread, under the lock of the backlog
+
+    def on_gap_read(self) -> None:
+        if self.backlog.last_messages is None or not (self._known or self._own.is_used):
+            return
+        self._answered.clear()
+        self._gaps_count += 1
+        if not self._is_asking_again:
+            self._is_asking_again = True
+            self._call_on_loop(self._ask_again)
+
+    def on_rejected(self, delivery: Delivery) -> None:
+        """An invalid value is not taken again, or each answer would cause the next question."""
+        key = (delivery.publisher, delivery.topic)
+        if self.backlog.last_messages is None:
+            return
+        if key in self._invalid or len(self._invalid) < RETAINED_MAX:
+            self._invalid[key] = hash(bytes(delivery.payload))
+        elif delivery.is_retained:
+            return
+        self.on_gap_read()
+
+    def _ask_again(self) -> None:
+        loop = self._scheduler.loop
+        self._asked_s = max(loop.time(), self._asked_s + ASK_AGAIN_S)
+        loop.call_at(self._asked_s, self._ask_all)

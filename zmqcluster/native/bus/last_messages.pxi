@@ -1,0 +1,123 @@
+# The last message of each topic and publisher in one backlog. It keeps a retained or replayed message from following a
+# newer one. Only a backlog that can get such messages has this table, and its lock guards it.
+#
+#    topic ──> the LastMessage of one publisher ──> that of the next
+#
+# A message is *current* until the reader meets a gap after it. The reader may then have emptied its cache.
+
+cdef enum:
+    REMEMBERED_TOPICS_MAX = 65_536      # then the table is emptied
+    REMEMBERED_PUBLISHERS_MAX = 16      # of one topic
+
+
+cdef struct Stamp:                      # both are 0 for a message without a number
+    uint64_t number
+    uint64_t time_ns
+
+
+@cython.final
+@cython.no_gc
+cdef class LastMessage:
+    cdef str publisher
+    cdef uint64_t place                 # how many messages the backlog had got before it
+    cdef Stamp arrived
+    cdef Stamp taken                    # of the last numbered one that the reader has got
+    cdef Stamp taken_before             # for the case that the reader rejects that
+    cdef LastMessage next
+
+
+@cython.final
+cdef class LastMessages:
+    cdef dict by_topic
+    cdef uint64_t current_place         # the messages from this place on are current
+
+    def __cinit__(self):
+        self.by_topic = {}
+
+    def has_arrived(self, Delivery message not None, bint of_any_publisher):
+        """Return whether a numbered message has arrived, or a newer one of its topic."""
+        cdef LastMessage last = self.by_topic.get(message.topic)
+        while last is not None:
+            if last.publisher == message.publisher:
+                if last.arrived.number >= message.number:
+                    return True
+            elif of_any_publisher and last.arrived.time_ns > message.time_ns:
+                return True
+            last = last.next
+        return False
+
+    def is_stale(self, Delivery value not None, bint of_any_publisher):
+        """Return whether a retained value would follow a newer message, or itself without a gap in between."""
+        cdef LastMessage last = self.by_topic.get(value.topic)
+        cdef bint is_current
+        cdef Stamp newest
+        while last is not None:
+            is_current = last.place >= self.current_place
+            newest = last.arrived if is_current else last.taken
+            if last.publisher != value.publisher:
+                if of_any_publisher and 0 < value.time_ns < newest.time_ns:
+                    return True
+            elif 0 < value.number < newest.number or (is_current and not 0 < newest.number < value.number):
+                return True
+            last = last.next
+        return False
+
+    def forget(self, str publisher not None):
+        """The name belongs to a new node."""
+        cdef LastMessage first, last
+        for first in self.by_topic.values():
+            last = of_publisher(first, publisher)
+            if last is not None:
+                last.publisher = None
+
+
+cdef inline LastMessage of_publisher(LastMessage last, str publisher):
+    while last is not None and last.publisher is not publisher and last.publisher != publisher:
+        last = last.next
+    return last
+
+
+cdef int note_arrived(LastMessages table, Delivery message, uint64_t place) except -1:
+    cdef LastMessage first = table.by_topic.get(message.topic)
+    cdef LastMessage last = of_publisher(first, message.publisher)
+    if last is None:
+        last = add_last_message(table, message, first)
+    last.place = place
+    last.arrived = Stamp(message.number, message.time_ns if message.number else 0)
+    return 0
+
+
+cdef LastMessage add_last_message(LastMessages table, Delivery message, LastMessage first):
+    """Add a publisher. If the topic has too many, the one whose last message is the oldest makes room."""
+    cdef LastMessage last = first, oldest = first
+    cdef int count = 0
+    while last is not None:
+        count += 1
+        if last.place < oldest.place:
+            oldest = last
+        last = last.next
+    if count >= REMEMBERED_PUBLISHERS_MAX:
+        last = oldest
+        last.taken = last.taken_before = Stamp(0, 0)
+    else:
+        if first is None and len(table.by_topic) >= REMEMBERED_TOPICS_MAX:
+            table.by_topic.clear()
+        last = table.by_topic[message.topic] = LastMessage.__new__(LastMessage)
+        last.next = first
+    last.publisher = message.publisher
+    return last
+
+
+cdef int note_taken(LastMessages table, Delivery message) except -1:
+    cdef LastMessage last = of_publisher(table.by_topic.get(message.topic), message.publisher)
+    if last is not None and message.number:
+        last.taken_before = last.taken
+        last.taken = Stamp(message.number, message.time_ns)
+    return 0
+
+
+cdef int note_rejected(LastMessages table, Delivery message) except -1:
+    cdef LastMessage last = of_publisher(table.by_topic.get(message.topic), message.publisher)
+    if last is not None and last.taken.number == message.number:
+        last.taken = last.taken_before
+    return 0

@@ -1,0 +1,20 @@
+"""Replay: a publisher sends a Bus's subscriptions what they could not get during a cut, a pause or a start.
+
+    subscriber                                          publisher
+    a session begins            <───── Positions ─────  its newest number and its clock; later messages are live
+    a subscription has a hole   ───── ReplayWanted ──>  takes that part of its history
+    holds the live messages     <───── Replayed ──────  a window at a time, with what it no longer has
+    the hole is closed          <─── the last one ────
+
+A subscription that the publisher has confirmed late, or that begins in the past, asks for a position first.
+
+    sender.py              the publisher's side of one session
+    recovery.py            the holes with one publisher, and the questions that fill them
+    recoveries.py          the subscriptions of a node, and which gaps they are told of
+    protocol/notices.py    what the two nodes tell each other
+    protocol/selection.py  the part of a history that answers a question
+    protocol/hole.py       what one subscription lacks of one publisher, and the seam with its live messages
+
+The history itself is in native/bus/history.pxi.
+Invariant: a subscription gets each message that a Bus has published during its block once and in order, or a gap.
+"""

@@ -1,0 +1,151 @@
+"""``Hole``: what one subscription may lack of one publisher, and the seam between a replay and live messages.
+
+      it has, or was too early for │ the hole: replayed, or a gap │ live, and held until the hole is closed
+                 number, since_s ──┘               until_number ──┘
+
+A held message may lie inside the hole too, such as a first broadcast. It is then taken in place of its replay, which
+may lack its payload. A hole outlasts its session, with what it holds.
+
+Invariant: the numbers that it returns rise, and a gap stands wherever one of the subscription's messages is missing.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from math import inf
+
+from zmqcluster.core import Delivery, Gap
+from zmqcluster.runtime.broadcasts.replay.protocol.notices import Position, ReplayWanted
+
+__all__ = ["Held", "Hole"]
+
+Held = tuple[int, Delivery | Gap]  # with its place among all arrivals from that publisher
+
+
+class Hole:
+    """The subscription lacks no message up to ``number``, and none that was routed before ``since_s``.
+
+    Attributes:
+        since_s: None until the first position, from which the age of the subscription gives it.
+        until_number: None until the position of the present session.
+        oldest_s: an earlier message is too old, and is a gap.
+    """
+
+    def __init__(self, publisher: str, number: int = 0, since_s: float | None = None) -> None:
+        self.number = number
+        self.since_s = since_s
+        self.until_number: int | None = None
+        self.oldest_s = -inf
+        self.is_empty = False
+        self.held: list[Held] = []
+        self._publisher = publisher
+        self._numbered: deque[Delivery] = deque()  # of the held ones
+        self._begins_with_held = False
+        self._has_exact_counts = False
+        self._gap: Gap | None = None  # is returned before the next message, so that adjacent ones are one
+
+    # --- its ends
+
+    def locate(self, position: Position | None, oldest_s: float, *, has_first_broadcasts: bool) -> None:
+        """It ends at ``position``. With ``has_first_broadcasts``, the messages that it holds begin without a gap."""
+        self.until_number = 0 if position is None else position.number
+        self.oldest_s = oldest_s
+        self.is_empty = position is None or not self._lacks(position.number, position.routed_s)
+        self._begins_with_held = has_first_broadcasts
+
+    def on_asked(self, wanted: ReplayWanted) -> None:
+        """A question for several holes may count messages that are not in this one."""
+        own = (self.number, self.since_s, self.until_number)
+        self._has_exact_counts = own == (wanted.number, wanted.since_s, wanted.until_number)
+
+    def _lacks(self, number: int, routed_s: float) -> bool:
+        return number > self.number and (self.since_s is None or routed_s >= self.since_s)
+
+    def contains(self, message: Delivery) -> bool:
+        return self._lacks(message.number, message.routed_s) and message.number <= (self.until_number or 0)
+
+    # --- arrivals. These return what the subscription gets now
+
+    def hold(self, place: int, item: Delivery | Gap) -> None:
+        self.held.append((place, item))
+        if _number_of(item):
+            assert isinstance(item, Delivery)
+            self._numbered.append(item)
+
+    def on_message(self, message: Delivery) -> list[Delivery | Gap]:
+        """A message of the replay. A held one that it has passed is from before the subscription."""
+        if not self.contains(message):
+            return []
+        self.number = message.number
+        if self._numbered and self._numbered[0].number <= message.number:
+            held = self._take_numbered()[-1]
+            if held.number == message.number:
+                return self._after_gap([held])
+        if not message.payload or message.routed_s < self.oldest_s:
+            self._add_gap(1)
+            return []
+        return self._after_gap([message])
+
+    def on_loss(self, last: Delivery, count: int) -> list[Delivery | Gap]:
+        """The replay has no message of a topic up to ``last``. That may lie behind the hole, if much was evicted."""
+        until_number = self.until_number or 0
+        if not self._lacks(last.number, last.routed_s):
+            return []
+        self.number = max(self.number, min(last.number, until_number))
+        held = self._take_numbered()
+        if not held:
+            self._add_gap(count if self._has_exact_counts and last.number <= until_number else 0)
+            return []
+        self._has_exact_counts = False
+        if not self._begins_with_held:
+            self._add_gap(0)
+        items = self._after_gap(held)
+        if not self._begins_with_held or held[-1].number != last.number:
+            self._add_gap(0)
+        return items
+
+    def _take_numbered(self) -> list[Delivery]:
+        taken = []
+        while self._numbered and self._numbered[0].number <= self.number:
+            taken.append(self._numbered.popleft())
+        return taken
+
+    def _add_gap(self, count: int) -> None:
+        self._gap = Gap(count, "lost", self._publisher).merged(self._gap)
+
+    def _after_gap(self, messages: list[Delivery]) -> list[Delivery | Gap]:
+        gap = self._gap
+        self._gap = None
+        return [*messages] if gap is None else [gap, *messages]
+
+    # --- its end. These return what the subscription gets now, with the places by which several holes are merged
+
+    def close(self) -> list[Held]:
+        """The replay has ended, or none is needed."""
+        self.number = max(self.number, self.until_number or 0)
+        return self.release()
+
+    def release(self) -> list[Held]:
+        """Return all that it holds, apart from the messages that the subscription has had."""
+        items: list[Held] = [(0, gap) for gap in self._after_gap([])]
+        items += [(place, item) for place, item in self.held if not 0 < _number_of(item) <= self.number]
+        if self._numbered:
+            self.number = max(self.number, self._numbered[-1].number)
+        self.held = []
+        self._numbered.clear()
+        return items
+
+    def give_up(self, gap: Gap) -> list[Held]:
+        """The replay will not come, or not in time. It is unknown between which of the held messages the gap lies."""
+        until_number = inf if self.until_number is None else self.until_number
+        items = self.release()
+        inside = [index for index, (_, item) in enumerate(items) if 0 < _number_of(item) <= until_number]
+        if inside:
+            items.insert(inside[-1] + 1, (items[inside[-1]][0], gap))
+        self.number = max(self.number, self.until_number or 0)
+        return items if inside and self._begins_with_held else [(0, gap), *items]
+
+
+def _number_of(item: Delivery | Gap) -> int:
+    """A retained value has no place in the order of the messages."""
+    return 0 if isinstance(item, Gap) or item.is_retained else item.number

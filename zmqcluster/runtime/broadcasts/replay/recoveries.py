@@ -1,0 +1,226 @@
+"""``Recoveries``: the subscriptions of the Buses of one node, and what they are told about each publisher.
+
+    what happens                      a subscription gets                            a member of a queue gets
+    a session begins again            a replay, and no gap of the ledger             the ledger's gap
+    the publisher stays away          a gap after RETURN_S, or its longer replay_s   a gap after RETURN_S
+    it is seen to die                 a gap at once, if it has had or missed a message of that publisher
+    it says goodbye                   a gap, if a replay was still due
+
+A publisher of 0.5 replays nothing, and neither does a PubSub. For those, all get the gaps of the ledger.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Iterable
+from itertools import count
+from typing import Any
+from weakref import WeakKeyDictionary
+
+from zmqcluster.core import Gap, History, Scheduler
+from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.protocol.ledger import RETURN_S, Account, Report
+from zmqcluster.runtime.broadcasts.protocol.notices import Filter
+from zmqcluster.runtime.broadcasts.publishing import Publishing
+from zmqcluster.runtime.broadcasts.replay.protocol.hole import Hole
+from zmqcluster.runtime.broadcasts.replay.protocol.notices import Position, Positions, Replayed
+from zmqcluster.runtime.broadcasts.replay.protocol.selection import matcher_of, select_items
+from zmqcluster.runtime.broadcasts.replay.recovery import (
+    Beginning,
+    Recovery,
+    Subscriber,
+    locate,
+    question_for,
+    take_item,
+)
+
+__all__ = ["Recoveries", "replay_own_past"]
+
+
+class Recoveries:
+    """``is_confirmed`` returns whether a node sends all broadcasts of a filter in a scope."""
+
+    def __init__(
+        self, scheduler: Scheduler, publishing: Publishing, is_confirmed: Callable[[str, str, Filter], bool]
+    ) -> None:
+        self.subscribers: dict[Subscriber, Beginning] = {}
+        self._scheduler = scheduler
+        self._publishing = publishing
+        self._is_confirmed = is_confirmed
+        self._recoveries: WeakKeyDictionary[Account, Recovery] = WeakKeyDictionary()  # the ledger bounds these
+        self._unconfirmed: dict[Recovery, None] = {}  # those that may have such a hole
+        self._deadlines: dict[Subscriber, dict[Account, asyncio.TimerHandle]] = {}  # of absent publishers
+        self._places = count(1)
+
+    # --- as the Surroundings of each Recovery
+
+    def uptime_s(self) -> float:
+        return self._publishing.now_s() - self._publishing.ledger.started_s
+
+    def is_confirmed(self, node: str, subscriber: Subscriber) -> bool:
+        return self._is_confirmed(node, subscriber.scope, subscriber.filter)
+
+    def sinks_of(self, scope: str, topic: str) -> Iterable[Any]:
+        routes = self._scheduler.routes.get(scope)
+        return () if routes is None else routes.find_sinks(topic)
+
+    # --- subscriptions
+
+    def add(self, subscriber: Subscriber) -> None:
+        """The block of a subscription begins."""
+        self.subscribers[subscriber] = Beginning(next(self._places), self._new_age())
+        if subscriber.is_member:
+            return
+        for link in list(self._publishing.links.values()):
+            recovery = self._recoveries[link.account]
+            if not link.reads_stamps:
+                if subscriber.past_s and subscriber.scope in link.account.received:
+                    subscriber.pass_on(Gap(0, "lost", link.node))
+            elif subscriber.past_s or not recovery.is_open or not self.is_confirmed(link.node, subscriber):
+                recovery.add_hole(subscriber)
+                self._unconfirmed[recovery] = None
+        self.review()
+
+    def _new_age(self) -> Callable[[], float]:
+        """The monotonic clock stands still while a laptop sleeps. An age that is too great loses nothing."""
+        now_s = self._publishing.now_s
+        began_s = now_s()
+        if self._scheduler.virtual:
+            return lambda: now_s() - began_s
+        began_wall_s = time.time()
+        return lambda: max(now_s() - began_s, time.time() - began_wall_s)
+
+    def remove(self, subscriber: Subscriber) -> None:
+        if self.subscribers.pop(subscriber, None) is None:
+            return
+        for recovery in self._recoveries.values():
+            recovery.remove(subscriber)
+        for deadline in self._deadlines.pop(subscriber, {}).values():
+            deadline.cancel()
+
+    def review(self) -> None:
+        """Call this when a publisher may have confirmed a filter."""
+        for recovery in list(self._unconfirmed):
+            recovery.review()
+            if not recovery.has_unconfirmed:
+                self._unconfirmed.pop(recovery, None)
+
+    # --- sessions
+
+    def on_up(self, link: Link) -> None:
+        if link.account not in self._recoveries:
+            self._recoveries[link.account] = Recovery(link.node, self)
+        if link.reads_stamps:
+            self._recoveries[link.account].on_up(link)
+            self._unconfirmed[self._recoveries[link.account]] = None
+
+    def on_down(self, link: Link, last_number: int, *, has_left: bool) -> None:
+        """``last_number`` is that of the last message of the session."""
+        recovery = self._recoveries[link.account]
+        recovery.on_down(next(self._places), last_number)
+        self._unconfirmed.pop(recovery, None)
+        subscribers = self._of_scopes(link.account.received)
+        recovery.heard_by.update(each for each in subscribers if each.forget_publisher(link.node))
+        if has_left:
+            recovery.give_up([each for each in subscribers if each in recovery.holes], Gap(0, "lost", link.node))
+            recovery.release_all()
+            self._forget_deadlines(link.account)
+
+    def on_died(self, account: Account, *, was_connected: bool) -> None:
+        """Unless it ``was_connected`` until then, it may have published to any topic unheard."""
+        recovery = self._recoveries[account]
+        node = str(account.peer.node)
+        gap = Gap(0, "crashed", node)
+        for subscriber in self._of_scopes(account.received):
+            has_heard = subscriber.forget_publisher(node) or subscriber in recovery.heard_by
+            if has_heard or recovery.lacks_messages(subscriber) or not was_connected:
+                self._report(recovery, subscriber, gap)
+        recovery.release_all()
+        recovery.heard_by.clear()
+        self._forget_deadlines(account)
+
+    def _of_scopes(self, scopes: Iterable[str]) -> list[Subscriber]:
+        names = set(scopes)
+        return [each for each in self.subscribers if each.scope in names] if names else []
+
+    # --- notices
+
+    def on_notice(self, link: Link, notice: Positions | Replayed) -> None:
+        recovery = self._recoveries[link.account]
+        if isinstance(notice, Replayed):
+            recovery.on_replayed(notice)
+            return
+        if not recovery.is_open:
+            self._forget_deadlines(link.account)
+        recovery.on_positions(notice)
+
+    def on_earlier_broadcasts(self, link: Link, scope: str) -> None:
+        """A publisher that this node has just met has used a scope before. One of 0.5 has no past to give."""
+        if not link.reads_stamps:
+            for subscriber in self._of_scopes([scope]):
+                if subscriber.past_s:
+                    subscriber.pass_on(Gap(0, "lost", link.node))
+
+    # --- gaps of the ledger
+
+    def take_over(self, report: Report) -> set[Subscriber]:
+        """Return the subscriptions that must not get this gap now, because it is repaired or reported here."""
+        account = report.account
+        recovery = None if account is None else self._recoveries.get(account)
+        if account is None or recovery is None or not (report.is_repairable or report.cause == "unreachable"):
+            return set()
+        subscribers = self._of_scopes([report.scope])
+        if account.has_died:
+            return set(subscribers)
+        if report.cause == "unreachable":
+            for subscriber in subscribers:
+                self._on_absent(account, subscriber, may_return=report.may_return)
+            return set(subscribers)
+        if report.scope not in recovery.replayable_scopes:
+            return set()
+        if report.ends_first_broadcasts:  # one without a hole may have got some of them, from before its block
+            return {each for each in subscribers if each in recovery.holes}
+        return {each for each in subscribers if not each.is_member}
+
+    def _on_absent(self, account: Account, subscriber: Subscriber, *, may_return: bool) -> None:
+        recovery = self._recoveries[account]
+        wait_s = subscriber.replay_s - RETURN_S
+        if not may_return or not recovery.can_replay or wait_s <= 0:
+            self._report_absent(account, subscriber)
+        elif account not in self._deadlines.setdefault(subscriber, {}):
+            self._deadlines[subscriber][account] = self._scheduler.loop.call_later(
+                wait_s, self._report_absent, account, subscriber, context=self._scheduler.context.copy()
+            )
+
+    def _report_absent(self, account: Account, subscriber: Subscriber) -> None:
+        deadline = self._deadlines.get(subscriber, {}).pop(account, None)
+        if deadline is not None:
+            deadline.cancel()
+        self._report(self._recoveries[account], subscriber, Gap(0, "unreachable", account.peer.node))
+
+    def _report(self, recovery: Recovery, subscriber: Subscriber, gap: Gap) -> None:
+        hole = recovery.holes.get(subscriber)
+        is_gap_last = hole is not None and not hole.held
+        if hole is not None:
+            recovery.give_up([subscriber], gap)
+        if not is_gap_last:  # more may be lost after what was held
+            subscriber.pass_on(gap)
+
+    def _forget_deadlines(self, account: Account) -> None:
+        for deadlines in self._deadlines.values():
+            deadline = deadlines.pop(account, None)
+            if deadline is not None:
+                deadline.cancel()
+
+
+def replay_own_past(subscriber: Subscriber, history: History, node: str, now_s: float) -> None:
+    """Give a subscription that begins in the past the messages of its own node."""
+    hole = Hole(node)
+    holes = {subscriber: hole}
+    locate(hole, subscriber, Position(subscriber.scope, history.newest_number, history.newest_s, True, False), now_s, 0)
+    for item in select_items(history, question_for(holes), matcher_of([subscriber.filter[:2]])):
+        if item is not None:
+            take_item(item, node, holes, holes)
+    for _, gap in hole.close():
+        subscriber.pass_on(gap)

@@ -1,0 +1,353 @@
+"""``Recovery``: the holes that the subscriptions of this node have with one publisher, across its sessions.
+
+    a hole begins ──> its filter is confirmed ──> it has a position ──> asked for ──> closed
+
+A hole begins for each subscription at the start of a session, and for one whose block begins before the publisher has
+confirmed it, or in the past. Any other has all messages up to the last number that has arrived, and needs no record.
+The holes of a scope share one question, so each message crosses the connection once.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping
+from math import inf
+from operator import itemgetter
+from typing import Any, NamedTuple, Protocol
+
+from zmqcluster.core import Delivery, Gap
+from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.protocol.ledger import RETURN_S
+from zmqcluster.runtime.broadcasts.protocol.notices import Filter
+from zmqcluster.runtime.broadcasts.replay.protocol.hole import Held, Hole
+from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
+    ANSWER,
+    FILTERS_MAX,
+    OPENING,
+    Item,
+    Position,
+    Positions,
+    PositionWanted,
+    Replayed,
+    ReplayWanted,
+)
+
+__all__ = ["Beginning", "Recovery", "Subscriber", "Surroundings", "locate", "question_for", "take_item"]
+
+HELD_BYTES_MAX = 64 * 1024 * 1024  # of one publisher. Above it, its holes are gaps
+HELD_MESSAGE_BYTES = 120  # the memory of a message, without its payload
+HELD_REFERENCE_BYTES = 100  # what each hole needs for it
+
+
+class Subscriber(Protocol):
+    """A subscription of a Bus: see bus/receiver.py."""
+
+    scope: str
+    filter: Filter
+    is_member: bool
+    replay_s: float
+    past_s: float
+    holds: dict[str, Any]  # by publisher, the Recovery that holds its messages
+
+    def pass_on(self, item: Delivery | Gap) -> None:
+        """Take a message or a gap without holding it."""
+
+    def has_newer(self, message: Delivery) -> bool:
+        """Return whether it wants only the latest, and has had this message or a newer one."""
+        ...
+
+    def forget_publisher(self, publisher: str) -> bool: ...
+
+
+class Beginning(NamedTuple):
+    """Of the block of a subscription."""
+
+    place: int  # among the beginnings and the ends of sessions on this node
+    age_s: Callable[[], float]
+
+
+class Surroundings(Protocol):
+    """What a Recovery needs to know of its node."""
+
+    subscribers: dict[Subscriber, Beginning]
+
+    def uptime_s(self) -> float: ...
+
+    def is_confirmed(self, node: str, subscriber: Subscriber) -> bool: ...
+
+    def sinks_of(self, scope: str, topic: str) -> Iterable[Any]: ...
+
+
+class Recovery:
+    """The recovery from one incarnation of ``node``.
+
+    Attributes:
+        link: None between two sessions.
+        can_replay: the publisher has the capability ``stamps``.
+        is_open: the present session has brought its first positions.
+        replayable_scopes: in which a replay accounts for all that this node has missed.
+        heard_by: the subscriptions that have had a message in an earlier session.
+    """
+
+    def __init__(self, node: str, surroundings: Surroundings) -> None:
+        self.link: Link | None = None
+        self.can_replay = False
+        self.is_open = False
+        self.replayable_scopes: set[str] = set()
+        self.heard_by: set[Subscriber] = set()
+        self.holes: dict[Subscriber, Hole] = {}
+        self._node = node
+        self._surroundings = surroundings
+        self._number = 0  # a subscription without a hole has all messages up to this one
+        self._since_s = -inf  # the start of this node, by the publisher's clock
+        self._lost_place = 0  # of the end of the last session
+        self._unconfirmed: dict[Subscriber, None] = {}
+        self._locating: deque[list[Subscriber]] = deque()  # by unanswered PositionWanted
+        self._asked: dict[tuple[str, bool], dict[Subscriber, Hole]] = {}  # by scope and ``latest``
+        self._arrivals_count = 0
+        self._last_held: object = None
+        self._held_bytes = 0
+
+    @property
+    def has_unconfirmed(self) -> bool:
+        return bool(self._unconfirmed)
+
+    # --- sessions and subscriptions
+
+    def on_up(self, link: Link) -> None:
+        self.link = link
+        self.can_replay = True
+        for subscriber, beginning in self._surroundings.subscribers.items():
+            if subscriber.is_member:
+                continue
+            if subscriber not in self.holes and beginning.place < self._lost_place:
+                self.holes[subscriber] = Hole(self._node, self._number, self._since_s)
+            self.add_hole(subscriber)
+
+    def on_down(self, place: int, last_number: int) -> None:
+        self.link = None
+        self.is_open = False
+        self._lost_place = place
+        self._number = max(self._number, last_number)
+        self._unconfirmed.clear()
+        self._locating.clear()
+        self._asked.clear()
+        for subscriber in self.holes:
+            subscriber.holds.pop(self._node, None)
+
+    def add_hole(self, subscriber: Subscriber) -> None:
+        """A subscription may lack messages from before the present moment."""
+        if subscriber not in self.holes:
+            self.holes[subscriber] = Hole(self._node)
+        self.holes[subscriber].until_number = None
+        self._unconfirmed[subscriber] = None
+        if not _wants_latest(subscriber):  # a newer message makes the replay needless for it
+            subscriber.holds[self._node] = self
+
+    def remove(self, subscriber: Subscriber) -> None:
+        self.heard_by.discard(subscriber)
+        self._drop_hole(subscriber)
+
+    def _drop_hole(self, subscriber: Subscriber) -> None:
+        if self.holes.pop(subscriber, None) is not None:
+            subscriber.holds.pop(self._node, None)
+            self._unconfirmed.pop(subscriber, None)
+            self._asked.get((subscriber.scope, _wants_latest(subscriber)), {}).pop(subscriber, None)
+
+    # --- positions
+
+    def on_positions(self, notice: Positions) -> None:
+        self._number = max(self._number, notice.sent_number)
+        if self._since_s == -inf:
+            self._since_s = notice.now_s - self._surroundings.uptime_s()
+        if notice.occasion == OPENING:
+            self.replayable_scopes.clear()
+        for position in notice.positions:
+            if position.is_replayable:
+                self.replayable_scopes.add(position.scope)
+            else:
+                self.replayable_scopes.discard(position.scope)
+        if notice.occasion == OPENING and not self.is_open:
+            self.is_open = True
+            self._locate(self._take_confirmed(), notice)
+        elif notice.occasion == ANSWER and self._locating:
+            self._locate(self._locating.popleft(), notice)
+
+    def review(self) -> None:
+        """Ask for a position for the holes whose filters the publisher has now confirmed."""
+        if self.link is None or not self.is_open or not self._unconfirmed:
+            return
+        link = self.link
+        by_scope: dict[str, list[Subscriber]] = {}
+        for subscriber in self._take_confirmed():
+            by_scope.setdefault(subscriber.scope, []).append(subscriber)
+        for scope, subscribers in by_scope.items():
+            if scope in link.account.received:
+                self._locating.append(subscribers)
+                link.notify(PositionWanted(scope))
+            else:  # it has never published there
+                self._end(subscribers, Hole.release)
+
+    def _take_confirmed(self) -> list[Subscriber]:
+        confirmed = [each for each in self._unconfirmed if self._surroundings.is_confirmed(self._node, each)]
+        for subscriber in confirmed:
+            del self._unconfirmed[subscriber]
+        return confirmed
+
+    def _locate(self, subscribers: list[Subscriber], notice: Positions) -> None:
+        positions = {each.scope: each for each in notice.positions}
+        complete = []
+        for subscriber in subscribers:
+            hole = self.holes.get(subscriber)
+            if hole is None:
+                continue
+            position = positions.get(subscriber.scope)
+            is_first = notice.occasion == OPENING and hole.since_s is None and not subscriber.past_s
+            if _wants_latest(subscriber) and notice.held_number:
+                hole.number = min(hole.number, notice.held_number - 1)
+            age_s = self._surroundings.subscribers[subscriber].age_s()
+            locate(hole, subscriber, position, notice.now_s, age_s, has_first_broadcasts=is_first)
+            if hole.is_empty or (is_first and position is not None and position.is_sent):
+                complete.append(subscriber)
+        self._end(complete, Hole.release)
+        self._ask()
+
+    # --- the replay
+
+    def _ask(self) -> None:
+        """Ask for the holes that have a position, unless an earlier question of their kind is being answered."""
+        due: dict[tuple[str, bool], dict[Subscriber, Hole]] = {}
+        for subscriber, hole in self.holes.items():
+            key = (subscriber.scope, _wants_latest(subscriber))
+            if hole.until_number is not None and key not in self._asked:
+                due.setdefault(key, {})[subscriber] = hole
+        for key, holes in due.items():
+            if self.link is not None:  # an earlier question may have found the connection broken
+                self._asked[key] = holes
+                self.link.notify(question_for(holes))
+
+    def on_replayed(self, notice: Replayed) -> None:
+        key = (notice.scope, notice.latest)
+        holes = self._asked.get(key)
+        if holes is None:
+            return
+        by_topic: dict[str, list[Subscriber]] = {"": list(holes)}
+        for item in notice.items:
+            topic = item[0]
+            if topic not in by_topic:
+                by_topic[topic] = [each for each in self._surroundings.sinks_of(notice.scope, topic) if each in holes]
+            take_item(item, self._node, by_topic[topic], holes)
+        if notice.is_last:
+            del self._asked[key]
+            self._number = max([self._number, *(hole.until_number or 0 for hole in holes.values())])
+            self._end(holes, Hole.close)
+            self._ask()
+
+    # --- held messages
+
+    def hold(self, subscriber: Subscriber, item: Delivery | Gap) -> None:
+        if item is not self._last_held:  # all subscriptions get a message in a row
+            if self._held_bytes > HELD_BYTES_MAX:
+                self._stop_holding()
+            if subscriber not in self.holes:
+                subscriber.pass_on(item)
+                return
+            self._last_held = item
+            self._held_bytes += _size_bytes(item)
+        self._held_bytes += HELD_REFERENCE_BYTES
+        self._arrivals_count += 1
+        self.holes[subscriber].hold(self._arrivals_count, item)
+
+    def _stop_holding(self) -> None:
+        """A hole without a position may still grow, so it remains."""
+        holding = [each for each, hole in self.holes.items() if hole.held]
+        self.give_up(holding, Gap(0, "lost", self._node))
+        self._end([each for each in holding if self.lacks_messages(each)], Hole.release)
+
+    def lacks_messages(self, subscriber: Subscriber) -> bool:
+        """Return whether the publisher has said that it has published during the hole of a subscription."""
+        return subscriber in self.holes and self.holes[subscriber].until_number is not None
+
+    def give_up(self, subscribers: Iterable[Subscriber], gap: Gap) -> None:
+        """Report the holes of these subscriptions, and let them have what is held."""
+        self._release(subscribers, lambda hole: hole.give_up(gap))
+
+    def release_all(self) -> None:
+        """The publisher has ended."""
+        self._end(self.holes, Hole.release)
+
+    def _end(self, subscribers: Iterable[Subscriber], take: Callable[[Hole], list[Held]]) -> None:
+        ended = list(subscribers)
+        self._release(ended, take)
+        for subscriber in ended:
+            self._drop_hole(subscriber)
+
+    def _release(self, subscribers: Iterable[Subscriber], take: Callable[[Hole], list[Held]]) -> None:
+        """They get the held messages in the order of their arrival, as they would have got live ones."""
+        released = [[(place, item, each) for place, item in take(self.holes[each])] for each in subscribers]
+        for _, item, subscriber in heapq.merge(*filter(None, released), key=itemgetter(0)):
+            subscriber.pass_on(item)
+        if any(released):
+            held = [item for hole in self.holes.values() for _, item in hole.held]
+            distinct = {id(item): item for item in held}
+            self._held_bytes = sum(map(_size_bytes, distinct.values())) + HELD_REFERENCE_BYTES * len(held)
+            self._last_held = None
+
+
+def locate(
+    hole: Hole,
+    subscriber: Subscriber,
+    position: Position | None,
+    now_s: float,
+    age_s: float,
+    *,
+    has_first_broadcasts: bool = False,
+) -> None:
+    """Give a hole its ends. ``now_s`` was read by the publisher a moment ago, so the hole never begins too late."""
+    if hole.since_s is None:
+        hole.since_s = now_s - age_s - subscriber.past_s
+    limit_s = subscriber.replay_s
+    if subscriber.past_s and age_s < subscriber.replay_s + RETURN_S:
+        limit_s = subscriber.past_s + subscriber.replay_s + RETURN_S
+    hole.locate(position, now_s - limit_s, has_first_broadcasts=has_first_broadcasts)
+
+
+def question_for(holes: Mapping[Subscriber, Hole]) -> ReplayWanted:
+    """Return the question that covers these holes, which are of one scope and kind."""
+    first = next(iter(holes))
+    filters = tuple(dict.fromkeys(each.filter[:2] for each in holes))
+    wanted = ReplayWanted(
+        first.scope,
+        _wants_latest(first),
+        filters if len(filters) <= FILTERS_MAX else None,
+        min(hole.number for hole in holes.values()),
+        min(-inf if hole.since_s is None else hole.since_s for hole in holes.values()),
+        min(hole.oldest_s for hole in holes.values()),
+        max(hole.until_number or 0 for hole in holes.values()),
+    )
+    for hole in holes.values():
+        hole.on_asked(wanted)
+    return wanted
+
+
+def take_item(item: Item, publisher: str, subscribers: Iterable[Subscriber], holes: Mapping[Subscriber, Hole]) -> None:
+    """Give an item of a replay to the subscriptions of its topic."""
+    topic, number, time_ns, routed_s, content = item
+    payload = content if isinstance(content, bytes) else b""
+    message = Delivery(topic, payload, publisher, number=number, time_ns=time_ns, routed_s=routed_s)
+    for subscriber in subscribers:
+        hole = holes[subscriber]
+        if topic and _wants_latest(subscriber) and (subscriber.has_newer(message) or not hole.contains(message)):
+            continue
+        for each in hole.on_message(message) if isinstance(content, bytes) else hole.on_loss(message, content):
+            subscriber.pass_on(each)
+
+
+def _wants_latest(subscriber: Subscriber) -> bool:
+    _, _, latest = subscriber.filter
+    return latest
+
+
+def _size_bytes(item: Delivery | Gap) -> int:
+    return HELD_MESSAGE_BYTES + (0 if isinstance(item, Gap) else len(item.payload))

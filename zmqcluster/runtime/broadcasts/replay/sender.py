@@ -1,0 +1,199 @@
+"""``ReplaySender``: the publisher's side of the replays in one session.
+
+    ReplayWanted ──> a window of items, and a mark ──> the mark is reached ──> the next window
+
+A window is sent in order with the live messages of Buses. So when it arrives, all that were sent before have arrived.
+A node has at most one replay of all messages, and one of the latest, for each scope. Nobody waits for a replay, apart
+from a publisher that stops.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from functools import partial
+from math import inf
+
+from zmqcluster.core import Histories, History, Scheduler
+from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.protocol.ledger import UNNOTICED_S_MAX
+from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
+    ANSWER,
+    CONFIRMATION,
+    OPENING,
+    Item,
+    Position,
+    Positions,
+    Replayed,
+    ReplayWanted,
+)
+from zmqcluster.runtime.broadcasts.replay.protocol.selection import matcher_of, select_items
+
+__all__ = ["ReplaySender"]
+
+BUS_SENDER = 0  # under this id a connection keeps the order of the messages of all Buses
+WINDOW_BYTES = 512 * 1024
+PART_BYTES = 32 * 1024  # of one notice, unless its last item is longer
+ITEM_BYTES = 128  # what each message counts, even if it is not sent. That bounds the time of a step too
+BUFFERED_BYTES_MAX = 4 * 1024 * 1024  # a peer may answer a mark without reading what precedes it
+RETRY_S = 0.05
+SCOPES_MAX = 128  # of the opening. For the others, the ledger reports a gap
+STALL_S = 1.0  # a node that stops waits this long for each answer
+
+
+@dataclass(slots=True)
+class Replay:
+    wanted: ReplayWanted
+    items: Iterator[Item | None] | None = None  # until its first step, so that repeated questions cost nothing
+
+
+class ReplaySender:
+    def __init__(self, link: Link, histories: Histories, scheduler: Scheduler, now_s: Callable[[], float]) -> None:
+        self._link = link
+        self._histories = histories
+        self._scheduler = scheduler
+        self._now_s = now_s
+        self._replays: dict[tuple[str, bool], Replay] = {}  # by scope and ``latest``
+        self._marks_count = 0  # that the node has yet to reach
+        self._progress_s = -inf
+        self._is_down = False
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a replay makes progress, or the node may be about to ask for one."""
+        return bool(self._replays or self._marks_count) and self._now_s() < self._progress_s + STALL_S
+
+    def on_down(self) -> None:
+        self._is_down = True
+        self._replays.clear()
+
+    # --- positions
+
+    def open(self, *, sends_first: bool, doubted_scopes: Iterable[str] = ()) -> None:
+        """The node gets broadcasts from now on. In ``doubted_scopes`` it has missed those of a third node."""
+        used = [(scope, each) for scope, each in self._histories.by_scope.items() if each.newest_number]
+        used.sort(key=lambda pair: pair[1].newest_number)
+        since_s = self._link.account.lost_s - UNNOTICED_S_MAX
+        positions = [
+            _position(
+                scope,
+                history,
+                is_replayable=history.unnumbered_s <= since_s and scope not in doubted_scopes,
+                is_sent=sends_first and history.is_complete,
+            )
+            for scope, history in used[-SCOPES_MAX:]
+        ]
+        will_follow = sends_first and self._histories.is_starting
+        self._tell(OPENING, positions, is_in_order=not will_follow)
+        if any(not each.is_sent and self._link.interest.may_run(each.scope) for each in positions):
+            self._mark()
+
+    def on_widened(self, scope: str, *, has_skipped: bool) -> None:
+        """Call this before the confirmation. A subscription may have begun already, and ask for what was skipped."""
+        positions = self._positions_of(scope)
+        if positions:
+            self._tell(CONFIRMATION, positions)
+            if has_skipped:
+                self._scheduler.loop.call_soon(self._mark, context=self._scheduler.context.copy())
+
+    def on_position_wanted(self, scope: str) -> None:
+        self._tell(ANSWER, self._positions_of(scope))
+        self._mark()
+
+    def _positions_of(self, scope: str) -> list[Position]:
+        history = self._histories.by_scope.get(scope)
+        if history is None or not history.newest_number:
+            return []
+        return [_position(scope, history, is_replayable=history.unnumbered_s < self._now_s() - UNNOTICED_S_MAX)]
+
+    def _tell(self, occasion: str, positions: list[Position], *, is_in_order: bool = True) -> None:
+        link = self._link
+        has_waiting = bool(link.gaps) or BUS_SENDER in link.connection.queued_senders()
+        sent_number = self._histories.last_number if is_in_order and not has_waiting else 0
+        link.notify(Positions(occasion, self._now_s(), sent_number, link.conflation.held_number, tuple(positions)))
+
+    def _mark(self, then: Callable[[], None] | None = None) -> None:
+        if not self._is_down:
+            self._marks_count += 1
+            self._progress_s = self._now_s()
+            self._link.mark(partial(self._on_mark_reached, then), after=BUS_SENDER)
+
+    def _on_mark_reached(self, then: Callable[[], None] | None) -> None:
+        self._marks_count -= 1
+        self._progress_s = self._now_s()
+        if then is not None:
+            then()
+
+    # --- replays
+
+    def on_wanted(self, wanted: ReplayWanted) -> None:
+        """A node asks again only after the last part. So a question during a replay is ignored."""
+        key = (wanted.scope, wanted.latest)
+        if key not in self._replays and wanted.scope in self._histories.by_scope:
+            self._replays[key] = Replay(wanted)
+            self._progress_s = self._now_s()
+            self._step_later(0.0, key)
+
+    def _step_later(self, delay_s: float, key: tuple[str, bool]) -> None:
+        self._scheduler.loop.call_later(delay_s, self._step, key, context=self._scheduler.context.copy())
+
+    def _step(self, key: tuple[str, bool]) -> None:
+        replay = self._replays.get(key)
+        if replay is None:
+            return
+        connection = self._link.connection
+        if connection.buffered_bytes - connection.broadcast_bytes > BUFFERED_BYTES_MAX:
+            self._step_later(RETRY_S, key)
+            return
+        if replay.items is None:
+            replay.items = self._select(replay.wanted)
+        parts, is_complete = _next_window(replay.items)
+        for part in parts:
+            self._link.notify(Replayed(*key, part, False), BUS_SENDER)
+        if is_complete:
+            self._replays.pop(key, None)
+            self._link.notify(Replayed(*key, (), True), BUS_SENDER)
+            self._mark()  # its next question precedes the answer
+        elif parts:
+            self._mark(partial(self._step_later, 0.0, key))
+        else:
+            self._progress_s = self._now_s()
+            self._step_later(0.0, key)
+
+    def _select(self, wanted: ReplayWanted) -> Iterator[Item | None]:
+        scope = wanted.scope
+        interest = self._link.interest
+        if wanted.latest:  # one that is held would follow its own replay
+            self._link.send_held(lambda held_scope, _topic: held_scope == scope)
+        if wanted.filters is not None:
+            return select_items(self._histories.of(scope), wanted, matcher_of(wanted.filters))
+
+        def is_wanted(topic: str) -> bool:
+            return interest.wants(scope, topic) or (wanted.latest and interest.wants_latest(scope, topic))
+
+        return select_items(self._histories.of(scope), wanted, is_wanted)
+
+
+def _position(scope: str, history: History, *, is_replayable: bool, is_sent: bool = False) -> Position:
+    return Position(scope, history.newest_number, history.newest_s, is_replayable, is_sent)
+
+
+def _next_window(items: Iterator[Item | None]) -> tuple[list[tuple[Item, ...]], bool]:
+    """Return the parts of a window, and whether it is the last."""
+    parts: list[list[Item]] = []
+    window_bytes = 0
+    part_bytes = PART_BYTES
+    for item in items:
+        size_bytes = ITEM_BYTES
+        if item is not None:
+            topic, _, _, _, content = item
+            size_bytes += len(topic) + (len(content) if isinstance(content, bytes) else 0)
+            if part_bytes >= PART_BYTES:
+                parts.append([])
+                part_bytes = 0
+            parts[-1].append(item)
+            part_bytes += size_bytes
+        window_bytes += size_bytes
+        if window_bytes >= WINDOW_BYTES:
+            return list(map(tuple, parts)), False
+    return list(map(tuple, parts)), True
