@@ -186,10 +186,12 @@ class Endpoint:
         self._receivers[backlog] = receiver
         self._shared.receivers[receiver.number] = receiver
         receiver.attach()
+        loop = asyncio.get_running_loop()
         try:
             await receiver.begin()
         except BaseException:
-            self._end(backlog, InHand.HANDLED, self._shutdown_s)
+            if not loop.is_closed():
+                self._end(backlog, InHand.HANDLED, self._shutdown_s)
             raise
 
     async def unsubscribe(self, backlog: Backlog, in_hand: InHand = InHand.HANDLED) -> None:

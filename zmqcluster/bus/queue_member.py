@@ -49,7 +49,7 @@ class QueueReceiver(Receiver):
 
     async def begin(self) -> None:
         self._begin_recovery()
-        self._addressing.announce(self._notice)
+        await self._addressing.join(self._notice)
         if self._topics.driver is not None:
             self._topics.driver.on_joined(self._topics.scope)
         awaited = [link for link in self._possible_publishers() if not link.is_overdue]

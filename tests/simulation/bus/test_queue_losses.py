@@ -1,9 +1,12 @@
 """What a queue loses before a publisher has met its member is a gap, and nothing else is."""
 
+import asyncio
+
 import pytest
 
 import zmqcluster as zc
 from tests.support.bus.endpoint_world import EndpointWorld
+from zmqcluster.bus.backlog import Backlog
 from zmqcluster.bus.endpoint import Endpoint
 from zmqcluster.bus.holders import InHand
 from zmqcluster.core import Delivery
@@ -53,6 +56,39 @@ def test_young_member_gets_a_gap_only_for_its_topic(world, wanted, topic, expect
     world.publish(1, topic)
     world.meet()
     assert world.values(member) == expected
+
+
+def test_only_member_that_starts_beside_a_busy_publisher_gets_no_gap(world):
+    """Its block begins when its node has met the publisher."""
+
+    async def keep_publishing():
+        for number in range(1_000):
+            world.endpoints["a", "bus"].topics.publish(Delivery("t", zc.encode(number)))
+            published.append(number)
+            await asyncio.sleep(0.001)
+
+    published = []
+    world.cluster.weather(latency_ms=(5, 20))
+    world.cluster.spawn("a", keep_publishing)
+    world.start("c")
+    member = world.subscribe("c", queue="q")
+    earlier_count = len(published)
+    world.cluster.run_ms(1_000)
+    values = world.values(member)
+    assert "gap" not in values
+    assert set(published[earlier_count:]) <= set(values)
+
+
+def test_member_that_starts_with_its_publisher_gets_the_first_messages(world):
+    world.cluster.weather(latency_ms=(5, 20))
+    world.start("c", "d")
+    member = Backlog("bus", "t", is_pattern=False, queue="q")
+    world.cluster.spawn("c", world.endpoints["c", "bus"].subscribe, member)
+    world.cluster.run_ms(25)
+    assert not world.cluster.node("d").nodes()
+    world.cluster.at("d", lambda: world.endpoints["d", "bus"].topics.publish(Delivery("t", zc.encode(1))))
+    world.cluster.run_ms(2_000)
+    assert world.values(member) == [1]
 
 
 def test_gap_comes_even_if_the_publisher_has_closed_its_bus(world):

@@ -36,13 +36,14 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
 from zmqcluster.runtime.broadcasts.protocol.queue_losses import QueueLosses
 from zmqcluster.runtime.broadcasts.protocol.queue_table import Member, QueueTable
 from zmqcluster.runtime.broadcasts.publishing import Publishing
+from zmqcluster.runtime.fairness import wait_until
 
 __all__ = ["ADDRESSING", "Addressee", "Addressing", "addressing_of"]
 
 log = logging.getLogger("zmqcluster.bus")
 
 ADDRESSING: NodeKey[Addressing] = NodeKey("runtime.addressing")
-JOINING_S_MAX = 1.0  # the first broadcasts wait this long for the other members
+JOINING_S_MAX = 1.0  # the first broadcasts wait this long for the other members, and a member for the publishers
 POLL_S = 0.01
 
 
@@ -83,6 +84,7 @@ class Addressing(BaseAddressing):
         self._scheduler = scheduler
         self._publishing = publishing
         self._is_joining = is_joining
+        self._joining: set[int] = set()  # the subscriptions of the members that wait for this node's peers
         self._losses = QueueLosses()
         self._due_gaps: list[Member] = []  # these get one after the first broadcasts
 
@@ -90,6 +92,15 @@ class Addressing(BaseAddressing):
         return 0.0 if self._publishing is None else self._publishing.now_s()
 
     # --- what this node tells its peers
+
+    async def join(self, notice: QueueMember) -> None:
+        """Announce a new member, and wait while this node meets its peers, so that a healthy start is no gap."""
+        self.announce(notice)
+        self._joining.add(notice.subscription)
+        try:
+            await wait_until(lambda: not self._is_joining(), JOINING_S_MAX)
+        finally:
+            self._joining.remove(notice.subscription)
 
     def announce(self, notice: QueueMember) -> None:
         """A member on this node has joined, is leaving, or has left."""
@@ -101,6 +112,10 @@ class Addressing(BaseAddressing):
             link.notify(notice)
 
     def greet(self, link: Link) -> None:
+        """A member whose block has not begun is first named without an age, as if it had joined in this session."""
+        for member in self.table.members_on(self._scheduler.node):
+            if member.notice.subscription in self._joining:
+                link.notify(member.notice)
         self.tell_ages(link, link.up_s)
         for scope, addressee in self.addressees.items():
             if addressee.is_retaining:
@@ -170,9 +185,10 @@ class Addressing(BaseAddressing):
         assert self._publishing is not None
         notice = member.notice
         first = self._publishing.ledger.first
-        has_skipped = self._losses.claim_skipped(notice, since_s) and not first.is_complete(notice.scope)
-        if self._losses.claim_untold(notice, since_s) or has_skipped:
-            self._due_gaps.append(member)
+        if member.was_reading:
+            has_skipped = self._losses.claim_skipped(notice, since_s) and not first.is_complete(notice.scope)
+            if self._losses.claim_untold(notice, since_s) or has_skipped:
+                self._due_gaps.append(member)
         if first.has_any(notice.scope) and not self.has_unassigned:
             self.has_unassigned = True
             self._poll_later(round(JOINING_S_MAX / POLL_S))

@@ -25,6 +25,7 @@ class Member(BaseMember):
         super().__init__(node, notice.subscription, last_turn)
         self.notice = notice
         self.since_s = since_s  # when it joined, if that was before the session; else infinite
+        self.was_reading = since_s < inf  # its block had begun before the session
         self._gaps_in_flight_count = 0
 
     @property
