@@ -38,7 +38,8 @@ from tests.support.nodes.slow_links import SlowLinks
 from zmqcluster.cluster.replica_keys import GROUPS
 from zmqcluster.runtime.broadcasts import link
 from zmqcluster.runtime.broadcasts.protocol import own_interest
-from zmqcluster.runtime.broadcasts.protocol.ledger import RETURN_S, STARTING_S
+from zmqcluster.runtime.broadcasts.protocol.first_sessions import STARTING_S
+from zmqcluster.runtime.broadcasts.protocol.ledger import RETURN_S
 from zmqcluster.runtime.lifecycle.phase import phase_of
 from zmqcluster.testing import Simulation
 

@@ -25,7 +25,8 @@ from zmqcluster.runtime.broadcasts.addressing import ADDRESSING, Addressing
 from zmqcluster.runtime.broadcasts.interest import InterestDriver
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.local_nodes import LOCAL_NODES
-from zmqcluster.runtime.broadcasts.protocol.ledger import STARTING_S, Effect, EndOfKept, Peer, Report, SendKept, Tell
+from zmqcluster.runtime.broadcasts.protocol.first_sessions import STARTING_S
+from zmqcluster.runtime.broadcasts.protocol.ledger import Effect, EndOfKept, Peer, Report, SendKept, Tell
 from zmqcluster.runtime.broadcasts.protocol.notices import (
     FIRST_USE,
     Confirmed,
@@ -194,10 +195,11 @@ class BroadcastDriver:
     def on_down(self, node: str, reason: str) -> None:
         link = self.publishing.remove_link(node)
         self.addressing.on_down(node, is_leaving=self._connections.is_leaving)
-        last_number = link.connection.broadcast_source.last_number
+        source = link.connection.broadcast_source
+        assert source is not None
         link.on_down()
         has_left = reason == nodedown_reasons.LEFT
-        self._scheduler.context.copy().run(self.recoveries.on_down, link, last_number, has_left=has_left)
+        self._scheduler.context.copy().run(self.recoveries.on_down, link, source.last_number, has_left=has_left)
         self.stopping.on_down(link, reason)
         if has_left:
             self._perform(self._ledger.on_goodbye(node, self.now_s()))

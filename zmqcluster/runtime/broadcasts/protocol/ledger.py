@@ -17,11 +17,8 @@ publisher has *departed* once it can no longer say what a node has missed. The n
     Greeting arrives                                                               tells of the departures meanwhile
     Departed arrives                                                               if it is news, reports a gap
 
-A node that meets its peers within ``STARTING_S`` of its start has a *healthy start*. It reports nothing of the earlier
-broadcasts of a publisher that is older than itself.
-
-Nodes have no common clock. A publisher therefore says for how long a receiver must have run to be concerned, and the
-receiver compares that with its own uptime.
+The subscriptions of a Bus get only those of its reports that no replay makes needless: see replay/recoveries.py.
+first_sessions.py has the rules for a node that the publisher has not met before.
 """
 
 from __future__ import annotations
@@ -35,13 +32,11 @@ from zmqcluster.core import LatestTimes, Totals
 from zmqcluster.frozen import frozen
 from zmqcluster.protocol.replication.keys import Key
 from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import FirstBroadcasts, KeptBroadcast
+from zmqcluster.runtime.broadcasts.protocol.first_sessions import plan_first_session, uptime_to_report_s
 from zmqcluster.runtime.broadcasts.protocol.notices import FIRST_USE, Departed, Dropped, Greeting, Notice, Total
 
-__all__ = [
-    "RETURN_S", "STARTING_S", "Account", "Effect", "EndOfKept", "Ledger", "Peer", "Report", "SendKept", "Tell",
-]
+__all__ = ["RETURN_S", "Account", "Effect", "EndOfKept", "Ledger", "Peer", "Report", "SendKept", "Tell"]
 
-STARTING_S = 10.0
 RETURN_S = 10.0  # for a lost node to return and say what was missed. After that, anything may have been
 UNNOTICED_S_MAX = 60.0  # a session may have carried nothing for this long before it was found to be lost
 LOST_NODES_MAX = 1_000  # the oldest is forgotten. If it returns, its counts differ, so it reports a gap
@@ -149,11 +144,6 @@ class Departure:
         return Departed(self.node, self.incarnation, self.scopes, started_ago_ms, ended_ago_ms, self.is_final)
 
 
-def uptime_to_report_s(publisher_uptime_s: float, missed_ago_s: float) -> float:
-    """Return for how long a node must have run, to report a broadcast of a publisher that it had not met."""
-    return max(missed_ago_s, min(publisher_uptime_s, STARTING_S))
-
-
 class Ledger:
     """The accounts of the node ``name``.
 
@@ -213,36 +203,22 @@ class Ledger:
 
     def _begin_first_session(self, account: Account, missed_s: dict[str, float], now_s: float) -> list[Effect]:
         node = account.peer.node
-        uptime_s = now_s - self.started_s
-        gaps_s = {  # by scope that has a gap, the uptime from which the peer reports it
-            scope: uptime_to_report_s(uptime_s, now_s - time_s)
-            for scope, time_s in missed_s.items()
-            if time_s > -inf and not self.first.is_complete(scope)
-        }
-        sends: list[SendKept] = []
-        withheld_s: dict[str, float] = {}
-        for kept in self.first.meant_for(node):
-            if account.peer.is_hidden and kept.only_to is not None:
-                continue  # it may have got that in this session already
-            # A node that will not report the gap gets nothing from before it.
-            needed_s = max(now_s - kept.time_s, gaps_s.get(kept.scope, 0.0))
-            # A flood is not sent in vain to a node that seems too young. If it is not, it reports the gap anyway.
-            is_left_to_peer = kept.scope not in gaps_s
-            if is_left_to_peer or now_s - account.started_s >= needed_s:
-                sends.append(SendKept(node, kept, _ms(needed_s)))
-            else:  # if the estimate of its start is wrong, the peer reports this
-                withheld_s[kept.scope] = uptime_to_report_s(uptime_s, needed_s)
-        sent_scopes = {each.broadcast.scope for each in sends}
-        totals: list[Effect] = []
-        ends: list[Effect] = []
-        for scope in missed_s:
-            gap_s = gaps_s.get(scope, withheld_s.get(scope))
-            if scope in gaps_s and scope in sent_scopes:
-                totals.append(self._total(account, scope))
-                ends.append(EndOfKept(node, scope, _ms(gaps_s[scope])))
-            else:
-                totals.append(self._total(account, scope, has_gap=gap_s is not None, uptime_s=gap_s or 0.0))
-        return [*totals, *sends, *ends]
+        kept = self.first.meant_for(node)
+        if account.peer.is_hidden:  # it may have got a direct broadcast in this session already
+            kept = [each for each in kept if each.only_to is None]
+        plan = plan_first_session(
+            self.first, kept, missed_s, now_s, uptime_s=now_s - self.started_s, peer_uptime_s=now_s - account.started_s
+        )
+        before_s = plan.gaps_before_s
+        totals = [
+            self._total(account, scope, has_gap=scope in before_s, uptime_s=before_s.get(scope, 0.0))
+            for scope in missed_s
+        ]
+        return [
+            *totals,
+            *(SendKept(node, each, _ms(needed_s)) for each, needed_s in plan.sends),
+            *(EndOfKept(node, scope, _ms(gap_s)) for scope, gap_s in plan.gaps_after_s.items()),
+        ]
 
     def _total(self, account: Account, scope: str, *, has_gap: bool = False, uptime_s: float = 0.0) -> Effect:
         """A gap of unknown length counts as one broadcast. So it is also reported if this notice is lost."""

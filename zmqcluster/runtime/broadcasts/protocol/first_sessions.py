@@ -1,0 +1,62 @@
+"""What a publisher sends and reports at its first session with a node, for receivers that get no replay.
+
+Those are mailboxes, and the subscriptions of release 0.5. They cannot say how old they are, so the publisher says for
+how long their node must have run to be concerned, and the node compares that with its own uptime.
+
+A node that meets its peers within ``STARTING_S`` of its start has a *healthy start*. It reports nothing of the earlier
+broadcasts of a publisher that is older than itself. The subscriptions of a Bus need no such excuse: see replay/.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from math import inf
+from typing import NamedTuple
+
+from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import FirstBroadcasts, KeptBroadcast
+
+__all__ = ["STARTING_S", "FirstSession", "plan_first_session", "uptime_to_report_s"]
+
+STARTING_S = 10.0
+
+
+class FirstSession(NamedTuple):
+    """Each time is the uptime from which the peer takes a broadcast, or reports a gap in a scope."""
+
+    sends: list[tuple[KeptBroadcast, float]]
+    gaps_before_s: dict[str, float]
+    gaps_after_s: dict[str, float]  # after the broadcasts that are sent
+
+
+def uptime_to_report_s(publisher_uptime_s: float, missed_ago_s: float) -> float:
+    """Return for how long a node must have run, to report a broadcast of a publisher that it had not met."""
+    return max(missed_ago_s, min(publisher_uptime_s, STARTING_S))
+
+
+def plan_first_session(
+    first: FirstBroadcasts,
+    kept: list[KeptBroadcast],
+    missed_s: Mapping[str, float],
+    now_s: float,
+    *,
+    uptime_s: float,
+    peer_uptime_s: float,
+) -> FirstSession:
+    """``missed_s`` has the latest broadcast of each scope. ``peer_uptime_s`` is an estimate."""
+    gaps_s = {
+        scope: uptime_to_report_s(uptime_s, now_s - time_s)
+        for scope, time_s in missed_s.items()
+        if time_s > -inf and not first.is_complete(scope)
+    }
+    sends = []
+    for each in kept:
+        # A node that will not report the gap gets nothing from before it.
+        needed_s = max(now_s - each.time_s, gaps_s.get(each.scope, 0.0))
+        # A flood is not sent in vain to a node that seems too young. If it is not, it reports the gap anyway.
+        is_left_to_peer = each.scope not in gaps_s
+        if is_left_to_peer or peer_uptime_s >= needed_s:
+            sends.append((each, needed_s))
+    sent_scopes = {each.scope for each, _ in sends}
+    gaps_after_s = {scope: gap_s for scope, gap_s in gaps_s.items() if scope in sent_scopes}
+    gaps_before_s = {scope: gap_s for scope, gap_s in gaps_s.items() if scope not in sent_scopes}
+    return FirstSession(sends, gaps_before_s, gaps_after_s)
