@@ -131,14 +131,6 @@ cdef class BaseBacklog:
         with self.lock:
             return shrink_backlog(self, bytes_max, huge_id)
 
-    def deliveries(self):
-        """Return the messages that wait."""
-        with self.lock:
-            if self.latest:
-                return list(self.newest.values())
-            items = ring_list(&self.items)
-        return [item for item in items if type(item) is Delivery]
-
     def take_finished(self):
         """Return the numbers of the messages that were handled since the last call, by publisher."""
         with self.lock:

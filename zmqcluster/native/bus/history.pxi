@@ -71,6 +71,7 @@ cdef class History:
                     break
                 messages.append(entry)
         messages.reverse()
+        PyObject_GC_UnTrack(<PyObject*>messages)    # a collection would visit each of up to millions
         return messages
 
     def evicted_after(self, uint64_t number, double since_s):

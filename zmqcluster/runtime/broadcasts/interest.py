@@ -140,7 +140,7 @@ class InterestDriver:
 
     def on_confirmed(self, link: Link, confirmed: Confirmed) -> None:
         self._report(link, self._own.on_confirmed(link.node, confirmed, self._now_s()))
-        self.recoveries.review()  # at once, because a publisher that stops waits only for the answer to its next mark
+        self.recoveries.on_confirmed(link)
         self._flush_soon()
 
     def on_down(self, link: Link, *, has_left: bool) -> None:

@@ -91,7 +91,6 @@ def test_a_backlog_agrees_with_its_model(steps: list[tuple], count_max: int, lat
             case _:
                 assert counted(backlog.take()) == model.take()
         assert len(backlog) == len(model.items)
-        assert backlog.deliveries() == model.messages
         assert backlog.size_bytes == sum(map(bytes_of, model.messages))
         assert backlog.dropped_count == model.dropped_count
     assert list(map(counted, backlog.take_all())) == model.items

@@ -6,7 +6,7 @@
     holds the live messages     <───── Replayed ──────  a window at a time, with what it no longer has
     the hole is closed          <─── the last one ────
 
-A subscription that the publisher has confirmed late, or that begins in the past, asks for a position first.
+The publisher also sends its position when it confirms a filter. A subscription that begins in the past asks for one.
 
     sender.py              the publisher's side of one session
     recovery.py            the holes with one publisher, and the questions that fill them

@@ -155,6 +155,10 @@ class Recoveries:
             self._forget_deadlines(link.account)
         recovery.on_positions(notice)
 
+    def on_confirmed(self, link: Link) -> None:
+        """Ask at once, because a publisher that stops waits only for the answer to its next mark."""
+        self._recoveries[link.account].on_confirmed()
+
     def on_earlier_broadcasts(self, link: Link, scope: str) -> None:
         """A publisher that this node has just met has used a scope before. One of 0.5 has no past to give."""
         if not link.reads_stamps:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import heapq
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from math import inf
 from operator import itemgetter
 from typing import Any, NamedTuple, Protocol
@@ -23,6 +23,7 @@ from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.broadcasts.replay.protocol.hole import Held, Hole
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
     ANSWER,
+    CONFIRMATION,
     FILTERS_MAX,
     OPENING,
     Item,
@@ -105,6 +106,7 @@ class Recovery:
         self._unconfirmed: dict[Subscriber, None] = {}
         self._locating: deque[list[Subscriber]] = deque()  # by unanswered PositionWanted
         self._asked: dict[tuple[str, bool], dict[Subscriber, Hole]] = {}  # by scope and ``latest``
+        self._confirmation: Positions | None = None  # until the Confirmed that follows it
         self._arrivals_count = 0
         self._last_held: object = None
         self._held_bytes = 0
@@ -132,6 +134,7 @@ class Recovery:
         self._number = max(self._number, last_number)
         self._unconfirmed.clear()
         self._locating.clear()
+        self._confirmation = None
         self._asked.clear()
         for subscriber in self.holes:
             subscriber.holds.pop(self._node, None)
@@ -140,7 +143,7 @@ class Recovery:
         """A subscription may lack messages from before the present moment."""
         if subscriber not in self.holes:
             self.holes[subscriber] = Hole(self._node)
-        self.holes[subscriber].until_number = None
+        self.holes[subscriber].on_new_session()
         self._unconfirmed[subscriber] = None
         if not _wants_latest(subscriber):  # a newer message makes the replay needless for it
             subscriber.holds[self._node] = self
@@ -173,6 +176,16 @@ class Recovery:
             self._locate(self._take_confirmed(), notice)
         elif notice.occasion == ANSWER and self._locating:
             self._locate(self._locating.popleft(), notice)
+        elif notice.occasion == CONFIRMATION:
+            self._confirmation = notice
+
+    def on_confirmed(self) -> None:
+        """The position before a confirmation is the end of the holes that have waited for that."""
+        notice = self._confirmation
+        self._confirmation = None
+        if notice is not None and self.is_open and self._unconfirmed:
+            self._locate(self._take_confirmed({each.scope for each in notice.positions}), notice)
+        self.review()
 
     def review(self) -> None:
         """Ask for a position for the holes whose filters the publisher has now confirmed."""
@@ -189,8 +202,9 @@ class Recovery:
             else:  # it has never published there
                 self._end(subscribers, Hole.release)
 
-    def _take_confirmed(self) -> list[Subscriber]:
-        confirmed = [each for each in self._unconfirmed if self._surroundings.is_confirmed(self._node, each)]
+    def _take_confirmed(self, scopes: Container[str] | None = None) -> list[Subscriber]:
+        candidates = [each for each in self._unconfirmed if scopes is None or each.scope in scopes]
+        confirmed = [each for each in candidates if self._surroundings.is_confirmed(self._node, each)]
         for subscriber in confirmed:
             del self._unconfirmed[subscriber]
         return confirmed

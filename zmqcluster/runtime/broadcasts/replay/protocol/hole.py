@@ -40,7 +40,9 @@ class Hole:
         self.held: list[Held] = []
         self._publisher = publisher
         self._numbered: deque[Delivery] = deque()  # of the held ones
-        self._begins_with_held = False
+        self._after_unknown: set[int] = set()  # the numbers of those before which a message may be missing
+        self._has_first_broadcasts = False
+        self._is_live = False  # it holds a message from behind its end
         self._has_exact_counts = False
         self._gap: Gap | None = None  # is returned before the next message, so that adjacent ones are one
 
@@ -51,7 +53,12 @@ class Hole:
         self.until_number = 0 if position is None else position.number
         self.oldest_s = oldest_s
         self.is_empty = position is None or not self._lacks(position.number, position.routed_s)
-        self._begins_with_held = has_first_broadcasts
+        self._has_first_broadcasts = has_first_broadcasts
+        self._is_live = False
+
+    def on_new_session(self) -> None:
+        self.until_number = None
+        self._has_first_broadcasts = self._is_live = False
 
     def on_asked(self, wanted: ReplayWanted) -> None:
         """A question for several holes may count messages that are not in this one."""
@@ -68,9 +75,13 @@ class Hole:
 
     def hold(self, place: int, item: Delivery | Gap) -> None:
         self.held.append((place, item))
-        if _number_of(item):
-            assert isinstance(item, Delivery)
-            self._numbered.append(item)
+        if isinstance(item, Gap) or not _number_of(item):
+            return
+        self._numbered.append(item)
+        is_behind = self.until_number is not None and item.number > self.until_number
+        if not (self._is_live if is_behind else self._has_first_broadcasts):
+            self._after_unknown.add(item.number)
+        self._is_live = is_behind
 
     def on_message(self, message: Delivery) -> list[Delivery | Gap]:
         """A message of the replay. A held one that it has passed is from before the subscription."""
@@ -97,10 +108,12 @@ class Hole:
             self._add_gap(count if self._has_exact_counts and last.number <= until_number else 0)
             return []
         self._has_exact_counts = False
-        if not self._begins_with_held:
-            self._add_gap(0)
-        items = self._after_gap(held)
-        if not self._begins_with_held or held[-1].number != last.number:
+        items = []
+        for message in held:
+            if message.number in self._after_unknown:
+                self._add_gap(0)
+            items += self._after_gap([message])
+        if held[-1].number != last.number:
             self._add_gap(0)
         return items
 
@@ -133,17 +146,23 @@ class Hole:
             self.number = max(self.number, self._numbered[-1].number)
         self.held = []
         self._numbered.clear()
+        self._after_unknown = set()
         return items
 
     def give_up(self, gap: Gap) -> list[Held]:
-        """The replay will not come, or not in time. It is unknown between which of the held messages the gap lies."""
-        until_number = inf if self.until_number is None else self.until_number
-        items = self.release()
-        inside = [index for index, (_, item) in enumerate(items) if 0 < _number_of(item) <= until_number]
-        if inside:
-            items.insert(inside[-1] + 1, (items[inside[-1]][0], gap))
+        """No replay will come in time. Return what it holds, with a gap wherever a message may be missing."""
+        after_unknown = self._after_unknown
+        has_open_end = not (self._is_live and self._numbered)
+        items: list[Held] = []
+        for place, item in self.release():
+            if _number_of(item) in after_unknown:
+                items.append((place, gap))
+            items.append((place, item))
+        if has_open_end:
+            items.append((items[-1][0] if items else 0, gap))
         self.number = max(self.number, self.until_number or 0)
-        return items if inside and self._begins_with_held else [(0, gap), *items]
+        self._has_first_broadcasts = self._is_live = False
+        return items
 
 
 def _number_of(item: Delivery | Gap) -> int:

@@ -136,11 +136,12 @@ def _are_filters(value: object) -> bool:
 
 
 def _is_item(value: object) -> bool:
-    match value:
-        case (topic, number, time_ns, float(), bytes() | int() as content):
-            is_count = not isinstance(content, bytes)
-            return type(topic) is str and _are_numbers(number, time_ns) and (not is_count or _are_numbers(content, 0))
-    return False
+    """It does not use ``match``, which would take a quarter of the time of a replay."""
+    if type(value) is not tuple or len(value) != 5:
+        return False
+    topic, number, time_ns, routed_s, content = value
+    has_content = type(content) is bytes or _are_numbers(content, 0)
+    return has_content and type(topic) is str and type(routed_s) is float and _are_numbers(number, time_ns)
 
 
 def _has_types(value: object, *types: type) -> bool:
