@@ -12,7 +12,7 @@ The compiled core does what each message needs. This folder owns it, and decides
     current_node.py       the functions of the current node
     wall_clock.py         its wall clock, which follows virtual time in tests
 
-    connections/          sessions, gossip and failure detection, on a transport
+    connections/          sessions, gossip, failure detection and lost peers, on a transport
     broadcasts/           broadcasts between nodes, and the reports of their losses
     remote/               runs functions for other nodes
     barrier.py            waits until each peer has answered a request

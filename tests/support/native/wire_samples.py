@@ -99,6 +99,7 @@ PACKETS = {
     "REPLY": Packet(packets.REPLY, A, 2, 0, encode_control(handshake.Refused(EPOCH, handshake.ENDED))),
     "UP": Packet(packets.UP, B, 0, INCARNATION, [[handshake.DIALS, handshake.MESH], ["ipc:///run/b"]]),
     "DOWN": Packet(packets.DOWN, B),
+    "DIED": Packet(packets.DIED, B, 0, INCARNATION),
 }
 UDP_PROBES = [UdpProbe(kind, INCARNATION, A, 3) for kind in (Kind.PING, Kind.ACK)]
 COOKIE = "twenty random letters"

@@ -32,6 +32,7 @@ class LocalHealth:
     def __init__(self, *, tick_ms: int, beat_ms: int, silence_ms: int) -> None:
         self.score = 0
         self.ticked_ms: int | None = None
+        self._resumed_ms: int | None = None  # after the last long pause
         self._changed_ms = 0
         self._tick_ms, self._beat_ms, self._silence_ms = tick_ms, beat_ms, silence_ms
 
@@ -40,6 +41,12 @@ class LocalHealth:
         """The factor for all timeouts."""
         return self.score + 1
 
+    def was_paused(self, now_ms: int) -> bool:
+        """Return whether a pause of more than half of ``silence_ms`` is ending, or has ended less than that ago."""
+        long_ms = self._silence_ms // 2
+        is_ending = self.ticked_ms is not None and now_ms - self.ticked_ms - self._tick_ms > long_ms
+        return is_ending or (self._resumed_ms is not None and now_ms - self._resumed_ms < long_ms)
+
     def on_tick(self, now_ms: int) -> int:
         """Record a tick; return by how much it was late."""
         late_ms = 0 if self.ticked_ms is None else now_ms - self.ticked_ms - self._tick_ms
@@ -47,6 +54,8 @@ class LocalHealth:
         if late_ms > self._beat_ms:
             self.score = min(SCORE_MAX, self.score + max(1, late_ms // self._silence_ms))
             self._changed_ms = now_ms
+            if late_ms > self._silence_ms // 2:
+                self._resumed_ms = now_ms
         elif self.score and now_ms - self._changed_ms >= self._beat_ms:
             self.score -= 1
             self._changed_ms = now_ms

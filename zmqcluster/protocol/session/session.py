@@ -110,6 +110,7 @@ class Session:
         self.peer = peer
         self.state = State.IDLE
         self.has_left = False
+        self.has_broken = False  # whether the last session ended because its connection closed without notice
         self._has_hung = False  # whether the last session ended with HUNG
         self.offer: Hello | Welcome | None = None  # the peer's, in the present attempt or session
         self.source = b""  # the inbound connection that the offer came on
@@ -315,6 +316,7 @@ class Session:
         assert self.offer is not None
         self.state = State.UP
         self._has_hung = False
+        self.has_broken = False
         self.offers.on_session_up(self.offer.node.incarnation)
         self._deadline_ms = self._now_ms + self._verify_ms
         version = common_version(self.own.versions, self.offer.node.versions)
@@ -335,6 +337,7 @@ class Session:
     def _connection_lost(self, _: DialLost, __: bytes) -> list[Action]:
         """Tell the peer on its own connection: it may still wait for the Ready that was lost."""
         notice = SendBack(self.source, Refused(self._session_epoch(), handshake.ENDED))
+        self.has_broken = True
         self._become_idle()
         return [notice, CloseDial(), SessionDown(nodedown_reasons.CONNECTION_CLOSED)]
 

@@ -122,6 +122,10 @@ class DetectorDriver:
         """Return whether the incarnation of ``peer`` that has a session was heard just now."""
         return self.core.has_heartbeat(peer, now_ms)
 
+    def was_paused(self, now_ms: int) -> bool:
+        """Return whether this node has just been paused for so long that its peers may have given it up."""
+        return self.core.health.was_paused(now_ms)
+
     # --- sessions
 
     def on_up(self, peer: str, node: NodeDescription, now_ms: int) -> None:

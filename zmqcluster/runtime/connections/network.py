@@ -33,6 +33,7 @@ from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER, BroadcastDriv
 from zmqcluster.runtime.connections.detector_driver import DetectorDriver
 from zmqcluster.runtime.connections.gossip_channel import GossipChannel, paces_digests
 from zmqcluster.runtime.connections.gossip_reader import GossipReader
+from zmqcluster.runtime.connections.lost_peers import LostPeers
 from zmqcluster.runtime.connections.node_monitors import NodeMonitors, deliver
 from zmqcluster.runtime.connections.node_subscriptions import NodeSubscriptions
 from zmqcluster.runtime.connections.peer_connections import PeerConnections
@@ -66,6 +67,7 @@ class Network:
     detector: DetectorDriver
     gossip: GossipChannel
     _broadcasts: BroadcastDriver
+    _lost_peers: LostPeers
 
     def __init__(
         self,
@@ -150,6 +152,9 @@ class Network:
         self._broadcasts = BroadcastDriver(self._scheduler, self.connections, self._timing, self._has_untried_nodes)
         self._scheduler.node_local[BROADCAST_DRIVER] = self._broadcasts
         self._scheduler.publisher = self._broadcasts.publishing
+        self._lost_peers = LostPeers(
+            self._scheduler, self._transport, self.connections, self.detector, self._broadcasts, self._timing
+        )
         if self.connections.relay.tunnels:
             self.gossip.publishers.append(self.connections.relay.tunnels.publish)
         self._is_open = True
@@ -162,6 +167,7 @@ class Network:
         """End all sessions gracefully, and close the transport. Idempotent, also after an ``open`` that failed."""
         if self._is_open:
             await self._broadcasts.leave()
+            await self._lost_peers.close()
         if self._ticker:
             self._ticker.cancel()
         if self._watchdog:
@@ -210,6 +216,7 @@ class Network:
     # --- callbacks of the sessions
 
     def on_opening(self, peer: str, node: NodeDescription) -> None:
+        self._lost_peers.on_opening(peer, node)
         self._broadcasts.on_opening(peer, node)
 
     def on_up(self, peer: str, node: NodeDescription) -> None:
@@ -225,12 +232,16 @@ class Network:
     def on_down(self, peer: str, reason: str) -> None:
         self.gossip.on_down(peer)
         self._broadcasts.on_down(peer, reason)
+        self._lost_peers.on_down(peer, reason)
         self.detector.on_down(peer, reason, self.connections.now_ms())
         node_type: NodeType = "hidden" if peer in self.hidden else "visible"
         self.hidden.discard(peer)
         self._subscriptions.publish(self._scheduler, NodeDown(peer, reason, node_type))
         self._monitors.fire(self._scheduler, peer, reason, node_type)
         self.connections.relay.on_down(peer)
+
+    def on_died_at_relay(self, peer: str, incarnation: int) -> None:
+        self._lost_peers.on_died_at_relay(peer, incarnation)
 
     def on_neighbours(self, neighbours: Sequence[Neighbour]) -> None:
         """A peer is connected to ``neighbours``: connect to them too, so that all nodes become one mesh."""

@@ -87,6 +87,9 @@ class SessionObserver(Protocol):
     def on_down(self, peer: str, reason: str) -> None:
         """A session ended, for one of ``nodedown_reasons``."""
 
+    def on_died_at_relay(self, peer: str, incarnation: int) -> None:
+        """A node has seen its client ``peer`` die."""
+
     def on_gossip(self, frame: bytes, /) -> None:
         """A gossip frame arrived through a tunnel."""
 

@@ -46,7 +46,8 @@ class MemoryAnswer:
             return
         if connection.source not in self._transport.incoming:
             self._connection = None
-            if self._network.faults.passes(connection.dialler, connection.acceptor):  # else only silence shows it
+            is_noticed = self._network.faults.passes(connection.dialler, connection.acceptor)
+            if is_noticed and not connection.has_timed_out:  # else only silence shows it
                 self._report_soon(DialEvent.DISCONNECTED)
         elif self._is_full:
             self._is_full = False

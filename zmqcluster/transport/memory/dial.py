@@ -88,6 +88,7 @@ class MemoryConnection:
         self.forward = Pipe(network.loop, network.faults, route, self._deliver, acceptor.context)
         self.backward = Pipe(network.loop, network.faults, route_back, self._deliver_replies, dial.context)
         self.on_changed: Callable[[], None] = lambda: None  # for its MemoryAnswer
+        self.has_timed_out = False  # in a cut. The dialler's kernel sends nothing then
         self._dial = dial
         self._acceptor = acceptor
         self._network = network
@@ -155,6 +156,7 @@ class MemoryConnection:
         self._break_timer = self._break_after(0)
 
     def _break(self) -> None:
+        self.has_timed_out = self._was_cut and not self._is_reset
         self._end_pipes()
         self._cancel_timers()
         self._forget()

@@ -240,6 +240,7 @@ class Ledger:
         if account is None:
             account = Account(peer, min(started_s, now_s))
         else:
+            account.has_died = False  # a proxy that was down looks like a death
             account.widened_scopes |= {scope for scope, known_s in self._widened_s.items() if known_s >= account.lost_s}
         self.up[peer.node] = account
         self._departures.pop((peer.node, peer.incarnation), None)

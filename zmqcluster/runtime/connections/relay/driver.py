@@ -16,7 +16,7 @@ from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.connections.advertised_endpoints import moved_to
 from zmqcluster.runtime.connections.peers import PeerRecord, PeerRecords
 from zmqcluster.runtime.connections.relay.outbox import decode_packet
-from zmqcluster.runtime.connections.relay.protocol.packets import UP, Packet
+from zmqcluster.runtime.connections.relay.protocol.packets import DIED, UP, Packet
 from zmqcluster.runtime.connections.relay.switchboard import Switchboard
 from zmqcluster.runtime.connections.relay.tunnels import NO_ROUTE, Tunnels
 from zmqcluster.runtime.connections.session_driver import SessionDriver, SessionObserver
@@ -64,6 +64,10 @@ class RelayDriver:
 
     def on_down(self, peer: str) -> None:
         (self.tunnels or self._switchboard).on_down(peer)
+
+    def on_died(self, peer: str, incarnation: int) -> None:
+        """Tell the other clients of this node that one has died."""
+        self._switchboard.on_died(peer, incarnation)
 
     def on_tick(self, now_ms: int) -> None:
         if self.tunnels:
@@ -117,6 +121,8 @@ class RelayDriver:
             return
         if self.tunnels is None:
             self._switchboard.on_packet(sender.name, packet)
+        elif packet.kind == DIED:
+            self._observer.on_died_at_relay(packet.peer, packet.number)
         elif packet.kind == UP and sender.dial:
             body = [packet.body[0], moved_to(sender.dial.endpoint, tuple(packet.body[1]))]
             self.tunnels.on_packet(sender.name, packet._replace(body=body))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from zmqcluster.protocol.session.handshake import DIALS, MESH, NodeDescription
-from zmqcluster.runtime.connections.relay.protocol.packets import DOWN, UP, Packet
+from zmqcluster.runtime.connections.relay.protocol.packets import DIED, DOWN, UP, Packet
 
 __all__ = ["Switchboard"]
 
@@ -33,8 +33,12 @@ class Switchboard:
         for each in self._diallers:
             self._send(each, Packet(DOWN, peer))
 
+    def on_died(self, peer: str, incarnation: int) -> None:
+        for each in self._diallers:
+            self._send(each, Packet(DIED, peer, 0, incarnation))
+
     def on_packet(self, sender: str, packet: Packet) -> None:
-        if sender in self._diallers and packet.peer in self._diallers and packet.kind not in (UP, DOWN):
+        if sender in self._diallers and packet.peer in self._diallers and packet.kind not in (UP, DOWN, DIED):
             self._send(packet.peer, packet._replace(peer=sender))
 
     def _introduce(self, node: NodeDescription, to: str) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-__all__ = ["ACK", "DATA", "DOWN", "MISSING", "PROBE", "REPLY", "UP", "Packet"]
+__all__ = ["ACK", "DATA", "DIED", "DOWN", "MISSING", "PROBE", "REPLY", "UP", "Packet"]
 
 DATA = 1  # the frame ``number`` of a tunnel, from 0: one of its session, or gossip
 ACK = 2  # all before ``number`` have arrived
@@ -13,6 +13,7 @@ MISSING = 4  # the answer to that, if the frame ``number`` has not arrived
 REPLY = 5  # a frame against the direction of the tunnel; it may be lost
 UP = 6  # from the node itself: it has a session with the incarnation ``number``. The body is [capabilities, endpoints]
 DOWN = 7  # and that has ended
+DIED = 8  # and the incarnation ``number`` has not returned, see lost_peers.py
 
 
 class Packet(NamedTuple):
