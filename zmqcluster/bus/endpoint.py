@@ -115,10 +115,10 @@ class BusScope:
             link.send_retained(self._name, wanted.subscription, value.message, value.sender)
         self._addressing.review_if_behind(link)
 
-    def on_member_lost(self, queue: str) -> None:
+    def on_member_lost(self, queue: str, cause: str) -> None:
         for receiver in self.receivers.values():
             if isinstance(receiver, QueueReceiver) and receiver.queue == queue:
-                receiver.report_gap(Gap(0, "lost"))
+                receiver.report_gap(Gap(0, cause))
 
 
 class Endpoint:

@@ -192,7 +192,7 @@ class QueueReceiver(Receiver):
         return True
 
     def _tell_of_gap(self) -> bool:
-        return self._addressing.tell_queue_of_gap(self._topics.scope, self.queue)
+        return self._addressing.tell_queue_of_gap(self._topics.scope, self.queue, is_publisher=False)
 
 
 def _runs_visibly(link: Link, scope: str) -> bool:

@@ -9,7 +9,7 @@ from tests.support.bus.endpoint_world import EndpointWorld
 from zmqcluster.bus.backlog import Backlog
 from zmqcluster.bus.endpoint import Endpoint
 from zmqcluster.bus.holders import InHand
-from zmqcluster.core import Delivery
+from zmqcluster.core import Delivery, Gap
 from zmqcluster.testing import Simulation
 
 
@@ -192,3 +192,40 @@ def test_member_of_a_starting_node_hands_over_to_one_that_it_has_yet_to_meet(wor
     assert len(leaving) == 1
     world.leave("d", leaving)
     assert world.values(staying) == [1]
+
+
+def test_what_the_publisher_has_dropped_is_a_gap_for_a_member_that_it_meets_later(world):
+    member = world.join_unmet()
+    world.cluster.at("a", lambda: world.endpoints["a", "bus"].report_unsent({"t": 1}))
+    world.meet()
+    assert world.values(member) == ["gap"]
+
+
+# --- what a gap says
+
+
+def test_gap_names_the_publisher_that_has_skipped_the_queue(world):
+    member = world.join_unmet()
+    world.publish(1)
+    world.meet()
+    assert world.read(member) == [Gap(0, "lost", world.cluster.full_name("a"))]
+
+
+def test_gap_does_not_name_a_member_that_has_failed_as_the_publisher(world):
+    failing = world.subscribe("b", queue="q")
+    world.publish(1)
+    world.cluster.run_ms(100)
+    assert failing.take() is not None
+    other = world.subscribe("a", queue="q")
+    world.leave("b", failing, InHand.FAILED)
+    assert world.read(other) == [Gap(0, "lost")]
+
+
+@pytest.mark.parametrize(("fault", "cause"), [("cut", "unreachable"), ("reset", "lost")])
+def test_lost_member_is_unreachable_only_if_it_is_silent(world, fault, cause):
+    world.start("c")
+    world.subscribe("c", queue="q")
+    member = world.subscribe("b", queue="q")
+    getattr(world.cluster, fault)("b", "c")
+    world.cluster.run_ms(5_000)
+    assert world.read(member) == [Gap(0, cause)]

@@ -240,6 +240,7 @@ class Topics(ScopeRoutes):
 
     def report_unsent(self, topic: str | None, count: int) -> None:
         """This node has dropped messages before their broadcast. Tell their subscribers and queues on all nodes."""
+        self._uncached_s = self.now_s()  # for the subscribers and members that this node has yet to learn of
         self.report_gap(topic, Gap(count, "slow", self._scheduler.node))
         if self.driver is not None:
             self.driver.publishing.report_unsent(self.scope, topic, count)

@@ -130,7 +130,7 @@ cdef int deliver_to_address(Routes routes, object address, Delivery delivery) ex
         return 0
     if not sink.is_member:
         delivery.is_retained = True
-    elif is_gap(delivery):
-        sink.report_gap(new_gap(0, "lost", None))
+    elif is_gap(delivery):              # without a topic, its sender may only have passed it on
+        sink.report_gap(new_gap(0, "lost", delivery.publisher if delivery.topic else None))
         return 0
     return sink.accept(delivery)

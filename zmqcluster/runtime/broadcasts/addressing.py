@@ -23,6 +23,7 @@ from typing import Protocol
 from zmqcluster.core import BaseAddressing, Delivery, Scheduler, running_sender
 from zmqcluster.errors import LinkBusy
 from zmqcluster.node_local import NodeKey
+from zmqcluster.protocol.session import nodedown_reasons
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import (
     JOINED,
@@ -45,6 +46,7 @@ log = logging.getLogger("zmqcluster.bus")
 ADDRESSING: NodeKey[Addressing] = NodeKey("runtime.addressing")
 JOINING_S_MAX = 1.0  # the first broadcasts wait this long for the other members, and a member for the publishers
 POLL_S = 0.01
+SILENT_REASONS = (nodedown_reasons.SILENCE, nodedown_reasons.CUT_OFF, nodedown_reasons.HUNG)
 
 
 class Addressee(Protocol):
@@ -60,7 +62,7 @@ class Addressee(Protocol):
 
     def on_retained_wanted(self, link: Link, wanted: RetainedWanted) -> None: ...
 
-    def on_member_lost(self, queue: str) -> None: ...
+    def on_member_lost(self, queue: str, cause: str) -> None: ...
 
 
 def addressing_of(scheduler: Scheduler) -> Addressing:
@@ -195,7 +197,7 @@ class Addressing(BaseAddressing):
         if not self.has_unassigned:
             self._tell_due_gaps()
 
-    def on_down(self, node: str, *, is_leaving: bool) -> None:
+    def on_down(self, node: str, reason: str, *, is_leaving: bool) -> None:
         """A member that leaves gracefully says so before its session ends. Any other may have had unread messages."""
         members = self.table.remove_node(node)
         for member in members:
@@ -204,9 +206,10 @@ class Addressing(BaseAddressing):
             is_owed_work = member.has_unfinished_work or self.has_unassigned
             if is_owed_work and not is_leaving:  # the other members may not have lost that node
                 self._report_lost_work(node, member.notice)
+        cause = "unreachable" if reason in SILENT_REASONS else "lost"  # whether it has died is not known yet
         for scope, queue in sorted({(each.notice.scope, each.notice.queue) for each in members}):
             if scope in self.addressees:
-                self.addressees[scope].on_member_lost(queue)
+                self.addressees[scope].on_member_lost(queue, cause)
 
     def _report_lost_work(self, node: str, member: QueueMember) -> None:
         if not self.tell_queue_of_gap(member.scope, member.queue):
@@ -248,20 +251,25 @@ class Addressing(BaseAddressing):
         self.assign(scope, members, Delivery(message.topic, message.payload), running_sender())
         return True
 
-    def tell_queue_of_gap(self, scope: str, queue: str) -> bool:
-        """Return whether a member is known. If that one leaves before the gap has arrived, another gets it."""
+    def tell_queue_of_gap(self, scope: str, queue: str, *, is_publisher: bool = True) -> bool:
+        """Return whether a member is known. If that one leaves before the gap has arrived, another gets it.
+
+        The gap names this node if it ``is_publisher`` of what was lost.
+        """
         members = self.table.members_of(scope, queue)
         if not members:
             self._losses.on_untold_gap(scope, queue, self._now_s())
             return False
         with_room = self.with_room(members, running_sender())
-        self._send_gap(min(with_room or members, key=lambda each: each.outstanding_count))
+        member = min(with_room or members, key=lambda each: each.outstanding_count)
+        self._send_gap(member, is_publisher=is_publisher)
         return True
 
-    def _send_gap(self, member: Member) -> None:
+    def _send_gap(self, member: Member, *, is_publisher: bool = True) -> None:
+        gap = Delivery(member.notice.topic if is_publisher else "", b"")  # see deliver_to_address in the core
         member.on_gap_sent()
         self._use_scope(member.notice.scope)
-        self.assign(member.notice.scope, [member], Delivery("", b""), running_sender())
+        self.assign(member.notice.scope, [member], gap, running_sender())
         if member.node in self.links:
             self.links[member.node].mark(member.on_gap_arrived, after=running_sender())
         else:

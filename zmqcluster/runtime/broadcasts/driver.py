@@ -194,7 +194,7 @@ class BroadcastDriver:
 
     def on_down(self, node: str, reason: str) -> None:
         link = self.publishing.remove_link(node)
-        self.addressing.on_down(node, is_leaving=self._connections.is_leaving)
+        self.addressing.on_down(node, reason, is_leaving=self._connections.is_leaving)
         source = link.connection.broadcast_source
         assert source is not None
         link.on_down()
