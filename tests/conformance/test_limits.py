@@ -87,6 +87,9 @@ def figures() -> dict[str, list[float]]:
             of("bus.endpoint.HISTORY_BYTES") / MIB,
             of("constants.LONG_ENVELOPE_BYTES") / KIB,
         ],
+        "topics of which a history": [of("native.bus.history.EVICTED_TOPICS_MAX")],
+        "a replay to one peer": [of("runtime.broadcasts.replay.sender.WINDOW_BYTES") / KIB],
+        "new messages of one publisher": [of("runtime.broadcasts.replay.recovery.HELD_BYTES_MAX") / MIB],
         "first broadcasts of": [
             of("runtime.broadcasts.protocol.first_broadcasts.SCOPE_BYTES_MAX") / MIB,
             of("runtime.broadcasts.protocol.first_broadcasts.BYTES_MAX") / MIB,
