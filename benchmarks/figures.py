@@ -53,6 +53,7 @@ PEERS = {  # title: its baselines, each with what the README says about its meth
     "Redis": {"redis": ""},
 }
 COST_MAX = 1.05  # see releases.py
+CUT_OVERRUN_S_MAX = 0.2  # a cut that lasted longer than it should by more than this is marked
 
 
 def rounded(value: float) -> str:
@@ -131,14 +132,46 @@ def release_table(releases: dict[str, dict[str, Row]]) -> str:
     return table(*lines)
 
 
+def cut_cell(cut: Row) -> str:
+    parts = [f"{cut['lost_count']:,} lost"]
+    if cut["told_count"]:
+        parts.append(f"told of {cut['told_count']:,}")
+    elif cut["notices_count"]:
+        parts.append("told without a number")
+    elif cut["lost_count"]:
+        parts.append("**not told**")
+    if cut["duplicates_count"]:
+        parts.append(f"{cut['duplicates_count']:,} duplicates")
+    if cut["reordered_count"]:
+        parts.append(f"{cut['reordered_count']:,} out of order")
+    if cut["lasted_s"] > cut["cut_s"] + CUT_OVERRUN_S_MAX:
+        parts.append(f"in a cut that lasted {cut['lasted_s']:.1f} s")
+    return f"{', '.join(parts)}; {cut['catch_up_s']:.1f} s"
+
+
+def cut_table(results: Row) -> str:
+    rows = results["rows"]
+    titles = [f"cut of {cut['cut_s']:g} s" for cut in rows[0]["cuts"]]
+    lines = [["messages a second", f"{our_title([results])} and its peers", *titles]]
+    lines += [[f"{row['rate']:,}", row["title"], *map(cut_cell, row["cuts"])] for row in rows]
+    return table(*lines)
+
+
 def updated_pages() -> dict[Path, str]:
     """Return the text of each page with the recorded figures."""
     rows = json.loads((ROOT / "benchmarks/latest.json").read_text(encoding="utf-8"))
     releases = json.loads((ROOT / "benchmarks/releases.json").read_text(encoding="utf-8"))
+    cuts = json.loads((ROOT / "benchmarks/cuts.json").read_text(encoding="utf-8"))
     front = ROOT / "README.md"
     results = ROOT / "benchmarks/RESULTS.md"
     pages = {path: path.read_text(encoding="utf-8") for path in (front, results)}
-    for path, new in ((front, headline_table(rows)), (results, detail_table(rows)), (results, release_table(releases))):
+    tables = [
+        (front, headline_table(rows)),
+        (results, detail_table(rows)),
+        (results, release_table(releases)),
+        (results, cut_table(cuts)),
+    ]
+    for path, new in tables:
         start = re.escape(new.partition("zmqcluster")[0])
         before, after = re.split(rf"(?m)^{start}zmqcluster .*\n(?:\|.*\n)+", pages[path])
         pages[path] = before + new + after

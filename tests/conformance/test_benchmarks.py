@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import runpy
 import shutil
 import signal
 import subprocess
@@ -302,3 +303,20 @@ print(release_table(json.loads(path.read_text())))
 """
     ended = python("-c", program, str(tmp_path / "releases.json"))
     assert "| 0.2.0 | 3 | 1.10 | `local.call` 1.25, `start.import_ms` 1.10 |" in ended.stdout, ended.stderr
+
+
+def test_outcome_of_a_cut_counts_each_fault_and_waits_for_the_last_straggler() -> None:
+    """Of one message a second, 3 and 4 are lost, 2 comes twice, and 5 only after the first fresh one, which is 7."""
+    module = runpy.run_path(str(ROOT / "benchmarks/cuts/outcome.py"))
+    logged = [(1, 1.0), (2, 6.5), (2, 6.5), (6, 6.5), (7, 7.0), (5, 7.5), (8, 8.0)]
+    arrivals = [module["Arrival"](*each) for each in logged]
+    outcome = module["outcome_of"](arrivals, notices=[0, 2], rate=1, began_s=1.5, healed_s=5.5)
+    assert outcome._asdict() == {
+        "lasted_s": 4.0,
+        "lost_count": 2,
+        "notices_count": 2,
+        "told_count": 2,
+        "duplicates_count": 1,
+        "reordered_count": 1,
+        "catch_up_s": 2.0,
+    }
