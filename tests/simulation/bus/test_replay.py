@@ -92,6 +92,21 @@ def test_publisher_that_stays_away_is_reported_after_replay_s(pair):
     assert recorder.read() == ["unreachable"]
 
 
+def test_patient_subscription_waits_for_a_publisher_that_only_others_have_met(world):
+    world.start("a")
+    world.start("c")
+    world.meet()
+    world.publish(0, every_ms=100)
+    world.cut("a")
+    world.start("b")
+    usual, recorder = world.subscribe(), world.subscribe(replay_s=300)
+    world.publish(1, 2)
+    world.cluster.run_ms(30_000)
+    assert (usual.read(), recorder.read()) == (["unreachable"], [])
+    world.heal()
+    assert recorder.read() == [1, 2]
+
+
 def test_publisher_that_restarts_in_a_cut_is_reported_to_a_patient_subscription_too(pair):
     recorder = pair.subscribe(replay_s=300)
     pair.publish(1)

@@ -171,6 +171,8 @@ class Recoveries:
     def take_over(self, report: Report) -> set[Subscriber]:
         """Return the subscriptions that must not get this gap now, because it is repaired or reported here."""
         account = report.account
+        if account is None and report.may_return:  # only other nodes have met the publisher
+            return {each for each in self._of_scopes([report.scope]) if each.replay_s > RETURN_S}
         recovery = None if account is None else self._recoveries.get(account)
         if account is None or recovery is None or not (report.is_repairable or report.cause == "unreachable"):
             return set()
