@@ -320,6 +320,18 @@ def test_past_that_was_not_kept_is_a_gap(small, name):
     assert seen == ["lost", *range(1_001 - len(seen), 1_000)]
 
 
+@pytest.mark.parametrize("replay_s", [0, 10])
+def test_past_s_gets_the_messages_of_a_short_script_without_a_gap(world, replay_s):
+    world.start("b")
+    recorder = world.subscribe(past_s=60, replay_s=replay_s)
+    world.meet()
+    world.cluster.weather(latency_ms=(40.0, 60.0))
+    world.start("a")
+    world.publish(1, 2)
+    world.cluster.stop("a")
+    assert recorder.read() == [1, 2]
+
+
 def test_past_s_repeats_nothing_for_another_subscription(pair):
     first = pair.subscribe()
     pair.publish(1, 2, every_ms=100)

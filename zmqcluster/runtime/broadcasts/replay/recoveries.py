@@ -58,6 +58,9 @@ class Recoveries:
     def uptime_s(self) -> float:
         return self._publishing.now_s() - self._publishing.ledger.started_s
 
+    def has_started_after(self, account: Account) -> bool:
+        return self._publishing.ledger.started_s > account.started_s
+
     def is_confirmed(self, node: str, subscriber: Subscriber) -> bool:
         return self._is_confirmed(node, subscriber.scope, subscriber.filter)
 

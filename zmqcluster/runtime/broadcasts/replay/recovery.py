@@ -18,7 +18,7 @@ from typing import Any, NamedTuple, Protocol
 
 from zmqcluster.core import Delivery, Gap
 from zmqcluster.runtime.broadcasts.link import Link
-from zmqcluster.runtime.broadcasts.protocol.ledger import RETURN_S
+from zmqcluster.runtime.broadcasts.protocol.ledger import RETURN_S, Account
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.broadcasts.replay.protocol.hole import Held, Hole
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
@@ -74,6 +74,8 @@ class Surroundings(Protocol):
     subscribers: dict[Subscriber, Beginning]
 
     def uptime_s(self) -> float: ...
+
+    def has_started_after(self, account: Account) -> bool: ...
 
     def is_confirmed(self, node: str, subscriber: Subscriber) -> bool: ...
 
@@ -217,7 +219,7 @@ class Recovery:
             if hole is None:
                 continue
             position = positions.get(subscriber.scope)
-            is_first = notice.occasion == OPENING and hole.since_s is None and not subscriber.past_s
+            is_first = notice.occasion == OPENING and hole.since_s is None and not self._has_earlier_past(subscriber)
             if _wants_latest(subscriber) and notice.held_number:
                 hole.number = min(hole.number, notice.held_number - 1)
             age_s = self._surroundings.subscribers[subscriber].age_s()
@@ -226,6 +228,11 @@ class Recovery:
                 complete.append(subscriber)
         self._end(complete, Hole.release)
         self._ask()
+
+    def _has_earlier_past(self, subscriber: Subscriber) -> bool:
+        """Return whether it may want messages from before this node's start, which no first broadcasts bring."""
+        assert self.link is not None
+        return subscriber.past_s > 0 and self._surroundings.has_started_after(self.link.account)
 
     # --- the replay
 
