@@ -6,7 +6,7 @@ The Buses of one scope on a node share a ``BusScope``, and with the PubSub of th
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, cast
 
 from zmqcluster.bus.backlog import Backlog
@@ -199,6 +199,12 @@ class Endpoint:
         self._end(backlog, in_hand, self._shutdown_s)
         if backlog in self._drains:
             await asyncio.wait([self._drains[backlog]])
+
+    async def may_lack_messages(self, backlogs: Iterable[Backlog]) -> bool:
+        """Return whether a replay, or the gap of an absent publisher, is still due for one of these subscriptions."""
+        driver = self.topics.driver
+        receivers = [self._receivers[each] for each in backlogs if each in self._receivers]
+        return driver is not None and any(map(driver.recoveries.may_lack_messages, receivers))
 
     # --- the end
 

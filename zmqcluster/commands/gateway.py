@@ -11,7 +11,8 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from zmqcluster.bus.asynchronous import AsyncBus
-from zmqcluster.bus.checks import checked_filter
+from zmqcluster.bus.backlog import REPLAY_S
+from zmqcluster.bus.checks import checked_filter, checked_seconds
 from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S
 from zmqcluster.commands.command import (
     Command,
@@ -48,6 +49,7 @@ ENDPOINT_OPTIONS = {
     "in-pub": "the same for PUB sockets, which lose their first messages",
     "requests": "let REQ and DEALER sockets call the matching services",
 }
+REPLAY_HELP = "after a cut, SUB sockets get the missed messages that are at most this old; default: 10"
 FRAMES_HELP = "a name and a payload as two frames, as one frame with a space, or the payload alone; default: two"
 EPILOG = "An ENDPOINT such as tcp://127.0.0.1:5556 is bound. If the peer binds, write connect:tcp://127.0.0.1:5556."
 
@@ -63,6 +65,7 @@ def _configure(options: argparse.ArgumentParser) -> None:
     add("--sequence", action="store_true", help="give SUB sockets a third frame: the message's number in its topic")
     add("--max-bytes", type=non_negative_int, default=PAYLOAD_BYTES, metavar="N", help="of a payload; default: 1 MiB")
     add("--timeout", type=non_negative, default=REQUEST_TIMEOUT_S, metavar="SECONDS", help="of a request; default: 5")
+    add("--replay", type=non_negative, default=REPLAY_S, metavar="SECONDS", help=REPLAY_HELP)
     add("--curve-key", type=Path, metavar="FILE", help="the gateway's secret certificate")
     add("--curve-clients", type=Path, metavar="FOLDER", help="the public certificates of the admitted peers")
     add("--name", default="gateway", help="what tools and logs show; default: gateway")
@@ -117,7 +120,8 @@ def _settings_of(options: Options) -> Settings:
     if options.curve_key is not None:
         curve = load_curve(options.curve_key, options.curve_clients)
     payload_format = FORMATS[options.format](options.max_bytes)
-    return Settings(payload_format, FRAMINGS[options.frames], curve, options.sequence, options.timeout)
+    replay_s = checked_seconds(options.replay, "--replay")
+    return Settings(payload_format, FRAMINGS[options.frames], curve, options.sequence, options.timeout, replay_s)
 
 
 def _bus_of(options: Options) -> AsyncBus:

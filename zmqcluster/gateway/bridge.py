@@ -24,6 +24,7 @@ class Settings:
     curve: Curve | None
     has_sequence: bool
     timeout_s: float
+    replay_s: float
 
 
 class Bridge:

@@ -12,7 +12,7 @@ from collections.abc import Set
 from functools import partial
 from math import inf
 
-from zmqcluster.bus.backlog import Backlog
+from zmqcluster.bus.backlog import REPLAY_S, Backlog
 from zmqcluster.bus.session import Session
 from zmqcluster.core import Delivery, Gap, TaskWaiter
 from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST
@@ -26,7 +26,8 @@ BATCH_BYTES_MAX = 128 * 1024
 class MergedSubscription:
     """``receive`` returns each message once, in the order of arrival."""
 
-    def __init__(self, session: Session, scope: str) -> None:
+    def __init__(self, session: Session, scope: str, replay_s: float = REPLAY_S) -> None:
+        self._replay_s = replay_s
         self._session = session
         self._merged = Backlog(scope, REST, is_pattern=True)
         self._last: Delivery | None = None
@@ -53,12 +54,16 @@ class MergedSubscription:
         return batch
 
     async def change_to(self, patterns: Set[str]) -> None:
-        """Subscribe before unsubscribing, so that a topic of both the old and the new patterns has no gap."""
+        """Subscribe before unsubscribing, so that a topic of both the old and the new patterns has no gap.
+
+        During a cut it has one, because the new pattern is not replayed from where the old one had got.
+        """
         portal = self._session.portal
         endpoint = self._session.endpoint
         changes = []
         for pattern in patterns - self.sources.keys():
-            source = Backlog(self._merged.scope, pattern, is_pattern=ONE in pattern or REST in pattern)
+            is_pattern = ONE in pattern or REST in pattern
+            source = Backlog(self._merged.scope, pattern, is_pattern=is_pattern, replay_s=self._replay_s)
             self.sources[pattern] = source
             if len(self.sources) > 1:
                 self._merged.remember()
@@ -66,6 +71,10 @@ class MergedSubscription:
             changes.append(portal.submit(partial(endpoint.subscribe, source)))
         while changes:
             await portal.outcome(changes.pop())
+        if patterns and self.sources.keys() - patterns:
+            may_lack = portal.submit(partial(endpoint.may_lack_messages, list(self.sources.values())))
+            if await portal.outcome(may_lack):
+                self._merged.put_gap(Gap(0, "lost"))
         for pattern in self.sources.keys() - patterns:
             changes.append(portal.clean_up(partial(endpoint.unsubscribe, self.sources.pop(pattern))))
         while changes:

@@ -39,7 +39,7 @@ class Outbound(Bridge):
         self._changed = asyncio.Event()
         self._relay.on_closed = self._on_closed
         self._sequences = Sequences()
-        self._subscription = MergedSubscription(await session_of(self._bus), self._bus.scope)
+        self._subscription = MergedSubscription(await session_of(self._bus), self._bus.scope, self._settings.replay_s)
         self._decoder = Decoder()
         self._reading = tasks.create_task(self._read())
         self._following = tasks.create_task(self._follow_subscribers())

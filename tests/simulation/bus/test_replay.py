@@ -8,6 +8,9 @@ import pytest
 import zmqcluster as zc
 from tests.support.bus.bus_world import SCOPE
 from tests.support.bus.bus_world import world as world
+from zmqcluster.bus.asynchronous import session_of
+from zmqcluster.core import Gap
+from zmqcluster.gateway.merged import MergedSubscription
 from zmqcluster.runtime.broadcasts import interest
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.broadcasts.replay import recovery, sender
@@ -258,6 +261,30 @@ def test_peer_that_asks_without_reading_gets_one_window(pair):
     assert 0 < connection.sent_bytes + connection.buffered_bytes - before_bytes < sender.WINDOW_BYTES * 1.1
 
 
+def test_peer_that_answers_no_mark_has_one_on_its_way(pair):
+    pair.publish(1)
+    pair.cluster.block("b")
+    publishing = driver_of(pair, "a").publishing
+    for _ in range(100):
+        pair.cluster.at("a", lambda: publishing.replays[pair.name_of("b")].on_position_wanted(ROUTES))
+    assert len(publishing.links[pair.name_of("b")]._marks) == 1
+
+
+@pytest.mark.parametrize(("is_cut", "expected"), [(False, [1, 2, 3]), (True, [1, "gap", 3])])
+def test_gateway_that_changes_its_patterns_in_a_cut_has_a_gap(pair, is_cut, expected):
+    merged = MergedSubscription(pair.run("b", session_of, pair.buses["b"]), SCOPE)
+    pair.run("b", merged.change_to, {"x.a"})
+    pair.publish(1, topic="x.a", every_ms=100)
+    if is_cut:
+        pair.cut()
+    pair.publish(2, topic="x.a", every_ms=3_000)
+    pair.run("b", merged.change_to, {"x.>"})
+    pair.heal()
+    pair.publish(3, topic="x.a", every_ms=100)
+    items = pair.run("b", merged.receive)
+    assert ["gap" if isinstance(each, Gap) else zc.decode(each.payload) for each in items] == expected
+
+
 # --- starts
 
 
@@ -332,6 +359,26 @@ def test_past_s_gets_the_messages_of_a_short_script_without_a_gap(world, replay_
     assert recorder.read() == [1, 2]
 
 
+def test_past_s_does_not_lift_replay_s(pair):
+    pair.publish("past", every_ms=500)
+    reader = pair.subscribe(past_s=5, replay_s=0)
+    assert reader.read() == ["past"]
+    outage(pair, "late")
+    assert reader.read() == ["lost"]
+
+
+def test_live_messages_that_wait_for_the_past_have_no_gaps_between_them(world):
+    world.start("a", history_bytes=0)
+    world.start("b")
+    world.meet()
+    world.subscribe()
+    world.cluster.weather(latency_ms=(100, 100))
+    world.publish("evicted", every_ms=500)
+    reader = world.subscribe(past_s=5)
+    world.publish(*range(50), every_ms=10)
+    assert reader.read() == ["lost", *range(50)]
+
+
 def test_past_s_repeats_nothing_for_another_subscription(pair):
     first = pair.subscribe()
     pair.publish(1, 2, every_ms=100)
@@ -380,6 +427,15 @@ def test_latest_gets_a_value_that_was_held_while_later_messages_passed(pair):
     assert plain.read(0.1) == ["passes"] and latest.read(0.1) != [999]
     outage(pair)
     assert (latest.read(), plain.read()) == ([999], [])
+
+
+def test_latest_gets_nothing_from_before_its_block_although_others_were_held(pair):
+    pair.subscribe("camera", latest=True)
+    pair.publish(*[bytes(30_000)] * 10, topic="camera", every_ms=0)
+    pair.publish("open", every_ms=1_000)
+    reader = pair.subscribe(latest=True)
+    outage(pair)
+    assert reader.read() == []
 
 
 def test_latest_takes_no_retained_value_that_is_older_than_another_publishers(pair):

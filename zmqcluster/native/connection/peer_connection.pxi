@@ -534,6 +534,11 @@ cdef class PeerConnection:
         """The bytes of the broadcasts of one publisher that wait, as far as they count towards its bound."""
         return charged_broadcast_bytes(self, sender)
 
+    def direct_bytes_before(self, uint64_t sender):
+        """The unsent bytes that the next envelope of ``sender`` would follow, without its waiting broadcasts."""
+        cdef SenderQueue queue = queue_of(self, sender)
+        return self.out.used + self.shared_bytes + (0 if queue is None else queue.size_bytes)
+
     def queued_senders(self):
         """The senders that have a queue: an envelope in the name of any other may pass theirs."""
         return [] if self.sender_queues is None else list(self.sender_queues)

@@ -23,14 +23,13 @@ from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.ledger import RETURN_S, Account, Report
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.broadcasts.publishing import Publishing
-from zmqcluster.runtime.broadcasts.replay.protocol.hole import Hole
+from zmqcluster.runtime.broadcasts.replay.protocol.hole import Hole, Window
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import Position, Positions, Replayed
 from zmqcluster.runtime.broadcasts.replay.protocol.selection import matcher_of, select_items
 from zmqcluster.runtime.broadcasts.replay.recovery import (
     Beginning,
     Recovery,
     Subscriber,
-    locate,
     question_for,
     take_item,
 )
@@ -54,9 +53,6 @@ class Recoveries:
         self._places = count(1)
 
     # --- as the Surroundings of each Recovery
-
-    def uptime_s(self) -> float:
-        return self._publishing.now_s() - self._publishing.ledger.started_s
 
     def has_started_after(self, account: Account) -> bool:
         return self._publishing.ledger.started_s > account.started_s
@@ -101,6 +97,14 @@ class Recoveries:
             recovery.remove(subscriber)
         for deadline in self._deadlines.pop(subscriber, {}).values():
             deadline.cancel()
+
+    def may_lack_messages(self, subscriber: Subscriber) -> bool:
+        """Return whether a replay or the gap of an absent publisher is still due."""
+        return bool(self._deadlines.get(subscriber)) or any(
+            subscriber.scope in account.doubted_scopes or (recovery.link is not None and subscriber in recovery.holes)
+            for account, recovery in self._recoveries.items()
+            if not account.has_died
+        )
 
     def review(self) -> None:
         """Call this when a publisher may have confirmed a filter."""
@@ -227,7 +231,8 @@ def replay_own_past(subscriber: Subscriber, history: History, node: str, now_s: 
     """Give a subscription that begins in the past the messages of its own node."""
     hole = Hole(node)
     holes = {subscriber: hole}
-    locate(hole, subscriber, Position(subscriber.scope, history.newest_number, history.newest_s, True, False), now_s, 0)
+    position = Position(subscriber.scope, history.newest_number, history.newest_s, is_replayable=True, is_sent=False)
+    hole.locate(position, now_s, Window(0.0, subscriber.past_s, subscriber.replay_s))
     for item in select_items(history, question_for(holes), matcher_of([subscriber.filter[:2]])):
         if item is not None:
             take_item(item, node, holes, holes)

@@ -18,23 +18,22 @@ from typing import Any, NamedTuple, Protocol
 
 from zmqcluster.core import Delivery, Gap
 from zmqcluster.runtime.broadcasts.link import Link
-from zmqcluster.runtime.broadcasts.protocol.ledger import RETURN_S, Account
+from zmqcluster.runtime.broadcasts.protocol.ledger import Account
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
-from zmqcluster.runtime.broadcasts.replay.protocol.hole import Held, Hole
+from zmqcluster.runtime.broadcasts.replay.protocol.hole import Held, Hole, Window
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
     ANSWER,
     CONFIRMATION,
     FILTERS_MAX,
     OPENING,
     Item,
-    Position,
     Positions,
     PositionWanted,
     Replayed,
     ReplayWanted,
 )
 
-__all__ = ["Beginning", "Recovery", "Subscriber", "Surroundings", "locate", "question_for", "take_item"]
+__all__ = ["Beginning", "Recovery", "Subscriber", "Surroundings", "question_for", "take_item"]
 
 HELD_BYTES_MAX = 64 * 1024 * 1024  # of one publisher. Above it, its holes are gaps
 HELD_MESSAGE_BYTES = 120  # the memory of a message, without its payload
@@ -73,8 +72,6 @@ class Surroundings(Protocol):
 
     subscribers: dict[Subscriber, Beginning]
 
-    def uptime_s(self) -> float: ...
-
     def has_started_after(self, account: Account) -> bool: ...
 
     def is_confirmed(self, node: str, subscriber: Subscriber) -> bool: ...
@@ -103,7 +100,6 @@ class Recovery:
         self._node = node
         self._surroundings = surroundings
         self._number = 0  # a subscription without a hole has all messages up to this one
-        self._since_s = -inf  # the start of this node, by the publisher's clock
         self._lost_place = 0  # of the end of the last session
         self._unconfirmed: dict[Subscriber, None] = {}
         self._locating: deque[list[Subscriber]] = deque()  # by unanswered PositionWanted
@@ -126,7 +122,7 @@ class Recovery:
             if subscriber.is_member:
                 continue
             if subscriber not in self.holes and beginning.place < self._lost_place:
-                self.holes[subscriber] = Hole(self._node, self._number, self._since_s)
+                self.holes[subscriber] = Hole(self._node, self._number)
             self.add_hole(subscriber)
 
     def on_down(self, place: int, last_number: int) -> None:
@@ -152,7 +148,10 @@ class Recovery:
 
     def remove(self, subscriber: Subscriber) -> None:
         self.heard_by.discard(subscriber)
+        has_held = subscriber in self.holes and bool(self.holes[subscriber].held)
         self._drop_hole(subscriber)
+        if has_held:
+            self._count_held()
 
     def _drop_hole(self, subscriber: Subscriber) -> None:
         if self.holes.pop(subscriber, None) is not None:
@@ -164,8 +163,6 @@ class Recovery:
 
     def on_positions(self, notice: Positions) -> None:
         self._number = max(self._number, notice.sent_number)
-        if self._since_s == -inf:
-            self._since_s = notice.now_s - self._surroundings.uptime_s()
         if notice.occasion == OPENING:
             self.replayable_scopes.clear()
         for position in notice.positions:
@@ -199,6 +196,8 @@ class Recovery:
             by_scope.setdefault(subscriber.scope, []).append(subscriber)
         for scope, subscribers in by_scope.items():
             if scope in link.account.received:
+                for subscriber in subscribers:
+                    self.holes[subscriber].on_confirmed()
                 self._locating.append(subscribers)
                 link.notify(PositionWanted(scope))
             else:  # it has never published there
@@ -219,11 +218,13 @@ class Recovery:
             if hole is None:
                 continue
             position = positions.get(subscriber.scope)
-            is_first = notice.occasion == OPENING and hole.since_s is None and not self._has_earlier_past(subscriber)
+            is_first = notice.occasion == OPENING and hole.is_new and not self._has_earlier_past(subscriber)
             if _wants_latest(subscriber) and notice.held_number:
                 hole.number = min(hole.number, notice.held_number - 1)
-            age_s = self._surroundings.subscribers[subscriber].age_s()
-            locate(hole, subscriber, position, notice.now_s, age_s, has_first_broadcasts=is_first)
+            window = Window(self._surroundings.subscribers[subscriber].age_s(), subscriber.past_s, subscriber.replay_s)
+            hole.locate(position, notice.now_s, window)
+            if notice.occasion == OPENING:
+                hole.on_opening(begins_with_first=is_first)
             if hole.is_empty or (is_first and position is not None and position.is_sent):
                 complete.append(subscriber)
         self._end(complete, Hole.release)
@@ -306,32 +307,19 @@ class Recovery:
 
     def _release(self, subscribers: Iterable[Subscriber], take: Callable[[Hole], list[Held]]) -> None:
         """They get the held messages in the order of their arrival, as they would have got live ones."""
+        subscribers = list(subscribers)
+        has_held = any(self.holes[each].held for each in subscribers)
         released = [[(place, item, each) for place, item in take(self.holes[each])] for each in subscribers]
         for _, item, subscriber in heapq.merge(*filter(None, released), key=itemgetter(0)):
             subscriber.pass_on(item)
-        if any(released):
-            held = [item for hole in self.holes.values() for _, item in hole.held]
-            distinct = {id(item): item for item in held}
-            self._held_bytes = sum(map(_size_bytes, distinct.values())) + HELD_REFERENCE_BYTES * len(held)
-            self._last_held = None
+        if has_held:
+            self._count_held()
 
-
-def locate(
-    hole: Hole,
-    subscriber: Subscriber,
-    position: Position | None,
-    now_s: float,
-    age_s: float,
-    *,
-    has_first_broadcasts: bool = False,
-) -> None:
-    """Give a hole its ends. ``now_s`` was read by the publisher a moment ago, so the hole never begins too late."""
-    if hole.since_s is None:
-        hole.since_s = now_s - age_s - subscriber.past_s
-    limit_s = subscriber.replay_s
-    if subscriber.past_s and age_s < subscriber.replay_s + RETURN_S:
-        limit_s = subscriber.past_s + subscriber.replay_s + RETURN_S
-    hole.locate(position, now_s - limit_s, has_first_broadcasts=has_first_broadcasts)
+    def _count_held(self) -> None:
+        held = [item for hole in self.holes.values() for _, item in hole.held]
+        distinct = {id(item): item for item in held}
+        self._held_bytes = sum(map(_size_bytes, distinct.values())) + HELD_REFERENCE_BYTES * len(held)
+        self._last_held = None
 
 
 def question_for(holes: Mapping[Subscriber, Hole]) -> ReplayWanted:
@@ -344,7 +332,7 @@ def question_for(holes: Mapping[Subscriber, Hole]) -> ReplayWanted:
         filters if len(filters) <= FILTERS_MAX else None,
         min(hole.number for hole in holes.values()),
         min(-inf if hole.since_s is None else hole.since_s for hole in holes.values()),
-        min(hole.oldest_s for hole in holes.values()),
+        min(hole.wanted_s for hole in holes.values()),
         max(hole.until_number or 0 for hole in holes.values()),
     )
     for hole in holes.values():

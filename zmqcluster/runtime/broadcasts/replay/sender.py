@@ -54,14 +54,15 @@ class ReplaySender:
         self._scheduler = scheduler
         self._now_s = now_s
         self._replays: dict[tuple[str, bool], Replay] = {}  # by scope and ``latest``
-        self._marks_count = 0  # that the node has yet to reach
+        self._is_awaiting = False  # a mark is on its way, before which the node may ask
+        self._needs_mark = False
         self._progress_s = -inf
         self._is_down = False
 
     @property
     def is_busy(self) -> bool:
         """Whether a replay makes progress, or the node may be about to ask for one."""
-        return bool(self._replays or self._marks_count) and self._now_s() < self._progress_s + STALL_S
+        return bool(self._replays or self._is_awaiting) and self._now_s() < self._progress_s + STALL_S
 
     def on_down(self) -> None:
         self._is_down = True
@@ -86,7 +87,7 @@ class ReplaySender:
         will_follow = sends_first and self._histories.is_starting
         self._tell(OPENING, positions, is_in_order=not will_follow)
         if any(not each.is_sent and self._link.interest.may_run(each.scope) for each in positions):
-            self._mark()
+            self._await_question()
 
     def on_widened(self, scope: str, *, has_skipped: bool) -> None:
         """Call this before the confirmation. A subscription may have begun already, and ask for what was skipped."""
@@ -94,11 +95,11 @@ class ReplaySender:
         if positions:
             self._tell(CONFIRMATION, positions)
             if has_skipped:
-                self._scheduler.loop.call_soon(self._mark, context=self._scheduler.context.copy())
+                self._scheduler.loop.call_soon(self._await_question, context=self._scheduler.context.copy())
 
     def on_position_wanted(self, scope: str) -> None:
         self._tell(ANSWER, self._positions_of(scope))
-        self._mark()
+        self._await_question()
 
     def _positions_of(self, scope: str) -> list[Position]:
         history = self._histories.by_scope.get(scope)
@@ -112,17 +113,18 @@ class ReplaySender:
         sent_number = self._histories.last_number if is_in_order and not has_waiting else 0
         link.notify(Positions(occasion, self._now_s(), sent_number, link.conflation.held_number, tuple(positions)))
 
-    def _mark(self, then: Callable[[], None] | None = None) -> None:
-        if not self._is_down:
-            self._marks_count += 1
-            self._progress_s = self._now_s()
-            self._link.mark(partial(self._on_mark_reached, then), after=BUS_SENDER)
-
-    def _on_mark_reached(self, then: Callable[[], None] | None) -> None:
-        self._marks_count -= 1
+    def _await_question(self) -> None:
+        """A question for what the node has been told precedes its answer to a mark. One such mark is on its way."""
         self._progress_s = self._now_s()
-        if then is not None:
-            then()
+        self._needs_mark = True
+        if not self._is_awaiting:
+            self._mark_again()
+
+    def _mark_again(self) -> None:
+        self._is_awaiting = self._needs_mark and not self._is_down
+        self._needs_mark = False
+        if self._is_awaiting:
+            self._link.mark(self._mark_again, after=BUS_SENDER)
 
     # --- replays
 
@@ -141,10 +143,10 @@ class ReplaySender:
         replay = self._replays.get(key)
         if replay is None:
             return
-        connection = self._link.connection
-        if connection.buffered_bytes - connection.broadcast_bytes > BUFFERED_BYTES_MAX:
+        if self._link.connection.direct_bytes_before(BUS_SENDER) > BUFFERED_BYTES_MAX:
             self._step_later(RETRY_S, key)
             return
+        self._progress_s = self._now_s()
         if replay.items is None:
             replay.items = self._select(replay.wanted)
         parts, is_complete = _next_window(replay.items)
@@ -153,11 +155,10 @@ class ReplaySender:
         if is_complete:
             self._replays.pop(key, None)
             self._link.notify(Replayed(*key, (), True), BUS_SENDER)
-            self._mark()  # its next question precedes the answer
+            self._await_question()
         elif parts:
-            self._mark(partial(self._step_later, 0.0, key))
+            self._link.mark(partial(self._step_later, 0.0, key), after=BUS_SENDER)
         else:
-            self._progress_s = self._now_s()
             self._step_later(0.0, key)
 
     def _select(self, wanted: ReplayWanted) -> Iterator[Item | None]:

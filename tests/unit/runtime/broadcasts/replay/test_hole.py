@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-from math import inf
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from zmqcluster.core import Delivery, Gap
-from zmqcluster.runtime.broadcasts.replay.protocol.hole import Hole
+from zmqcluster.runtime.broadcasts.replay.protocol.hole import Hole, Window
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import Position, ReplayWanted
 from zmqcluster.runtime.broadcasts.replay.protocol.selection import matcher_of, select_items
 
 COUNT = 12
+NOW_S = 100.0
 
 
 def message(number: int, topic: str = "t", payload: bytes = b"x") -> Delivery:
@@ -33,15 +32,15 @@ class ListHistory:
         return [each for each in self._evicted.values() if each.number > number and each.routed_s >= since_s]
 
 
-def located(number: int, until_number: int, oldest_s: float = -inf, *, has_first_broadcasts: bool = False) -> Hole:
-    hole = Hole("a", number, -inf)
+def located(number: int, until_number: int, oldest_s: float = 0.0) -> Hole:
+    hole = Hole("a", number)
     position = Position("s", until_number, float(until_number), True, False)
-    hole.locate(position, oldest_s, has_first_broadcasts=has_first_broadcasts)
+    hole.locate(position, NOW_S, Window(NOW_S, 0.0, NOW_S - oldest_s))
     return hole
 
 
 def replay(hole: Hole, history: ListHistory) -> list[Delivery | Gap]:
-    wanted = ReplayWanted("s", False, None, hole.number, -inf, hole.oldest_s, hole.until_number)
+    wanted = ReplayWanted("s", False, None, hole.number, hole.since_s, hole.wanted_s, hole.until_number)
     hole.on_asked(wanted)
     got = []
     for item in filter(None, select_items(history, wanted, matcher_of([("t", False), ("u.*", True)]))):
@@ -94,7 +93,8 @@ def test_each_message_arrives_once_or_has_a_gap_at_its_place(topics, long, overl
 
 @pytest.mark.parametrize(("evicted_count", "expected"), [(2, [1, 2, 3, 4]), (3, [1, 2, "lost", 4])])
 def test_first_broadcasts_have_no_gap_before_them(evicted_count, expected):
-    hole = located(0, 4, has_first_broadcasts=True)
+    hole = located(0, 4)
+    hole.on_opening(begins_with_first=True)
     hole.hold(1, message(1))
     hole.hold(2, message(2))
     assert shown(replay(hole, ListHistory([message(number) for number in range(1, 5)], evicted_count))) == expected

@@ -12,14 +12,31 @@ Invariant: the numbers that it returns rise, and a gap stands wherever one of th
 from __future__ import annotations
 
 from collections import deque
+from enum import Enum, auto
 from math import inf
+from typing import NamedTuple
 
 from zmqcluster.core import Delivery, Gap
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import Position, ReplayWanted
 
-__all__ = ["Held", "Hole"]
+__all__ = ["Held", "Hole", "Window"]
 
 Held = tuple[int, Delivery | Gap]  # with its place among all arrivals from that publisher
+
+
+class Window(NamedTuple):
+    """The age of a subscription's block, and its options."""
+
+    age_s: float
+    past_s: float
+    replay_s: float
+
+
+class Run(Enum):
+    """Held messages between which none is missing."""
+
+    FIRST = auto()  # the first broadcasts, which follow the opening of a session
+    LIVE = auto()
 
 
 class Hole:
@@ -28,37 +45,63 @@ class Hole:
     Attributes:
         since_s: None until the first position, from which the age of the subscription gives it.
         until_number: None until the position of the present session.
-        oldest_s: an earlier message is too old, and is a gap.
+        oldest_s: an earlier message is too old, and is a gap, unless it is of the past before ``began_s``.
     """
 
-    def __init__(self, publisher: str, number: int = 0, since_s: float | None = None) -> None:
+    def __init__(self, publisher: str, number: int = 0) -> None:
         self.number = number
-        self.since_s = since_s
+        self.since_s: float | None = None
         self.until_number: int | None = None
         self.oldest_s = -inf
+        self.began_s = -inf
         self.is_empty = False
         self.held: list[Held] = []
         self._publisher = publisher
         self._numbered: deque[Delivery] = deque()  # of the held ones
         self._after_unknown: set[int] = set()  # the numbers of those before which a message may be missing
-        self._has_first_broadcasts = False
-        self._is_live = False  # it holds a message from behind its end
+        self._live_after: float = inf  # the messages with greater numbers all arrive live
+        self._is_opening = False
+        self._run: Run | None = None  # of the last held message
         self._has_exact_counts = False
         self._gap: Gap | None = None  # is returned before the next message, so that adjacent ones are one
 
     # --- its ends
 
-    def locate(self, position: Position | None, oldest_s: float, *, has_first_broadcasts: bool) -> None:
-        """It ends at ``position``. With ``has_first_broadcasts``, the messages that it holds begin without a gap."""
-        self.until_number = 0 if position is None else position.number
-        self.oldest_s = oldest_s
-        self.is_empty = position is None or not self._lacks(position.number, position.routed_s)
-        self._has_first_broadcasts = has_first_broadcasts
-        self._is_live = False
+    @property
+    def is_new(self) -> bool:
+        """Whether the subscription has had nothing of this publisher, not even a position."""
+        return self.since_s is None and self.number == 0
 
     def on_new_session(self) -> None:
         self.until_number = None
-        self._has_first_broadcasts = self._is_live = False
+        self._live_after = inf
+        self._is_opening = False
+        self._run = None
+
+    def on_confirmed(self) -> None:
+        """All later messages arrive live, although the position is yet to come."""
+        self._live_after = self._numbered[-1].number if self._numbered else 0
+
+    def on_opening(self, *, begins_with_first: bool) -> None:
+        """What it will hold of itself are first broadcasts. They may have no gap before them."""
+        self._is_opening = True
+        self._run = Run.FIRST if begins_with_first else None
+
+    def locate(self, position: Position | None, now_s: float, window: Window) -> None:
+        """It ends at ``position``. The publisher has read ``now_s`` a moment ago, so it never begins too late."""
+        if self.is_new and window.past_s:
+            self.began_s = now_s - window.age_s
+        if self.since_s is None:
+            self.since_s = now_s - window.age_s - window.past_s
+        self.oldest_s = now_s - window.replay_s
+        self.until_number = 0 if position is None else position.number
+        self.is_empty = position is None or not self._lacks(position.number, position.routed_s)
+        self._live_after = min(self._live_after, self.until_number)
+
+    @property
+    def wanted_s(self) -> float:
+        """The time of the earliest message whose payload it may take."""
+        return -inf if self.began_s > -inf else self.oldest_s
 
     def on_asked(self, wanted: ReplayWanted) -> None:
         """A question for several holes may count messages that are not in this one."""
@@ -78,10 +121,12 @@ class Hole:
         if isinstance(item, Gap) or not _number_of(item):
             return
         self._numbered.append(item)
-        is_behind = self.until_number is not None and item.number > self.until_number
-        if not (self._is_live if is_behind else self._has_first_broadcasts):
+        run = Run.FIRST if self._is_opening else None
+        if item.number > self._live_after:
+            run = Run.LIVE
+        if run is None or run is not self._run:
             self._after_unknown.add(item.number)
-        self._is_live = is_behind
+        self._run = run
 
     def on_message(self, message: Delivery) -> list[Delivery | Gap]:
         """A message of the replay. A held one that it has passed is from before the subscription."""
@@ -92,7 +137,7 @@ class Hole:
             held = self._take_numbered()[-1]
             if held.number == message.number:
                 return self._after_gap([held])
-        if not message.payload or message.routed_s < self.oldest_s:
+        if not message.payload or self.began_s <= message.routed_s < self.oldest_s:
             self._add_gap(1)
             return []
         return self._after_gap([message])
@@ -113,7 +158,7 @@ class Hole:
             if message.number in self._after_unknown:
                 self._add_gap(0)
             items += self._after_gap([message])
-        if held[-1].number != last.number:
+        if held[-1].number != last.number and held[-1].number <= self._live_after:
             self._add_gap(0)
         return items
 
@@ -152,7 +197,7 @@ class Hole:
     def give_up(self, gap: Gap) -> list[Held]:
         """No replay will come in time. Return what it holds, with a gap wherever a message may be missing."""
         after_unknown = self._after_unknown
-        has_open_end = not (self._is_live and self._numbered)
+        has_open_end = self._run is not Run.LIVE or not self._numbered
         items: list[Held] = []
         for place, item in self.release():
             if _number_of(item) in after_unknown:
@@ -161,7 +206,7 @@ class Hole:
         if has_open_end:
             items.append((items[-1][0] if items else 0, gap))
         self.number = max(self.number, self.until_number or 0)
-        self._has_first_broadcasts = self._is_live = False
+        self._run = None
         return items
 
 
