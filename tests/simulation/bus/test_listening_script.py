@@ -72,13 +72,13 @@ def test_script_that_has_published_nothing_ends_at_once(world, caplog):
     assert "may not have reached" not in caplog.text
 
 
-def test_script_that_has_met_another_host_ends_at_once(world, caplog):
+def test_script_that_has_met_one_subscriber_still_waits_for_the_others_in_silence(world, caplog):
     world.start_script()
     world.start("web")
     world.cluster.run_ms(200)
     world.publish(1)
-    assert world.end_script() < 0.2
-    assert "may not have reached" not in caplog.text
+    assert world.end_script() == pytest.approx(ROUND_S - 0.2, abs=0.2)
+    assert "may not have reached" not in caplog.text and "waiting for" not in caplog.text
 
 
 @pytest.mark.parametrize(

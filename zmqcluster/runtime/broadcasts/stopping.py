@@ -4,9 +4,9 @@ A script may end before its first connection is up. If it has broadcast, it wait
 topologies have answered, its peers have named the other nodes, and no first attempt to connect is under way. So a node
 that is down does not prolong this, and neither does a *bystander*, which runs none of this node's scopes.
 
-A script that listens knows nothing of the programs on other hosts that dial it. If none has done so when it ends, it
-stays until it has listened for one *round of dials*, in which each of them tries once. It stays beyond the first that
-arrives, because nobody knows how many there are.
+A script that listens knows nothing of the programs on other hosts that dial it. So it stays until it has listened for
+one *round of dials*, in which each of them tries once. It stays beyond the first that arrives, because nobody knows how
+many there are.
 """
 
 from __future__ import annotations
@@ -32,7 +32,6 @@ __all__ = ["ANY_NODE", "BusRules", "Stopping"]
 log = logging.getLogger("zmqcluster.node")
 
 ANY_NODE = "any node"  # in place of names that are not known
-DIALLERS = "the programs that dial this one"
 
 
 class BusRules(NamedTuple):
@@ -86,9 +85,7 @@ class Stopping:
         self._expected: dict[str, float] = {}  # the clients that are about to dial this node, and until when
         self._last_running: list[str] = []  # as far as a client knew when it last lost a peer
         self._listened_s = 0  # while the loop was turning, and only during the start
-        self._has_met_other_host = False
         self._has_met_receiver = False  # among the sessions that have ended
-        self._awaits_dials = False
 
     def use_for_bus(self, rules: BusRules) -> None:
         """Buses have started this node."""
@@ -104,8 +101,6 @@ class Stopping:
         local_nodes = self._local_nodes()
         if local_nodes is not None and local_nodes.is_running(node):
             self._of_this_host.add(node)
-        elif not self._links[node].is_hidden:
-            self._has_met_other_host = True
 
     def on_second_of_start(self) -> None:
         self._listened_s += 1
@@ -141,11 +136,6 @@ class Stopping:
 
     # --- waiting
 
-    def begin(self) -> None:
-        """The node broadcasts nothing more."""
-        self.send_held()
-        self._awaits_dials = self._latest_s() > -inf and not self._has_met_other_host
-
     def unsent_nodes(self) -> list[str]:
         """Return the nodes to wait for: broadcasts wait for them, and they make progress or are being connected."""
         behind = [link.node for link in self._links.values() if link.is_behind and not self._is_bystander(link)]
@@ -153,13 +143,12 @@ class Stopping:
         progressing += [node for node, replays in self._publishing.replays.items() if replays.is_busy]
         if not self._ledger.latest_s:
             return progressing
-        return [*progressing, *self._nodes_to_join(), *self._awaited_diallers()]
+        return [*progressing, *self._nodes_to_join()]
 
-    def _awaited_diallers(self) -> list[str]:
+    def awaits_dials(self) -> bool:
+        """Return whether this node has broadcast, and its first round of dials is not over."""
         is_round_over = self._bus is None or self._listened_s >= self._bus.dial_round_s
-        if self._awaits_dials and self._ledger.first.is_open and not is_round_over:
-            return [DIALLERS]
-        return []
+        return not is_round_over and self._ledger.first.is_open and self._latest_s() > -inf
 
     def is_joining(self) -> bool:
         """Return whether peers that were discovered or named have yet to answer."""

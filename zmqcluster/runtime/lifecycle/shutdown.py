@@ -101,9 +101,9 @@ class ShutdownTime:
             time_s = min(limit_s - (now_s - began_s), self.left_s)
             if time_s <= 0:
                 return False
-            if now_s - reported_s >= REPORT_S:
+            if now_s - reported_s >= REPORT_S and (names := left()):
                 reported_s = now_s
-                log_waiting(left(), time_s)
+                log_waiting(names, time_s)
             await asyncio.sleep(pause_s)
             pause_s = min(PAUSE_S_MAX, pause_s + 0.001)
         return True
@@ -185,10 +185,11 @@ async def send_broadcasts(scheduler: Scheduler, time: ShutdownTime) -> None:
     """Wait while broadcasts wait for nodes that make progress, or that this node is still connecting to."""
     driver = scheduler.node_local.get(BROADCAST_DRIVER)
     if driver is not None:
-        driver.stopping.begin()
+        stopping = driver.stopping
+        stopping.send_held()
         await time.wait_until(
-            lambda: not driver.stopping.unsent_nodes() and not driver.addressing.has_unassigned,
-            lambda: [f"the broadcasts to {node}" for node in driver.stopping.unsent_nodes()],
+            lambda: not (stopping.unsent_nodes() or stopping.awaits_dials() or driver.addressing.has_unassigned),
+            lambda: [f"the broadcasts to {node}" for node in stopping.unsent_nodes()],
             BROADCASTS_S_MAX if time.was_told else time.limit_s,
         )
 
