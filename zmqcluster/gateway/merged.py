@@ -1,26 +1,28 @@
 """One subscription to a changing set of patterns, which may overlap.
 
 Separate subscriptions would repeat a message, and lose the order between topics. So each message moves to one shared
-backlog at its arrival. The node gives one Delivery to all matching subscriptions in a row, which identifies a repeat.
-A replay for a new pattern may repeat earlier messages of another, which their numbers show.
+backlog at its arrival, from the *owner* of its topic: the oldest pattern that matches. A newer one may get live
+messages while the owner is still being replayed. Retained values come from any, because each pattern asks for them.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Set
-from functools import partial
+from functools import lru_cache, partial
+from itertools import count
 from math import inf
 
 from zmqcluster.bus.backlog import REPLAY_S, Backlog
 from zmqcluster.bus.session import Session
 from zmqcluster.core import Delivery, Gap, TaskWaiter
-from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST
+from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST, PatternIndex
 
 __all__ = ["MergedSubscription"]
 
 BATCH_COUNT_MAX = 128
 BATCH_BYTES_MAX = 128 * 1024
+CACHED_TOPICS_MAX = 4_096
 
 
 class MergedSubscription:
@@ -30,7 +32,10 @@ class MergedSubscription:
         self._replay_s = replay_s
         self._session = session
         self._merged = Backlog(scope, REST, is_pattern=True)
-        self._last: Delivery | None = None
+        self._ages: dict[str, int] = {}  # by pattern of a source; the oldest has the least
+        self._next_ages = count()
+        self._wildcards = PatternIndex()
+        self._owner_of = lru_cache(CACHED_TOPICS_MAX)(self._find_owner)
         self.sources: dict[str, Backlog] = {}
 
     async def receive(self) -> list[Delivery | Gap]:
@@ -43,7 +48,6 @@ class MergedSubscription:
             item = self._merged.take()
         if item is None and self._merged.error is not None:
             raise self._merged.error
-        self._last = None  # its payload may hold shared memory
         batch = []
         until_bytes = self._merged.size_bytes - BATCH_BYTES_MAX
         while item is not None:
@@ -62,13 +66,7 @@ class MergedSubscription:
         endpoint = self._session.endpoint
         changes = []
         for pattern in patterns - self.sources.keys():
-            is_pattern = ONE in pattern or REST in pattern
-            source = Backlog(self._merged.scope, pattern, is_pattern=is_pattern, replay_s=self._replay_s)
-            self.sources[pattern] = source
-            if len(self.sources) > 1:
-                self._merged.remember()
-            self._move_from(source)
-            changes.append(portal.submit(partial(endpoint.subscribe, source)))
+            changes.append(portal.submit(partial(endpoint.subscribe, self._add_source(pattern))))
         while changes:
             await portal.outcome(changes.pop())
         if patterns and self.sources.keys() - patterns:
@@ -76,9 +74,30 @@ class MergedSubscription:
             if await portal.outcome(may_lack):
                 self._merged.put_gap(Gap(0, "lost"))
         for pattern in self.sources.keys() - patterns:
-            changes.append(portal.clean_up(partial(endpoint.unsubscribe, self.sources.pop(pattern))))
+            changes.append(portal.clean_up(partial(endpoint.unsubscribe, self._remove_source(pattern))))
         while changes:
             await portal.outcome(changes.pop())
+
+    def _add_source(self, pattern: str) -> Backlog:
+        is_pattern = ONE in pattern or REST in pattern
+        source = Backlog(self._merged.scope, pattern, is_pattern=is_pattern, replay_s=self._replay_s)
+        self.sources[pattern] = source
+        self._ages[pattern] = next(self._next_ages)
+        if is_pattern:
+            self._wildcards.add(pattern)
+        self._owner_of.cache_clear()
+        if len(self.sources) > 1:
+            self._merged.remember()
+        self._move_from(source)
+        return source
+
+    def _remove_source(self, pattern: str) -> Backlog:
+        source = self.sources.pop(pattern)
+        del self._ages[pattern]
+        if source.is_pattern:
+            self._wildcards.remove(pattern)
+        self._owner_of.cache_clear()
+        return source
 
     def close(self) -> None:
         """End ``receive`` after the messages that have arrived."""
@@ -92,14 +111,18 @@ class MergedSubscription:
                 break
             if isinstance(item, Gap):
                 self._merged.put_gap(item)
-            elif item is not self._last and not self._is_repeated(item):
-                self._last = item
+            elif item.is_retained:  # without its number, which would make a replay of earlier messages seem a repeat
+                self._merged.put(Delivery(item.topic, item.payload, item.publisher, is_retained=True))
+            elif self._owner_of(item.topic) == source.topic and not self._is_repeated(item):
                 self._merged.put(item)
         if source.error is not None:
             self._merged.close(source.error)
 
+    def _find_owner(self, topic: str) -> str | None:
+        patterns = [each for each in (topic, *self._wildcards.matching(topic)) if each in self._ages]
+        return min(patterns, key=self._ages.__getitem__, default=None)
+
     def _is_repeated(self, message: Delivery) -> bool:
+        """A new owner may be replayed what the last one has had."""
         last_messages = self._merged.last_messages
-        if last_messages is None or message.is_retained or not message.number:
-            return False
-        return last_messages.has_arrived(message, False)
+        return last_messages is not None and message.number > 0 and last_messages.has_arrived(message, False)

@@ -6,6 +6,7 @@ import pickle
 import pytest
 
 import zmqcluster as zc
+from tests.support.bus.broadcast_world import start_with
 from tests.support.bus.bus_world import SCOPE
 from tests.support.bus.bus_world import world as world
 from zmqcluster.bus.asynchronous import session_of
@@ -285,6 +286,22 @@ def test_gateway_that_changes_its_patterns_in_a_cut_has_a_gap(pair, is_cut, expe
     assert ["gap" if isinstance(each, Gap) else zc.decode(each.payload) for each in items] == expected
 
 
+@pytest.mark.parametrize("first", ["x.a", "x.>"])
+def test_gateway_that_adds_an_overlapping_pattern_in_a_cut_keeps_its_replay(pair, first):
+    merged = MergedSubscription(pair.run("b", session_of, pair.buses["b"]), SCOPE)
+    pair.run("b", merged.change_to, {first})
+    pair.cluster.weather(latency_ms=(20, 20))
+    pair.cut()
+    pair.publish(0, topic="x.a", every_ms=4_000)
+    pair.run("b", merged.change_to, {"x.a", "x.>"})
+    pair.cluster.heal()
+    pair.cluster.eventually(lambda: pair.cluster.node("a").nodes(), 5_000, step_ms=1)
+    pair.publish(1, 2, 3, topic="x.a", every_ms=1, retain=True)
+    pair.meet(1)
+    items = pair.run("b", merged.receive)
+    assert [zc.decode(each.payload) for each in items if not each.is_retained] == [0, 1, 2, 3]
+
+
 # --- starts
 
 
@@ -309,6 +326,17 @@ def test_start_that_exceeds_the_first_broadcasts_is_replayed(world):
     world.publish(*values)
     world.heal()
     assert reader.read() == values
+
+
+def test_hidden_node_gets_the_first_messages_of_a_publisher_that_started_with_it(world, monkeypatch):
+    world.cluster.weather(latency_ms=(20, 20))
+    start_with(world, "b", monkeypatch, lambda names: (*names, "hidden"))
+    reader = world.subscribe()
+    world.cut()
+    world.start("a")
+    world.publish(1, 2, every_ms=3_500)
+    world.heal()
+    assert reader.read() == [1, 2]
 
 
 def test_late_confirmation_is_repaired(pair, monkeypatch):

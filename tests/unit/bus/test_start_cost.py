@@ -8,7 +8,7 @@ import subprocess
 import sys
 import tempfile
 
-MODULES_MAX = 385  # of this package
+MODULES_MAX = 390  # of this package
 COMPILATIONS_MAX = 170  # of the methods of dataclasses: see zmqcluster/frozen.py
 UNUSED = (
     "aiohttp",

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import zmqcluster as zc
 from tests.support.command_line.inspected_node import NODE, PROCESS
+from zmqcluster.core import Gap
 from zmqcluster.monitoring.inspect import Branch, Event, Peer, RegistryInfo
 from zmqcluster.monitoring.top import screen
 
@@ -65,7 +66,7 @@ async def test_a_lagging_process_shows_its_losses_and_the_size_of_its_queue(node
     pubsub = zc.PubSub("factory")
     await zc.Supervisor.start_link([pubsub.child_spec()])
     pubsub.subscribe("frames")
-    node.scheduler.routes["zmqcluster.pubsub:factory"].report_gap("frames", 100)
+    node.scheduler.routes["zmqcluster.pubsub:factory"].report_gap("frames", Gap(100, "slow"))
     assert (await zc.receive()).count == 100
     pubsub.unsubscribe("frames")
     async with pubsub.listen("frames", backlog_max=4):

@@ -7,6 +7,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.running import arriving
+from zmqcluster.core import Gap
 from zmqcluster.otp.registry_table import TABLES
 from zmqcluster.runtime.broadcasts import routes
 
@@ -133,7 +134,7 @@ async def test_full_mailbox_still_takes_the_loss_of_a_pattern(tree):
     await asyncio.sleep(0.1)
     events.broadcast("t.a", 1)
     [subscribers] = zc.node().scheduler.routes[NAME].receivers_of("t.a")
-    subscribers.report_gap(7)
+    subscribers.report_gap(Gap(7, "slow"))
     await asyncio.sleep(1)
     assert got == [("t.*", zc.Lagged("pubsub", "events", "t.*", 7))]
 

@@ -75,12 +75,13 @@ class ReplaySender:
         used = [(scope, each) for scope, each in self._histories.by_scope.items() if each.newest_number]
         used.sort(key=lambda pair: pair[1].newest_number)
         since_s = self._link.account.lost_s - UNNOTICED_S_MAX
+        sends_all = sends_first and not self._link.is_hidden  # that gets them later, and may misjudge their age
         positions = [
             _position(
                 scope,
                 history,
                 is_replayable=history.unnumbered_s <= since_s and scope not in doubted_scopes,
-                is_sent=sends_first and history.is_complete,
+                is_sent=sends_all and history.is_complete,
             )
             for scope, history in used[-SCOPES_MAX:]
         ]
