@@ -328,13 +328,15 @@ def test_start_that_exceeds_the_first_broadcasts_is_replayed(world):
     assert reader.read() == values
 
 
-def test_hidden_node_gets_the_first_messages_of_a_publisher_that_started_with_it(world, monkeypatch):
+@pytest.mark.parametrize("cut_s", [1, 3, 5, 7])
+def test_hidden_node_gets_the_first_messages_of_a_publisher_that_started_with_it(world, monkeypatch, cut_s):
     world.cluster.weather(latency_ms=(20, 20))
     start_with(world, "b", monkeypatch, lambda names: (*names, "hidden"))
     reader = world.subscribe()
     world.cut()
     world.start("a")
-    world.publish(1, 2, every_ms=3_500)
+    world.publish(1, every_ms=cut_s * 1000)
+    world.publish(2)
     world.heal()
     assert reader.read() == [1, 2]
 
