@@ -480,6 +480,28 @@ def test_latest_takes_no_retained_value_that_is_older_than_another_publishers(pa
     assert {each.topic: each.value for each in reader.messages} == {"t.1": "new", "t.2": "new"}
 
 
+def test_latest_remembers_a_newer_message_past_the_broadcast_of_a_pubsub(pair):
+    pubsub = zc.PubSub(SCOPE)
+
+    async def run_pubsub():
+        await zc.Supervisor.start_link([pubsub])
+        await zc.forever()
+
+    pair.start("c")
+    pair.cluster.spawn("c", run_pubsub)
+    pair.meet()
+    pair.publish("old", name="a", retain=True, every_ms=100)
+    pair.publish("new", name="c", retain=True)
+    pair.cut("a")
+    pair.cluster.run_ms(3_000)
+    reader = pair.subscribe(latest=True)
+    assert reader.read() == [["new"]]
+    pair.cluster.at("c", lambda: pubsub.broadcast("t", "newest"))
+    assert reader.read() == ["newest"]
+    pair.heal()
+    assert reader.read() == []
+
+
 def test_retained_value_keeps_its_number_and_comes_once_through_an_outage(pair):
     first = pair.subscribe()
     outage(pair, 1, retain=True)

@@ -10,7 +10,7 @@ cdef enum:
     REMEMBERED_PUBLISHERS_MAX = 16      # of one topic
 
 
-cdef struct Stamp:                      # both are 0 for a message without a number
+cdef struct Stamp:                      # both are 0 before the first numbered message
     uint64_t number
     uint64_t time_ns
 
@@ -20,7 +20,8 @@ cdef struct Stamp:                      # both are 0 for a message without a num
 cdef class LastMessage:
     cdef str publisher
     cdef uint64_t place                 # how many messages the backlog had got before it
-    cdef Stamp arrived
+    cdef bint is_numbered               # a broadcast of a PubSub is not, and neither is a message of 0.5
+    cdef Stamp arrived                  # of the last numbered one
     cdef Stamp taken                    # of the last numbered one that the reader has got
     cdef Stamp taken_before             # for the case that the reader rejects that
     cdef LastMessage next
@@ -57,7 +58,9 @@ cdef class LastMessages:
             if last.publisher != value.publisher:
                 if of_any_publisher and 0 < value.time_ns < newest.time_ns:
                     return True
-            elif 0 < value.number < newest.number or (is_current and not 0 < newest.number < value.number):
+            elif 0 < value.number < newest.number:
+                return True
+            elif is_current and not (last.is_numbered and newest.number < value.number):
                 return True
             last = last.next
         return False
@@ -83,7 +86,9 @@ cdef int note_arrived(LastMessages table, Delivery message, uint64_t place) exce
     if last is None:
         last = add_last_message(table, message, first)
     last.place = place
-    last.arrived = Stamp(message.number, message.time_ns if message.number else 0)
+    last.is_numbered = message.number > 0
+    if last.is_numbered:
+        last.arrived = Stamp(message.number, message.time_ns)
     return 0
 
 
@@ -98,7 +103,7 @@ cdef LastMessage add_last_message(LastMessages table, Delivery message, LastMess
         last = last.next
     if count >= REMEMBERED_PUBLISHERS_MAX:
         last = oldest
-        last.taken = last.taken_before = Stamp(0, 0)
+        last.arrived = last.taken = last.taken_before = Stamp(0, 0)
     else:
         if first is None and len(table.by_topic) >= REMEMBERED_TOPICS_MAX:
             table.by_topic.clear()
