@@ -189,11 +189,7 @@ class Campaign:
 
     def run(self) -> None:
         cluster = self.cluster
-        for name in cluster.names:
-            cluster.start(name, self.program)
-        cluster.weather(latency_ms=self.chance.choice(LATENCIES_MS))
-        cluster.run_ms(2_000)
-        self.check_start()
+        self.start_nodes()
         faults = self.choose_faults()
         for _ in range(FAULTS_COUNT):
             self.chance.choice(faults)(self.chance.choice(cluster.names))
@@ -201,7 +197,7 @@ class Campaign:
         self.links.bytes_per_s.clear()
         cluster.run_ms(2_000)
         self.is_publishing = self.is_changing = False
-        cluster.eventually(self.is_drained, 120_000, step_ms=500)  # frames in flight keep the pace of their slow link
+        self.drain()
         self.is_publishing = True
         healthy_s = cluster.loop.time()
         cluster.run_ms(1_500)
@@ -214,12 +210,23 @@ class Campaign:
             self.check(subscriber, healthy_s)
         self.check_cluster()
 
+    def start_nodes(self) -> None:
+        for name in self.cluster.names:
+            self.cluster.start(name, self.program)
+        self.cluster.weather(latency_ms=self.chance.choice(LATENCIES_MS))
+        self.cluster.run_ms(2_000)
+        self.check_start()
+
     def choose_faults(self) -> list[Callable[[str], None]]:
         faults: list[Callable[[str], None]] = [self.block, self.slow_down]
         if self.chance.random() < 0.7:
             faults += [self.cut, self.cut, self.reset, self.kill, self.kill_while_cut_off, self.restart]
             faults += [self.restart_in_long_cut]
         return faults
+
+    def drain(self) -> None:
+        """Frames in flight keep the pace of their slow link."""
+        self.cluster.eventually(self.is_drained, 120_000, step_ms=500)
 
     def is_drained(self) -> bool:
         nodes = [self.cluster.node(name) for name in self.cluster.names]

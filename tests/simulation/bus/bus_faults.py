@@ -1,13 +1,15 @@
-"""Campaign of the Bus: all of its options together, under the faults and with the checks of broadcast_faults.py.
+"""Campaign of the Bus: all of its options together, under the faults of broadcast_faults.py, pauses and late starts.
 
 Each node has an AsyncBus, and beside it a plain PubSub, a routed one, or none. All prices are retained. The news are
-also shared by a queue, which has lasting members on two nodes, and changing ones on all. The further checks:
+also shared by a queue, which has lasting members on two nodes, and changing ones on all. The seed draws
+``history_bytes``, ``replay_s`` and ``past_s``, and one of three kinds of run:
 
-    latest     the numbers increase, and the last one arrives
-    retain     a value comes again only after a gap, and never after a newer one; in the end all have the current ones
-    queue      no message is handled twice, and a member gets Lagged for each that is lost
-    service    no request runs twice
-    graceful   each third seed has only rolling restarts: no Lagged, no lost message of the queue, no failed request
+    rolling   only rolling restarts: no gap at all, no lost message of the queue, and no failed request
+    brief     starts, resets, and cuts and pauses of up to 5 s, with what the history keeps: no gap in a topic of a Bus
+    rough     also kills, slow links, long cuts, small histories, and long or invalid messages
+
+The subscriptions of the Buses have the checks of tests/support/bus/delivery_checks.py, and the listeners of the PubSubs
+those of broadcast_faults.py. No request may run twice.
 
     python -m tests.simulation.bus.bus_faults SEED          one seed, with its trace
     python -m tests.simulation.bus.bus_faults FIRST END     a range of seeds
@@ -16,10 +18,10 @@ also shared by a queue, which has lasting members on two nodes, and changing one
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
-from collections.abc import Callable, Iterable
-from contextlib import suppress
-from dataclasses import dataclass, field
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from itertools import count
 from math import inf
@@ -27,20 +29,33 @@ from typing import Any
 
 import zmqcluster as zc
 from tests.simulation.bus import broadcast_faults
-from tests.simulation.bus.broadcast_faults import PATTERN, TOPICS, Campaign, Subscriber
+from tests.simulation.bus.broadcast_faults import (
+    LATENCIES_MS,
+    PATTERN,
+    PUBLISHER_BYTES_MAX,
+    TOPICS,
+    Campaign,
+    Subscriber,
+)
 from tests.simulation.bus.broadcast_faults import bus as pubsub
 from tests.simulation.durable.campaigns import run_command
 from tests.support.bus.broadcast_checks import Stream
+from tests.support.bus.delivery_checks import Checks
+from tests.support.bus.delivery_record import Arrival, Gap, Life, Published, Session, Span, Subscription
 from tests.support.nodes.slow_links import SlowLinks
 from zmqcluster.runtime.lifecycle.phase import phase_of
 from zmqcluster.testing import Simulation
 
 __all__ = ["run_seed", "run_seeds"]
 
+KINDS = ("rough", "brief", "rough", "rolling", "rough", "brief", "rough")
 NEWS = "news"
 FIXED = "prices.fixed"  # published once by each node
-PADDINGS = [b"x" * size for size in (0, 0, 0, 0, 500, 20_000, 70_000)]
-OVERTAKING_S_MAX = 0.3  # by so much, the message of one publisher may pass that of another
+SHORT_PADDINGS = [b"x" * size for size in (0, 0, 0, 0, 500)]  # the links have small bounds here
+LONG_PADDINGS = [*SHORT_PADDINGS * 4, *(b"x" * size for size in (20_000, 20_000, 20_000, 70_000, 70_000, 200_000))]
+HISTORY_BYTES = 8 * 2**20
+CALM_S = 0.75  # six round trips at the longest latency
+BRIEF_MS = (500, 2_500, 5_000)
 OPTIONS: dict[str, dict[str, Any]] = {
     "plain": {},
     "typed": {"kind": tuple[tuple[str, str], int, bytes]},
@@ -50,14 +65,6 @@ OPTIONS: dict[str, dict[str, Any]] = {
 }
 
 
-@dataclass
-class Reader(Subscriber):
-    """A subscription of a Bus. ``history`` is ``got`` with the retained values: (stream, number, retained)."""
-
-    option: str = "plain"
-    history: list[Any] = field(default_factory=list)
-
-
 def is_stopping() -> bool:
     return phase_of(zc.node().scheduler) == "stopping"
 
@@ -65,36 +72,73 @@ def is_stopping() -> bool:
 class BusCampaign(Campaign):
     def __init__(self, cluster: Simulation, links: SlowLinks, seed: int) -> None:
         super().__init__(cluster, links, seed)
-        self.is_graceful = seed % 3 == 0
-        self.pause_s_max = 0.3 if self.is_graceful else self.chance.choice((0.5, 0.5, 8))  # a quiet cut causes no gap
-        self.options = self.chance.choice([list(OPTIONS)] * len(OPTIONS) + [[each] for each in OPTIONS])
-        self.paddings = PADDINGS[:-2] if self.is_graceful else PADDINGS  # the links have small bounds here
+        choice = self.chance.choice
+        self.kind = KINDS[seed % len(KINDS)]
+        is_rough = self.kind == "rough"
+        self.pause_s_max = 0.3 if self.kind == "rolling" else choice((0.5, 2, 2, 8))
+        self.options = choice([list(OPTIONS)] * len(OPTIONS) + [[each] for each in OPTIONS])
+        self.paddings = choice((SHORT_PADDINGS, LONG_PADDINGS)) if is_rough else SHORT_PADDINGS
+        self.histories_bytes = (HISTORY_BYTES, HISTORY_BYTES, 100_000, 2_000, 0) if is_rough else (HISTORY_BYTES,)
+        self.replays_s = (0, 10, 10, 300) if is_rough else (10, 10, 300)
+        self.invalid_share = choice((0, 0, 0.02)) if is_rough else 0
+        # A PubSub that broadcasts brings the gaps of 0.5, which would excuse false alarms.
+        self.has_pubsub_publishers = self.kind != "brief" and self.chance.random() < 0.3
+        self.lives: dict[tuple[str, int], Life] = {}  # by node and incarnation
+        self.subscriptions: list[Subscription] = []
+        self.lasting_members: list[Subscription] = []
+        self.published: dict[Stream, list[Published]] = defaultdict(list)
+        self.slow_since_s: dict[str, float] = {}
         self.runs: Counter[int] = Counter()
-        self.request_numbers = count()
-        self.errors: list[Exception] = []
+        self.numbers = count()
+        self.errors: list[Exception] = []  # of requests
+        self.reader_errors: list[Exception] = []
+        self._now_s = 0.0
+
+    def now_s(self) -> float:
+        """The virtual time, but never the same twice, so that the record has the order of one instant."""
+        self._now_s = max(self.cluster.loop.time(), self._now_s + 1e-9)
+        return self._now_s
+
+    def life_of(self, node: zc.Node) -> Life:
+        return self.lives[node.name, node.incarnation]
 
     # --- the program of each node
 
-    async def program(self) -> None:
-        node = zc.node()
+    def on_start(self, node: zc.Node) -> None:
+        label = f"{node.name.partition('@')[0]}{node.incarnation}"
+        history_bytes = self.chance.choice(self.histories_bytes)
+        self.lives[node.name, node.incarnation] = Life(label, self.now_s(), history_bytes, node.name)
         self.started_s[node] = self.cluster.loop.time()
         node.watch(partial(self.on_node_event, node))
-        host = node.name.partition("@")[0]
-        name = f"{host}{node.incarnation}"
+
+    def on_node_event(self, node: zc.Node, event: Any) -> None:
+        super().on_node_event(node, event)
+        sessions = self.life_of(node).sessions
+        if isinstance(event, zc.NodeDown):
+            for peer, of_peer in sessions.items():
+                if peer.name == event.node and of_peer[-1].down_s == inf:
+                    of_peer[-1].down_s = self.now_s()
+                    of_peer[-1].has_goodbye = event.reason == "left"
+        elif connection := node.scheduler.connection_to(event.node):
+            sessions[self.lives[event.node, connection.incarnation]].append(Session(self.now_s()))
+
+    async def program(self) -> None:
+        life = self.life_of(zc.node())
         is_routed = self.chance.choice((None, None, True, False))
         if is_routed is not None:
             await zc.Supervisor.start_link([zc.PubSub(pubsub.scope, routed=is_routed)])
-            zc.spawn_link(self.listen, f"{name}.listener")
-            zc.spawn_link(self.keep_publishing, f"{name}.pubsub", None)
-        async with zc.AsyncBus(pubsub.scope) as bus:
-            await self.publish_one(f"{name}.bus", FIXED, bus)
-            if host in ("a", "b"):
+            zc.spawn_link(self.listen, f"{life}.listener")
+            if self.has_pubsub_publishers:
+                zc.spawn_link(self.keep_publishing, life, None)
+        async with zc.AsyncBus(pubsub.scope, history_bytes=life.history_bytes) as bus:
+            await self.publish_one(life, FIXED, bus)
+            if life.name.startswith(("a@", "b@")):
                 await bus.serve("work", self.work, concurrency=2)
-                zc.spawn(self.read_bus, bus, f"{name}.lasting", "queue", None)
-            zc.spawn(self.read_bus, bus, f"{name}.lasting", self.chance.choice(self.options), None)
+                zc.spawn(self.read_bus, bus, "queue", None)
+            zc.spawn(self.read_bus, bus, self.chance.choice(self.options), None)
             for _ in range(2):
-                zc.spawn(self.change_readers, bus, f"{name}.changing")
-            zc.spawn_link(self.keep_publishing, f"{name}.bus", bus)
+                zc.spawn(self.change_readers, bus)
+            zc.spawn_link(self.keep_publishing, life, bus)
             zc.spawn_link(self.keep_requesting, bus)
             await zc.forever()
 
@@ -104,60 +148,79 @@ class BusCampaign(Campaign):
             async with pubsub.listen(topic) as messages:
                 await self.read(Subscriber(name, zc.node(), topic, messages.pid), messages.__anext__, None)
 
-    async def change_readers(self, bus: zc.AsyncBus, name: str) -> None:
+    async def change_readers(self, bus: zc.AsyncBus) -> None:
         while self.is_changing and not is_stopping():
-            await self.read_bus(bus, name, self.chance.choice(self.options), self.chance.choice((0.01, 1, 4, 15)))
+            await self.read_bus(bus, self.chance.choice(self.options), self.chance.choice((0.01, 1, 4, 15)))
             await asyncio.sleep(self.chance.choice((0, 0.5, 3, 6)))
 
-    async def read_bus(self, bus: zc.AsyncBus, name: str, option: str, duration_s: float | None) -> None:
-        now_s = self.cluster.loop.time
-        topic = NEWS if option == "queue" else self.chance.choice((*TOPICS, PATTERN, PATTERN))
-        reader = Reader(f"{name}.{option}", zc.node(), topic, zc.self(), option=option)
-        work_s = {"queue": 0.03, "short": 0.03, "latest": 0.1}.get(option, 0)
-        until_s = now_s() + (duration_s or inf)
+    async def read_bus(self, bus: zc.AsyncBus, option: str, duration_s: float | None) -> None:
+        choice = self.chance.choice
+        if option == "queue":
+            topic, replay_s, past_s = NEWS, 10, 0
+            arguments = OPTIONS[option]
+        else:
+            topic, replay_s, past_s = choice((*TOPICS, PATTERN, PATTERN)), choice(self.replays_s), choice((0, 0, 3, 60))
+            arguments = {**OPTIONS[option], "replay_s": replay_s, "past_s": past_s}
+        subscription = Subscription(self.life_of(zc.node()), topic, option, replay_s, past_s, self.now_s())
 
         def on_lagged(gap: zc.Lagged) -> None:
-            reader.got.append((now_s(), gap))
-            reader.history.append(gap)
+            subscription.got.append(Gap(self.now_s(), gap.count, gap.publisher, gap.cause))
 
         try:
-            async with bus.subscribe(topic, on_lagged=on_lagged, **OPTIONS[option]) as messages:
-                self.subscribers.append(reader)
-                while now_s() < until_s or not self.is_changing:
-                    with suppress(TimeoutError):
-                        message = await messages.get(duration_s if self.is_changing else None)
-                        await asyncio.sleep(work_s)
-                        reader.history.append((*message.value[:2], message.retained))
-                        if not message.retained:
-                            reader.got.append((now_s(), message.value[:2]))
-                reader.has_ended = True
-        except (zc.UsageError, zc.NoConnectionError):
-            reader.has_ended = is_stopping()  # otherwise the checks find it deaf
+            async with bus.subscribe(topic, on_lagged=on_lagged, **arguments) as messages:
+                subscription.entered_s = self.now_s()
+                self.subscriptions.append(subscription)
+                if option == "queue" and duration_s is None:
+                    self.lasting_members.append(subscription)
+                await self.read_messages(subscription, messages, duration_s)
+                subscription.left_s = self.now_s()
+        except Exception as error:
+            if not (is_stopping() and isinstance(error, zc.UsageError | zc.NoConnectionError)):
+                self.reader_errors.append(error)
 
-    async def keep_publishing(self, publisher: str, bus: zc.AsyncBus | None) -> None:
+    async def read_messages(self, subscription: Subscription, messages: Any, duration_s: float | None) -> None:
+        work_s = {"queue": 0.03, "short": 0.03, "latest": 0.1}.get(subscription.option, 0)
+        until_s = subscription.asked_s + (duration_s or inf)
+        while self.now_s() < until_s or not self.is_changing:
+            with suppress(TimeoutError):
+                message = await messages.get(duration_s if self.is_changing else None)
+                stream, number, _ = message.value
+                attributes = (message.retained, message.publisher, message.number, message.time_s)
+                subscription.got.append(Arrival(self.now_s(), self.published[stream][number], *attributes))
+                await asyncio.sleep(work_s)
+
+    async def keep_publishing(self, life: Life, bus: zc.AsyncBus | None) -> None:
         while True:
             for _ in range(self.chance.choice((1, 1, 3, 12))):
                 if self.is_publishing and not is_stopping():
-                    await self.publish_one(publisher, self.chance.choice(TOPICS), bus)
+                    await self.publish_one(life, self.chance.choice(TOPICS), bus)
             await asyncio.sleep(self.chance.uniform(0.05, self.pause_s_max))
 
-    async def publish_one(self, publisher: str, topic: str, bus: zc.AsyncBus | None) -> None:
-        stream = (publisher, topic)
+    async def publish_one(self, life: Life, topic: str, bus: zc.AsyncBus | None) -> None:
+        caller = "pubsub" if bus is None else "bus"
+        stream = (f"{life}.{caller}", topic)
         number = len(self.sent[stream])
-        value = (stream, number, self.chance.choice(self.paddings))
-        subscribers = [each for each in self.subscribers if each.matches(topic) and not each.has_ended]
-        self.origins[stream] = zc.node()
-        self.sent[stream].append(self.cluster.loop.time())
-        if bus is not None:
-            await bus.publish(topic, value, retain=topic != NEWS)
-        else:
+        padding = self.chance.choice(self.paddings)
+        message = Published(life, caller, next(self.numbers), topic, len(padding), self.now_s())
+        message.is_of_pubsub = bus is None
+        message.is_retained = bus is not None and topic != NEWS
+        message.is_valid = self.chance.random() >= self.invalid_share
+        value = (stream, number, padding if message.is_valid else [padding])
+        listeners = [each for each in self.subscribers if each.matches(topic)]
+        if bus is None:
             try:
                 pubsub.broadcast(topic, value)
             except zc.LinkBusy:
-                self.sent[stream].pop()
-                return
-        for subscriber in subscribers:
-            subscriber.owed[stream].append(number)
+                return  # nobody has got it
+        self.origins[stream] = zc.node()
+        self.sent[stream].append(self.cluster.loop.time())
+        self.published[stream].append(message)
+        life.published.append(message)
+        if bus is not None:
+            await bus.publish(topic, value, retain=message.is_retained)
+        message.done_s = self.now_s()
+        for listener in listeners:
+            listener.owed[stream].append(number)
 
     async def work(self, number: int) -> int:
         self.runs[number] += 1
@@ -167,7 +230,7 @@ class BusCampaign(Campaign):
     async def keep_requesting(self, bus: zc.AsyncBus) -> None:
         while self.is_changing and not is_stopping():
             try:
-                await bus.request("work", next(self.request_numbers), timeout_s=5)
+                await bus.request("work", next(self.numbers), timeout_s=5)
             except zc.ClusterError as error:
                 if not is_stopping():
                     self.errors.append(error)
@@ -175,96 +238,160 @@ class BusCampaign(Campaign):
 
     # --- faults
 
+    def start_nodes(self) -> None:
+        cluster = self.cluster
+        cluster.on_start = self.on_start
+        cluster.run_ms(1)  # a message of the time 0 counts as one without a time
+        if self.kind == "rolling" or self.chance.random() < 0.25:
+            super().start_nodes()
+            return
+        cluster.weather(latency_ms=self.chance.choice(LATENCIES_MS))
+        first, *others = self.chance.sample(cluster.names, len(cluster.names))
+        cluster.start(first, self.program)
+        for name in others:
+            cluster.run_ms(self.chance.choice((0, 300, 3_000, 11_000)))
+            self.start_late(name)
+        cluster.run_ms(2_000)
+
+    def start_late(self, name: str) -> None:
+        """Start a node, perhaps while it is cut off or another is paused."""
+        other = self.chance.choice(self.cluster.running)
+        fault = self.chance.choice((None, partial(self.cut_off, name), partial(self.paused, other)))
+        if fault is None:
+            self.cluster.start(name, self.program)
+            return
+        with fault():
+            self.cluster.start(name, self.program)
+            self.cluster.run_ms(self.chance.choice(BRIEF_MS))
+        self.recover()
+
     def choose_faults(self) -> list[Callable[[str], None]]:
-        if self.is_graceful:
+        if self.kind == "rolling":
             return [self.restart_and_join]
-        return super().choose_faults()
+        if self.kind == "brief":
+            return [self.cut_briefly, self.cut_briefly, self.pause_briefly, self.reset_once, self.restart_and_join]
+        return [*super().choose_faults(), self.pause]
+
+    @contextmanager
+    def disturbing(self, name: str) -> Iterator[None]:
+        """Record a fault of the node, in each of its lives."""
+        from_s = self.now_s()
+        yield
+        self.record_fault(name, Span(from_s, self.now_s()))
+
+    def record_fault(self, name: str, span: Span) -> None:
+        for life in self.lives.values():
+            if life.name == self.cluster.full_name(name):
+                life.faults.append(span)
+
+    @contextmanager
+    def cut_off(self, name: str) -> Iterator[None]:
+        others = [each for each in self.cluster.names if each != name]
+        with self.disturbing(name):
+            self.cluster.cut([name], self.chance.sample(others, self.chance.choice((1, 3, 3))))
+            yield
+            self.cluster.heal()
+
+    @contextmanager
+    def paused(self, name: str) -> Iterator[None]:
+        with self.disturbing(name):
+            self.chance.choice((self.cluster.stall, self.cluster.block))(name)
+            yield
+            self.cluster.resume(name)
+
+    def recover(self) -> None:
+        """Two brief faults in a row would be a long one."""
+        self.cluster.run_ms(4_000)
+
+    def cut_briefly(self, name: str) -> None:
+        with self.cut_off(name):
+            self.cluster.run_ms(self.chance.choice(BRIEF_MS))
+        self.recover()
+
+    def pause_briefly(self, name: str) -> None:
+        with self.paused(name):
+            self.cluster.run_ms(self.chance.choice(BRIEF_MS))
+        self.recover()
+
+    def reset_once(self, name: str) -> None:
+        self.reset(name)
+        self.recover()
 
     def restart_and_join(self, name: str) -> None:
         self.restart(name)
         self.cluster.run_ms(1_500)
 
+    def pause(self, name: str) -> None:
+        with self.paused(name):
+            self.cluster.run_ms(self.chance.choice((3_000, 12_000)))
+
+    def block(self, name: str) -> None:
+        with self.disturbing(name):
+            super().block(name)
+
+    def cut(self, name: str) -> None:
+        with self.disturbing(name):
+            super().cut(name)
+
+    def reset(self, name: str) -> None:
+        with self.disturbing(name):
+            super().reset(name)
+
+    def kill_while_cut_off(self, name: str) -> None:
+        with self.disturbing(name):
+            super().kill_while_cut_off(name)
+
+    def restart_in_long_cut(self, name: str) -> None:
+        with self.disturbing(name):
+            super().restart_in_long_cut(name)
+
+    def slow_down(self, name: str) -> None:
+        self.slow_since_s.setdefault(name, self.now_s())
+        super().slow_down(name)
+
+    def drain(self) -> None:
+        super().drain()
+        for name, from_s in self.slow_since_s.items():
+            self.record_fault(name, Span(from_s, self.now_s()))
+
+    def kill(self, name: str) -> None:
+        life = self.life_of(self.cluster.node(name))
+        life.ended_s = self.now_s()
+        life.has_crashed = True
+        super().kill(name)
+
+    def restart(self, name: str) -> None:
+        life = self.life_of(self.cluster.node(name))
+        self.cluster.stop(name)
+        life.ended_s = self.now_s()
+        self.cluster.restart(name)
+
     # --- checks
 
     def check_start(self) -> None:
         for each in self.subscribers:
-            has_gap = any(type(item) is zc.Lagged for _, item in each.got)
-            assert not has_gap or each.name.endswith("short"), f"false alarm: {each.name} of {each.topic}"
-
-    def check(self, subscriber: Subscriber, healthy_s: float) -> None:
-        if not isinstance(subscriber, Reader):
-            super().check(subscriber, healthy_s)
-            return
-        if subscriber.option == "queue":
-            return
-        if subscriber.option in ("plain", "typed"):
-            super().check(subscriber, healthy_s)
-        elif subscriber.option == "short":
-            super().check(subscriber, inf)
-        last = self.check_history(subscriber)
-        if not subscriber.has_ended and self.is_running(subscriber.node):
-            self.check_current_values(subscriber, last, healthy_s)
+            assert not any(type(item) is zc.Lagged for _, item in each.got), f"false alarm: {each.name} of {each.topic}"
 
     def check_counts(self, subscriber: Subscriber) -> None:
-        if not subscriber.name.endswith("short"):  # that also counts the retained values that it drops
-            super().check_counts(subscriber)
-
-    def check_history(self, reader: Reader) -> dict[Stream, int]:
-        """Return the last number of each stream."""
-        last: dict[Stream, int] = {}
-        since_gap: set[Stream] = set()
-        for item in reader.history:
-            if type(item) is zc.Lagged:
-                since_gap.clear()
-                continue
-            stream, number, is_retained = item
-            assert number >= last.get(stream, 0), f"stale: {reader.name} got {item} after {last[stream]}"
-            may_repeat = is_retained and stream not in since_gap
-            assert number != last.get(stream) or may_repeat, f"repeated: {reader.name} got {item} again"
-            last[stream] = number
-            since_gap.add(stream)
-        return last
-
-    def check_current_values(self, reader: Reader, last: dict[Stream, int], healthy_s: float) -> None:
-        for topic in filter(reader.matches, (*TOPICS, FIXED)):
-            streams = [each for each in self.sent if each[1] == topic and self.sent[each]]
-            current = [each for each in streams if last.get(each) == len(self.sent[each]) - 1]
-            running = [each for each in streams if self.is_running(self.origins[each])]
-            retained = [each for each in running if each[0].endswith(".bus") and topic != NEWS]
-            if reader.option == "latest":  # one publisher's value replaces another's
-                newest_s = max(self.sent[each][-1] for each in streams)
-                if newest_s > healthy_s:
-                    current = [each for each in current if self.sent[each][-1] > newest_s - OVERTAKING_S_MAX]
-                is_due = retained or newest_s > healthy_s
-                assert current or not is_due, f"not current: {reader.name} lacks the last of {topic}"
-                continue
-            for stream in retained:
-                # A message of the node's PubSub to that topic may have been the newer one.
-                is_shared = (stream[0].replace(".bus", ".pubsub"), topic) in last
-                assert stream in current or is_shared, f"not current: {reader.name} lacks the last of {stream}"
+        """A listener that starts late is not told of all that came before."""
+        owed = {
+            stream: [number for number in numbers if self.is_owed(subscriber, stream, number)]
+            for stream, numbers in subscriber.owed.items()
+        }
+        super().check_counts(replace(subscriber, owed=owed))
 
     def check_cluster(self) -> None:
-        self.check_queue()
+        assert not self.reader_errors, f"failed reader: {self.reader_errors[0]!r}"
+        checks = Checks(list(self.lives.values()), self.subscriptions, self.now_s(), CALM_S, PUBLISHER_BYTES_MAX // 2)
+        checks.run()
         assert set(self.runs.values()) == {1}, "a request has run twice"
-        if self.is_graceful:
+        if self.kind != "rough":
+            checks.check_no_gaps("plain", "typed", "latest")
+            checks.check_queue(self.lasting_members)
+        if self.kind == "rolling":
             self.check_start()
+            checks.check_no_gaps("queue")
             assert not self.errors, f"failed request: {self.errors[0]!r}"
-
-    def check_queue(self) -> None:
-        members = [each for each in self.subscribers if each.name.endswith("queue")]
-        got = [entry for each in members for entry in each.got]
-        handled = Counter(item for _, item in got if type(item) is not zc.Lagged)
-        assert max(handled.values()) == 1, f"handled twice: {handled.most_common(1)}"
-        lagged_s = max((time_s for time_s, item in got if type(item) is zc.Lagged), default=-inf)
-        for member in members:
-            has_survived = not member.has_ended and self.is_running(member.node)
-            if not has_survived and not (self.is_graceful and ".lasting" in member.name):
-                continue
-            for stream, numbers in member.owed.items():
-                for number in numbers:
-                    is_lost = (stream, number) not in handled and self.is_owed(member, stream, number)
-                    is_reported = lagged_s >= self.sent[stream][number]
-                    assert not is_lost or is_reported, f"silent loss: the queue lacks {number} of {stream}"
 
 
 def run_seed(seed: int, *, prints: bool = False) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from math import inf
 
 import pytest
 
@@ -14,9 +15,12 @@ from zmqcluster.runtime.broadcasts import publishing
 from zmqcluster.runtime.broadcasts.addressing import Addressing
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import FirstBroadcasts
+from zmqcluster.runtime.broadcasts.replay.protocol import selection
+from zmqcluster.runtime.broadcasts.replay.protocol.hole import Hole
+from zmqcluster.runtime.broadcasts.replay.recovery import Recovery
 
 SEEDS_PER_BUG = 40  # at most
-SEEDS_STEP = 20  # a run takes about a second
+SEEDS_STEP = 20  # a run takes more than a second
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
@@ -36,9 +40,51 @@ class ForgetsQueues(FirstBroadcasts):
         return super().claim(*arguments, **options)
 
 
+def releases_what_was_replayed(hole, release=Hole.release):
+    """A message that is both live and replayed arrives twice."""
+    number = hole.number
+    hole.number = 0
+    items = release(hole)
+    hole.number = max(hole.number, number)
+    return items
+
+
+def lets_live_messages_pass(recovery, subscriber, item, hold=Recovery.hold):
+    until_number = recovery.holes[subscriber].until_number
+    if until_number is not None and getattr(item, "number", 0) > until_number:
+        subscriber.pass_on(item)
+    else:
+        hold(recovery, subscriber, item)
+
+
+def omits_evicted(evicted, *arguments, items=selection._items):
+    return items([], *arguments)
+
+
+def ignores_replay_s(hole, position, now_s, window, locate=Hole.locate):
+    locate(hole, position, now_s, window._replace(replay_s=inf))
+
+
+def gives_up_at_once(hole, position, now_s, window, locate=Hole.locate):
+    locate(hole, position, now_s, window._replace(replay_s=0))
+
+
+def forgets_a_first_session(recovery, link, on_up=Recovery.on_up):
+    """The excuse of a healthy start."""
+    on_up(recovery, link)
+    for subscriber in [each for each, hole in recovery.holes.items() if hole.is_new and not each.past_s]:
+        recovery.remove(subscriber)
+
+
 @pytest.mark.parametrize(
     ("owner", "method", "bug", "problem"),
     [
+        (Hole, "release", releases_what_was_replayed, "repeated"),
+        (Recovery, "hold", lets_live_messages_pass, "out of order"),
+        (selection, "_items", omits_evicted, "silent gap"),
+        (Hole, "locate", ignores_replay_s, "too old"),
+        (Hole, "locate", gives_up_at_once, "needless loss"),
+        (Recovery, "on_up", forgets_a_first_session, "silent gap"),
         (Addressing, "hand_over", lambda *_: True, "silent loss"),
         (publishing, "FirstBroadcasts", ForgetsQueues, "handled twice"),
         (QueueReceiver, "_tell_publishers", lambda *_: None, "false alarm"),
