@@ -1,0 +1,295 @@
+"""The campaign of the Bus between real processes, under cuts, pauses, resets, kills and restarts.
+
+    host b: left, right ──> host a: hub <── host c: far, old
+
+Only the hub listens, so it relays between the hosts b and c. The programs of one host meet over ipc. ``old`` runs 0.5,
+and with each third seed the hub does too. tests/support/bus/delivery_checks.py describes the checks. They judge by the
+sessions and the stalls that the programs have seen, so a busy machine only makes them more lenient.
+
+For other seeds, set ``BUS_SEEDS="1 2 3"``. After a failure, the journals are in pytest's temporary directory.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import random
+import signal
+import subprocess
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from dataclasses import replace
+from itertools import pairwise
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.bus.campaign_program import CALLERS
+from tests.support.bus.delivery_checks import Checks
+from tests.support.bus.delivery_record import Arrival, Gap, Life, Published, Session, Span, Subscription
+from tests.support.cookie import COOKIE
+from tests.support.netlab import Lab
+from tests.support.node_process import ROOT
+from tests.support.releases import NEW, OLD, needs_release
+from zmqcluster.constants import BUFFER_BYTES_MAX
+
+pytestmark = needs_release
+
+HOSTS = {"hub": "a", "left": "b", "right": "b", "far": "c", "old": "c"}
+STYLES = {"left": "blocking", "right": "async"}  # the seed draws the others
+HISTORIES_BYTES = (8 * 2**20, 8 * 2**20, 8 * 2**20, 2_000)
+CALM_S = 1.0
+STALL_S = 0.5  # a program that runs writes to its journal more often
+WITHIN_S = 60.0
+
+
+def eventually(check: Callable[[], None]) -> None:
+    until_s = time.monotonic() + WITHIN_S
+    while time.monotonic() < until_s:
+        try:
+            return check()
+        except AssertionError:
+            time.sleep(0.5)
+    return check()
+
+
+class Program:
+    """One OS process of a member, and the events of its journal."""
+
+    def __init__(self, life: Life, process: subprocess.Popen[bytes], journal: Path) -> None:
+        self.life = life
+        self.process = process
+        self.events: list[list[Any]] = []
+        self.peers: set[str] = set()
+        self._journal = journal
+        self._read_bytes = 0
+
+    def read_journal(self) -> None:
+        with self._journal.open("rb") as journal:
+            journal.seek(self._read_bytes)
+            *lines, _ = journal.read().split(b"\n")
+        for line in lines:
+            self._read_bytes += len(line) + 1
+            self.events.append(json.loads(line))
+            match self.events[-1]:
+                case [_, "up", name, peer, _]:
+                    self.life.name = name
+                    self.peers.add(peer)
+                case [_, "down", _, peer, _]:
+                    self.peers.discard(peer)
+
+    def end(self) -> None:
+        with self.process:
+            self.process.kill()
+
+
+class Campaign:
+    def __init__(self, lab: Lab, folder: Path, stack: ExitStack, seed: int) -> None:
+        self.lab = lab
+        self.folder = folder
+        self.stack = stack
+        self.seed = seed
+        self.chance = random.Random(seed)
+        self.programs: list[Program] = []
+        self.running: dict[str, Program] = {}  # by member
+        self.faults: list[tuple[str, Span]] = []  # with the host
+
+    def run(self) -> None:
+        (self.folder / "tests").symlink_to(ROOT / "tests")  # in ROOT, 0.5 would import this release
+        for member in self.chance.sample(list(HOSTS), len(HOSTS)):
+            self.start(member)
+            time.sleep(self.chance.choice((0, 0, 1)))
+        self.recover()
+        # The kill comes first, so that the other faults pass the time until a lost program must be reported.
+        for fault in (self.kill, *self.chance.sample((self.cut, self.pause, self.reset, self.restart), 4)):
+            member = self.chance.choice(list(HOSTS))
+            print(f"{time.monotonic():.3f} s: {fault.__name__} {member}")
+            fault(member)
+            self.recover()
+        self.settle()
+        eventually(self.check)
+
+    def start(self, member: str) -> None:
+        label = f"{member}{len(self.programs)}"
+        host = self.lab[HOSTS[member]]
+        hub = self.lab[HOSTS["hub"]].node_name
+        is_released = member == "old" or (member == "hub" and self.seed % 3 == 0)
+        life = Life(label, time.monotonic(), self.chance.choice(HISTORIES_BYTES), is_released=is_released)
+        style = STYLES.get(member) or self.chance.choice(("blocking", "async"))
+        arguments = (label, self.seed, style, life.history_bytes, hub if member == "hub" else label, hub)
+        python = OLD if is_released else NEW
+        command = ["ip", "netns", "exec", host.namespace, python, "-m", "tests.support.bus.campaign_program"]
+        run_dir = str(self.lab.run_dir / host.name)
+        settings = {"HOME": str(self.folder), "ZMQCLUSTER_RUN_DIR": run_dir, "ZMQCLUSTER_COOKIE": COOKIE}
+        (self.folder / label).touch()
+        process = subprocess.Popen(
+            [*command, *map(str, arguments)], cwd=self.folder, env=os.environ | settings, stdin=subprocess.PIPE
+        )
+        program = self.running[member] = Program(life, process, self.folder / label)
+        self.programs.append(program)
+        self.stack.callback(program.end)
+
+    def read_journals(self) -> None:
+        for program in self.programs:
+            program.read_journal()
+        for member, program in self.running.items():
+            if program.process.poll() is not None:
+                pytest.fail(f"{member} has exited with {program.process.returncode}")
+
+    def recover(self) -> None:
+        eventually(self.check_mesh)
+        time.sleep(CALM_S * 1.2)  # the load between two faults, which the checks then judge apart
+
+    def check_mesh(self) -> None:
+        self.read_journals()
+        names = {each.life.name for each in self.running.values()}
+        for member, program in self.running.items():
+            assert {program.life.name, *program.peers} == names and "" not in names, f"{member} has {program.peers}"
+
+    def settle(self) -> None:
+        for program in self.running.values():
+            assert program.process.stdin is not None
+            program.process.stdin.write(b"settle\n")
+            program.process.stdin.flush()
+        eventually(self.check_settled)
+
+    def check_settled(self) -> None:
+        self.read_journals()
+        for member, program in self.running.items():
+            assert sum(event[1] == "settled" for event in program.events) == len(CALLERS), f"{member} still publishes"
+
+    # --- faults
+
+    @contextmanager
+    def disturbing(self, host: str) -> Iterator[None]:
+        from_s = time.monotonic()
+        yield
+        self.faults.append((host, Span(from_s, time.monotonic())))
+
+    def ending(self, member: str) -> AbstractContextManager[None]:
+        """The end of the relay is a fault for the others."""
+        return self.disturbing(HOSTS[member]) if member == "hub" else nullcontext()
+
+    def draw_duration_s(self) -> float:
+        """Each fourth seed has faults that outlast the default ``replay_s``."""
+        return self.chance.choice((3, 12) if self.seed % 4 == 0 else (3, 5))
+
+    def cut(self, member: str) -> None:
+        with self.disturbing(HOSTS[member]):
+            self.lab.cut(HOSTS[member], self.lab.hosts)
+            time.sleep(self.draw_duration_s())
+            self.lab.heal()
+
+    def reset(self, member: str) -> None:
+        with self.disturbing(HOSTS[member]):
+            self.lab.reset(HOSTS[member], self.lab.hosts)
+
+    def pause(self, member: str) -> None:
+        """The journal shows the stall."""
+        self.running[member].process.send_signal(signal.SIGSTOP)
+        time.sleep(self.draw_duration_s())
+        self.running[member].process.send_signal(signal.SIGCONT)
+
+    def kill(self, member: str) -> None:
+        program = self.running[member]
+        program.life.ended_s = time.monotonic()
+        program.life.has_crashed = True
+        with self.ending(member):
+            program.end()
+        self.start(member)
+
+    def restart(self, member: str) -> None:
+        program = self.running[member]
+        with self.ending(member):
+            program.process.communicate(timeout=WITHIN_S)
+        assert program.process.returncode == 0
+        program.read_journal()
+        program.life.ended_s = program.events[-1][0]
+        self.start(member)
+
+    # --- checks
+
+    def check(self) -> None:
+        self.read_journals()
+        record = Record(self.programs)
+        for host, span in self.faults:
+            record.add_fault([member for member in HOSTS if HOSTS[member] == host], span)
+        checks = Checks(record.lives, record.subscriptions, time.monotonic(), CALM_S, BUFFER_BYTES_MAX // 2)
+        checks.run()
+        print(f"{checks.replayed_count()} messages were replayed to {len(record.subscriptions)} subscriptions")
+
+
+class Record:
+    """The lives and subscriptions of the journals."""
+
+    def __init__(self, programs: list[Program]) -> None:
+        self.lives = [replace(each.life, published=[], sessions=defaultdict(list), faults=[]) for each in programs]
+        self.subscriptions: list[Subscription] = []
+        self._messages: dict[tuple[str, str, int], Published] = {}
+        for life, program in zip(self.lives, programs, strict=True):
+            self._read_publisher(life, program.events)
+            self._find_stalls(life)
+        for life, program in zip(self.lives, programs, strict=True):
+            self._read_sessions(life, program.events)
+            self._read_subscriptions(life, program.events)
+
+    def add_fault(self, members: Sequence[str], span: Span) -> None:
+        """A fault of the relay concerns all."""
+        for life in self.lives:
+            if "hub" in members or life.label.startswith(tuple(members)):
+                life.faults.append(span)
+
+    def _read_publisher(self, life: Life, events: list[list[Any]]) -> None:
+        for time_s, *event in events:
+            match event:
+                case ["began", caller, serial, topic, padding_bytes, is_retained]:
+                    message = Published(life, caller, serial, topic, padding_bytes, time_s, is_retained=is_retained)
+                    self._messages[life.label, caller, serial] = message
+                    life.published.append(message)
+                case ["done", caller, serial]:
+                    self._messages[life.label, caller, serial].done_s = time_s
+        life.published.sort(key=lambda each: each.began_s)
+
+    def _find_stalls(self, life: Life) -> None:
+        for from_s, to_s in pairwise(each.began_s for each in life.published):
+            if to_s - from_s > STALL_S:
+                self.add_fault([life.label.rstrip("0123456789")], Span(from_s, to_s))
+
+    def _read_sessions(self, life: Life, events: list[list[Any]]) -> None:
+        sessions: dict[str, Session] = {}
+        for time_s, *event in events:
+            match event:
+                case ["up", _, name, _]:
+                    sessions[name] = Session(time_s)
+                    peers = [each for each in self.lives if each.name == name and each.started_s < time_s]
+                    if peers:  # else it was killed before it could write its name
+                        life.sessions[peers[-1]].append(sessions[name])
+                case ["down", _, name, reason]:
+                    sessions[name].down_s = time_s
+                    sessions[name].has_goodbye = reason == "left"
+
+    def _read_subscriptions(self, life: Life, events: list[list[Any]]) -> None:
+        by_key: dict[int, Subscription] = {}
+        for time_s, *event in events:
+            match event:
+                case ["asked", key, topic, option, replay_s, past_s]:
+                    by_key[key] = Subscription(life, topic, option, replay_s, past_s, time_s)
+                case ["entered", key]:
+                    by_key[key].entered_s = time_s
+                    self.subscriptions.append(by_key[key])
+                case ["left", key]:
+                    by_key[key].left_s = time_s
+                case ["got", key, label, caller, serial, *attributes]:
+                    by_key[key].got.append(Arrival(time_s, self._messages[label, caller, serial], *attributes))
+                case ["lagged", key, *attributes]:
+                    by_key[key].got.append(Gap(time_s, *attributes))
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("seed", os.environ.get("BUS_SEEDS", "1").split())
+def test_each_message_arrives_in_order_and_once_or_has_an_excuse(seed: str, tmp_path: Path) -> None:
+    with Lab(3, seed=int(seed)) as lab, ExitStack() as stack:
+        Campaign(lab, tmp_path, stack, int(seed)).run()
