@@ -35,6 +35,7 @@ from zmqcluster.constants import LONG_ENVELOPE_BYTES
 __all__ = ["Checks"]
 
 RETURN_S = 10.0  # no publisher is reported as unreachable earlier
+REDIAL_S = 3.0  # a client that has not dialled again by then counts as crashed
 READING_S_MAX = 5.0  # from the arrival of a gap until its reader meets it
 ROUNDING_S = 0.001
 STARTING_S = 10.0  # for so long, a node keeps its first broadcasts for those that it has yet to meet
@@ -327,7 +328,7 @@ class Flow:
         if gap.cause == "invalid":  # also a retained value
             return subscription.option == "typed" and not all(each.is_valid for each in self.messages)
         if gap.cause == "crashed":
-            return self.has_ended_unseen(gap.read_s)
+            return self.has_ended_unseen(gap.read_s) or self.has_stayed_away_after_reset(gap)
         if gap.cause in ("unreachable", None) and (self.has_ended_unseen(gap.read_s) or self.has_stayed_away(gap)):
             return True
         if gap.cause != "slow" and self.has_released_excuse(gap):
@@ -338,6 +339,13 @@ class Flow:
 
     def has_ended_unseen(self, until_s: float) -> bool:
         return self.publisher.ended_s <= until_s and not self.pair.has_goodbye
+
+    def has_stayed_away_after_reset(self, gap: Gap) -> bool:
+        """A client whose connection is reset, and that cannot dial again in time, looks the same as a killed one."""
+        resets_s = [each.from_s for each in self.publisher.faults if each.from_s == each.to_s]
+        away_s = REDIAL_S - ROUNDING_S
+        long_breaks = [each for each in self.pair.breaks if each.from_s + away_s <= min(each.to_s, gap.read_s)]
+        return any(abs(each.from_s - reset_s) < self.pair.calm_s for each in long_breaks for reset_s in resets_s)
 
     def has_stayed_away(self, gap: Gap) -> bool:
         away_s = RETURN_S if self.has_released_gaps else max(RETURN_S, self.subscription.replay_s)
