@@ -342,7 +342,7 @@ class Flow:
 
     def has_stayed_away_after_reset(self, gap: Gap) -> bool:
         """A client whose connection is reset, and that cannot dial again in time, looks the same as a killed one."""
-        resets_s = [each.from_s for each in self.publisher.faults if each.from_s == each.to_s]
+        resets_s = [each.from_s for each in self.publisher.faults if each.to_s - each.from_s < ROUNDING_S]
         away_s = REDIAL_S - ROUNDING_S
         long_breaks = [each for each in self.pair.breaks if each.from_s + away_s <= min(each.to_s, gap.read_s)]
         return any(abs(each.from_s - reset_s) < self.pair.calm_s for each in long_breaks for reset_s in resets_s)
