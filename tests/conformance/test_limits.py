@@ -88,6 +88,10 @@ def figures() -> dict[str, list[float]]:
             of("constants.LONG_ENVELOPE_BYTES") / KIB,
         ],
         "topics of which a history": [of("native.bus.history.EVICTED_TOPICS_MAX")],
+        "topics whose last message": [
+            of("native.bus.last_messages.REMEMBERED_TOPICS_MAX"),
+            of("native.bus.last_messages.REMEMBERED_PUBLISHERS_MAX"),
+        ],
         "a replay to one peer": [of("runtime.broadcasts.replay.sender.WINDOW_BYTES") / KIB],
         "new messages of one publisher": [of("runtime.broadcasts.replay.recovery.HELD_BYTES_MAX") / MIB],
         "first broadcasts of": [

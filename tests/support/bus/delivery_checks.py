@@ -378,7 +378,15 @@ class Flow:
             age_s = (self.resumed_s(message) or message.done_s) - message.done_s
             is_of_past = subscription.past_s > 0 and message.began_s < subscription.entered_s
             is_young = is_of_past or age_s <= subscription.replay_s + self.pair.calm_s
-            assert is_young and message.done_s >= self.earliest_s, f"too old: {subscription} got {arrival}"
+            is_in_time = message.done_s >= self.earliest_s or self.is_first_broadcast(message)
+            assert is_young and is_in_time, f"too old: {subscription} got {arrival}"
+
+    def is_first_broadcast(self, message: Published) -> bool:
+        """A starting publisher sends a node all since that node's start, for the subscriptions that it has then."""
+        subscription = self.subscription
+        is_before_meeting = subscription.life.started_s <= message.done_s and message.began_s < self.pair.met_s
+        is_of_start = message.began_s <= self.publisher.started_s + STARTING_S + self.pair.calm_s
+        return is_before_meeting and is_of_start and subscription.asked_s <= self.pair.settled_s(self.pair.met_s)
 
     def resumed_s(self, message: Published) -> float | None:
         """If the publisher had no session for a message, return the start of the next, unless it was starting then."""
