@@ -69,7 +69,7 @@ def reconnect_is_not_reported(patch):
 
 
 def restart_is_taken_for_a_first_connection(patch):
-    patch.setattr("zmqcluster.runtime.broadcasts.protocol.ledger._reports", lambda *_: [])
+    patch.setattr("zmqcluster.runtime.broadcasts.protocol.ledger._reports", lambda *_, **__: [])
 
 
 def first_broadcasts_are_not_sent(patch):
