@@ -61,7 +61,7 @@ class Subscriber(Protocol):
 
 
 class Beginning(NamedTuple):
-    """Of the block of a subscription."""
+    """When the block of a subscription began."""
 
     place: int  # among the beginnings and the ends of sessions on this node
     age_s: Callable[[], float]

@@ -44,7 +44,7 @@ STALL_S = 1.0  # a node that stops waits this long for each answer
 @dataclass(slots=True)
 class Replay:
     wanted: ReplayWanted
-    items: Iterator[Item | None] | None = None  # until its first step, so that repeated questions cost nothing
+    items: Iterator[Item | None] | None = None  # selected at its first step
 
 
 class ReplaySender:
@@ -75,7 +75,8 @@ class ReplaySender:
         used = [(scope, each) for scope, each in self._histories.by_scope.items() if each.newest_number]
         used.sort(key=lambda pair: pair[1].newest_number)
         since_s = self._link.account.lost_s - UNNOTICED_S_MAX
-        sends_all = sends_first and not self._link.is_hidden  # that gets them later, and may misjudge their age
+        # A hidden node gets the first broadcasts one round trip later, and may discard some as older than itself.
+        sends_all = sends_first and not self._link.is_hidden
         positions = [
             _position(
                 scope,
@@ -115,7 +116,10 @@ class ReplaySender:
         link.notify(Positions(occasion, self._now_s(), sent_number, link.conflation.held_number, tuple(positions)))
 
     def _await_question(self) -> None:
-        """A question for what the node has been told precedes its answer to a mark. One such mark is on its way."""
+        """Stay busy until the node has had its chance to ask for a replay. It asks before it answers a mark.
+
+        At most one such mark is on its way, so a node that answers none costs no memory.
+        """
         self._progress_s = self._now_s()
         self._needs_mark = True
         if not self._is_awaiting:

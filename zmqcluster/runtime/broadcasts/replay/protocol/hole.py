@@ -65,7 +65,7 @@ class Hole:
         self._has_exact_counts = False
         self._gap: Gap | None = None  # is returned before the next message, so that adjacent ones are one
 
-    # --- its ends
+    # --- where it begins and ends
 
     @property
     def is_new(self) -> bool:
@@ -83,12 +83,19 @@ class Hole:
         self._live_after = self._numbered[-1].number if self._numbered else 0
 
     def on_opening(self, *, begins_with_first: bool) -> None:
-        """What it will hold of itself are first broadcasts. They may have no gap before them."""
+        """A session has begun, so a live message inside the hole is one of the publisher's first broadcasts.
+
+        With ``begins_with_first``, the subscription is owed nothing before the earliest of those.
+        """
         self._is_opening = True
         self._run = Run.FIRST if begins_with_first else None
 
     def locate(self, position: Position | None, now_s: float, window: Window) -> None:
-        """It ends at ``position``. The publisher has read ``now_s`` a moment ago, so it never begins too late."""
+        """Set both ends of the hole. It ends at ``position``.
+
+        ``now_s`` is the publisher's clock when it sent that. The subscription's age is measured later, so the hole may
+        begin a little early, but never too late.
+        """
         if self.is_new and window.past_s:
             self.began_s = now_s - window.age_s
         if self.since_s is None:
@@ -129,7 +136,7 @@ class Hole:
         self._run = run
 
     def on_message(self, message: Delivery) -> list[Delivery | Gap]:
-        """A message of the replay. A held one that it has passed is from before the subscription."""
+        """Take a message of the replay. Held messages that the replay skips are from before the subscription."""
         if not self.contains(message):
             return []
         self.number = message.number
@@ -176,7 +183,7 @@ class Hole:
         self._gap = None
         return [*messages] if gap is None else [gap, *messages]
 
-    # --- its end. These return what the subscription gets now, with the places by which several holes are merged
+    # --- closing. These return what the subscription gets now, with the places by which several holes are merged
 
     def close(self) -> list[Held]:
         """The replay has ended, or none is needed."""

@@ -1,4 +1,4 @@
-"""The part of a history that answers a question.
+"""Selection for a replay: the messages of a history that a subscriber has asked for.
 
     evicted │ too old │ sent again                 │ live
     └── a count for each topic ──┘    until_number ┘
