@@ -31,7 +31,7 @@ from zmqcluster.protocol.session import nodedown_reasons
 from zmqcluster.protocol.session.handshake import MESH, RELAYED, NodeDescription
 from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.broadcasts.driver import BroadcastDriver
-from zmqcluster.runtime.broadcasts.protocol.ledger import LOST_NODES_MAX
+from zmqcluster.runtime.broadcasts.protocol.ledger import LOST_NODES_MAX, forget_oldest
 from zmqcluster.runtime.connections.detector_driver import DetectorDriver
 from zmqcluster.runtime.connections.peer_connections import PeerConnections
 from zmqcluster.transport.interface import DialEvent, Transport
@@ -112,8 +112,7 @@ class LostPeers:
         is_sudden = has_broken or reason == nodedown_reasons.INCARNATION
         was_healthy = is_sudden and state != "suspect" and not self._detector.was_paused(now_ms)
         loss = self._losses[node] = Loss(peer, now_ms, was_healthy)
-        if len(self._losses) > LOST_NODES_MAX:
-            del self._losses[next(iter(self._losses))]
+        forget_oldest(self._losses, LOST_NODES_MAX)
 
         if peer.endpoint == ACCEPTED:
             if has_broken and was_healthy and state != "stalled":  # a blocked loop cannot dial again

@@ -35,7 +35,9 @@ from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import FirstBroadca
 from zmqcluster.runtime.broadcasts.protocol.first_sessions import plan_first_session, uptime_to_report_s
 from zmqcluster.runtime.broadcasts.protocol.notices import FIRST_USE, Departed, Dropped, Greeting, Notice, Total
 
-__all__ = ["RETURN_S", "Account", "Effect", "EndOfKept", "Ledger", "Peer", "Report", "SendKept", "Tell"]
+__all__ = [
+    "RETURN_S", "Account", "Effect", "EndOfKept", "Ledger", "Peer", "Report", "SendKept", "Tell", "forget_oldest",
+]
 
 RETURN_S = 10.0  # for a lost node to return and say what was missed. After that, anything may have been
 UNNOTICED_S_MAX = 60.0  # a session may have carried nothing for this long before it was found to be lost
@@ -175,7 +177,7 @@ class Ledger:
     def on_missed(self, node: str, scope: str, now_s: float) -> None:
         """``node`` is not connected, and misses a direct broadcast."""
         self._missed_s.setdefault(node, {})[scope] = now_s
-        _forget_oldest(self._missed_s, LOST_NODES_MAX)
+        forget_oldest(self._missed_s, LOST_NODES_MAX)
 
     def absent_receivers(self) -> list[str]:
         """Return the nodes that have missed a direct broadcast, and have not connected since."""
@@ -263,7 +265,7 @@ class Ledger:
         account.doubted_scopes = set(account.received)
         account.lost_s = now_s
         self._lost[node] = account
-        _forget_oldest(self._lost, LOST_NODES_MAX)
+        forget_oldest(self._lost, LOST_NODES_MAX)
 
     def lost_account(self, node: str) -> Account | None:
         return self._lost.get(node)
@@ -395,7 +397,8 @@ def _reports(publisher: str, scopes: Iterable[str], account: Account | None, may
     return [Report(publisher, each, None, 0, "unreachable", account, may_return=may_return) for each in sorted(scopes)]
 
 
-def _forget_oldest(records: dict[str, Any], count_max: int) -> None:
+def forget_oldest(records: dict[Any, Any], count_max: int) -> None:
+    """Call this after each addition, to keep a bound."""
     if len(records) > count_max:
         del records[next(iter(records))]
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from math import inf
-from typing import Any
 
+from zmqcluster.runtime.broadcasts.protocol.ledger import forget_oldest
 from zmqcluster.runtime.broadcasts.protocol.notices import QueueMember
 
 __all__ = ["QueueLosses"]
@@ -42,7 +42,7 @@ class QueueLosses:
 
     def on_untold_gap(self, scope: str, queue: str, now_s: float) -> None:
         self._untold_s[scope, queue] = now_s
-        _forget_oldest(self._untold_s)
+        forget_oldest(self._untold_s, QUEUES_MAX)
 
     def claim_skipped(self, member: QueueMember, since_s: float) -> bool:
         """Return whether a broadcast for a member was skipped after it had joined. Each is claimed only once."""
@@ -61,10 +61,5 @@ class QueueLosses:
 
     def _coverage_of(self, member: QueueMember) -> Coverage:
         coverage = self._coverages.setdefault((member.scope, member.queue, member.topic, member.is_pattern), Coverage())
-        _forget_oldest(self._coverages)
+        forget_oldest(self._coverages, QUEUES_MAX)
         return coverage
-
-
-def _forget_oldest(records: dict[Any, Any]) -> None:
-    if len(records) > QUEUES_MAX:
-        del records[next(iter(records))]
