@@ -287,6 +287,21 @@ class BusRetained(BusTopic):
         return self.has_last_values(node, count) and super().is_complete(node, count)
 
 
+class BusReplay(BusTopic):
+    """The neighbour's node keeps asking for the publisher's whole history."""
+
+    async def observe(self):
+        if short(zc.node().name) != "b":
+            zc.spawn_link(self.keep_asking)
+        await self.read()
+
+    async def keep_asking(self):
+        async with zc.AsyncBus("bus") as own:
+            while True:
+                async with own.subscribe("items.*", past_s=60):
+                    await asyncio.sleep(4)
+
+
 class BusQueue(BusTopic):
     """Each node is the only member of a queue, so the publisher cannot avoid the neighbour."""
 
@@ -403,6 +418,7 @@ ROWS = [
     BusBacklog,
     BusLatest,
     BusRetained,
+    BusReplay,
     BusQueue,
     BusCombined,
     Presence,
