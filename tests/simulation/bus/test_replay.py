@@ -249,6 +249,32 @@ def test_publisher_that_stops_finishes_the_replay(pair):
     assert reader.read() == list(range(10_000))
 
 
+def interrupt_replay(pair):
+    """Return a subscription that has just learned of its first message, which was published in a cut."""
+    reader = pair.subscribe()
+    pair.cluster.weather(latency_ms=(50, 50))
+    pair.cut()
+    pair.cluster.run_ms(3_000)
+    pair.publish("missed")
+    pair.cluster.heal()
+    recoveries = driver_of(pair, "b").recoveries._recoveries
+    pair.cluster.eventually(lambda: any(each._asked for each in recoveries.values()), 5_000, step_ms=1)
+    return reader
+
+
+def test_publisher_that_says_goodbye_before_its_replay_is_a_gap(pair, monkeypatch):
+    monkeypatch.setattr(sender.ReplaySender, "on_wanted", lambda *_: None)  # as if it were leaving already
+    reader = interrupt_replay(pair)
+    pair.cluster.stop("a")
+    assert reader.read() == ["lost"]
+
+
+def test_publisher_that_crashes_before_its_replay_is_a_gap_without_an_earlier_message(pair):
+    reader = interrupt_replay(pair)
+    pair.cluster.crash("a")
+    assert reader.read(2) == ["crashed"]
+
+
 def test_peer_that_asks_without_reading_gets_one_window(pair):
     pair.publish(*[bytes(1_000)] * 5_000)
     publishing = driver_of(pair, "a").publishing
@@ -387,6 +413,14 @@ def test_past_s_gets_the_messages_of_a_short_script_without_a_gap(world, replay_
     world.publish(1, 2)
     world.cluster.stop("a")
     assert recorder.read() == [1, 2]
+
+
+def test_past_of_a_publisher_that_cannot_replay_is_a_gap(world, monkeypatch):
+    start_with(world, "a", monkeypatch, lambda names: tuple(name for name in names if name != "stamps"))
+    world.start("b")
+    world.meet()
+    world.publish(1, every_ms=100)
+    assert (world.subscribe(past_s=60).read(), world.subscribe().read()) == (["lost"], [])
 
 
 def test_past_s_does_not_lift_replay_s(pair):
