@@ -304,6 +304,7 @@ class PeerConnection:
     epoch: int
     state: str
     unacked_count: int
+    is_awaited: bool
     paused_count: int
     buffered_bytes: int
     sent_bytes: int
@@ -572,6 +573,7 @@ class Scheduler(FrameReceiver):
     copy_messages: bool
     hides_processes: bool
     busy_poll: BusyPoll | None
+    on_traffic: Callable[[], object] | None
     has_left: bool
     addresses: Any
     long_start_queues_count: int

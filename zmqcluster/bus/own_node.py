@@ -14,7 +14,7 @@ from zmqcluster.ids import NodeName
 from zmqcluster.program.client_options import client_options
 from zmqcluster.program.run import completed_options
 from zmqcluster.program.settings import complete
-from zmqcluster.protocol.session.handshake import CLIENT
+from zmqcluster.protocol.session.handshake import CLIENT, QUIET
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_identity import of_client
 from zmqcluster.runtime.node_options import OPTIONS, NodeOptions
@@ -64,6 +64,7 @@ def own_node(given: BusOptions) -> Node:
     else:
         node = _client_node(options, health)
         node.capabilities = of_client(node.capabilities)
+    node.capabilities += (QUIET,)
     node.is_of_bus = True
     return node
 

@@ -11,12 +11,15 @@ with the time since the loop's last turn in them. The ZAP handler is here for th
 meanwhile is authenticated, and receives the heartbeats. A peer is admitted if it shows one of the keys derived from the
 cookies.
 
+While all peers of the node are quiet, heartbeats are *on demand*: the thread sleeps until the XPUB reports a
+subscription to them. The XPUB passes on only the first subscription to a prefix, and the end of the last one.
+
 A blocked loop cannot stop its holders of strong names, so the thread ends the OS process when their lease expires.
 Until then heartbeats renew it: the thread reads the acks of the voters, see ``lease_table``.
 
 Invariant: between ``start`` and ``stop`` only the thread uses the three sockets, and the SUB for acks while it has
 locked that. It never waits for a thread that may wait for the GIL. The loop reaches it by the PAIR, the lease table and
-four atomics. An empty frame on the PAIR wakes the thread, which then reads the atomics. Frames are published in the
+five atomics. An empty frame on the PAIR wakes the thread, which then reads the atomics. Frames are published in the
 order of the PAIR.
 
 Rules: the functions of the thread are ``noexcept nogil`` and touch no Python object. A started HeartbeatThread keeps
@@ -58,6 +61,7 @@ cdef extern from "signal.h" nogil:
     int pthread_sigmask(int, const sigset_t*, sigset_t*)
 
 cdef enum:
+    BEAT = 16  # the first byte of a heartbeat
     KEY_BYTES = 32
     KEYS_MAX = 16
     TRAILER_BYTES = 12  # u64 number, u32 lag_ms
@@ -65,6 +69,11 @@ cdef enum:
     GRACE_NS = 100_000_000  # for the loop to turn after a freeze of the whole process
     FORWARD_MAX = 256  # frames forwarded before the next heartbeat is checked
     ZAP_FRAMES = 8  # version, request id, domain, address, identity, mechanism; CURVE: a key; PLAIN: user, password
+
+cdef enum Demand:  # the prefixes that match this node's heartbeats, and to which peers subscribe; one bit each
+    ALL_GOSSIP = 1
+    ALL_HEARTBEATS = 2
+    OWN_HEARTBEATS = 4
 
 cdef struct Keys:
     size_t count
@@ -96,12 +105,14 @@ cdef struct State:
     void* gossip
     void* zap
     const Keys* keys  # atomic: of the peers to admit
-    uint64_t turned_ns  # atomic: the time of the loop's last turn
+    uint64_t turned_ns  # atomic: the time of the loop's last turn, or of the end of its rest
     Table* leases
     void* acks  # the SUB for them; only between try_lock_acks and unlock_acks
     void* uplink  # the XSUB of a peer that only dials; under the same lock
     uint64_t near_ns  # when the thread first saw that the deadline is near; 0: it is not
     int is_stopping  # atomic
+    int is_on_demand  # atomic
+    int demands
     int has_heartbeat  # atomic: the loop sets the fields below before it; then only the thread uses them
     uint64_t interval_ns
     uint64_t next_ns
@@ -196,9 +207,14 @@ cdef class HeartbeatThread:
         self.key_sets.append(key_set)
         store_keys(&self.state.keys, <const Keys*><const char*>PyBytes_AS_STRING(key_set))
 
-    def turned(self):
-        """The event loop has made a turn: the lag in heartbeats counts from now."""
-        store_u64(&self.state.turned_ns, now_ns())
+    def set_on_demand(self, bint is_on_demand):
+        """Publish heartbeats only while a peer subscribes to them, or else always."""
+        store_int(&self.state.is_on_demand, is_on_demand)
+        self.wake()
+
+    def turned(self, double rest_s=0):
+        """The event loop has made a turn: the lag in heartbeats counts from ``rest_s`` after now."""
+        store_u64(&self.state.turned_ns, now_ns() + <uint64_t>(rest_s * 1e9))
 
     def read_acks(self, socket):
         """Read the acks of heartbeats from ``socket``, a SUB, or no more if it is None.
@@ -293,11 +309,15 @@ cdef uint64_t until_heartbeat_ns(uint64_t interval_ns) noexcept nogil:
     return left_ns if left_ns > interval_ns // 4 else left_ns + interval_ns
 
 
+cdef bint is_publishing(State* state) noexcept nogil:
+    return load_int(&state.has_heartbeat) and (state.demands != 0 or not load_int(&state.is_on_demand))
+
+
 cdef long wait_ms(State* state) noexcept nogil:
     """Time to the next heartbeat, rounded up; -1, without limit, if there are none. Short when the deadline is near."""
     cdef uint64_t now
     cdef uint64_t left_ns
-    if not load_int(&state.has_heartbeat):
+    if not is_publishing(state):
         return -1
     now = now_ns()
     left_ns = state.next_ns - now if state.next_ns > now else 0
@@ -362,17 +382,34 @@ cdef void send_up(State* state, const void* frame, size_t size_bytes) noexcept n
 
 
 cdef void forward_to_loop(State* state) noexcept nogil:
-    """Pass on what peers have sent up to the XPUB. Their subscriptions begin with 0 or 1, and are dropped."""
+    """Pass on what peers have sent up to the XPUB. Their subscriptions begin with 0 or 1, and are only noted."""
     cdef Message frame
+    cdef const uint8_t* content
     cdef int size_bytes
     for _ in range(FORWARD_MAX):
         state.zmq.msg_init(&frame)
         size_bytes = state.zmq.msg_recv(&frame, state.gossip, NOBLOCK)
-        if size_bytes > 0 and (<const uint8_t*>state.zmq.msg_data(&frame))[0] > 1:
+        content = <const uint8_t*>state.zmq.msg_data(&frame)
+        if size_bytes > 0 and content[0] > 1:
             state.zmq.msg_send(&frame, state.frames, NOBLOCK)
+        elif size_bytes > 0 and content[0] == 1:
+            state.demands |= demand_of(state, content + 1, size_bytes - 1)
+        elif size_bytes > 0:
+            state.demands &= ~demand_of(state, content + 1, size_bytes - 1)
         state.zmq.msg_close(&frame)
         if size_bytes < 0:
             return
+
+
+cdef int demand_of(State* state, const uint8_t* prefix, size_t size_bytes) noexcept nogil:
+    """Return the Demand that a subscription to ``prefix`` is; 0: it asks for other frames."""
+    if size_bytes == 0:
+        return ALL_GOSSIP
+    if size_bytes == 1:
+        return ALL_HEARTBEATS if prefix[0] == BEAT else 0
+    if load_int(&state.has_heartbeat) and size_bytes == state.prefix_bytes:
+        return OWN_HEARTBEATS if memcmp(prefix, state.heartbeat, size_bytes) == 0 else 0
+    return 0
 
 
 cdef void publish_heartbeat(State* state) noexcept nogil:
@@ -380,7 +417,7 @@ cdef void publish_heartbeat(State* state) noexcept nogil:
     cdef uint64_t now = now_ns()
     cdef uint64_t turned = load_u64(&state.turned_ns)
     cdef uint64_t lag_ms = (now - turned) // 1_000_000 if now > turned else 0
-    if not load_int(&state.has_heartbeat) or now < state.next_ns:
+    if not is_publishing(state) or now < state.next_ns:
         return
     state.next_ns = now + until_heartbeat_ns(state.interval_ns)
     if lag_ms > LAG_MS_MAX:

@@ -23,6 +23,7 @@ __all__ = ["Timing"]
 UNACKED_MS_MIN = 20_000
 ROUND_TRIP_MS_MIN = 250
 ALL_TO_ALL_MIN = 20
+RESTING_TICK_MS_MAX = 1_000  # tools count a node as stalled if its loop has not turned for 2 s
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -157,6 +158,14 @@ class Timing:
     def digest_ms(self) -> int:
         """The interval at which replicas compare what they have; the answer to one digest arrives before the next."""
         return 2 * self.round_trip_ms
+
+    @property
+    def resting_tick_ms(self) -> int:
+        """The interval between the ticks of a node that waits for no peer, and has only quiet ones.
+
+        It is at most half of silence_ms, so that the node notices every pause for which a peer may have given it up.
+        """
+        return max(self.tick_ms, min(self.silence_ms // 2, RESTING_TICK_MS_MAX))
 
     @property
     def limits(self) -> DetectorLimits:

@@ -5,6 +5,8 @@
                                     │ every limit until the loop turns: call ``while_blocked``
     loop ──turned(), late─────────> telemetry zmqcluster.loop.stalled(node, lag_ms, stack)
 
+While the node rests, the thread sleeps until the postponed tick is overdue, or until the rest ends early.
+
 While Python code computes, the thread gets the GIL and sees the running line. A C function that keeps the GIL is seen
 when it releases it: the thread already waits for the GIL and gets it before the next line runs.
 Source: asyncio's slow_callback_duration, which logs the callback but not the line; faulthandler.dump_traceback_later.
@@ -21,7 +23,9 @@ import threading
 import time
 import traceback
 from collections.abc import Callable
+from contextlib import suppress
 from itertools import takewhile
+from queue import Empty, SimpleQueue
 from types import FrameType
 
 from zmqcluster import telemetry
@@ -57,8 +61,8 @@ class Watchdog:
         self._turned_s = time.monotonic()
         self._stack = ""  # logged since the last turn
         self._reading = threading.Lock()  # held while a stack is read and logged
-        self._running = threading.Lock()  # held until ``stop``; to wait for it costs half as much as for an Event
-        self._running.acquire()
+        self._wakeups: SimpleQueue[None] = SimpleQueue()  # to wait for it costs half as much as for an Event
+        self._is_stopping = False
         self._thread = threading.Thread(target=self._run, name="zmqcluster-watchdog", daemon=True)
         self._thread.start()
 
@@ -69,10 +73,17 @@ class Watchdog:
         if lag_s > self._limit_s:
             self._report_lag(round(lag_s * 1000))
 
+    def rest(self, rest_s: float) -> None:
+        """Record that the loop is running, and that its next tick is postponed by ``rest_s``; 0 ends a rest."""
+        self._turned_s = time.monotonic() + rest_s
+        if not rest_s:
+            self._wakeups.put(None)
+
     def stop(self) -> None:
         """Stop the thread. Idempotent."""
         if self._thread.is_alive():
-            self._running.release()
+            self._is_stopping = True
+            self._wakeups.put(None)
             self._thread.join()
 
     def _report_lag(self, lag_ms: int) -> None:
@@ -86,7 +97,7 @@ class Watchdog:
 
     def _run(self) -> None:
         logged_lag_s, last_turn_s = 0.0, self._turned_s
-        while not self._running.acquire(timeout=self._limit_s):
+        while self._sleep():
             with self._reading:
                 turned_s = self._turned_s
                 lag_s = time.monotonic() - turned_s
@@ -97,6 +108,12 @@ class Watchdog:
                     self._log_stack(lag_s)
             if lag_s > self._limit_s:
                 self._while_blocked()
+
+    def _sleep(self) -> bool:
+        """Sleep until the loop may be late; return whether to go on."""
+        with suppress(Empty):
+            self._wakeups.get(timeout=self._limit_s + max(0.0, self._turned_s - time.monotonic()))
+        return not self._is_stopping
 
     def _log_stack(self, lag_s: float) -> None:
         calls = calls_of(self._loop_thread)

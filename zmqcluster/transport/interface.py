@@ -106,6 +106,10 @@ class Transport(Protocol):
         """Return the first of a peer's endpoints that this node can connect to."""
         ...
 
+    def is_local(self, endpoint: str) -> bool:
+        """Return whether a connection to ``endpoint`` stays on this host, whose kernel reports the peer's death."""
+        ...
+
     def dial(
         self,
         endpoint: str,
@@ -144,6 +148,11 @@ class Transport(Protocol):
         """Send one frame back over an accepted connection; return whether the connection still existed. Best effort."""
         ...
 
+    @property
+    def authenticates_in_loop(self) -> bool:
+        """Whether a peer cannot subscribe to this node while its loop is blocked."""
+        ...
+
     def subscribe(self, endpoint: str, node: str = "") -> None:
         """Receive what ``node`` publishes at one of its ``Endpoints.gossip``. Idempotent."""
 
@@ -179,6 +188,9 @@ class Transport(Protocol):
         Call this once.
         """
 
+    def set_heartbeats_on_demand(self, is_on_demand: bool) -> None:
+        """Allow the transport to publish heartbeats only while a peer subscribes to them, or forbid that again."""
+
     @property
     def leases(self) -> LeaseTable | None:
         """The leases of this node, at whose deadline the OS process exits; None: the transport is not open."""
@@ -194,6 +206,13 @@ class Transport(Protocol):
 
     def turned(self) -> None:
         """Record that the loop turns. Cheap; called at each tick of the node."""
+
+    def rest(self, rest_s: float) -> None:
+        """Record that the loop turns, and postpones its next tick by ``rest_s``, which heartbeats report as no lag."""
+
+    def loop_lag_ms(self, node: str) -> int | None:
+        """Return the time since ``node``, of this host, last called ``turned``; None: it is unknown."""
+        ...
 
     async def close(self) -> None:
         """Close every dial and socket. Idempotent, also after an ``open`` that failed."""

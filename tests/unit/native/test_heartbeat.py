@@ -10,6 +10,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from typing import Any
 
 import pytest
@@ -37,10 +38,10 @@ LEASE_MS = 1_000  # longer than a busy machine stops a process
 class ThreadSockets:
     """The sockets of a heartbeat thread, and their other ends: of the loop, a subscriber and a handshake."""
 
-    def __init__(self, make_thread: Callable[..., Any]) -> None:
+    def __init__(self, make_thread: Callable[..., Any], publisher: int = zmq.PUB) -> None:
         context: zmq.Context[Socket] = zmq.Context()
         self.context = context
-        self.publisher, self.frames, self.zap_socket = map(context.socket, (zmq.PUB, zmq.PAIR, zmq.REP))
+        self.publisher, self.frames, self.zap_socket = map(context.socket, (publisher, zmq.PAIR, zmq.REP))
         self.subscriber, self.loop_frames, self.handshake = map(context.socket, (zmq.SUB, zmq.PAIR, zmq.REQ))
         self.subscriber.subscribe(b"")
         for bound, connected in zip(
@@ -186,6 +187,48 @@ def test_lag_grows_until_the_loop_turns(running: ThreadSockets) -> None:
         running.thread.turned()
     while lag_ms() < 40:
         pass
+
+
+def test_a_rest_of_the_loop_is_no_lag(running: ThreadSockets) -> None:
+    running.thread.turned(3_600.0)
+    running.thread.start_heartbeats(b"", 5)
+    assert [TRAILER.unpack(running.subscriber.recv())[1] for _ in range(10)] == [0] * 10
+
+
+@pytest.mark.parametrize("prefix", [b"", b"\x10", b"\x10own"])
+def test_heartbeats_on_demand_are_published_only_while_a_peer_subscribes_to_them(prefix: bytes) -> None:
+    sockets = ThreadSockets(native_thread, zmq.XPUB)
+    subscriber, thread = sockets.subscriber, sockets.thread
+
+    def let_the_thread_turn() -> None:
+        """Each frame makes it read the subscriptions and publish a heartbeat that is due."""
+        for _ in range(3):
+            time.sleep(0.005)  # longer than the interval
+            sockets.loop_frames.send(b"marker")
+            while subscriber.recv() != b"marker":
+                pass
+
+    def publishes() -> bool:
+        let_the_thread_turn()
+        number = thread.leases.heartbeat
+        let_the_thread_turn()
+        return thread.leases.heartbeat != number
+
+    with closing(sockets):
+        subscriber.unsubscribe(b"")
+        for other in (b"marker", b"\x10her", b"\x12"):
+            subscriber.subscribe(other)
+        thread.set_on_demand(True)
+        thread.start()
+        thread.start_heartbeats(b"\x10own", 1)
+        assert not publishes()
+        subscriber.subscribe(prefix)
+        assert subscriber.recv().startswith(b"\x10own")
+        assert publishes()
+        subscriber.unsubscribe(prefix)
+        assert not publishes()
+        thread.set_on_demand(False)
+        assert publishes()
 
 
 def test_heartbeats_and_frames_are_published_on_one_socket(running: ThreadSockets) -> None:

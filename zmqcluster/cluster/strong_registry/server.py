@@ -101,6 +101,8 @@ class StrongRegistryServer(MapReplica):
         is_silent = not self._lease_file.is_clear
         strong = StrongNames(scope, me, voters, self._limits, self.now_ms(), wall_ms, is_silent=is_silent)
         self.run_map(PREFIX + scope, HeldNames(me, strong, digest_ms=here.timing.digest_ms))
+        if here.gossip is not None:
+            here.gossip.watch_all()
         self._lease.update()
         self._loop.call_soon(self._watch_leases)  # a crashed predecessor may have left holders
         if here.gossip is not None and self._strong.voter is not None:

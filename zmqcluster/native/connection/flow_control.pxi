@@ -373,6 +373,7 @@ cdef bint push_frame(PeerConnection connection, Frame frame) except -1:
 
 cdef bint count_frame(PeerConnection connection, bint was_taken, size_t frame_bytes) except -1:
     """Count a frame that frame_sender has taken, or wait until it has room."""
+    note_traffic(connection.scheduler)
     if not was_taken:
         connection.blocked = 1
         return False
@@ -384,6 +385,14 @@ cdef bint count_frame(PeerConnection connection, bint was_taken, size_t frame_by
 
 
 # --- acknowledging
+cdef inline int note_traffic(Scheduler scheduler) except -1:
+    """Wake a node that rests, because its ticks send acknowledgements and notice those that are overdue."""
+    if scheduler.on_traffic is not None:
+        wake, scheduler.on_traffic = scheduler.on_traffic, None
+        wake()
+    return 0
+
+
 cdef int acknowledge_now(PeerConnection connection) except -1:
     """Acknowledge what was dispatched, in a frame of its own, because no other frame may be sent soon."""
     try:

@@ -103,6 +103,7 @@ cdef int receive_data(Scheduler scheduler, PeerConnection connection, const char
     if sequence != connection.received_sequence + 1:
         raise FramingError(f"frame {sequence} follows frame {connection.received_sequence}")
     connection.received_sequence = sequence
+    note_traffic(scheduler)
     while at < end:
         if end - at < 5:
             raise FramingError("a truncated envelope")

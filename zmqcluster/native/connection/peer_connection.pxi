@@ -146,6 +146,11 @@ cdef class PeerConnection:
         return self.sent_count - self.acked_count
 
     @property
+    def is_awaited(self):
+        """Whether this node waits for the peer: for an acknowledgement, or for the reply to a call."""
+        return self.sent_count != self.acked_count or self.calls.used > 0
+
+    @property
     def paused_count(self):
         """Processes that wait because they have filled this connection."""
         return len(self.paused_senders.keys() | self.paused_publishers.keys())

@@ -122,6 +122,7 @@ cdef class Scheduler(FrameReceiver):
     cdef bint batch_has_starts          # it has started a worker, or refused to
     cdef readonly uint64_t foreign_frames
     cdef public BusyPoll busy_poll      # None: the loop sleeps whenever it has nothing to do
+    cdef public object on_traffic       # called once, when envelopes are next sent or received; then it is None
 
     def __cinit__(self, loop, str node not None="nonode@nohost", uint64_t incarnation=0, hooks=None, *,
                   bint virtual=False):

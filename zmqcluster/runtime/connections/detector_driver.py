@@ -5,6 +5,10 @@
                                                  └────────> end_session
     a session ended here ──LOST──> gossip, several times, and the helpers, so that the peer ends it too
     WatchList ──> whose heartbeats this node subscribes to, in a large cluster
+    QuietPeers ──> the same, among the programs with a Bus on one host
+
+Other nodes may *depend* on this one to watch its quiet peers: a node on the same ring of watchers, and a client of
+another host for which this node is the relay. While it has such a peer, it watches its quiet peers like all others.
 
 A suspected peer is asked over its connection and, at each tick, by a UDP probe: on the connection, TCP may be busy
 retransmitting.
@@ -35,6 +39,7 @@ from zmqcluster.protocol.failure_detector.detector_events import (
     PeerSuspected,
 )
 from zmqcluster.protocol.failure_detector.probes import Lost, PingRequest, Probe, Watch
+from zmqcluster.protocol.failure_detector.quiet_peers import QuietPeers
 from zmqcluster.protocol.failure_detector.watch_list import WatchList
 from zmqcluster.protocol.session import nodedown_reasons
 from zmqcluster.protocol.session.handshake import DIALS, HIDDEN, RELAYED, WATCH, NodeDescription
@@ -54,6 +59,11 @@ log = logging.getLogger("zmqcluster.node")
 class PeerSessions(Protocol):
     """The sessions of a node, as its failure detector uses them."""
 
+    @property
+    def now_ms(self) -> Callable[[], int]:
+        """The node's clock."""
+        ...
+
     def send_probe(self, peer: str, probe: Probe) -> None:
         """Send a probe in the session with ``peer``; it may be lost."""
 
@@ -63,6 +73,10 @@ class PeerSessions(Protocol):
 
     def unacknowledged(self) -> Mapping[str, int]:
         """Return the peers that have not acknowledged all data, and how many bytes each has acknowledged."""
+        ...
+
+    def awaited(self) -> Mapping[str, int]:
+        """Return the peers for which data or a call waits, each with a number that grows when it is heard."""
         ...
 
     def epoch_of(self, peer: str) -> int | None:
@@ -79,7 +93,9 @@ class DetectorDriver:
         send_udp_probe: sends a datagram to an endpoint; it may be lost.
         end_session: ends the session with a peer, for one of ``nodedown_reasons``.
         can_watch: whether this node has the capability WATCH.
+        loop_lag_ms: returns the time since the loop of a peer on this host last turned; None: it is unknown.
     Attributes:
+        on_work: called when a node that rests must tick again, or publish heartbeats without being asked.
         on_watched_changed: called with the peers whose heartbeats are needed; None: all.
     """
 
@@ -95,6 +111,7 @@ class DetectorDriver:
         send_udp_probe: Callable[[str, bytes], None],
         end_session: Callable[[str, str], object],
         can_watch: bool = False,
+        loop_lag_ms: Callable[[str], int | None] = lambda _: None,
     ) -> None:
         self._name = name
         self._incarnation = incarnation
@@ -105,7 +122,12 @@ class DetectorDriver:
         sample = Random(random.getrandbits(64)).sample
         self.core = FailureDetector(timing.limits, sample)
         self.watch_list = WatchList(name, incarnation, self.core, timing.limits, sample, sessions.unacknowledged)
+        self._quiet = QuietPeers(self.core, timing.limits, self.watch_list.unwatched, sessions.awaited, loop_lag_ms)
         self.on_watched_changed: Callable[[list[str] | None], None] = lambda _: None
+        self.on_work: Callable[[], None] = lambda: None
+        self._quiet_nodes: dict[str, NodeDescription] = {}  # all quiet peers, also while they are watched like others
+        self._dependants: set[str] = set()  # the nodes that need this one to watch them; this one, after ``watch_all``
+        self._loud: set[str] = set()  # the peers that are not quiet
         self._can_watch = can_watch
         self._epochs: dict[str, int] = {}  # by peer, while its session is up
         self._udp_endpoints: dict[str, str] = {}  # by peer, while its session is up
@@ -126,25 +148,52 @@ class DetectorDriver:
         """Return whether this node has just been paused for so long that its peers may have given it up."""
         return self.core.health.was_paused(now_ms)
 
+    @property
+    def has_only_quiet_peers(self) -> bool:
+        """Whether nobody expects this node's heartbeats without asking for them."""
+        return not self._loud and not self._dependants
+
+    @property
+    def can_rest(self) -> bool:
+        """Whether the last tick has left nothing for the next one to do."""
+        return self.has_only_quiet_peers and self._quiet.is_idle and not self._lost_frames.keys
+
     # --- sessions
 
-    def on_up(self, peer: str, node: NodeDescription, now_ms: int) -> None:
-        """A session began."""
+    def on_up(
+        self, peer: str, node: NodeDescription, now_ms: int, *, is_quiet: bool = False, needs_relay: bool = False
+    ) -> None:
+        """A session began. ``needs_relay``: the peer reaches the clients of this host only through this node."""
         epoch = self._sessions.epoch_of(peer)
         if epoch is not None:
             self._epochs[peer] = epoch
         if node.endpoints:
             self._udp_endpoints[peer] = node.endpoints[-1]  # the tcp port, which other hosts reach too
-        if node.gossip:
+        if node.gossip and not is_quiet:
             self._without_heartbeat[peer] = now_ms + self._first_heartbeat_ms_max, node.gossip[-1]
         self._lost_frames.drop(peer)
         can_help = {HIDDEN, DIALS}.isdisjoint(node.capabilities)
         self.perform(self.core.on_node_up(peer, now_ms, node.incarnation, can_help))
+        if is_quiet:
+            self._quiet_nodes[peer] = node
+        else:
+            self._loud.add(peer)
+            if needs_relay or self._is_on_ring(node):
+                self._add_dependant(peer, now_ms)
+        if is_quiet and not self._dependants:
+            self._quiet.add(peer, now_ms)
+        else:
+            self._watch_like_others(peer, node, now_ms)
+
+    def _is_on_ring(self, node: NodeDescription) -> bool:
+        return self._can_watch and WATCH in node.capabilities
+
+    def _watch_like_others(self, peer: str, node: NodeDescription, now_ms: int) -> None:
         if RELAYED in node.endpoints:  # the nodes watch it
             self.core.unwatch(peer)
-        elif self._can_watch and WATCH in node.capabilities:
+        elif self._is_on_ring(node):
             self.watch_list.on_node_up(peer, now_ms)
-        elif self.watch_list.is_partial:
+        if self.watch_list.is_partial or self._quiet_nodes:
             self.watch_list.is_changed = True
 
     def on_down(self, peer: str, reason: str, now_ms: int) -> None:
@@ -157,6 +206,37 @@ class DetectorDriver:
         self._without_heartbeat.pop(peer, None)
         self.perform(self.core.on_node_down(peer, now_ms))
         self.watch_list.on_node_down(peer, now_ms)
+        self._loud.discard(peer)
+        self._quiet_nodes.pop(peer, None)
+        self._quiet.remove(peer, now_ms)
+        self._remove_dependant(peer, now_ms)
+
+    # --- nodes that depend on this one
+
+    def watch_all(self) -> None:
+        """Watch the quiet peers like all others from now on."""
+        self._add_dependant(self._name, self._sessions.now_ms())
+        self.on_work()
+
+    def _add_dependant(self, dependant: str, now_ms: int) -> None:
+        self._dependants.add(dependant)
+        for peer in list(self._quiet.members):
+            self._quiet.remove(peer, now_ms)
+            self._watch_like_others(peer, self._quiet_nodes[peer], now_ms)
+
+    def _remove_dependant(self, dependant: str, now_ms: int) -> None:
+        if self._dependants == {dependant}:
+            for peer in self._quiet_nodes:
+                self.watch_list.on_node_down(peer, now_ms)
+            for peer in self._quiet_nodes:
+                if peer in self.core.peers:  # otherwise its session is about to end too
+                    self._quiet.add(peer, now_ms)
+        self._dependants.discard(dependant)
+
+    def _watch_quiet(self, peer: str, now_ms: int) -> None:
+        if peer in self._quiet.members:
+            self._quiet.watch(peer, now_ms)
+            self.on_work()
 
     # --- messages of peers
 
@@ -174,6 +254,7 @@ class DetectorDriver:
         elif not isinstance(probe, Lost):
             if isinstance(probe, PingRequest):
                 self.watch_list.watch(probe.target, now_ms)
+                self._watch_quiet(probe.target, now_ms)
             self.perform(self.core.on_message(peer, probe, now_ms))
         elif probe.target == self._name:
             self._on_lost_by(probe.by, probe.epoch)
@@ -221,16 +302,24 @@ class DetectorDriver:
         watch_list = self.watch_list
         if watch_list.is_active:
             self.perform(watch_list.on_tick(now_ms))
+        if self._quiet.members:
+            self._quiet.on_tick(now_ms)
         if effects := self.core.on_tick(now_ms):
             self.perform(effects)
-        if watch_list.is_changed:
-            watch_list.is_changed = False
-            self.on_watched_changed(watch_list.watched())
+        if watch_list.is_changed or self._quiet.is_changed:
+            watch_list.is_changed = self._quiet.is_changed = False
+            self.on_watched_changed(self._watched())
         if self._without_heartbeat:
             self._log_missing_heartbeats(now_ms)
         if self._lost_frames.keys:
             for frame in self._lost_frames.take(1 + len(self._epochs), TRANSMITS_PER_TICK_MAX):
                 self._publish(frame)
+
+    def _watched(self) -> list[str] | None:
+        """Return the peers whose heartbeats are needed; None: nearly all."""
+        if self._quiet.members:
+            return [peer for peer, known in self.core.peers.items() if known.is_watched]
+        return self.watch_list.watched()
 
     def _check_received_data(self, now_ms: int) -> None:
         """A suspected peer that sends data is alive, even if its heartbeats are lost."""
@@ -277,6 +366,7 @@ class DetectorDriver:
     def _on_stalled(self, event: PeerStalled) -> None:
         self._report("stalled", "the event loop of %s has been blocked for %d ms", peer=event.peer, lag_ms=event.lag_ms)
         self.watch_list.on_stalled(event.peer)
+        self._watch_quiet(event.peer, self._sessions.now_ms())  # this may be the last heartbeat of an earlier watch
 
     def _on_resumed(self, event: PeerResumed) -> None:
         self._report("resumed", "the event loop of %s has resumed", peer=event.peer)
@@ -302,7 +392,7 @@ class DetectorDriver:
     def _lacks_gossip(self, peer: str) -> bool:
         """Behind a closed gossip port a peer is suspected every second. The end that dials it has one warning."""
         known = self.core.peers.get(peer)
-        return known is not None and not known.heartbeat and peer not in self._without_heartbeat
+        return peer in self._loud and known is not None and not known.heartbeat and peer not in self._without_heartbeat
 
     def _on_silent(self, event: PeerSilent) -> None:
         heard = f", though {', '.join(event.heard_by)} can hear it" if event.heard_by else ""

@@ -16,6 +16,8 @@ The channel knows who is connected and what each peer must send. It therefore se
 - Blocked loops. A *voter* is a node that grants the leases of a strong registry. The heartbeat thread of a holder whose
   event loop is blocked renews its leases, so a voter receives all heartbeats, and acknowledges those of such a holder.
 
+The channel connects to a quiet peer only when it first needs a frame of it. Most programs with a Bus never do.
+
 Any frame may be lost.
 Invariant: only frames of an incarnation with a session are accepted; others are dropped and counted. A Gossip message
 therefore arrives after the NodeUp of its node and before its NodeDown.
@@ -97,11 +99,13 @@ class GossipChannel:
         self._detector = detector
         self._counters = counters
         self._endpoints: dict[str, str] = {}
+        self._unconnected: dict[str, str] = {}  # the endpoints of the quiet peers whose gossip was not needed yet
         self.peers: dict[bytes, str] = {}  # by the prefix of their heartbeats
         self._subscribers: dict[str, list[Pid]] = {}
         self._eager: set[str] = set()  # visible peers whose replicas expect every digest
         self._paced: set[str] = set()  # the other visible peers
         self._eager_max = eager_max
+        self._is_watching_all = False
         self._incarnations: dict[str, int] = {}  # by peer
         self.blocked_ms = beat_ms  # a peer with a longer lag is blocked, and stalled for the failure detector
         self._watchers: dict[Pid, None] = {}  # the processes that get a BlockedHeartbeat
@@ -119,6 +123,7 @@ class GossipChannel:
         if pid not in subscribers:
             subscribers.append(pid)
         if len(subscribers) == 1:
+            self._connect_quiet(list(self._unconnected))
             self._select_topics()
 
     def unsubscribe(self, topic: str, pid: Pid) -> None:
@@ -144,6 +149,12 @@ class GossipChannel:
         digests.unheard = self._detector.watch_list.without_heartbeat() if is_slow else ()
 
     # --- heartbeats of blocked loops
+
+    def watch_all(self) -> None:
+        """Exchange heartbeats with quiet peers too from now on, and never rest: leases depend on both."""
+        self._connect_quiet(list(self._unconnected))
+        self._is_watching_all = True
+        self._detector.watch_all()
 
     def watch_blocked(self, pid: Pid) -> None:
         """Send ``pid`` a ``BlockedHeartbeat`` for each heartbeat of a peer whose loop is blocked. Idempotent."""
@@ -179,6 +190,12 @@ class GossipChannel:
         else:
             self._heartbeats = [heartbeat_prefix(peer, self._incarnations[peer]) for peer in peers]
         self._select()
+        self._connect_quiet(list(self._unconnected) if peers is None else peers)
+
+    def _connect_quiet(self, peers: list[str]) -> None:
+        for peer in peers:
+            if endpoint := self._unconnected.pop(peer, None):
+                self._connect(peer, endpoint, is_duplex=False)
 
     def _select_topics(self) -> None:
         self._topics = {peer: self._topics_of(peer) for peer in self._incarnations}
@@ -189,8 +206,8 @@ class GossipChannel:
 
     # --- sessions and frames of peers
 
-    def on_up(self, peer: str, node: NodeDescription, *, is_duplex: bool = False) -> None:
-        """A session began: subscribe to the peer's gossip."""
+    def on_up(self, peer: str, node: NodeDescription, *, is_duplex: bool = False, may_wait: bool = False) -> None:
+        """A session began: subscribe to the peer's gossip. With ``may_wait``, do so when it is first needed."""
         self.peers[heartbeat_prefix(peer, node.incarnation)] = peer
         self._incarnations[peer] = node.incarnation
         if paces_digests(node):
@@ -203,6 +220,12 @@ class GossipChannel:
         endpoint = self._transport.usable_endpoint(node.gossip)
         if endpoint is None:
             return
+        if may_wait and not self._subscribers and not self._is_watching_all:
+            self._unconnected[peer] = endpoint
+        else:
+            self._connect(peer, endpoint, is_duplex=is_duplex)
+
+    def _connect(self, peer: str, endpoint: str, *, is_duplex: bool) -> None:
         try:
             self._transport.subscribe(endpoint, peer)
             if is_duplex:
@@ -216,6 +239,7 @@ class GossipChannel:
         """A session ended: unsubscribe."""
         if (incarnation := self._incarnations.pop(peer, None)) is not None:
             del self.peers[heartbeat_prefix(peer, incarnation)]
+        self._unconnected.pop(peer, None)
         self._eager.discard(peer)
         self._paced.discard(peer)
         if self._topics.pop(peer, None):

@@ -96,10 +96,8 @@ class LostPeers:
         if loss is not None and loss.peer.incarnation != description.incarnation:
             self._report_death(loss)
         self._losses.pop(node, None)
-        dial = self._connections.peers.get_or_add(node).dial
-        assert dial is not None
         is_meshed = MESH in description.capabilities and MESH in self._connections.own.capabilities
-        self._up[node] = Peer(node, description.incarnation, dial.endpoint, is_meshed)
+        self._up[node] = Peer(node, description.incarnation, self._connections.dialled_endpoint(node), is_meshed)
 
     def on_down(self, node: str, reason: str) -> None:
         """Call this while the failure detector still has the peer."""

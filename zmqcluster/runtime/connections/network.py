@@ -4,6 +4,9 @@
     PeerConnections ── up, down, probes ───────┤ ──────> NodeSubscriptions, NodeMonitors       NodeUp, NodeDown
     event loop ─────── tick ───────────────────┘ ──────> PeerConnections, DetectorDriver
 
+A node that a Bus has started *rests* while all its peers are quiet and nothing waits: it ticks rarely, and publishes no
+heartbeats unless a peer asks for them. Traffic, or any input of a session, ends the rest.
+
 Order: a new session is up in the core, then in ``Node.nodes``, then NodeUp is in the mailboxes, then its first frame is
 read. The end of a session has the same order.
 """
@@ -20,14 +23,14 @@ from functools import partial
 from math import inf
 from random import Random
 
-from zmqcluster.constants import DEFAULT_PORT
+from zmqcluster.constants import ACCEPTED, DEFAULT_PORT
 from zmqcluster.core import Scheduler
 from zmqcluster.errors import DecodeError
 from zmqcluster.ids import NodeName
 from zmqcluster.node_log import RateLimit, log_fields
 from zmqcluster.protocol.failure_detector.probes import Probe
 from zmqcluster.protocol.node_events import NodeDown, NodeType, NodeUp
-from zmqcluster.protocol.session.handshake import HIDDEN, WATCH, Neighbour, NodeDescription
+from zmqcluster.protocol.session.handshake import DIALS, HIDDEN, QUIET, RELAYED, WATCH, Neighbour, NodeDescription
 from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER, BroadcastDriver
 from zmqcluster.runtime.connections.detector_driver import DetectorDriver
@@ -98,6 +101,7 @@ class Network:
         self._refusal_warnings = RateLimit()
         self.on_gossip = GossipReader(scheduler.loop)
         self._ticker: Ticker | None = None
+        self._has_heartbeats_on_demand = False
         self._watchdog: Watchdog | None = None
         self.loop_lag = LoopLag(timing.tick_ms / 1000, inf if scheduler.virtual else time.monotonic())
 
@@ -137,6 +141,7 @@ class Network:
             send_udp_probe=self._transport.send_udp_probe,
             end_session=self.connections.disconnect,
             can_watch=WATCH in own.capabilities,
+            loop_lag_ms=self._transport.loop_lag_ms,
         )
         self.gossip = GossipChannel(
             name,
@@ -170,6 +175,7 @@ class Network:
             await self._lost_peers.close()
         if self._ticker:
             self._ticker.cancel()
+            self._scheduler.on_traffic = None
         if self._watchdog:
             self._watchdog.stop()
             self._watchdog = None
@@ -187,10 +193,43 @@ class Network:
             each.append(self._watchdog.turned)
         tick_s, checks = self._timing.tick_ms / 1000, (self.connections.on_tick, self.detector.on_tick)
         self._ticker = Ticker(self._scheduler.loop, tick_s, each, *checks, is_aligned=is_real)
+        if QUIET in self.connections.own.capabilities:
+            self._ticker.allow_rests(self._timing.resting_tick_ms / 1000, self._try_rest)
+            self.detector.on_work = self._on_detector_changed
+            self._on_detector_changed()
         self._ticker()
 
     def _measure_lag(self) -> None:
         self.loop_lag.ticked(time.monotonic(), self._ticker.delay_s if self._ticker else None)
+
+    # --- rests
+
+    def _try_rest(self, rest_s: float) -> bool:
+        if not self.detector.can_rest or self.connections.is_leaving or self.connections.has_attempts():
+            return False
+        self.detector.core.health.rest(round(rest_s * 1000))
+        self._announce_rest(rest_s)
+        self._scheduler.on_traffic = self._wake
+        return True
+
+    def _wake(self) -> None:
+        if self._ticker and self._ticker.wake():
+            self._announce_rest(0.0)
+
+    def _announce_rest(self, rest_s: float) -> None:
+        """Tell the parts that would take a postponed tick for a blocked loop. 0: the rest has ended."""
+        self._transport.rest(rest_s)
+        if not self._scheduler.virtual:
+            self.loop_lag.rest(time.monotonic(), rest_s)
+        if self._watchdog:
+            self._watchdog.rest(rest_s)
+
+    def _on_detector_changed(self) -> None:
+        self._wake()
+        is_on_demand = QUIET in self.connections.own.capabilities and self.detector.has_only_quiet_peers
+        if is_on_demand != self._has_heartbeats_on_demand:
+            self._has_heartbeats_on_demand = is_on_demand
+            self._transport.set_heartbeats_on_demand(is_on_demand)
 
     # --- callbacks of the transport; the first may come before ``open`` returns. ``on_gossip`` is one, too
 
@@ -215,13 +254,20 @@ class Network:
 
     # --- callbacks of the sessions
 
+    def on_session_input(self) -> None:
+        self._wake()
+
     def on_opening(self, peer: str, node: NodeDescription) -> None:
         self._lost_peers.on_opening(peer, node)
         self._broadcasts.on_opening(peer, node)
 
     def on_up(self, peer: str, node: NodeDescription) -> None:
-        self.gossip.on_up(peer, node, is_duplex=self.connections.is_duplex(peer))
-        self.detector.on_up(peer, node, self.connections.now_ms())
+        endpoint = self.connections.dialled_endpoint(peer)
+        is_quiet = self._is_quiet(node, endpoint)
+        may_wait = is_quiet and self._may_subscribe_later(node)
+        self.gossip.on_up(peer, node, is_duplex=self.connections.is_duplex(peer), may_wait=may_wait)
+        self.detector.on_up(peer, node, self.connections.now_ms(), is_quiet=is_quiet, needs_relay=endpoint == ACCEPTED)
+        self._on_detector_changed()
         is_hidden = HIDDEN in node.capabilities
         if is_hidden:
             self.hidden.add(peer)
@@ -229,11 +275,22 @@ class Network:
         self.connections.send_neighbours(peer)
         self.connections.relay.on_up(node)
 
+    def _is_quiet(self, node: NodeDescription, endpoint: str) -> bool:
+        """Return whether a Bus has started both nodes, and their session stays on this host."""
+        are_of_buses = QUIET in node.capabilities and QUIET in self.connections.own.capabilities
+        return are_of_buses and RELAYED not in node.endpoints and self._transport.is_local(endpoint)
+
+    def _may_subscribe_later(self, node: NodeDescription) -> bool:
+        """Nodes that listen subscribe at once, or all would connect to all when a node that depends on them joins."""
+        has_client = DIALS in node.capabilities or DIALS in self.connections.own.capabilities
+        return has_client and not self._transport.authenticates_in_loop
+
     def on_down(self, peer: str, reason: str) -> None:
         self.gossip.on_down(peer)
         self._broadcasts.on_down(peer, reason)
         self._lost_peers.on_down(peer, reason)
         self.detector.on_down(peer, reason, self.connections.now_ms())
+        self._on_detector_changed()
         node_type: NodeType = "hidden" if peer in self.hidden else "visible"
         self.hidden.discard(peer)
         self._subscriptions.publish(self._scheduler, NodeDown(peer, reason, node_type))

@@ -158,6 +158,10 @@ class PeerConnections:
         candidates = sorted({*dialled, *self.relay.named_nodes()} - self.up.keys() - self.problems.keys())
         return [node for node in candidates if not self.has_had_session(node)]
 
+    def has_attempts(self) -> bool:
+        """Return whether an attempt to connect is under way, to or from any node."""
+        return not all(peer.is_idle for peer in self.peers.except_for(self.up))
+
     def has_had_session(self, node: str) -> bool:
         """Return whether a session with ``node`` has ended."""
         peer = self.peers.get(node)
@@ -278,6 +282,12 @@ class PeerConnections:
         """Whether ``peer`` answers on this node's own connection."""
         return self.peers.get_or_add(peer).session.source.startswith(DIAL_SOURCE)
 
+    def dialled_endpoint(self, peer: str) -> str:
+        """Return the endpoint at which the session reaches ``peer``; it may be ``ACCEPTED`` or ``RELAYED``."""
+        dial = self.peers.get_or_add(peer).dial
+        assert dial is not None
+        return dial.endpoint
+
     def send_neighbours(self, node: str) -> None:
         """Send a new peer the names of all other peers, if both want to mesh."""
         epoch = self.peers.get_or_add(node).session.epoch
@@ -310,6 +320,14 @@ class PeerConnections:
             peer.name: connection.acked_bytes
             for peer in self.peers.all()
             if (connection := peer.connection) is not None and connection.unacked_count
+        }
+
+    def awaited(self) -> dict[str, int]:
+        """Return the peers for which data or a call waits, each with a number that grows when it is heard."""
+        return {
+            name: connection.acked_bytes + connection.received_bytes
+            for name in self.up
+            if (connection := self._scheduler.connection_to(name)) is not None and connection.is_awaited
         }
 
     def epoch_of(self, peer: str) -> int | None:

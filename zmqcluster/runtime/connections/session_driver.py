@@ -78,6 +78,9 @@ DIAL_BACK_ADVICE = (
 class SessionObserver(Protocol):
     """The callbacks of the sessions."""
 
+    def on_session_input(self) -> None:
+        """A session has had an input, so it may have a new deadline."""
+
     def on_opening(self, peer: str, node: NodeDescription) -> None:
         """A session begins. What is written now precedes the messages that have waited for it."""
 
@@ -104,7 +107,7 @@ class SessionObserver(Protocol):
         ...
 
     def unwatched(self) -> Container[str]:
-        """Return the peers whose heartbeats this node does not expect; there are none in a small cluster."""
+        """Return the peers whose heartbeats this node does not expect: quiet ones, or most of a large cluster."""
         ...
 
 
@@ -161,6 +164,7 @@ class SessionDriver:
 
     def handle(self, peer: PeerRecord, event: object, source: bytes = b"") -> None:
         """Give the peer's session an input, and perform its actions."""
+        self._observer.on_session_input()
         self.perform(peer, peer.session.on(event, self.now_ms(), source))
 
     def perform(self, peer: PeerRecord, actions: list[session_events.Action]) -> None:

@@ -121,18 +121,22 @@ class MemoryNetwork(NetworkState):
         self.acks = {prefix: reader for prefix, reader in self.acks.items() if reader is not transport}
 
 
+def _endpoint_of(name: str) -> str:
+    address = name.rpartition("@")[2]
+    if "@" in name and NodeName(name).port is None:
+        address += f":{DEFAULT_PORT}"
+    return f"tcp://{address}"
+
+
 class MemoryTransport:
     """The transport of one node: see ``transport.interface.Transport``."""
 
     def __init__(self, network: MemoryNetwork, name: str, cookie: bytes) -> None:
-        address = name.rpartition("@")[2]
-        if "@" in name and NodeName(name).port is None:
-            address += f":{DEFAULT_PORT}"
         self.network = network
         self.name = name
         self.cookie = cookie
-        self.endpoint = f"tcp://{address}"
-        self.gossip = f"gossip://{address}"
+        self.endpoint = _endpoint_of(name)
+        self.gossip = self.endpoint.replace("tcp", "gossip", 1)
         self.context: Context = network.context
         self.incoming: dict[bytes, MemoryConnection] = {}
         self._selected: Set[bytes] = {b""}  # the prefixes of the gossip frames that this node receives
@@ -144,6 +148,7 @@ class MemoryTransport:
         self._heartbeat_count = 0
         self._uplinks: dict[str, MemoryTransport] = {}
         self._turned_s = 0.0
+        self._rest_s = 0.0  # after that turn
         self.leases = LeaseTable()  # the OS process never exits at their deadline: it runs all simulated nodes
         self._acks: dict[str, Mapping[bytes, tuple[str, str]]] = {}  # those that ``leases`` gets, by lease
 
@@ -162,6 +167,9 @@ class MemoryTransport:
 
     def usable_endpoint(self, endpoints: tuple[str, ...]) -> str | None:
         return endpoints[0] if endpoints else None
+
+    def is_local(self, endpoint: str) -> bool:
+        return endpoint.rpartition(":")[0] == self.endpoint.rpartition(":")[0]
 
     def dial(
         self,
@@ -200,6 +208,10 @@ class MemoryTransport:
             return False
         connection.backward.push(frame)
         return True
+
+    @property
+    def authenticates_in_loop(self) -> bool:
+        return False
 
     def subscribe(self, endpoint: str, node: str = "") -> None:
         subscribers = self.network.subscriptions.setdefault(endpoint, {})
@@ -278,13 +290,16 @@ class MemoryTransport:
         if self.name not in network.stalled:
             now_s = loop.time()
             self._heartbeat_count += 1
-            lag_ms = round((now_s - self._turned_s) * 1000)
+            lag_ms = max(0, round((now_s - self._turned_s - self._rest_s) * 1000))
             self.leases.note_heartbeat(self._heartbeat_count, int(now_s * 1000), lag_ms)
             self.publish(prefix + HEARTBEAT.pack(self._heartbeat_count, lag_ms))
         # In the network's context: like the native heartbeat thread, this continues while the node's loop is blocked.
         self._heartbeat_timer = loop.call_later(
             interval_ms / 1000, self._publish_heartbeat, prefix, interval_ms, context=network.context
         )
+
+    def set_heartbeats_on_demand(self, is_on_demand: bool) -> None:
+        """Do nothing: a heartbeat without a subscriber has no effect here."""
 
     def answer_udp_probes(self) -> None:
         """Do nothing: a simulated node has no other thread."""
@@ -295,7 +310,16 @@ class MemoryTransport:
         self.network.acks = others | {prefix: self for each in self._acks.values() for prefix in each}
 
     def turned(self) -> None:
-        self._turned_s = self.network.loop.time()
+        self.rest(0.0)
+
+    def rest(self, rest_s: float) -> None:
+        self._turned_s, self._rest_s = self.network.loop.time(), rest_s
+
+    def loop_lag_ms(self, node: str) -> int | None:
+        peer = self.network.transport_at(_endpoint_of(node))
+        if peer is None or not self.network.is_reachable(self.name, node):
+            return None
+        return round((self.network.loop.time() - peer._turned_s) * 1000)
 
     async def close(self) -> None:
         self.leave(keep_all)

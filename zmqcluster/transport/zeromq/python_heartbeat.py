@@ -88,8 +88,11 @@ class PythonHeartbeatThread:
     def admit(self, keys: bytes) -> None:
         self._keys = frozenset(keys[start : start + KEY_BYTES] for start in range(0, len(keys), KEY_BYTES))
 
-    def turned(self) -> None:
-        self._turned_ns = time.monotonic_ns()
+    def set_on_demand(self, is_on_demand: bool) -> None:
+        """Do nothing: this thread publishes heartbeats whether or not a peer subscribes to them."""
+
+    def turned(self, rest_s: float = 0) -> None:
+        self._turned_ns = time.monotonic_ns() + round(rest_s * 1e9)
 
     def read_acks(self, socket: zmq.Socket[bytes] | None) -> None:
         with self.leases:

@@ -46,7 +46,7 @@ from zmqcluster.transport.listener.fd_limit import (
 )
 from zmqcluster.transport.listener.listener import ListenAddress
 from zmqcluster.transport.listener.own_host_name import ALL_ADDRESSES, listen_address
-from zmqcluster.transport.name_lock import acquire_name
+from zmqcluster.transport.name_lock import acquire_name, read_loop_lag_ms
 from zmqcluster.transport.name_locks import KEEP_S, NameLocks
 from zmqcluster.transport.run_directory import (
     RunDirectories,
@@ -277,6 +277,9 @@ class ZmqTransport:
             endpoints = tuple(each for each in endpoints if not each.startswith("ipc://"))
         return usable_endpoint(endpoints, self._run_dirs.paths)
 
+    def is_local(self, endpoint: str) -> bool:
+        return endpoint.startswith("ipc://")
+
     def _can_be_dialled_back(self) -> bool:
         """Return whether the peers of this host find this transport's own sockets."""
         return self._parts is not None and all(each.listener.has_path for each in self._parts.listening)
@@ -388,6 +391,10 @@ class ZmqTransport:
 
     # --- gossip and UDP probes
 
+    @property
+    def authenticates_in_loop(self) -> bool:
+        return self._security.tokens is not None
+
     def subscribe(self, endpoint: str, node: str = "") -> None:
         self._check(endpoint)
         self._opened().gossip.subscribe(endpoint, node)
@@ -425,6 +432,10 @@ class ZmqTransport:
     def start_heartbeats(self, prefix: bytes, interval_ms: int) -> None:
         self._opened().gossip.start_heartbeats(prefix, interval_ms)
 
+    def set_heartbeats_on_demand(self, is_on_demand: bool) -> None:
+        if self._parts is not None:
+            self._parts.gossip.set_heartbeats_on_demand(is_on_demand)
+
     @property
     def leases(self) -> LeaseTable | None:
         return None if self._parts is None else self._parts.acks.leases
@@ -447,6 +458,13 @@ class ZmqTransport:
         if now_s >= self._keep_s:
             self._keep_s = now_s + KEEP_S
             self._keep_files(parts)
+
+    def rest(self, rest_s: float) -> None:
+        if self._parts is not None:
+            self._parts.gossip.turned(rest_s)
+
+    def loop_lag_ms(self, node: str) -> int | None:
+        return read_loop_lag_ms(self._run_dirs.paths, node)
 
     def _keep_files(self, parts: TransportParts) -> None:
         """Write the files in the run directories again that a cleanup job removed, or that a new directory lacks."""

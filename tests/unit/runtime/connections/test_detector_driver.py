@@ -54,6 +54,12 @@ class RecordingNode:
     def unacknowledged(self) -> dict[str, int]:
         return {}
 
+    def awaited(self) -> dict[str, int]:
+        return {}
+
+    def now_ms(self) -> int:
+        return 0
+
     def epoch_of(self, peer: str) -> int | None:
         return EPOCHS[peer]
 

@@ -1,0 +1,231 @@
+"""Programs with a Bus on one host watch each other only while something waits, and still notice every failure."""
+
+import asyncio
+from contextlib import contextmanager
+
+import pytest
+
+import zmqcluster as zc
+from tests.support.bus.bus_world import BusWorld
+from tests.support.bus.quiet_simulation import QuietSimulation
+from zmqcluster.ids import NodeName
+from zmqcluster.protocol.session.handshake import CLIENT, Hello
+from zmqcluster.runtime.connections import session_driver
+from zmqcluster.transport.memory.network import MemoryTransport
+
+TIMING = zc.Timing.lan()
+SILENCE_MS = TIMING.silence_ms
+SOON_MS = SILENCE_MS + 2 * TIMING.tick_ms
+QUIET_MS = 63_000  # several inspections
+HALF_MINUTE_MS = 30_000
+
+any_phase = pytest.mark.parametrize("phase_ms", [0, 330, 960])  # of the ticks of a node that rests
+
+
+@contextmanager
+def quiet_world(names="abc", *, of_buses="abc", host="abc", clients=()):
+    nodes = [name for name in names if name not in clients]
+    options = {"of_buses": of_buses, "hosts": [list(host)], "clients": clients, "timing": TIMING}
+    with QuietSimulation(1, nodes, **options) as cluster:
+        world = BusWorld(cluster)
+        for name in names:
+            world.start(name)
+        world.meet()
+        yield world
+
+
+@pytest.fixture
+def world():
+    with quiet_world() as world:
+        yield world
+
+
+@pytest.fixture
+def clients_use_ipc(monkeypatch):
+    """As on a real host, a client's session is duplex only with a peer of another host."""
+    as_seen_from = session_driver.as_seen_from
+
+    def unchanged_on_one_host(endpoint, message, **options):
+        is_local = isinstance(message, Hello) and f"//{NodeName(message.node.name).host}:" in endpoint
+        return message if is_local else as_seen_from(endpoint, message, **options)
+
+    def is_duplex(driver, endpoint):
+        return driver.tunnels is not None and endpoint.startswith("tcp://") and not driver._transport.is_local(endpoint)
+
+    monkeypatch.setattr(session_driver, "as_seen_from", unchanged_on_one_host)
+    monkeypatch.setattr(session_driver.SessionDriver, "_is_duplex", is_duplex)
+
+
+def state(world, observer, peer):
+    return world.cluster.node(observer).state(world.name_of(peer))
+
+
+def ms_until(world, observer, peer, wanted):
+    began_ms = world.cluster.loop.now_ms
+    world.cluster.eventually(lambda: state(world, observer, peer) == wanted, 2 * QUIET_MS, step_ms=10)
+    return world.cluster.loop.now_ms - began_ms
+
+
+def count_calls(monkeypatch, method):
+    """Return the names of the nodes whose transport has ``method`` called from now on, once for each call."""
+    callers, original = [], getattr(MemoryTransport, method)
+
+    def counted(self, *arguments):
+        callers.append(self.name.partition("@")[0])
+        return original(self, *arguments)
+
+    monkeypatch.setattr(MemoryTransport, method, counted)
+    return callers
+
+
+def assert_all_rest(world, monkeypatch, names="abc"):
+    """The transport is told of each tick, and of each rest that follows one."""
+    with monkeypatch.context() as patch:
+        ticks_and_rests, heartbeats = count_calls(patch, "rest"), count_calls(patch, "receive_gossip")
+        world.cluster.run_ms(QUIET_MS)
+    for name in names:
+        assert ticks_and_rests.count(name) == pytest.approx(2 * QUIET_MS / TIMING.resting_tick_ms, rel=0.2)
+        assert name not in heartbeats
+        assert {state(world, name, peer) for peer in names if peer != name} == {"up"}
+
+
+# --- rest
+
+
+def test_idle_nodes_tick_once_a_second_and_get_no_heartbeats(world, monkeypatch):
+    assert_all_rest(world, monkeypatch)
+
+
+def test_clients_rest_too_and_never_connect_for_gossip(monkeypatch, clients_use_ipc):
+    subscriptions = count_calls(monkeypatch, "subscribe")
+    with quiet_world(clients=["b", "c"]) as world:
+        assert CLIENT in world.cluster.node("b").capabilities
+        assert_all_rest(world, monkeypatch)
+    assert subscriptions == []
+
+
+def test_messages_to_healthy_peers_need_no_heartbeats_and_the_rest_returns(world, monkeypatch):
+    reader = world.subscribe()
+    heartbeats = count_calls(monkeypatch, "receive_gossip")
+    for every_ms in (7, 130, 1_370):
+        world.publish(*range(20), every_ms=every_ms)
+    assert reader.read() == [*range(20)] * 3
+    assert heartbeats == []
+    assert_all_rest(world, monkeypatch)
+
+
+# --- failures
+
+
+def test_a_kill_is_noticed_at_once(world):
+    world.cluster.crash("b")
+    assert ms_until(world, "a", "b", "down") <= 50
+
+
+@any_phase
+def test_a_suspended_subscriber_is_down_after_the_silence_timeout_once_a_message_waits(world, phase_ms):
+    reader = world.subscribe()
+    world.cluster.run_ms(QUIET_MS + phase_ms)
+    world.cluster.stall("b")
+    world.publish(1)
+    assert SILENCE_MS - TIMING.beat_ms <= ms_until(world, "a", "b", "down") <= SOON_MS
+    world.publish(2)
+    world.cluster.resume("b")
+    world.cluster.run_ms(4_000)
+    assert reader.read() == [1, 2]
+
+
+def test_a_server_that_is_suspended_after_it_has_acknowledged_a_request_is_down_as_soon(world, caplog):
+    async def slow(value):
+        await asyncio.sleep(1_000)
+
+    async def request():
+        with pytest.raises(zc.NoConnectionError):
+            await world.buses["a"].request("slow", 1, timeout_s=500)
+
+    world.run("b", world.buses["b"].serve, "slow", slow)
+    world.cluster.spawn("a", request)
+    with caplog.at_level("INFO", "zmqcluster"):
+        world.cluster.run_ms(QUIET_MS)
+    assert caplog.messages == []  # the server rests meanwhile, and that is neither a stall nor a silence
+    world.cluster.stall("b")
+    assert ms_until(world, "a", "b", "down") <= SOON_MS
+
+
+@pytest.mark.parametrize("phase_ms", [0, 4_000, 9_000, 14_000, 19_000])
+def test_a_suspended_program_for_which_nothing_waits_is_down_within_half_a_minute(world, phase_ms):
+    world.cluster.run_ms(phase_ms)
+    world.cluster.stall("b")
+    assert ms_until(world, "a", "b", "down") + ms_until(world, "c", "b", "down") <= HALF_MINUTE_MS
+
+
+def test_a_blocked_loop_is_stalled_and_not_down_and_is_released_afterwards(world, monkeypatch):
+    reader = world.subscribe()
+    world.cluster.block("b")
+    world.publish(1)
+    assert ms_until(world, "a", "b", "stalled") <= SILENCE_MS
+    world.cluster.run_ms(HALF_MINUTE_MS)
+    assert state(world, "a", "b") == state(world, "c", "b") == "stalled"
+    world.cluster.resume("b")
+    assert reader.read() == [1]
+    world.cluster.run_ms(2 * SILENCE_MS)
+    assert_all_rest(world, monkeypatch)
+
+
+def test_a_hung_loop_for_which_nothing_waits_is_down_in_the_end(world):
+    world.cluster.block("b")
+    assert TIMING.hung_ms <= ms_until(world, "a", "b", "down") <= TIMING.hung_ms + HALF_MINUTE_MS
+
+
+@any_phase
+def test_a_node_that_rests_notices_each_pause_for_which_a_peer_may_have_given_it_up(world, phase_ms):
+    world.cluster.run_ms(phase_ms)
+    node = world.cluster.node("b")
+    detector = node._network.detector
+    assert not detector.was_paused(node.links.now_ms())
+    world.cluster.stall("b")
+    world.cluster.run_ms(SILENCE_MS - TIMING.beat_ms)
+    world.cluster.resume("b")
+    world.cluster.run_ms(10)
+    assert detector.was_paused(node.links.now_ms())
+
+
+# --- other peers
+
+
+@pytest.mark.parametrize(("of_buses", "host"), [("abc", "ab"), ("ab", "abc")], ids=["other host", "not of a Bus"])
+@pytest.mark.parametrize(("observer", "suspended"), ["ca", "ac"])
+def test_any_other_pair_is_watched_as_before(of_buses, host, observer, suspended):
+    with quiet_world(of_buses=of_buses, host=host) as world:
+        world.cluster.run_ms(QUIET_MS)
+        assert state(world, observer, suspended) == "up"
+        world.cluster.stall(suspended)
+        assert ms_until(world, observer, suspended, "down") <= SILENCE_MS + TIMING.tick_ms
+
+
+def test_nodes_watch_each_other_for_a_node_of_their_ring_and_rest_when_it_has_left(monkeypatch):
+    with quiet_world("abcd", of_buses="abc", host="abcd") as world:
+        world.cluster.stall("c")
+        assert ms_until(world, "a", "c", "down") <= SOON_MS
+        world.cluster.resume("c")
+        world.cluster.stop("d")
+        world.meet()
+        monkeypatch.setattr("zmqcluster.runtime.connections.peer_connections.PeerConnections._start", lambda *_: None)
+        assert_all_rest(world, monkeypatch)
+
+
+def test_a_relay_watches_the_clients_of_its_host_for_a_client_of_another_host(clients_use_ipc):
+    """Otherwise that client would take half a minute to notice, because it gets no heartbeats through a tunnel."""
+    with quiet_world(host="ab", clients=["b", "c"]) as world:
+        world.cluster.stall("b")
+        assert ms_until(world, "a", "b", "down") <= SOON_MS
+
+
+def test_a_node_with_a_strong_registry_never_rests(world):
+    class Locks(zc.Supervisor):
+        children = [zc.StrongRegistry("locks", voters=[world.name_of("a")]).child_spec()]
+
+    world.cluster.spawn("a", Locks)
+    world.cluster.run_ms(QUIET_MS)
+    world.cluster.stall("b")
+    assert ms_until(world, "a", "b", "down") <= SOON_MS
