@@ -23,13 +23,15 @@ from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, REQUESTER
 from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.publisher import Publisher
 from zmqcluster.bus.reruns import origin_of
-from zmqcluster.bus.services import Server
 from zmqcluster.bus.session import Session
 from zmqcluster.bus.signals import calling_at_signal
 from zmqcluster.bus.subscription_block import OnLagged
 from zmqcluster.bus.subscriptions import AsyncSubscription
 from zmqcluster.core import TaskWaiter
 from zmqcluster.errors import UsageError
+
+if TYPE_CHECKING:
+    from zmqcluster.bus.services import Server
 
 __all__ = ["AsyncBus", "AsyncService", "session_of"]
 

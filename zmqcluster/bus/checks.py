@@ -6,7 +6,7 @@ from functools import lru_cache
 from math import inf
 
 from zmqcluster.cluster.pubsub.subscription import text_of
-from zmqcluster.cluster.replica import replica_name
+from zmqcluster.cluster.replica_keys import replica_name
 from zmqcluster.errors import ConfigError
 from zmqcluster.native.annotations import signature
 from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST, check_pattern

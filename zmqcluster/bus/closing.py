@@ -26,7 +26,7 @@ async def finish_work(endpoint: Endpoint, closer: Holder, failure: Exception | N
     limit_s = DRAIN_SHARE * deadline.left_s
     until_s = asyncio.get_running_loop().time() + limit_s
     drains = endpoint.end_queues(closer, failure, limit_s)
-    finished = asyncio.gather(endpoint.services.close(limit_s), *drains)
+    finished = asyncio.gather(endpoint.close_services(limit_s), *drains)
     while not (await asyncio.wait([finished], timeout=REPORT_S))[0]:
         log_waiting(endpoint.unfinished_work(), max(0.0, until_s - asyncio.get_running_loop().time()))
     await finished

@@ -7,24 +7,26 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from zmqcluster.bus.backlog import Backlog
 from zmqcluster.bus.holders import Holder, Holders, InHand
 from zmqcluster.bus.queue_member import QueueReceiver
 from zmqcluster.bus.reruns import Origin, replace_earlier
 from zmqcluster.bus.retained import RetainedValues
-from zmqcluster.bus.services import Server, Services
 from zmqcluster.bus.topic_receiver import TopicReceiver
-from zmqcluster.cluster.pubsub.handle import KIND
-from zmqcluster.cluster.pubsub.topics import topics_of
-from zmqcluster.cluster.replica import replica_name
+from zmqcluster.cluster.pubsub.topics import KIND, topics_of
+from zmqcluster.cluster.replica_keys import replica_name
 from zmqcluster.core import Delivery, Gap, Scheduler, current_scheduler, running_sender
 from zmqcluster.errors import UsageError
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import RetainedWanted, Retaining
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, DRAINS, SHUTDOWN_S
+from zmqcluster.transport.fork_cleanup import fork_lock
+
+if TYPE_CHECKING:
+    from zmqcluster.bus.services import Server, Services
 
 __all__ = ["HISTORY_BYTES", "Endpoint"]
 
@@ -91,7 +93,7 @@ class BusScope:
         return {number: receiver.backlog for number, receiver in self.receivers.copy().items()}
 
     def services(self) -> list[Services]:
-        return [endpoint.services for endpoint in self._endpoints.copy()]
+        return [each.services for each in self._endpoints.copy() if each.services is not None]
 
     # --- as an Addressee
 
@@ -126,20 +128,29 @@ class Endpoint:
 
     Attributes:
         has_state: whether it has served or retained anything, which a later session of that Bus would lack.
+        services: None until its first request or server.
     """
 
-    def __init__(self, scope: str, shutdown_s: float = SHUTDOWN_S, history_bytes: int = HISTORY_BYTES) -> None:
+    def __init__(
+        self,
+        scope: str,
+        shutdown_s: float = SHUTDOWN_S,
+        history_bytes: int = HISTORY_BYTES,
+        on_services_started: Callable[[Services], None] = lambda services: None,
+    ) -> None:
         scheduler = current_scheduler()
         name = replica_name(f"{KIND}:", scope, "a Bus")
         shared = cast(BusScope | None, addressing_of(scheduler).addressees.get(name)) or BusScope(scheduler, name)
         self.scope = scope
         self.history_bytes = history_bytes
-        self.services = Services(scope, DRAIN_SHARE * shutdown_s)
+        self.services: Services | None = None
         self.topics = shared.topics
         self.has_state = False
         self._shared = shared
         self._shutdown_s = shutdown_s
+        self._on_services_started = on_services_started
         self._is_closing = False
+        self._are_services_closed = False
         self._receivers: dict[Backlog, TopicReceiver | QueueReceiver] = {}
         self._holders: dict[Backlog, Holders] = {}
         self._drains: dict[Backlog, asyncio.Task[None]] = {}
@@ -158,6 +169,21 @@ class Endpoint:
         for topic, count in counts.items():
             self.topics.report_unsent(topic, count)
 
+    def start_services(self) -> Services:
+        """Return its services. A program that only publishes or subscribes never imports their code.
+
+        The loop imports it, because a caller's thread could be interrupted by a signal handler that needs it too.
+        """
+        if self.services is None:
+            with fork_lock:  # a child would inherit the import half done
+                from zmqcluster.bus.services import Services
+
+            self.services = Services(self.scope, DRAIN_SHARE * self._shutdown_s)
+            if self._are_services_closed:
+                self.services.refuse()
+            self._on_services_started(self.services)
+        return self.services
+
     async def serve(
         self,
         name: str,
@@ -166,7 +192,7 @@ class Endpoint:
         origin: Origin | None,
         loop: asyncio.AbstractEventLoop | None = None,
     ) -> Server:
-        server = await self.services.serve(name, function, concurrency=concurrency, loop=loop)
+        server = await self.start_services().serve(name, function, concurrency=concurrency, loop=loop)
         self.has_state = True
         if origin is not None:
             await replace_earlier(server, origin)
@@ -221,9 +247,20 @@ class Endpoint:
             self._end(backlog, holders.verdict_at_close(closer, has_message=backlog.has_in_hand), limit_s)
         return list(self._drains.values())
 
+    async def close_services(self, limit_s: float) -> None:
+        """Drain and stop its servers, and refuse later requests."""
+        self._are_services_closed = True
+        if self.services is not None:
+            await self.services.close(limit_s)
+
+    def is_serving_caller(self) -> bool:
+        """In any thread: return whether the caller is a function that it serves."""
+        return self.services is not None and self.services.is_calling()
+
     def unfinished_work(self) -> list[str]:
         """Return the services and queues that have yet to stop, for the log."""
-        services = [f"the service {name!r}" for name, _, _ in self.services.server_counts()]
+        servers = [] if self.services is None else self.services.server_counts()
+        services = [f"the service {name!r}" for name, _, _ in servers]
         return services + [f"the queue {backlog.queue!r}" for backlog in self._drains]
 
     def close_backlogs(self, failure: Exception | None) -> None:

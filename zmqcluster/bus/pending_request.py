@@ -67,7 +67,7 @@ REQUESTER = Requester(Decoder(), AWAIT_CHECKS)
 def _put_in_outbox(request: PendingRequest, session: Session, wake: Callable[[], None]) -> Future[None] | None:
     request.call_when_settled(wake)
     session.portal.requests[request] = None
-    return session.portal.outbox.put(session.endpoint.services.caller.start, (request,))
+    return session.portal.outbox.put(session.start_request, (request,))
 
 
 def _limit_s(request: PendingRequest) -> float:

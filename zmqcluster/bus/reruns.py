@@ -7,18 +7,21 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import partial
 from types import CodeType, FrameType
+from typing import TYPE_CHECKING
 
-from zmqcluster.bus.services import Server
 from zmqcluster.core import current_scheduler
+from zmqcluster.frozen import frozen
 from zmqcluster.node_local import NodeKey
+
+if TYPE_CHECKING:
+    from zmqcluster.bus.services import Server
 
 __all__ = ["Origin", "origin_of", "replace_earlier"]
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class Origin:
     """What a call of ``serve`` serves, and the top-level code that has led to the call."""
 

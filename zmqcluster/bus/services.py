@@ -15,7 +15,7 @@ from zmqcluster.bus.service_function import RUNNING_FUNCTION, ServiceFunction
 from zmqcluster.bus.service_member import ServiceMember
 from zmqcluster.cluster.groups.handle import KIND as GROUPS
 from zmqcluster.cluster.groups.handle import Groups, drain_member, start_for_node
-from zmqcluster.cluster.pubsub.handle import KIND as PUBSUB
+from zmqcluster.cluster.pubsub.topics import KIND as PUBSUB
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import UsageError
 from zmqcluster.exits import Shutdown
@@ -139,4 +139,9 @@ class Services:
         try:
             await asyncio.gather(*(server.stop(limit_s) for server in self._servers))
         finally:
-            self.caller.close()
+            self.refuse()
+
+    def refuse(self) -> None:
+        """Refuse further servers, and all requests that have not been sent."""
+        self._is_closing = True
+        self.caller.close()

@@ -17,14 +17,14 @@ from concurrent.futures import Future
 from contextlib import contextmanager
 from contextvars import Context
 from functools import partial
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from zmqcluster.bus.closing import finish_work, send_outbox
 from zmqcluster.bus.endpoint import Endpoint
 from zmqcluster.bus.holders import Holder, current_holder
 from zmqcluster.bus.outbox import Unsent
 from zmqcluster.bus.portal import Portal
-from zmqcluster.core import Delivery, RequestRoute, Scheduler, at_end
+from zmqcluster.core import Delivery, PendingRequest, RequestRoute, Scheduler, at_end
 from zmqcluster.errors import UsageError
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
@@ -35,6 +35,9 @@ from zmqcluster.runtime.broadcasts.stopping import ANY_NODE
 from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
 from zmqcluster.runtime.lifecycle.shutdown import LAST_CALLS, ShutdownTime
 from zmqcluster.runtime.process import forever
+
+if TYPE_CHECKING:
+    from zmqcluster.bus.services import Services
 
 __all__ = ["CLOSED", "Session"]
 
@@ -63,6 +66,8 @@ class Session:
     Attributes:
         opened: done when ``endpoint`` exists, or the start has failed.
         closed: its result is the nodes that may have missed a message.
+        start_request: the step of the outbox for a request.
+        request_route: lets a task on the node's loop skip the outbox; None until its services have started.
         failure: why it has ended, unless the program has closed it.
     """
 
@@ -79,6 +84,7 @@ class Session:
         self.is_open = False
         self.was_opened = False
         self.is_inherited = False
+        self.start_request: Callable[[PendingRequest], None] = self._start_first_request
         self.request_route: RequestRoute | None = None
         self.failure: Exception | None = None
         self._placer: int | None = None  # the thread that is giving it a node
@@ -124,13 +130,12 @@ class Session:
     def _open(self, scheduler: Scheduler) -> None:
         try:
             self._watch(scheduler)
-            self.endpoint = Endpoint(self.scope, self.shutdown_s, self.history_bytes)
+            self.endpoint = Endpoint(self.scope, self.shutdown_s, self.history_bytes, self._on_services_started)
         except Exception as error:
             self.fail(error)
             self._leave_node()
             self.close()
             return
-        self.request_route = RequestRoute(self.portal, self.endpoint.services.caller)
         self.was_opened = True
         self.is_open = not self.has_ended
         self.portal.open(self.endpoint.topics)
@@ -202,6 +207,16 @@ class Session:
         self.endpoint.report_unsent(dropped)
         log.warning(DROPPED, self.scope, sum(dropped.values()))
 
+    # --- requests
+
+    def _start_first_request(self, request: PendingRequest) -> None:
+        """Requests that were put into the outbox before the first one has started come here too."""
+        self.endpoint.start_services().caller.start(request)
+
+    def _on_services_started(self, services: Services) -> None:
+        self.start_request = services.caller.start
+        self.request_route = RequestRoute(self.portal, services.caller)
+
     # --- the close
 
     def close(self) -> None:
@@ -266,7 +281,7 @@ class Session:
 
     def waits_for_caller(self) -> bool:
         """Return whether its close waits for the caller, who therefore cannot wait for that."""
-        return self.is_placed_by_caller() or (self.is_open and self.endpoint.services.is_calling())
+        return self.is_placed_by_caller() or (self.is_open and self.endpoint.is_serving_caller())
 
     def wait_until_closed(self) -> None:
         """Block after ``close``. If the node's loop is blocked, give up at the deadline."""

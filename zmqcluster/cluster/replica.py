@@ -20,7 +20,7 @@ from typing import Any, ClassVar, Protocol, TypeVar
 
 from zmqcluster.core import Scheduler, at_end, current_scheduler, message, never_pause, parent
 from zmqcluster.core import self as current_pid
-from zmqcluster.errors import ConfigError, FrameTooLarge, UsageError
+from zmqcluster.errors import FrameTooLarge, UsageError
 from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import NodeKey, ScopedKeys
@@ -32,7 +32,6 @@ from zmqcluster.protocol.replication.digest_schedule import DigestSchedule
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import FAILURE
 from zmqcluster.runtime.process import send, send_after
-from zmqcluster.wire.frames import TOPIC_BYTES_MAX
 
 __all__ = [
     "SUCCESSOR_S",
@@ -42,7 +41,6 @@ __all__ = [
     "core_before",
     "notify_replica",
     "replica_core",
-    "replica_name",
     "running_replica",
 ]
 
@@ -131,20 +129,6 @@ def running_replica(scheduler: Scheduler, name: str) -> Replica | None:
     pid = scheduler.whereis(name)
     server = None if pid is None else scheduler.server_of(pid)
     return server if isinstance(server, Replica) else None
-
-
-def replica_name(prefix: str, scope: str, what: str) -> str:
-    """Return the name under which replicas of ``scope`` are registered on their nodes.
-
-    Raises:
-        ConfigError: ``scope`` is not a string, is empty, or is too long for a gossip topic.
-    """
-    if not isinstance(scope, str) or not scope:
-        raise ConfigError(f"{what} is named by a non-empty string, not {scope!r}")
-    name = prefix + scope
-    if len(name.encode()) > TOPIC_BYTES_MAX:
-        raise ConfigError(f"the name of {what} has at most {TOPIC_BYTES_MAX - len(prefix)} bytes: {scope[:40]!r}...")
-    return name
 
 
 class Replica(CoreDriver, SystemServer):

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from zmqcluster.errors import ConfigError
 from zmqcluster.node_local import ScopedKeys
+from zmqcluster.wire.frames import TOPIC_BYTES_MAX
 
 if TYPE_CHECKING:
     from zmqcluster.cluster.groups.protocol.memberships import Memberships
@@ -17,10 +19,24 @@ if TYPE_CHECKING:
     from zmqcluster.cluster.strong_registry.protocol.held_names import HeldNames
     from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import ReplicatedSupervisor
 
-__all__ = ["GROUPS", "PRESENCES", "REGISTRIES", "STRONG_REGISTRIES", "SUPERVISORS"]
+__all__ = ["GROUPS", "PRESENCES", "REGISTRIES", "STRONG_REGISTRIES", "SUPERVISORS", "replica_name"]
 
 GROUPS: ScopedKeys[Memberships] = ScopedKeys("zmqcluster.groups:")
 PRESENCES: ScopedKeys[Presences] = ScopedKeys("zmqcluster.presence:")
 REGISTRIES: ScopedKeys[UniqueNames] = ScopedKeys("zmqcluster.registry:")
 STRONG_REGISTRIES: ScopedKeys[HeldNames] = ScopedKeys("zmqcluster.strong:")
 SUPERVISORS: ScopedKeys[ReplicatedSupervisor] = ScopedKeys("zmqcluster.supervisor:")
+
+
+def replica_name(prefix: str, scope: str, what: str) -> str:
+    """Return the name under which replicas of ``scope`` are registered on their nodes.
+
+    Raises:
+        ConfigError: ``scope`` is not a string, is empty, or is too long for a gossip topic.
+    """
+    if not isinstance(scope, str) or not scope:
+        raise ConfigError(f"{what} is named by a non-empty string, not {scope!r}")
+    name = prefix + scope
+    if len(name.encode()) > TOPIC_BYTES_MAX:
+        raise ConfigError(f"the name of {what} has at most {TOPIC_BYTES_MAX - len(prefix)} bytes: {scope[:40]!r}...")
+    return name

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from zmqcluster.bus.blocking import Bus
-from zmqcluster.cluster.pubsub.handle import KIND
+from zmqcluster.cluster.pubsub.topics import KIND
 from zmqcluster.commands.command import Options, add_security, print_remark, security_of
 from zmqcluster.commands.running_scopes import check_scope, nodes_of_this_host
 from zmqcluster.core import current_scheduler
@@ -74,8 +74,8 @@ class CommandBus(Bus):
 
     def request_encoded(self, name: str, arguments: tuple[bytes, ...], timeout_s: float) -> bytes:
         """As ``request``, without the classes of the result."""
-        caller = self._lifetime.session().endpoint.services.caller
-        return self._on_node(partial(caller.request, name, arguments, timeout_s))
+        endpoint = self._lifetime.session().endpoint
+        return self._on_node(lambda: endpoint.start_services().caller.request(name, arguments, timeout_s))
 
     def _on_node(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         portal = self._lifetime.session().portal

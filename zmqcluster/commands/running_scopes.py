@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from zmqcluster.cluster.pubsub.handle import KIND
+from zmqcluster.cluster.pubsub.topics import KIND
 from zmqcluster.discovery.node_entries import list_entries
 from zmqcluster.errors import ClusterError, ConfigError, UsageError
 from zmqcluster.monitoring import inspect

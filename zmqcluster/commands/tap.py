@@ -19,9 +19,8 @@ import sys
 import time
 from collections.abc import Callable
 
-from zmqcluster.cluster.pubsub.handle import KIND
-from zmqcluster.cluster.pubsub.topics import topics_of
-from zmqcluster.cluster.replica import replica_name
+from zmqcluster.cluster.pubsub.topics import KIND, topics_of
+from zmqcluster.cluster.replica_keys import replica_name
 from zmqcluster.commands.command import Command, Options, add_security, print_remark, security_of, utf_8_text
 from zmqcluster.commands.running_scopes import check_scope, nodes_of_this_host, required_nodes_of_this_host
 from zmqcluster.commands.tap_backlog import TapBacklog

@@ -42,7 +42,6 @@ from zmqcluster.monitoring.supervision_tree import Branch, label_text, tree, tre
 from zmqcluster.monitoring.voters_diagnosis import voter_problems
 from zmqcluster.monitoring.worker_counts import listed_pids
 from zmqcluster.otp.gen_server import call, reply
-from zmqcluster.otp.registry import Registry
 from zmqcluster.otp.registry_table import TABLES
 from zmqcluster.otp.server.system_server import SystemServer
 from zmqcluster.runtime.broadcasts.addressing import ADDRESSING
@@ -243,7 +242,7 @@ def registries() -> list[RegistryInfo]:
     node_local = current_scheduler().node_local
     found = [
         *(
-            RegistryInfo(encodable(table.name), "unique" if table.unique else "duplicate", Registry(table.name).count())
+            RegistryInfo(encodable(table.name), "unique" if table.unique else "duplicate", table.entries_count())
             for _, table in TABLES.items(node_local)
         ),
         *(RegistryInfo(scope, "cluster", names.count()) for scope, names in REGISTRIES.items(node_local)),

@@ -11,15 +11,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 from itertools import islice
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from zmqcluster.core import current_scheduler, message
 from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
 from zmqcluster.monitoring.worker_counts import listed_pids
-from zmqcluster.otp.supervision.child_table import ChildInfo
-from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.shown_text import encodable
+
+if TYPE_CHECKING:
+    from zmqcluster.otp.supervision.child_table import ChildInfo
 
 __all__ = ["Branch", "label_text", "tree", "tree_with_pauses"]
 
@@ -114,7 +115,10 @@ class TreeBuilder:
 
     def _children(self, pid: Pid) -> tuple[list[ChildInfo], int]:
         """Return the first children, up to the limit, and the number of all."""
-        from zmqcluster.otp.dynamic_supervisor import DynamicSupervisor  # slow to import, and most nodes are not asked
+        # Supervisors are slow to import, and most nodes are not asked.
+        from zmqcluster.otp.dynamic_supervisor import DynamicSupervisor
+        from zmqcluster.otp.supervision.child_table import ChildInfo
+        from zmqcluster.otp.supervisor import Supervisor
 
         server = self._server(pid)
         if isinstance(server, Supervisor | DynamicSupervisor):

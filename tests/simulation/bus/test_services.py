@@ -12,6 +12,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.bus.services import ask, started
 from zmqcluster.bus import service_member
+from zmqcluster.bus.endpoint import Endpoint
 from zmqcluster.bus.services import Services
 
 
@@ -259,6 +260,17 @@ async def test_buses_share_a_nameless_node_and_leave_no_leak(node):
     await second.close()
     with pytest.raises(zc.UsageError, match="closed"):
         await second.serve("work", max)
+
+
+async def test_first_request_and_server_during_the_close_are_refused(node):
+    endpoint = Endpoint("shop")
+    await endpoint.close_services(1.0)
+    assert endpoint.services is None
+    with pytest.raises(zc.UsageError, match="closed; the request to 'work' did not run"):
+        await ask(endpoint.start_services(), timeout_s=None)
+    with pytest.raises(zc.UsageError, match="closed, so it cannot serve"):
+        await endpoint.serve("work", max, 1, None)
+    await endpoint.close()
 
 
 @pytest.mark.parametrize("turns", range(8))

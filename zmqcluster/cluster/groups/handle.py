@@ -30,8 +30,8 @@ from zmqcluster.cluster.groups.protocol.memberships import Memberships
 from zmqcluster.cluster.groups.protocol.picker import DEFAULT_PROFILE, Candidates, NodeProfile
 from zmqcluster.cluster.groups.routes import GroupRoutes
 from zmqcluster.cluster.map_replica import CatchUp, MapReplica, pause_writer
-from zmqcluster.cluster.replica import PeerMessage, notify_replica, replica_core, replica_name, running_replica
-from zmqcluster.cluster.replica_keys import GROUPS
+from zmqcluster.cluster.replica import PeerMessage, notify_replica, replica_core, running_replica
+from zmqcluster.cluster.replica_keys import GROUPS, replica_name
 from zmqcluster.core import Call, NoReply, current_scheduler, get_node_local
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import AlreadyStarted, ConfigError, LinkBusy, NoMember

@@ -22,8 +22,8 @@ from typing import Any
 from zmqcluster.cluster.groups.protocol.presences import PresenceDiff, Presences, Tracked
 from zmqcluster.cluster.map_replica import MapReplica, pause_writer
 from zmqcluster.cluster.pubsub.handle import PubSub
-from zmqcluster.cluster.replica import notify_replica, replica_core, replica_name
-from zmqcluster.cluster.replica_keys import PRESENCES
+from zmqcluster.cluster.replica import notify_replica, replica_core
+from zmqcluster.cluster.replica_keys import PRESENCES, replica_name
 from zmqcluster.core import current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, NoProcessError, NotInProcess, UsageError

@@ -26,8 +26,8 @@ from typing import Any
 from zmqcluster.cluster.pubsub.listener import Listener
 from zmqcluster.cluster.pubsub.server import PubSubTree
 from zmqcluster.cluster.pubsub.subscription import Subscription, check_topic
-from zmqcluster.cluster.pubsub.topics import Topics, topics_of
-from zmqcluster.cluster.replica import replica_name
+from zmqcluster.cluster.pubsub.topics import KIND, Topics, topics_of
+from zmqcluster.cluster.replica_keys import replica_name
 from zmqcluster.core import current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, LinkBusy, NotInProcess, UsageError
@@ -40,9 +40,7 @@ from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER, on_subscribed
 from zmqcluster.runtime.current_node import node as current_node
 from zmqcluster.runtime.overload import report_overload
 
-__all__ = ["KIND", "PubSub"]
-
-KIND = "zmqcluster.pubsub"  # before the colon in the names of the registries
+__all__ = ["PubSub"]
 
 registry_of = lru_cache(256)(partial(Registry, keys="duplicate"))  # creating a handle is slow, keeping it is cheap
 

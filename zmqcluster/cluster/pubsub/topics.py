@@ -29,8 +29,9 @@ from zmqcluster.runtime.broadcasts.publishing import Publishing, new_histories
 from zmqcluster.runtime.broadcasts.routes import ScopeRoutes
 from zmqcluster.runtime.subscribers import Subscribers
 
-__all__ = ["Topics", "topics_of"]
+__all__ = ["KIND", "Topics", "topics_of"]
 
+KIND = "zmqcluster.pubsub"  # before the colon in the names of the registries
 INVALIDATED_MAX = 256  # with more, all routes become stale, so that many changes of a broad pattern stay cheap
 
 

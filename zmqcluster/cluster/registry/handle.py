@@ -24,8 +24,8 @@ from zmqcluster.cluster.registry.protocol.unique_names import UniqueNames
 from zmqcluster.cluster.registry.registration import register_name, unregister_name
 from zmqcluster.cluster.registry.server import PREFIX, RegistryServer, Resolve
 from zmqcluster.cluster.registry.via import RegistryVia
-from zmqcluster.cluster.replica import notify_replica, replica_core, replica_name
-from zmqcluster.cluster.replica_keys import REGISTRIES
+from zmqcluster.cluster.replica import notify_replica, replica_core
+from zmqcluster.cluster.replica_keys import REGISTRIES, replica_name
 from zmqcluster.core import DEFAULT_TIMEOUT_S, check_pattern, current_scheduler, encode, select_rows
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, NameTimeout, NoMeta

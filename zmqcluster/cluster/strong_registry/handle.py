@@ -19,8 +19,8 @@ from itertools import count
 from typing import Any, TypeVar, cast
 
 from zmqcluster.cluster.map_replica import stale_names
-from zmqcluster.cluster.replica import replica_core, replica_name
-from zmqcluster.cluster.replica_keys import STRONG_REGISTRIES
+from zmqcluster.cluster.replica import replica_core
+from zmqcluster.cluster.replica_keys import STRONG_REGISTRIES, replica_name
 from zmqcluster.cluster.strong_registry.protocol.held_names import HeldNames
 from zmqcluster.cluster.strong_registry.protocol.lock_names import lock_name
 from zmqcluster.cluster.strong_registry.server import PREFIX, ClaimWithdrawn, StrongRegistryServer, Ticket

@@ -23,8 +23,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypedDict, TypeVar, TypeVarTuple, Unpack, cast, overload
 
 from zmqcluster.cluster.registry.via import RegistryVia
-from zmqcluster.cluster.replica import replica_core, replica_name
-from zmqcluster.cluster.replica_keys import SUPERVISORS
+from zmqcluster.cluster.replica import replica_core
+from zmqcluster.cluster.replica_keys import SUPERVISORS, replica_name
 from zmqcluster.cluster.supervisor.make_spec import checked_id, make_spec
 from zmqcluster.cluster.supervisor.protocol.caller_requests import HOPS_MAX
 from zmqcluster.cluster.supervisor.protocol.child_record import ReplicatedChildSpec

@@ -318,6 +318,9 @@ cdef int receive_call(Scheduler scheduler, PeerConnection connection, Cursor* cu
     if scheduler.busy_poll is not None:
         scheduler.busy_poll.received_count += 1
     get_varint(cursor, &call.number)
+    if process is None and address is None and not to_node:
+        call.fail_with(NoProcessError(None))        # undecoded, because an unknown tag would import its feature
+        return 0
     try:
         if kind == CALL_METHOD:
             call.method = get_text(cursor)

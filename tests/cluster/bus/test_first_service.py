@@ -1,0 +1,106 @@
+"""A Bus imports and starts its services at the first request or server. Each test needs a new interpreter."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import tempfile
+
+PRELUDE = '''
+import os, subprocess, sys, threading
+import zmqcluster as zc
+
+SERVER = """
+import sys, zmqcluster as zc
+with zc.Bus("first") as bus:
+    bus.serve("double", lambda number: 2 * number)
+    with bus.subscribe("stop") as stop:
+        bus.publish("ready", True, retain=True)
+        next(iter(stop))
+"""
+
+def start_server(bus):
+    with bus.subscribe("ready") as ready:
+        server = subprocess.Popen([sys.executable, "-c", SERVER])
+        next(iter(ready))
+    return server
+
+def stop_server(bus, server):
+    bus.publish("stop", True)
+    assert server.wait(50) == 0
+'''
+BYSTANDER = """
+SERVICES = ("bus.service", "cluster.groups", "cluster.map_replica", "cluster.replica.", "otp.supervisor.")
+
+with zc.Bus("first") as bus:
+    server = start_server(bus)
+    topics = [sys.executable, "-m", "zmqcluster", "topics", "first", "--interval", "0.1"]
+    assert "double" in subprocess.check_output(topics, text=True, timeout=50)
+    stop_server(bus, server)
+    assert [name for name in sys.modules if f"{name}.".removeprefix("zmqcluster.").startswith(SERVICES)] == []
+"""
+THREADS = """
+from concurrent.futures import ThreadPoolExecutor
+
+with zc.Bus("first") as bus:
+    server = start_server(bus)
+    together = threading.Barrier(6)
+
+    def use(number):
+        together.wait()
+        if number % 3 == 0:
+            bus.serve(f"own.{number}", lambda: 2 * number)
+            return bus.request(f"own.{number}", timeout_s=50)
+        return bus.request("double", number, timeout_s=50)
+
+    with ThreadPoolExecutor(6) as pool:
+        assert list(pool.map(use, range(6))) == [0, 2, 4, 6, 8, 10]
+    stop_server(bus, server)
+"""
+FORK = """
+import signal, warnings
+
+warnings.simplefilter("ignore", DeprecationWarning)  # of a fork beside threads
+is_importing = threading.Event()
+is_forking = threading.Event()
+
+def hold_import(event, arguments):
+    if event == "import" and arguments[0] == "zmqcluster.bus.service_member":
+        is_importing.set()
+        is_forking.wait()
+
+with zc.Bus("first") as bus:
+    server = start_server(bus)
+    sys.addaudithook(hold_import)
+    os.register_at_fork(before=is_forking.set)
+    first = threading.Thread(target=bus.request, args=("double", 1), kwargs={"timeout_s": 50})
+    first.start()
+    is_importing.wait()
+    child = os.fork()
+    if child == 0:
+        signal.alarm(40)
+        os._exit(bus.request("double", 21, timeout_s=30))
+    status = os.waitpid(child, 0)[1]
+    first.join()
+    stop_server(bus, server)
+    assert os.waitstatus_to_exitcode(status) == 42
+"""
+
+
+def run(script: str) -> None:
+    with tempfile.TemporaryDirectory() as run_dir:
+        environment = {**os.environ, "ZMQCLUSTER_RUN_DIR": run_dir}
+        subprocess.run([sys.executable, "-c", PRELUDE + script], env=environment, timeout=60, check=True)
+
+
+def test_publisher_imports_no_services_beside_a_server_and_a_tool() -> None:
+    run(BYSTANDER)
+
+
+def test_first_requests_and_servers_of_several_threads() -> None:
+    run(THREADS)
+
+
+def test_child_can_request_after_a_fork_during_the_first_request() -> None:
+    run(FORK)
