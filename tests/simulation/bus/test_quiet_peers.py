@@ -104,6 +104,37 @@ def test_clients_rest_too_and_never_connect_for_gossip(monkeypatch, clients_use_
     assert subscriptions == []
 
 
+def test_a_client_connects_for_gossip_when_it_first_subscribes_to_a_topic(clients_use_ipc):
+    async def listen():
+        world.cluster.node("b").subscribe("news", zc.self())
+        received.append((await zc.receive()).message)
+
+    received = []
+    with quiet_world(clients=["b", "c"]) as world:
+        world.cluster.spawn("b", listen)
+        world.cluster.run_ms(100)
+        world.cluster.at("c", lambda: world.cluster.node("c").publish("news", 1))
+        world.cluster.run_ms(100)
+    assert received == [1]
+
+
+def test_a_node_does_not_rest_while_it_tries_to_connect(world, monkeypatch):
+    """The deadlines of an attempt are checked at ticks."""
+    world.cluster.stall("b")
+    ms_until(world, "a", "b", "down")
+    node, rested_during_attempt, rest = world.cluster.node("a"), [], MemoryTransport.rest
+
+    def noted_rest(transport, rest_s):
+        if rest_s and transport is node.transport:
+            rested_during_attempt.append(node.links.has_attempts())
+        rest(transport, rest_s)
+
+    monkeypatch.setattr(MemoryTransport, "rest", noted_rest)
+    world.cluster.eventually(node.links.has_attempts, 10_000)
+    world.cluster.run_ms(HALF_MINUTE_MS)
+    assert True not in rested_during_attempt
+
+
 def test_messages_to_healthy_peers_need_no_heartbeats_and_the_rest_returns(world, monkeypatch):
     reader = world.subscribe()
     heartbeats = count_calls(monkeypatch, "receive_gossip")
@@ -170,6 +201,15 @@ def test_a_blocked_loop_is_stalled_and_not_down_and_is_released_afterwards(world
     assert reader.read() == [1]
     world.cluster.run_ms(2 * SILENCE_MS)
     assert_all_rest(world, monkeypatch)
+
+
+def test_a_client_connects_for_heartbeats_when_it_first_waits_so_a_blocked_peer_is_not_down(clients_use_ipc):
+    with quiet_world(clients=["b", "c"]) as world:
+        world.subscribe()
+        world.cluster.block("b")
+        world.publish(1, name="c")
+        world.cluster.run_ms(5 * SILENCE_MS)
+        assert state(world, "c", "b") == "stalled"
 
 
 def test_a_hung_loop_for_which_nothing_waits_is_down_in_the_end(world):
