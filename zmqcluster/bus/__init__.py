@@ -5,6 +5,7 @@
     subscriptions.py the block of a subscription; subscription_block.py handles its gaps and errors
     checks.py        errors for bad arguments; awaits.py has those for a missing or surplus ``await``
     lifetime.py      when a Bus starts and closes
+    late_imports.py  imports requests, servers and subscriptions at their first use
     reruns.py        a cell of a notebook replaces the servers of its earlier runs
     placement.py     chooses its node; shared_node.py runs one that Buses have started, and own_node.py makes it
     session.py       one Bus on its node, from the start to the end; closing.py has the steps of a close
@@ -17,7 +18,7 @@
     retained.py      the retained values of a publisher
     topic_receiver.py  a subscription without a queue, which asks for them
     queue_member.py  a subscription that shares its topic with others; holders.py judges its last message
-    values.py        payloads, and the decoder of a subscriber
+    payloads.py      decodes a value without a type, and values.py one with a type
     services.py      ``serve``; service_caller.py finds the servers for requests, and has their errors
     service_member.py  one server, with service_function.py
 

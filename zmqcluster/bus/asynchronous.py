@@ -17,6 +17,7 @@ from zmqcluster.bus.awaits import Done, MustAwait, mark_async, require_await
 from zmqcluster.bus.backlog import BACKLOG_MAX, REPLAY_S
 from zmqcluster.bus.checks import checked_service, checked_topic
 from zmqcluster.bus.endpoint import HISTORY_BYTES
+from zmqcluster.bus.late_imports import SERVERS
 from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.own_node import BusOptions
 from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, REQUESTER
@@ -181,6 +182,7 @@ class AsyncBus:
         if asyncio.get_running_loop() is not session.portal.loop:
             loop = asyncio.get_running_loop()
         origin = origin_of(self.scope, name, function)
+        await SERVERS.until_done()
         serving = session.portal.submit(partial(session.endpoint.serve, name, function, concurrency, origin, loop))
         return AsyncService(session.portal, await session.portal.outcome(serving))
 

@@ -13,6 +13,7 @@ from zmqcluster.bus.awaits import refuse_await
 from zmqcluster.bus.backlog import BACKLOG_MAX, REPLAY_S
 from zmqcluster.bus.checks import checked_service, checked_topic
 from zmqcluster.bus.endpoint import HISTORY_BYTES
+from zmqcluster.bus.late_imports import SERVERS, SUBSCRIPTIONS
 from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.own_node import BusOptions
 from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, REQUESTER
@@ -22,12 +23,12 @@ from zmqcluster.bus.reruns import origin_of
 from zmqcluster.bus.session import Session
 from zmqcluster.bus.signals import calling_at_signal
 from zmqcluster.bus.subscription_block import OnLagged
-from zmqcluster.bus.subscriptions import Subscription
 from zmqcluster.core import ThreadWaiter
 from zmqcluster.errors import ConfigError, UsageError
 
 if TYPE_CHECKING:
     from zmqcluster.bus.services import Server
+    from zmqcluster.bus.subscriptions import Subscription
 
 __all__ = ["Bus", "Service"]
 
@@ -193,6 +194,9 @@ class Bus:
         """
         if inspect.iscoroutinefunction(on_lagged):
             raise ConfigError("zc.Bus cannot await on_lagged: define it with `def`, or use zc.AsyncBus")
+        SUBSCRIPTIONS.wait()
+        from zmqcluster.bus.subscriptions import Subscription
+
         return Subscription(self._lifetime, topic, kind, latest, queue, on_lagged, backlog_max, replay_s, past_s)
 
     def serve(self, name: str, function: Callable[..., object], *, concurrency: int = 1) -> Service:
@@ -204,6 +208,7 @@ class Bus:
         refuse_await("bus.serve(name, function)")
         name = checked_service(name, function, concurrency)
         session = self._lifetime.session()
+        SERVERS.wait()
         origin = origin_of(self.scope, name, function)
         serving = session.portal.submit(partial(session.endpoint.serve, name, function, concurrency, origin))
         return Service(session.portal, session.portal.result(serving))

@@ -23,7 +23,6 @@ from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import RetainedWanted, Retaining
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, DRAINS, SHUTDOWN_S
-from zmqcluster.transport.fork_cleanup import fork_lock
 
 if TYPE_CHECKING:
     from zmqcluster.bus.services import Server, Services
@@ -170,13 +169,9 @@ class Endpoint:
             self.topics.report_unsent(topic, count)
 
     def start_services(self) -> Services:
-        """Return its services. A program that only publishes or subscribes never imports their code.
-
-        The loop imports it, because a caller's thread could be interrupted by a signal handler that needs it too.
-        """
+        """Return its services, which start now unless they have."""
         if self.services is None:
-            with fork_lock:  # a child would inherit the import half done
-                from zmqcluster.bus.services import Services
+            from zmqcluster.bus.services import Services  # see late_imports.py
 
             self.services = Services(self.scope, DRAIN_SHARE * self._shutdown_s)
             if self._are_services_closed:

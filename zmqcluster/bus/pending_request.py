@@ -14,10 +14,11 @@ from typing import Any
 
 from zmqcluster.bus.awaits import AWAIT_CHECKS, MISSING, MissingAwait
 from zmqcluster.bus.checks import checked_service_name, checked_timeout
+from zmqcluster.bus.late_imports import REQUESTS
 from zmqcluster.bus.lifetime import Lifetime
+from zmqcluster.bus.payloads import PlainDecoder
 from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.session import Session
-from zmqcluster.bus.values import Decoder
 from zmqcluster.core import BaseRequester, PendingRequest, TaskWaiter, ThreadWaiter
 
 __all__ = ["REQUESTER", "REQUEST_TIMEOUT_S"]
@@ -31,6 +32,8 @@ class Requester(BaseRequester):
         """The body of ``Bus.request``."""
         request = self.new_request(name, arguments, timeout_s)
         session = lifetime.session()
+        if session.request_route is None:
+            REQUESTS.wait()
         waiter = ThreadWaiter()
         queued = None
         try:
@@ -42,6 +45,8 @@ class Requester(BaseRequester):
 
     async def await_through_outbox(self, request: PendingRequest, lifetime: Lifetime) -> Any:
         session = await lifetime.async_session()
+        if session.request_route is None:
+            await REQUESTS.until_done()
         waiter = TaskWaiter()
         queued = None
         try:
@@ -61,7 +66,7 @@ class Requester(BaseRequester):
         return MissingAwait(MISSING.format("bus.request(name, ...)"))
 
 
-REQUESTER = Requester(Decoder(), AWAIT_CHECKS)
+REQUESTER = Requester(PlainDecoder(exact=None, record=None, fields={}), AWAIT_CHECKS)
 
 
 def _put_in_outbox(request: PendingRequest, session: Session, wake: Callable[[], None]) -> Future[None] | None:

@@ -22,7 +22,7 @@ from zmqcluster.native.annotations import named_by, scope_of, signature
 from zmqcluster.runtime.remote.remote_errors import remote_error
 from zmqcluster.values.hint import Hint
 
-__all__ = ["OUTCOMES", "RUNNING_FUNCTION", "Outcome", "ServiceFunction"]
+__all__ = ["OUTCOMES", "Outcome", "ServiceFunction"]
 
 log = logging.getLogger("zmqcluster.bus")
 
@@ -60,6 +60,10 @@ class ServiceFunction:
         self.run: Run = self._run_indirectly
         if self.is_async and self._loop is self._scheduler.loop:
             self.run = self._encoded.await_call
+
+    def is_calling(self) -> bool:
+        """In any thread: return whether the caller runs within this function."""
+        return RUNNING_FUNCTION.get() is self
 
     def _run_indirectly(self, arguments: tuple[bytes, ...], begun: Awaitable[Any] | None) -> Awaitable[Outcome]:
         if not self.is_async and begun is None:

@@ -8,11 +8,9 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from zmqcluster.bus.service_caller import ServiceCaller
-from zmqcluster.bus.service_function import RUNNING_FUNCTION, ServiceFunction
-from zmqcluster.bus.service_member import ServiceMember
 from zmqcluster.cluster.groups.handle import KIND as GROUPS
 from zmqcluster.cluster.groups.handle import Groups, drain_member, start_for_node
 from zmqcluster.cluster.pubsub.topics import KIND as PUBSUB
@@ -24,6 +22,9 @@ from zmqcluster.otp.server.start import start_server
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, SHUTDOWN_S
+
+if TYPE_CHECKING:
+    from zmqcluster.bus.service_function import ServiceFunction
 
 __all__ = ["Server", "Services"]
 
@@ -53,7 +54,7 @@ class Server:
 
     def is_calling(self) -> bool:
         """In any thread: return whether the caller is its function, which cannot wait for its own end."""
-        return RUNNING_FUNCTION.get() is self._function
+        return self._function.is_calling()
 
     def counts(self) -> tuple[str, int, int]:
         """In any thread: return its service, and how many requests wait and have failed."""
@@ -113,6 +114,9 @@ class Services:
         loop: asyncio.AbstractEventLoop | None = None,
     ) -> Server:
         """Add a member to the service ``name``. An async function runs on ``loop``, by default on the node's."""
+        from zmqcluster.bus.service_function import ServiceFunction  # see late_imports.py
+        from zmqcluster.bus.service_member import ServiceMember
+
         served = ServiceFunction(name, function, concurrency, loop)
         await start_for_node(self._groups)
         member = await start_server(ServiceMember, (served,), {})

@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from zmqcluster.bus.blocking import Bus
+from zmqcluster.bus.late_imports import REQUESTS
 from zmqcluster.cluster.pubsub.topics import KIND
 from zmqcluster.commands.command import Options, add_security, print_remark, security_of
 from zmqcluster.commands.running_scopes import check_scope, nodes_of_this_host
@@ -74,6 +75,7 @@ class CommandBus(Bus):
 
     def request_encoded(self, name: str, arguments: tuple[bytes, ...], timeout_s: float) -> bytes:
         """As ``request``, without the classes of the result."""
+        REQUESTS.wait()
         endpoint = self._lifetime.session().endpoint
         return self._on_node(lambda: endpoint.start_services().caller.request(name, arguments, timeout_s))
 

@@ -31,6 +31,15 @@ def stop_server(bus, server):
     assert server.wait(50) == 0
 '''
 BYSTANDER = """
+GROUP_MEMBER = '''
+import asyncio, zmqcluster as zc
+async def main():
+    groups = await zc.Groups("workers").start_link()
+    groups.join("all", zc.spawn(asyncio.Event().wait))  # so its stop is announced to all peers
+    while not zc.node().nodes():
+        await asyncio.sleep(0.01)
+zc.run(main, name="member@127.0.0.1", topologies=[zc.Local()])
+'''
 SERVICES = ("bus.service", "cluster.groups", "cluster.map_replica", "cluster.replica.", "otp.supervisor.")
 
 with zc.Bus("first") as bus:
@@ -38,6 +47,7 @@ with zc.Bus("first") as bus:
     topics = [sys.executable, "-m", "zmqcluster", "topics", "first", "--interval", "0.1"]
     assert "double" in subprocess.check_output(topics, text=True, timeout=50)
     stop_server(bus, server)
+    subprocess.run([sys.executable, "-c", GROUP_MEMBER], timeout=50, check=True)
     assert [name for name in sys.modules if f"{name}.".removeprefix("zmqcluster.").startswith(SERVICES)] == []
 """
 THREADS = """
@@ -58,6 +68,24 @@ with zc.Bus("first") as bus:
         assert list(pool.map(use, range(6))) == [0, 2, 4, 6, 8, 10]
     stop_server(bus, server)
 """
+TASKS = """
+import asyncio
+
+async def main():
+    async with zc.AsyncBus("first") as bus:
+        requests = [asyncio.create_task(bus.request("note", number, timeout_s=50)) for number in range(20)]
+        noted = []
+        await bus.serve("note", noted.append)
+        await asyncio.gather(*requests)
+        assert noted == list(range(20))
+
+def refuse_import_on_loop(event, arguments):
+    if event == "import" and arguments[0].startswith("zmqcluster.bus.service"):
+        assert asyncio._get_running_loop() is None
+
+sys.addaudithook(refuse_import_on_loop)
+asyncio.run(main())
+"""
 FORK = """
 import signal, warnings
 
@@ -66,7 +94,7 @@ is_importing = threading.Event()
 is_forking = threading.Event()
 
 def hold_import(event, arguments):
-    if event == "import" and arguments[0] == "zmqcluster.bus.service_member":
+    if event == "import" and arguments[0] == "zmqcluster.bus.service_caller":
         is_importing.set()
         is_forking.wait()
 
@@ -94,12 +122,16 @@ def run(script: str) -> None:
         subprocess.run([sys.executable, "-c", PRELUDE + script], env=environment, timeout=60, check=True)
 
 
-def test_publisher_imports_no_services_beside_a_server_and_a_tool() -> None:
+def test_publisher_imports_no_services_beside_servers_and_a_tool() -> None:
     run(BYSTANDER)
 
 
 def test_first_requests_and_servers_of_several_threads() -> None:
     run(THREADS)
+
+
+def test_first_requests_of_tasks_keep_their_order_and_do_not_block_the_loop() -> None:
+    run(TASKS)
 
 
 def test_child_can_request_after_a_fork_during_the_first_request() -> None:

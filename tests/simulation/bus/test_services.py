@@ -147,7 +147,7 @@ def test_concurrent_requests_share_their_probes(pool, monkeypatch):
                 probes.append(self)
             return super().handle_call(request, caller)
 
-    monkeypatch.setattr("zmqcluster.bus.services.ServiceMember", Counting)
+    monkeypatch.setattr("zmqcluster.bus.service_member.ServiceMember", Counting)
     for name in "ab":
         pool.serve(name, work_s=0, concurrency=100)
     pool.cluster.run_ms(100)

@@ -17,7 +17,7 @@ import pytest
 
 from tests.support.native.broadcast_ends import RecordingRoutes, RecordingSource, link_over
 from tests.support.native.scheduler_network import DATA_HEADER_BYTES, Recorder, SchedulerNetwork, outcome, start_echo
-from zmqcluster.bus.values import allocate_shared
+from zmqcluster.bus.payloads import allocate_shared
 from zmqcluster.constants import WINDOW_BYTES_MAX
 from zmqcluster.core import Delivery, encode
 from zmqcluster.errors import EncodeError

@@ -1,0 +1,40 @@
+"""Payloads of a Bus: where long ones are written, and their decoder without a type. It is thread-safe."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+from zmqcluster.core import BaseDecoder, allocate_slot
+from zmqcluster.errors import DecodeError
+from zmqcluster.native.long_payload import Payload
+from zmqcluster.transport.shared_memory.sharing import PROCESS
+from zmqcluster.values.plain import Encoded, plain_by_parts, unknown_record
+
+__all__ = ["PlainDecoder", "allocate_shared"]
+
+allocate_shared = partial(allocate_slot, PROCESS)  # a long broadcast is written where the subscribers of this host read
+
+
+class PlainDecoder(BaseDecoder):
+    """Decodes any value. A class that this program lacks has its plain form."""
+
+    # --- called by the core: see native/bus/decoder.pxi
+
+    def decode_unknown(self, payload: Payload) -> Any:
+        """Return the plain form of a class that this program lacks, or None if the payload has no such class."""
+        record = unknown_record(bytes(payload))
+        self.expects_unknown = record is not None
+        return record
+
+    def decode_by_annotations(self, payload: Payload) -> Any:
+        try:
+            return self._from_parts(Encoded(bytes(payload)))
+        except DecodeError:
+            raise
+        except Exception as error:  # of the program's code, such as a __hash__, or a RecursionError
+            raise DecodeError(0, f"its conversion raised {error!r:.300}") from error
+
+    def _from_parts(self, encoded: Encoded) -> Any:
+        self.expects_unknown = True
+        return plain_by_parts(encoded)
