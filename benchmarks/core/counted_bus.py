@@ -4,7 +4,9 @@
            <── one byte on a pipe, when the receiver has taken a whole burst ──
 
 ``instructions.py`` runs both under valgrind. A row sends one burst to fill the caches, and the others between marks.
-Real threads divide the work differently in each run, so each row has a tolerance of its own.
+Meanwhile the clock is slow, or else the load of the host would decide how many timers fire and where a batch ends.
+The nodes do not busy poll, because the instructions of a poll only measure how long it waits.
+Real threads still divide the work a little differently in each run, so each row has a tolerance of its own.
 """
 
 from __future__ import annotations
@@ -18,31 +20,37 @@ from typing import Any
 
 import zmqcluster as zc
 from benchmarks.bus.loads import BATCH, Tick, run_on_best_loop
-from benchmarks.core.marks import mark
-from zmqcluster import constants
+from benchmarks.core.marks import counting, mark, slow_clock
 
 __all__ = ["ROWS"]
 
-TOPIC = "feed"
 SERVICE = "echo"
 BURST = BATCH[:500]
 LAST_ID = BURST[-1].id
-# Valgrind makes a program about 50 times slower. These keep heartbeats, thread switches and the turns of tasks as rare
-# as they are without it.
-TIMING = replace(zc.Timing.of(5_000, beats_lost=5, delay_ms=10_000), setup_ms=10_000)
-SWITCH_INTERVAL_S = 0.25
-TASK_TURN_S = 50 * constants.TASK_TURN_S
-TIMEOUT_S = 300.0
-STARTING_S = TIMING.setup_ms / 1000 + 2  # so long a node also keeps its broadcasts, for peers that it has yet to meet
+# While a Bus starts and ends, the clock is not slow. No delay there may count as a stall or a failure.
+HOUR_MS = 3_600_000
+TIMING = replace(
+    zc.Timing.of(5_000, beats_lost=5, delay_ms=10_000),
+    setup_ms=10_000,
+    stalled_ms=HOUR_MS,
+    suspect_ms=HOUR_MS,
+    silence_ms=2 * HOUR_MS,
+    unreachable_ms=2 * HOUR_MS,
+    unacked_ms=2 * HOUR_MS,
+    hung_ms=3 * HOUR_MS,
+)
+TIMEOUT_S = 600.0
+POLL_S = 0.1
 
 
 @dataclass(frozen=True)
 class Row:
     is_blocking: bool = False
+    topic: str = "feed"  # each kind of subscription has its own, because a node's interest in a topic lingers
     options: dict[str, Any] = field(default_factory=dict)  # of the subscription
     callers_count: int = 0  # without callers, the sender publishes
     bursts_count: int = 10
-    tolerance: float = 0.5  # with queue=, latest=True or requests, the size of a batch depends on timing
+    tolerance: float = 0.25  # with queue=, latest=True or requests, the order of threads changes the size of a batch
 
     @property
     def messages_count(self) -> int:
@@ -51,12 +59,12 @@ class Row:
 
 ROWS = {  # the async rows come first
     "bus.async": Row(tolerance=0.1),
-    "bus.async_queue": Row(options={"queue": "workers"}),
-    "bus.async_latest": Row(options={"latest": True}),
+    "bus.async_queue": Row(topic="work", options={"queue": "workers"}),
+    "bus.async_latest": Row(topic="last", options={"latest": True}),
     "bus.async_request": Row(callers_count=100, bursts_count=4),
     "bus.blocking": Row(is_blocking=True, tolerance=0.1),
-    "bus.blocking_queue": Row(is_blocking=True, options={"queue": "workers"}),
-    "bus.blocking_latest": Row(is_blocking=True, options={"latest": True}),
+    "bus.blocking_queue": Row(is_blocking=True, topic="work", options={"queue": "workers"}),
+    "bus.blocking_latest": Row(is_blocking=True, topic="last", options={"latest": True}),
     "bus.blocking_request": Row(is_blocking=True, callers_count=1, bursts_count=1),
 }
 
@@ -78,6 +86,14 @@ async def async_wait_for_other() -> None:
     loop.remove_reader(sys.stdin)
     os.set_blocking(sys.stdin.fileno(), True)  # uvloop has changed that
     wait_for_other()
+
+
+def wait_for_end_of_start(bus: zc.Bus | zc.AsyncBus) -> None:
+    """A starting node keeps all its broadcasts, for peers that it has yet to meet. A busy host prolongs that."""
+    session = bus._lifetime.current
+    assert session is not None
+    while session.endpoint.topics.driver.publishing.histories.is_starting:
+        time.sleep(POLL_S)
 
 
 def refuse_gap(lagged: zc.Lagged) -> None:
@@ -104,14 +120,14 @@ async def async_send(bus: zc.AsyncBus, row: Row) -> None:
                 await asyncio.gather(*(call() for _ in range(row.callers_count)))
             else:
                 for tick in BURST:
-                    await bus.publish(TOPIC, tick)
+                    await bus.publish(row.topic, tick)
                 await async_wait_for_other()
         mark()
         tell_other()
 
 
 async def async_receive(bus: zc.AsyncBus, row: Row) -> None:
-    async with bus.subscribe(TOPIC, Tick, on_lagged=refuse_gap, **row.options) as messages:
+    async with bus.subscribe(row.topic, Tick, on_lagged=refuse_gap, **row.options) as messages:
         for bursts_count in (1, row.bursts_count):
             tell_other()
             for _ in range(0 if row.callers_count else bursts_count):
@@ -132,14 +148,14 @@ def send(bus: zc.Bus, row: Row) -> None:
                     bus.request(SERVICE, tick, timeout_s=TIMEOUT_S)
             else:
                 for tick in BURST:
-                    bus.publish(TOPIC, tick)
+                    bus.publish(row.topic, tick)
                 wait_for_other()
         mark()
         tell_other()
 
 
 def receive(bus: zc.Bus, row: Row) -> None:
-    with bus.subscribe(TOPIC, Tick, on_lagged=refuse_gap, **row.options) as messages:
+    with bus.subscribe(row.topic, Tick, on_lagged=refuse_gap, **row.options) as messages:
         for bursts_count in (1, row.bursts_count):
             tell_other()
             for _ in range(0 if row.callers_count else bursts_count):
@@ -153,45 +169,49 @@ def receive(bus: zc.Bus, row: Row) -> None:
 
 async def run_async(side: str, rows: list[Row]) -> None:
     """A first request shows that the programs have met."""
-    async with zc.AsyncBus("async", timing=TIMING) as bus:
+    async with zc.AsyncBus("async", shutdown_s=TIMEOUT_S, timing=TIMING, busy_poll=False) as bus:
         if side == "sender":
             assert await bus.request(SERVICE, BURST[0], timeout_s=TIMEOUT_S) == BURST[0]
-            await asyncio.sleep(STARTING_S)
+            await asyncio.to_thread(wait_for_end_of_start, bus)
             tell_other()
-            for row in rows:
-                await async_send(bus, row)
+            with slow_clock(), counting():
+                for row in rows:
+                    await async_send(bus, row)
             await async_wait_for_other()
         else:
             service = await bus.serve(SERVICE, async_echo)
+            await asyncio.to_thread(wait_for_end_of_start, bus)
             await async_wait_for_other()
-            for row in rows:
-                await async_receive(bus, row)
+            with slow_clock(), counting():
+                for row in rows:
+                    await async_receive(bus, row)
             await service.stop()
             tell_other()
 
 
 def run_blocking(side: str, rows: list[Row]) -> None:
     """As ``run_async``."""
-    with zc.Bus("blocking", timing=TIMING) as bus:
+    with zc.Bus("blocking", shutdown_s=TIMEOUT_S, timing=TIMING, busy_poll=False) as bus:
         if side == "sender":
             assert bus.request(SERVICE, BURST[0], timeout_s=TIMEOUT_S) == BURST[0]
-            time.sleep(STARTING_S)
+            wait_for_end_of_start(bus)
             tell_other()
-            for row in rows:
-                send(bus, row)
+            with slow_clock(), counting():
+                for row in rows:
+                    send(bus, row)
             wait_for_other()
         else:
             service = bus.serve(SERVICE, echo)
+            wait_for_end_of_start(bus)
             wait_for_other()
-            for row in rows:
-                receive(bus, row)
+            with slow_clock(), counting():
+                for row in rows:
+                    receive(bus, row)
             service.stop()
             tell_other()
 
 
 def main(side: str, *names: str) -> None:
-    sys.setswitchinterval(SWITCH_INTERVAL_S)
-    constants.TASK_TURN_S = TASK_TURN_S
     rows = [ROWS[name] for name in names]
     if async_rows := [row for row in rows if not row.is_blocking]:
         run_on_best_loop(run_async(side, async_rows))

@@ -11,7 +11,7 @@ import gc
 
 import zmqcluster as zc
 from benchmarks.core import durable_rows
-from benchmarks.core.marks import mark
+from benchmarks.core.marks import counting, mark
 from benchmarks.node import local_ours
 from zmqcluster.runtime.lifecycle.collector import YOUNG_OBJECTS_MAX
 from zmqcluster.testing import Simulation, VirtualLoop
@@ -86,8 +86,9 @@ def run_durable() -> None:
 if __name__ == "__main__":
     thresholds = gc.get_threshold()
     gc.set_threshold(YOUNG_OBJECTS_MAX)  # as with pace_collector, without the thread whose work depends on time
-    zc.run(run_local, loop_factory=VirtualLoop)
-    gc.set_threshold(*thresholds)
-    run_links()
-    gc.disable()  # a full collection would fall into one row or another
-    run_durable()
+    with counting():
+        zc.run(run_local, loop_factory=VirtualLoop)
+        gc.set_threshold(*thresholds)
+        run_links()
+        gc.disable()  # a full collection would fall into one row or another
+        run_durable()

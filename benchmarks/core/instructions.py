@@ -2,9 +2,10 @@
 
     counted_rows.py and counted_bus.py under valgrind ──> instructions of each row ──> instructions.json
 
-Unlike times, these counts do not depend on how busy the machine is. They do on the compiler, on Cython and on Python,
-so with other versions than those of the record nothing is compared. ``--record`` writes a new record: do so when a
-change is worth its price, or made a path faster. A row ``bus.*`` is one message or request, in both of its programs.
+Unlike times, these counts hardly depend on how busy the machine is, because the rows run in virtual time or on a slow
+clock. They do on the compiler, on Cython and on Python, so with other versions than those of the record nothing is
+compared. ``--record`` writes a new record: do so when a change is worth its price, or made a path faster.
+A row ``bus.*`` is one message or request, in both of its programs.
 """
 
 from __future__ import annotations
@@ -27,12 +28,13 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.core import counted_bus, counted_rows
-from benchmarks.core.marks import MARK
+from benchmarks.core.marks import LIBRARY_SOURCE, MARK
 
 RECORD = Path(__file__).with_suffix(".json")
 PACKAGE = Path(__file__).parents[2] / "zmqcluster"
 TOLERANCE = 0.03
 COUNT_S_MAX = 3600.0
+LIBRARY = "marks.so"
 TOTALS = re.compile(r"^totals: (\d+)$", re.MULTILINE)
 Program = subprocess.Popen[bytes]
 
@@ -46,11 +48,11 @@ def versions() -> dict[str, str]:
 
 def start(stack: ExitStack, output: Path, *arguments: str, **pipes: Any) -> Program:
     """Run a module under valgrind, apart from the user's own programs and cookie."""
-    tool = ["valgrind", "--quiet", "--tool=callgrind", f"--dump-before={MARK}"]
+    tool = ["valgrind", "--quiet", "--tool=callgrind", "--instr-atstart=no", f"--dump-before={MARK}"]
     command = [*tool, f"--callgrind-out-file={output}", sys.executable, "-m", *arguments]
     environment = {name: value for name, value in os.environ.items() if not name.startswith("ZMQCLUSTER_")}
     environment |= {"HOME": str(output.parent), "ZMQCLUSTER_RUN_DIR": str(output.parent)}
-    environment |= {"BENCH_QUICK": "1", "PYTHONHASHSEED": "0"}
+    environment |= {"BENCH_QUICK": "1", "PYTHONHASHSEED": "0", "LD_PRELOAD": str(output.with_name(LIBRARY))}
     program = stack.enter_context(subprocess.Popen(command, env=environment, **pipes))
     stack.callback(program.kill)
     return program
@@ -105,6 +107,7 @@ def count_instructions(names: list[str], profiles: Path | None) -> dict[str, int
     compileall.compile_dir(PACKAGE, quiet=1)  # under valgrind, that would take minutes
     counted = {}
     with tempfile.TemporaryDirectory() as folder:
+        subprocess.run(["gcc", "-O2", "-shared", "-fPIC", "-o", Path(folder, LIBRARY), LIBRARY_SOURCE], check=True)
         if bus_names := [name for name in names if name in counted_bus.ROWS]:
             counted |= count_bus(Path(folder), bus_names)
         if any(name in counted_rows.ROWS for name in names):
