@@ -137,7 +137,9 @@ class MapReplica(Replica):
             self._readers.on_mark_reached(peer, inner, now_ms)
         elif type(inner) is StreamFetch:
             after = self._readers.missed_after(peer, inner.after if inner.stream == self._me else -1)
-            if after is not None:
+            if after is None:
+                self._map.digests.on_reader_behind()
+            else:
                 super()._take_message(peer, StreamFetch(inner.stream, after), now_ms)
         else:
             super()._take_message(peer, inner, now_ms)

@@ -296,7 +296,7 @@ def test_older_node_gets_all_heartbeats_and_digests_and_is_watched_by_all(monkey
     with started(main=replicas) as cluster:
         received = cluster.received(1000)
         assert received["n0"][Kind.BEAT] == (NODES_COUNT - 1) * 1000 // TIMING.beat_ms
-        assert received["n0"][Kind.DELTA] == (NODES_COUNT - 1) * 2 * 1000 // TIMING.digest_ms
+        assert received["n0"][Kind.DELTA] == (NODES_COUNT - 1) * 1000 // TIMING.digest_ms  # of the supervisors
         assert received["n1"][Kind.BEAT] == (WATCHERS + 1) * 1000 // TIMING.beat_ms
         cluster.simulation.stall("n1")
         received = cluster.received(T * 3 // 4)

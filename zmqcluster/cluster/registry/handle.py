@@ -24,7 +24,7 @@ from zmqcluster.cluster.registry.protocol.unique_names import UniqueNames
 from zmqcluster.cluster.registry.registration import register_name, unregister_name
 from zmqcluster.cluster.registry.server import PREFIX, RegistryServer, Resolve
 from zmqcluster.cluster.registry.via import RegistryVia
-from zmqcluster.cluster.replica import notify_replica, replica_core
+from zmqcluster.cluster.replica import notify_replica, replica_core, running_replica
 from zmqcluster.cluster.replica_keys import REGISTRIES, replica_name
 from zmqcluster.core import DEFAULT_TIMEOUT_S, check_pattern, current_scheduler, encode, select_rows
 from zmqcluster.core import self as current_pid
@@ -228,18 +228,26 @@ class ClusterRegistry:
             EncodeError: the key or the value cannot be sent.
         """
         encode(value)
-        self._names().put_meta(key, value)
+        self._names_at_present().put_meta(key, value)
         notify_replica(self._name)
 
     def delete_meta(self, key: Any) -> None:
         """Delete a value on all nodes."""
-        self._names().delete_meta(key)
+        self._names_at_present().delete_meta(key)
         notify_replica(self._name)
 
     def __repr__(self) -> str:
         return f"ClusterRegistry({self.scope!r})"
 
     # --- internal
+
+    def _names_at_present(self) -> UniqueNames:
+        """Return the core for a write whose time decides between it and those of other nodes."""
+        names = self._names()
+        replica = running_replica(current_scheduler(), self._name)
+        if replica is not None:
+            names.set_time(replica.now_ms())
+        return names
 
     def _names(self) -> UniqueNames:
         return replica_core(self._key)

@@ -98,7 +98,9 @@ class RegistryServer(MapReplica):
         self._names.changed_holders.pop(pid, None)
         if self._names.changes:
             self._announce()
-        self._is_flush_due = True
+        if not self._is_flush_due:
+            self._is_flush_due = True
+            self._set_timer()  # for the digest, and for the flush if the supervisor crashes
 
     def _on_child_stopped(self, pid: Pid) -> None:
         """Called when its supervisor stops a child, even if this replica has crashed."""

@@ -1,9 +1,13 @@
-"""When a replica publishes its digest: at each interval in a small cluster, with exponential backoff in a large one.
+"""When the replica of a map sends its digest to its readers: after a change, and then ever more rarely.
 
-    intervals since the last change    0  1  2  3  4  5  6  7  8 ... 16 ...
-    digest                                x  x     x           x      x         then one in ``intervals_max``
+    a change          at the end of that interval
+    a fetch           at the end of two intervals, because the answer may be withheld, or the reader's retry
+    otherwise         after ``PAUSE_INTERVALS`` for each reader, and then after twice the pause before
 
-``intervals_max`` grows with the number of nodes, so each of them receives the same number of digests in any cluster.
+A digest goes over the session, so one is enough to reveal every change that a reader has missed. The later ones can
+only reveal a copy that a bug has damaged. Their pause grows with the readers, so a node gets as few in any cluster.
+
+A replica of 0.5 publishes its digests by gossip, and fetches the changes of a peer whose digests it misses.
 A cluster supervisor takes only its intervals from here: its replicas publish in turn, see its ``digest_exchange``.
 """
 
@@ -15,33 +19,49 @@ from zmqcluster.protocol.aligned_timers import until_multiple
 
 __all__ = ["DigestSchedule"]
 
-BACKOFF = frozenset((1, 2, 4, 8, 16))
+PAUSE_INTERVALS = 120
 
 
 class DigestSchedule:
-    """The schedule of one replica. Its driver sets the attributes.
+    """The schedule of one replica. Its driver sets the first three attributes.
 
     Attributes:
-        intervals_max: the most intervals between two digests, of this replica and of the others.
+        gossiping: peers whose digests come by gossip, and may therefore be lost.
+        intervals_max: the most intervals between two digests by gossip; 1 unless the cluster is large.
         unheard: peers whose gossip does not arrive, so there is no point in waiting that long for their digests.
+        pause_end_ms: when the next digest is due if nothing happens.
     """
 
     def __init__(self) -> None:
+        self.gossiping: Collection[str] = ()
         self.intervals_max = 1
         self.unheard: Collection[str] = ()
-        self._digest: object = None
-        self._unchanged = self._unsent = 0  # intervals
+        self.pause_end_ms = 0
+        self._pause_ms = 0
+        self._sequence = -1  # of the last digest
+        self._owed_count = 0  # digests that are due even without a change
 
     def interval_end_ms(self, now_ms: int, interval_ms: int) -> int:
         """Return when the interval that begins now ends. In a large cluster, those of all replicas end together."""
         return now_ms + (interval_ms if self.intervals_max == 1 else int(until_multiple(now_ms, interval_ms)))
 
-    def is_due(self, digest: object) -> bool:
-        """Count an interval at whose end the replica has ``digest``; return whether to publish it."""
-        self._unchanged = self._unchanged + 1 if digest == self._digest else 0
-        self._digest = digest
-        self._unsent += 1
-        if self._unsent < self.intervals_max and self._unchanged not in BACKOFF:
+    def on_reader_behind(self) -> None:
+        """A reader may lack changes, although it has got the last digest."""
+        self._owed_count = 2
+
+    def is_pending(self, sequence: int) -> bool:
+        """Return whether a replica whose last change has the number ``sequence`` must not pause."""
+        return sequence != self._sequence or self._owed_count > 0
+
+    def is_due(self, sequence: int, now_ms: int, interval_ms: int, readers_count: int) -> bool:
+        """Count an interval that ends now; return whether to send the digest."""
+        if self.is_pending(sequence):
+            self._pause_ms = PAUSE_INTERVALS * interval_ms * max(1, readers_count)
+        elif now_ms >= self.pause_end_ms:
+            self._pause_ms *= 2
+        else:
             return False
-        self._unsent = 0
+        self._sequence = sequence
+        self._owed_count = max(0, self._owed_count - 1)
+        self.pause_end_ms = now_ms + self._pause_ms
         return True

@@ -1,14 +1,16 @@
 """Replicated map: each node writes the entries of its own processes, and all nodes hold copies of them.
 
     node a   stream a  {x: 1}            StreamDelta ──gossip──> copies of a on b, c            may be lost
-             copy of b {y: 2, z: 3}      StreamDigest ─gossip──> a copy that is behind sends StreamFetch to a
+             copy of b {y: 2, z: 3}      StreamDigest ─session─> a copy that is behind sends StreamFetch to a
     node b   stream b  {y: 2, z: 3}      StreamHello, StreamSnapshot ──session──> at node up, and when a replica starts
              copy of a {x: 1}
 
-A write is published at once by gossip. A digest every ``digest_ms`` shows a copy that it missed one, and the writer
-repairs it over the session. If no digests of a node arrive, its changes are fetched at the same interval. At node up
-both nodes send a hello and a snapshot. At node down the copy is dropped, and the next snapshot restores it. In a large
-cluster digests are rarer, see ``digest_schedule``. A long snapshot or repair is a ``Transfer``, see ``Answer``.
+A write is published at once. A digest within ``digest_ms`` shows a copy that it missed one, and the writer repairs it
+over the session. At node up both nodes send a hello and a snapshot. At node down the copy is dropped, and the next
+snapshot restores it. A long snapshot or repair is a ``Transfer``, see ``Answer``.
+
+A replica ticks every ``digest_ms`` only while something is unsettled. Otherwise it *sleeps* until a write, a message or
+its next digest, see ``digest_schedule``.
 
 Invariant: the changes passed to ``merge``, applied in order, give the copy. Large changes are merged in steps, see
 ``backlog``: 100,000 names appear or disappear within a few tenths of a second, and the event loop keeps running.
@@ -82,7 +84,7 @@ class ReplicatedMap:
         self._crashed: dict[str, int] = {}  # by node whose replica crashed, until when its copy is kept
         self._digest_received_ms: dict[str, int] = {}
         self._digest_ms = digest_ms
-        self._next_digest_ms = 0
+        self._interval_end_ms: int | None = 0  # None while it sleeps
         self._now_ms = 0
 
     def parse(self, key: Key) -> Any:
@@ -117,8 +119,12 @@ class ReplicatedMap:
             self._end_answer(peer)
         for of_session in self._of_sessions():
             of_session.clear()
-        self._crashed = dict.fromkeys(self._copies, self._now_ms + SUCCESSOR_MS)
-        self._next_digest_ms = 0
+        self.digests.on_reader_behind()
+        self._interval_end_ms = 0
+
+    def set_time(self, now_ms: int) -> None:
+        """Tell the time before a write that needs it: a replica that sleeps does not know it."""
+        self._now_ms = now_ms
 
     # --- the processes of this node
 
@@ -206,6 +212,8 @@ class ReplicatedMap:
             return []
         self._up[peer] = None
         self._digest_received_ms[peer] = now_ms
+        if peer in self._copies:  # from before a restart
+            self._crashed[peer] = now_ms + SUCCESSOR_MS
         return [Send(peer, StreamHello(self.me))]
 
     def on_node_down(self, peer: str, now_ms: int) -> list[Effect]:
@@ -225,6 +233,7 @@ class ReplicatedMap:
             return []
         if not is_final:
             self._crashed[replica.node] = now_ms + SUCCESSOR_MS
+            self._wake(now_ms)
             return []
         if self._greeted.get(replica.node) == replica:
             del self._greeted[replica.node]
@@ -236,6 +245,7 @@ class ReplicatedMap:
         if peer not in self._up:
             return []  # gossip may arrive before node up and after node down
         self._now_ms = now_ms
+        self._wake(now_ms)
         match message:
             case StreamDelta():
                 reports = self._admit(peer, message.changes)
@@ -255,19 +265,51 @@ class ReplicatedMap:
         return []
 
     def on_tick(self, now_ms: int) -> list[Effect]:
-        if now_ms < self._next_digest_ms:
+        if self._interval_end_ms is None:  # a digest at once could overtake the gossip of the write
+            self._wake(now_ms)
+            return []
+        if now_ms < self._interval_end_ms:
             return []
         self._now_ms = now_ms
-        self._next_digest_ms = self.digests.interval_end_ms(now_ms, self._digest_ms)
         lost = [peer for peer in self._copies if peer not in self._up or self._crashed.get(peer, now_ms + 1) <= now_ms]
         dropped = [effect for peer in lost for effect in self._drop_copy(peer)]
-        if not self._up:
-            return dropped
-        published = self.flush()
-        # With unsent changes, the copies would fetch them as if they were lost.
-        if not self.has_unsent and self.digests.is_due(digest := self._own.digest()):
-            published.append(Broadcast(digest))
-        return [*dropped, *published, *self._fetch_without_digests(now_ms), *self._merge_decodable()]
+        published = [*self.flush(), *self._send_digests(now_ms)]
+        effects = [*dropped, *published, *self._fetch_missing(now_ms), *self._merge_decodable()]
+        self._interval_end_ms = None
+        if self._is_unsettled():
+            self._wake(now_ms)
+        return effects
+
+    def deadline_ms(self) -> int | None:
+        if not self._up and not self._copies:
+            return None  # a node that is alone has nothing to do
+        if self._interval_end_ms is not None:
+            return self._interval_end_ms
+        return 0 if self.digests.is_pending(self._own.sequence) else self.digests.pause_end_ms
+
+    def _wake(self, now_ms: int) -> None:
+        """Begin an interval, unless one is under way."""
+        if self._interval_end_ms is None:
+            self._interval_end_ms = self.digests.interval_end_ms(now_ms, self._digest_ms)
+
+    def _is_unsettled(self) -> bool:
+        """Whether there may be work at the end of the next interval, even without a write or a message."""
+        if self._crashed or self.digests.is_pending(self._own.sequence):
+            return True
+        gossiping = self.digests.gossiping
+        return any(
+            copy.missing_count or copy.entries.undecoded or peer in gossiping for peer, copy in self._copies.items()
+        )
+
+    def _send_digests(self, now_ms: int) -> list[Effect]:
+        if self.has_unsent:
+            return []  # the copies would fetch those changes as if they were lost
+        if any(self._answers.values()):
+            self.digests.on_reader_behind()
+        if not self.digests.is_due(self._own.sequence, now_ms, self._digest_ms, len(self._greeted)):
+            return []
+        digest = self._own.digest()
+        return [Send(peer, digest) for peer in self._greeted]
 
     def _merge_decodable(self) -> list[Effect]:
         """Merge the undecoded entries whose classes the program has defined in the meantime."""
@@ -277,15 +319,17 @@ class ReplicatedMap:
                 effects += self.backlog.do(decode_again(copy.entries, self.parse), partial(self.merge, copy))
         return effects
 
-    def _fetch_without_digests(self, now_ms: int) -> list[Effect]:
-        missed_ms, received = MISSED_DIGESTS * self._digest_ms, self._digest_received_ms
-        since_ms = now_ms - missed_ms * self.digests.intervals_max
-        silent = [peer for peer, received_ms in received.items() if received_ms < since_ms]
-        silent += [peer for peer in self.digests.unheard if since_ms <= received.get(peer, now_ms) < now_ms - missed_ms]
-        return [effect for peer in silent for effect in self.catch_up(peer, now_ms)]
+    def _fetch_missing(self, now_ms: int) -> list[Effect]:
+        """Fetch the changes that are known to be missing, and those of the nodes whose digests are."""
+        peers = [peer for peer, copy in self._copies.items() if copy.missing_count or self._is_silent(peer, now_ms)]
+        return [effect for peer in peers for effect in self.catch_up(peer, now_ms)]
 
-    def deadline_ms(self) -> int | None:
-        return self._next_digest_ms if self._up or self._copies else None  # a node that is alone has nothing to do
+    def _is_silent(self, peer: str, now_ms: int) -> bool:
+        """Whether ``peer`` publishes its digests by gossip, and these do not arrive."""
+        if peer not in self.digests.gossiping:
+            return False
+        intervals_count = 1 if peer in self.digests.unheard else self.digests.intervals_max
+        return now_ms - self._digest_received_ms[peer] > MISSED_DIGESTS * intervals_count * self._digest_ms
 
     # --- messages
 
@@ -392,6 +436,7 @@ class ReplicatedMap:
         return True
 
     def _on_fetch(self, peer: str, fetch: StreamFetch, now_ms: int) -> list[Effect]:
+        self.digests.on_reader_behind()
         if self._answers.get(peer):
             return []
         deltas = self._own.since(fetch.after) if fetch.stream == self.me and fetch.after >= 0 else None

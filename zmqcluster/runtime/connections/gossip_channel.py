@@ -36,7 +36,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.native.codec import encode_noted
 from zmqcluster.protocol.node_events import BlockedHeartbeat, Gossip
 from zmqcluster.protocol.replication.digest_schedule import DigestSchedule
-from zmqcluster.protocol.session.handshake import DIALS, HIDDEN, MESH, WATCH, NodeDescription
+from zmqcluster.protocol.session.handshake import DIALS, DIGESTS, HIDDEN, MESH, WATCH, NodeDescription
 from zmqcluster.runtime.connections.detector_driver import DetectorDriver
 from zmqcluster.transport.interface import Transport
 from zmqcluster.wire.frames import (
@@ -104,6 +104,7 @@ class GossipChannel:
         self._subscribers: dict[str, list[Pid]] = {}
         self._eager: set[str] = set()  # visible peers whose replicas expect every digest
         self._paced: set[str] = set()  # the other visible peers
+        self._gossiping: set[str] = set()  # peers whose replicas of maps publish their digests by gossip
         self._eager_max = eager_max
         self._is_watching_all = False
         self._incarnations: dict[str, int] = {}  # by peer
@@ -143,10 +144,11 @@ class GossipChannel:
     # --- digests
 
     def pace(self, digests: DigestSchedule) -> None:
-        """Slow ``digests`` down in a large cluster, so that an idle replica receives one in two intervals in total."""
+        """Say whose digests come by gossip. In a large cluster, a replica gets one in two intervals in total."""
+        digests.gossiping = self._gossiping
         is_slow = self._eager_max is not None and len(self._paced) >= self._eager_max and not self._eager
         digests.intervals_max = 2 * len(self._paced) if is_slow else 1
-        digests.unheard = self._detector.watch_list.without_heartbeat() if is_slow else ()
+        digests.unheard = self._detector.watch_list.without_heartbeat() if is_slow and self._gossiping else ()
 
     # --- heartbeats of blocked loops
 
@@ -214,6 +216,8 @@ class GossipChannel:
             self._paced.add(peer)
         elif HIDDEN not in node.capabilities:
             self._eager.add(peer)
+        if DIGESTS not in node.capabilities:
+            self._gossiping.add(peer)
         self._topics[peer] = self._topics_of(peer)
         if self._subscribers:
             self._select()
@@ -242,6 +246,7 @@ class GossipChannel:
         self._unconnected.pop(peer, None)
         self._eager.discard(peer)
         self._paced.discard(peer)
+        self._gossiping.discard(peer)
         if self._topics.pop(peer, None):
             self._select()
         endpoint = self._endpoints.pop(peer, None)

@@ -350,6 +350,7 @@ def test_node_without_the_registry_then_it_gets_no_message_of_it(monkeypatch: py
         on_delta(channel, delta)
 
     monkeypatch.setattr(GossipChannel, "_on_delta", record)
+    monkeypatch.setattr(map_replica, "SESSIONS_MAX", 0)  # so that changes go by gossip
     with Simulation(1, 3) as simulation:
         for name in "ab":
             simulation.start(name, main)
@@ -358,7 +359,7 @@ def test_node_without_the_registry_then_it_gets_no_message_of_it(monkeypatch: py
         pid = registered(simulation, "a", "k")
         simulation.run_ms(DIGEST_MS + PUSH_MS)
         assert simulation.at("b", lambda: names.whereis("k")) == pid
-        assert received["a"] and received["b"] and not received["c"]
+        assert received["b"] and not received["c"]
 
         async def start_registry() -> None:
             await Supervisor.start([names])
@@ -366,6 +367,8 @@ def test_node_without_the_registry_then_it_gets_no_message_of_it(monkeypatch: py
         simulation.run_on("c", start_registry)  # the topic is wanted from now on
         simulation.run_ms(DIGEST_MS + PUSH_MS)
         assert simulation.at("c", lambda: names.whereis("k")) == pid
+        registered(simulation, "a", "l")
+        simulation.run_ms(PUSH_MS)
         assert set(received["c"]) == {REPLICA}
 
 

@@ -219,6 +219,17 @@ def test_metadata_reaches_joining_and_partitioned_nodes(cluster: Simulation) -> 
         cluster.at("a", lambda: names.get_meta("limit"))
 
 
+def test_last_write_of_metadata_wins_although_the_replicas_have_slept(cluster: Simulation) -> None:
+    cluster.cut("a", "bc")
+    cluster.run_ms(HEAL_MS_MAX)
+    cluster.at("b", lambda: names.put_meta("region", "west"))
+    cluster.run_ms(5_000)
+    cluster.at("a", lambda: names.put_meta("region", "south"))
+    cluster.heal()
+    cluster.run_ms(HEAL_MS_MAX)
+    assert metadata(cluster, "region") == ["south"] * 3
+
+
 # --- resolve
 
 

@@ -1,4 +1,4 @@
-"""The intervals at which a replica publishes its digest."""
+"""The intervals at which a replica sends its digest."""
 
 from __future__ import annotations
 
@@ -7,26 +7,22 @@ from collections.abc import Iterable
 from zmqcluster.protocol.replication.digest_schedule import DigestSchedule
 
 
-def published(digests: Iterable[int], intervals_max: int) -> list[int]:
+def sent(sequences: Iterable[int], readers_count: int = 1) -> list[int]:
+    """Return the intervals that end with a digest, given the replica's last change in each."""
     schedule = DigestSchedule()
-    schedule.intervals_max = intervals_max
-    return [interval for interval, digest in enumerate(digests) if schedule.is_due(digest)]
+    return [interval for interval, each in enumerate(sequences) if schedule.is_due(each, interval, 1, readers_count)]
 
 
-def test_small_cluster_gets_every_digest() -> None:
-    assert published([1, 1, 2, 3, 3, 3, 3], 1) == list(range(7))
+def test_each_interval_with_a_change_ends_with_a_digest() -> None:
+    assert sent([1, 1, 2, 3, 3, 3, 4]) == [0, 2, 3, 6]
 
 
-def test_large_cluster_gets_them_with_backoff_after_each_change() -> None:
-    assert published([1] * 30 + [2] * 5, 10) == [1, 2, 4, 8, 16, 26, 31, 32, 34]
+def test_pause_doubles_until_the_next_change() -> None:
+    assert sent([1] * 1_000 + [2] * 200) == [0, 120, 360, 840, 1_000, 1_120]
 
 
-def test_backoff_ends_after_five_digests() -> None:
-    assert published([1] * 250, 100) == [1, 2, 4, 8, 16, 116, 216]
-
-
-def test_replica_that_always_changes_still_publishes() -> None:
-    assert published(range(25), 10) == [9, 19]
+def test_pause_grows_with_the_readers() -> None:
+    assert sent([1] * 2_000, readers_count=10) == [0, 1_200]
 
 
 def test_intervals_end_together_only_in_a_large_cluster() -> None:

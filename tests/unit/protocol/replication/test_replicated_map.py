@@ -113,14 +113,71 @@ def test_delta_when_it_arrives_before_an_earlier_one_then_both_are_applied_in_or
     assert b.count() == 2
 
 
-def test_tick_when_no_gossip_of_a_node_arrives_then_its_changes_are_fetched() -> None:
+def test_tick_when_the_digests_of_a_release_before_do_not_arrive_then_it_fetches() -> None:
     a, b = joined(A, B)
+    b.digests.gossiping = {A}
     a.register("x", pid(A, 1), None, now_ms=0)
     a.flush()
 
     deliver(b, a, b.on_tick(4 * DIGEST_MS), 4 * DIGEST_MS)
 
     assert b.lookup("x") == (pid(A, 1), None)
+
+
+def ticks(core: UniqueNames, from_ms: int, until_ms: int) -> dict[int, list[Effect]]:
+    """Tick at each deadline, as the driver does; return the effects by their time."""
+    effects = {}
+    while (deadline_ms := core.deadline_ms()) is not None and deadline_ms <= until_ms:
+        from_ms = max(from_ms, deadline_ms)
+        effects[from_ms] = core.on_tick(from_ms)
+    return effects
+
+
+def test_idle_replica_sleeps_and_sends_one_digest_an_interval_after_a_write() -> None:
+    a, _ = joined(A, B)
+    assert list(ticks(a, 0, 50_000)) == [0]
+
+    a.register("k", pid(A, 1), None, now_ms=50_000)
+    a.flush()
+
+    assert ticks(a, 50_000, 100_000) == {50_000: [], 50_000 + DIGEST_MS: [Send(B, a._own.digest())]}
+
+
+def test_fetch_without_an_answer_is_repeated_until_the_changes_arrive() -> None:
+    a, b = joined(A, B)
+    ticks(b, 0, 10_000)
+    a.register("k", pid(A, 1), None, now_ms=10_000)
+    a.flush()
+    fetch = b.on_message(A, a._own.digest(), 10_000)
+
+    assert ticks(b, 10_000, 11_000) == {10_500: fetch, 11_000: fetch}
+    deliver(b, a, fetch, 11_000)
+    assert b.view == a.view
+    assert ticks(b, 11_000, 50_000) == {11_500: []}
+
+
+def test_fetch_is_followed_by_digests_so_a_release_before_rarely_polls() -> None:
+    a, _ = joined(A, B)
+    ticks(a, 0, 10_000)
+
+    a.on_message(B, StreamFetch(a.me, 0), 10_000)
+
+    digest = [Send(B, a._own.digest())]
+    assert ticks(a, 10_000, 50_000) == {10_500: digest, 11_000: digest}
+
+
+def test_restart_after_a_long_sleep_keeps_the_copies_for_the_whole_wait() -> None:
+    a, b = joined(A, B)
+    b.register("k", pid(B, 1), None, now_ms=0)
+    deliver(b, a, b.flush())
+
+    a.restart(pid(A, 99))
+    a.on_node_up(B, 50_000)
+
+    ticks(a, 50_000, 50_000 + SUCCESSOR_MS - 1)
+    assert a.lookup("k") is not None
+    ticks(a, 50_000, 50_000 + SUCCESSOR_MS)
+    assert a.lookup("k") is None
 
 
 def test_catch_up_then_it_fetches_at_once_and_again_only_after_an_answer() -> None:
@@ -170,7 +227,7 @@ def test_digest_when_the_stream_is_unknown_then_a_snapshot_is_fetched() -> None:
     a.on_node_up(B, 0)
     b.on_node_up(A, 0)
 
-    deliver(a, b, a.on_tick(0)[-1:])
+    deliver(a, b, [Send(B, a._own.digest())])
 
     assert b.lookup("k") == (pid(A, 1), None)
 

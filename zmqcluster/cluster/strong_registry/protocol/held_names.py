@@ -62,7 +62,10 @@ class HeldNames(ReplicatedMap):
         return self.publish(self.strong.on_tick(now_ms)) + super().on_tick(now_ms)
 
     def deadline_ms(self) -> int:
-        return min(self.strong.deadline_ms(), self._next_digest_ms)
+        return min(self.strong.deadline_ms(), self._interval_end_ms or 0)
+
+    def _is_unsettled(self) -> bool:
+        return True  # ``withdraw`` and ``restart`` take the time of the last tick
 
     def _on_hello(self, peer: str, hello: StreamHello) -> list[Effect]:
         """A new replica of ``peer`` runs: what was sent to the one before may be lost, so the lease is restarted."""
