@@ -21,7 +21,8 @@ from zmqcluster.transport.run_directory import OTHER_USERS
 __all__ = ["AnnounceOnly", "Local", "LocalBuses"]
 
 MANY_NODES = 20  # with more, they are dialled one at a time
-RARE_INTERVALS = 20
+RARE_INTERVALS = 120  # between two lookups while nothing changes
+DIALLING_INTERVALS = 10  # between two lookups while many nodes are still to be dialled
 DIALS_BEHIND_MAX = 4
 STRANGERS_MAX = 3  # that one message lists
 
@@ -59,15 +60,18 @@ class Local(Discovery):
         return known
 
     async def wait(self) -> None:
-        """While all known nodes are connected, read the directory rarely: a node that starts dials the others."""
-        if len(self._known) > 1 and self._known.keys() <= self._up:
+        """While all known nodes are connected, look rarely, or after a change: a node that starts dials the others.
+
+        Each node writes its entry before it looks, so of two that start together at least one finds the other.
+        """
+        if self._find_problem is None and self._known.keys() <= self._up:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(RARE_INTERVALS * self.interval_s):
                     await self._has_changed.wait()
         await super().wait()
         missing_count = len(self._known.keys() - self._up)
         if missing_count > DIALS_BEHIND_MAX and len(self._known) > MANY_NODES:  # reading their entries would delay them
-            await asyncio.sleep(RARE_INTERVALS // 2 * self.interval_s)
+            await asyncio.sleep(DIALLING_INTERVALS * self.interval_s)
         self._has_changed.clear()
 
     async def _try_connect(self, address: Address) -> bool:
@@ -86,8 +90,10 @@ class Local(Discovery):
 
     async def announce(self, host: Host) -> None:
         is_of_bus = getattr(host, "is_of_bus", False)
-        await self._entries.announce(host, getattr(host, "cluster", None) if is_of_bus else None)
-        self._up, self._connected_at, self._has_changed = {host.name}, {}, asyncio.Event()
+        bus_cluster = getattr(host, "cluster", None) if is_of_bus else None
+        has_changed = asyncio.Event()
+        await self._entries.announce(host, bus_cluster, on_change=has_changed.set)
+        self._up, self._connected_at, self._has_changed = {host.name}, {}, has_changed
         self._dialling = asyncio.Lock()
 
     async def withdraw(self) -> None:

@@ -16,7 +16,8 @@ import contextlib
 import json
 import logging
 import os
-from collections.abc import Collection
+import time
+from collections.abc import Callable, Collection
 from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
@@ -62,6 +63,7 @@ class NodeEntries:
         self._file_name = self._text = ""  # of the entry
         self._problems: set[str] = set()  # already logged, and not fixed yet
         self._keeping: asyncio.Task[None] | None = None
+        self._times_at_find: dict[Path, int] = {}
 
     @property
     def places(self) -> str:
@@ -72,12 +74,21 @@ class NodeEntries:
         """Return the nodes to connect to, and remove the entries of killed ones. ``skipped`` nodes are not read."""
         found: list[Address] = []
         self.strangers = {}
+        self._times_at_find = self._modification_times()
         for directory, entry in scan(self._run_dirs, skipped):
             if not entry.is_alive:
                 _remove(directory, entry.name)
             elif self._is_sought(entry):
                 found.append(Address(NodeName(entry.name), entry.endpoints, entry.incarnation))
         return found
+
+    def _modification_times(self) -> dict[Path, int]:
+        """The time of a directory changes whenever an entry is written or removed."""
+        times = {}
+        for directory in self._directories:
+            with contextlib.suppress(OSError):  # a cleanup job has removed it
+                times[directory] = directory.stat().st_mtime_ns
+        return times
 
     def _is_sought(self, entry: NodeEntry) -> bool:
         """Two nodes that both join dial each other even with different cookies, so that their logs name the mistake."""
@@ -96,11 +107,14 @@ class NodeEntries:
     def _cookie_ids(self) -> tuple[str, ...]:
         return self._keyring.ids() if self._keyring else ()
 
-    async def announce(self, host: Host, bus_cluster: str | None = None) -> None:
+    async def announce(
+        self, host: Host, bus_cluster: str | None = None, *, on_change: Callable[[], object] | None = None
+    ) -> None:
         """Write the entry of ``host``, and write it again whenever a cleanup job has removed it.
 
         Args:
             bus_cluster: its cluster, if a Bus has started it.
+            on_change: called within ``KEEP_S`` when an entry was written or removed since the last ``find``.
         Raises:
             NameInUse: another live process has an entry with this name.
             ConfigError: no entry can be written, because the disks are full or read-only.
@@ -117,7 +131,7 @@ class NodeEntries:
         self._write(entry, locks)
         if not any((directory / self._file_name).exists() for directory in locks.held):
             raise ConfigError("; ".join(sorted(self._problems)))
-        self._keeping = asyncio.get_running_loop().create_task(self._keep(entry, locks))
+        self._keeping = asyncio.get_running_loop().create_task(self._keep(entry, locks, on_change))
 
     def _follow_scopes(self, scheduler: Scheduler | None) -> None:
         """Of several topologies with entries, only the first lists the node's scopes."""
@@ -147,11 +161,13 @@ class NodeEntries:
     def _files(self, directory: Path) -> list[Path]:
         return [directory / self._file_name]
 
-    async def _keep(self, entry: NodeEntry, locks: NameLocks) -> None:
+    async def _keep(self, entry: NodeEntry, locks: NameLocks, on_change: Callable[[], object] | None) -> None:
         while True:
-            await asyncio.sleep(KEEP_S)
+            await asyncio.sleep(KEEP_S - time.time() % 1)  # at a whole second, the node's tick wakes it anyway
             locks.keep()
             self._write(entry, locks)
+            if on_change is not None and self._modification_times() != self._times_at_find:
+                on_change()
 
     def _write(self, entry: NodeEntry, locks: NameLocks) -> None:
         """Write the entry where it is missing or outdated. Log each directory where that cannot be done."""

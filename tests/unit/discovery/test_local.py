@@ -245,16 +245,35 @@ def test_directory_is_read_rarely_only_while_all_known_nodes_are_connected(loop:
 
     async def main() -> None:
         await local.announce(Host(A))
-        assert await pause_s() == 0.5  # alone
+        assert await pause_s() == 60.5  # alone
         await other.announce(Host(B))
         assert await pause_s() == 0.5  # B is missing
         local._on_event(NodeUp(B))
         assert await pause_s() == 0.5
-        assert await pause_s() == 10.5
+        assert await pause_s() == 60.5
         loop.call_later(2, local._on_event, NodeDown(B, "disconnect"))
         assert await pause_s() == 2.5
         assert await pause_s() == 0.5
         await other.withdraw()
+        await local.withdraw()
+
+    loop.run_until_complete(main())
+
+
+def test_node_that_has_started_in_a_cleaned_directory_is_found_soon(loop: VirtualLoop, tmp_path: Path) -> None:
+    """The newcomer finds no entry, so it dials nobody."""
+    local, newcomer = Local(tmp_path), NodeEntries(tmp_path)
+
+    async def main() -> None:
+        await local.announce(Host(A))
+        os.utime(tmp_path / "nodes", (0, 0))  # in virtual time, the steps below may share a tick of the file system
+        await local._find()
+        shutil.rmtree(tmp_path / "nodes")
+        await newcomer.announce(Host(B))
+        async with asyncio.timeout(KEEP_S + local.interval_s + 0.01):
+            await local.wait()
+        assert [each.node for each in await local.find()] == [A, B]
+        await newcomer.withdraw()
         await local.withdraw()
 
     loop.run_until_complete(main())
