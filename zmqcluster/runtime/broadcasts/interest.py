@@ -188,7 +188,7 @@ class InterestDriver:
             if skipped_s > -inf:
                 skipped.append((wanted, int((now_s - skipped_s) * 1000)))
         if NOTHING in (before, interest.extent):  # its scope starts with our filters, which precede the answer
-            self._own.on_peer_scopes_changed()
+            self._own.on_peer_scopes_changed(link.node)
             self.send_updates()
         if widened and link.node in self._publishing.replays:
             self._publishing.replays[link.node].on_widened(scope, has_skipped=bool(skipped))

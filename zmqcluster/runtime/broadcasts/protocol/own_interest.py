@@ -112,7 +112,8 @@ class OwnInterest:
         self._peers: dict[str, PeerRecord] = {}
         self._number = 0
         self._lingering: dict[tuple[str, Filter], float] = {}  # until when, the earliest first
-        self._changed_scopes: dict[str, None] = {}
+        self._changed_scopes: dict[str, None] = {}  # ``flush`` reviews these for all peers
+        self._changed_peers: dict[str, dict[str, None]] = {}  # by scope, those for which it reviews that one
 
     # --- scopes and filters
 
@@ -193,16 +194,21 @@ class OwnInterest:
         peer = self._peers[node] = PeerRecord(is_hidden, may_run, NOTHING if are_named else EVERYTHING)
         for scope in self._scopes.values():
             scope.told[node] = _told(EVERYTHING if scope.is_running else peer.default_extent)
-        self.on_peer_scopes_changed()
+        self.on_peer_scopes_changed(node)
         return running if are_named else None
 
-    def on_peer_scopes_changed(self) -> None:
-        self._changed_scopes.update({name: None for name, scope in self._scopes.items() if scope.is_routed})
+    def on_peer_scopes_changed(self, node: str) -> None:
+        for name, scope in self._scopes.items():
+            if scope.is_routed:
+                self._review(name, node)
+
+    def _review(self, name: str, node: str) -> None:
+        self._changed_peers.setdefault(name, {})[node] = None
 
     def on_publishes(self, node: str, name: str) -> None:
         self._peers[node].published_scopes.add(name)
         if name in self._scopes:
-            self._changed_scopes[name] = None
+            self._review(name, node)
 
     def on_down(self, node: str) -> list[Missed]:
         """End a session, and return the wishes that the peer has not confirmed."""
@@ -210,7 +216,7 @@ class OwnInterest:
         missed = []
         for name, scope in self._scopes.items():
             missed += _wishes_between(name, scope, scope.told.pop(node).confirmed, inf)
-            self._changed_scopes[name] = None
+            self._changed_peers.setdefault(name, {}).pop(node, None)  # a stopped scope may have waited for this peer
         return missed
 
     # --- updates
@@ -218,9 +224,10 @@ class OwnInterest:
     def flush(self, now_s: float) -> list[tuple[str, Interest]]:
         """Return the notices to send now, each with its peer."""
         notices: list[tuple[str, Interest]] = []
-        for name in self._changed_scopes:
+        for name in self._changed_scopes | self._changed_peers:
             scope = self._scopes[name]
-            for node, told in scope.told.items():
+            for node in scope.told if name in self._changed_scopes else self._changed_peers[name]:
+                told = scope.told[node]
                 extent = self._extent_for(name, self._peers[node])
                 if _may_update(told, extent):
                     update = self._update(name, told, extent, now_s)
@@ -229,6 +236,7 @@ class OwnInterest:
             if not scope.is_running and not any(told.unconfirmed for told in scope.told.values()):
                 del self._scopes[name]
         self._changed_scopes.clear()
+        self._changed_peers.clear()
         return notices
 
     def _extent_for(self, name: str, peer: PeerRecord) -> str:
@@ -281,7 +289,7 @@ class OwnInterest:
                     missed.append(Missed(name, each))
         told.confirmed = max(told.confirmed, sent.number)
         self._peers[node].is_overdue = False
-        self._changed_scopes[name] = None
+        self._review(name, node)
         return missed
 
     # --- waiting
