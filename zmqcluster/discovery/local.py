@@ -16,6 +16,8 @@ from zmqcluster.discovery.address import Address, Host
 from zmqcluster.discovery.discovery import Discovery, DiscoveryOptions
 from zmqcluster.discovery.node_entries import NodeEntries
 from zmqcluster.protocol.node_events import NodeDown, NodeUp
+from zmqcluster.protocol.session import nodedown_reasons
+from zmqcluster.runtime.node_identity import is_client_name
 from zmqcluster.transport.run_directory import OTHER_USERS
 
 __all__ = ["AnnounceOnly", "Local", "LocalBuses"]
@@ -85,8 +87,14 @@ class Local(Discovery):
     def _on_event(self, event: NodeUp | NodeDown) -> None:
         self._connected_at.pop(event.node, None)
         (self._up.add if isinstance(event, NodeUp) else self._up.discard)(event.node)
-        self._has_changed.set()
+        if not self._is_passing_client(event):
+            self._has_changed.set()
         super()._on_event(event)
+
+    def _is_passing_client(self, event: NodeUp | NodeDown) -> bool:
+        """Whether a client that has dialled this node comes or leaves. A script may end before it is looked up."""
+        is_planned = isinstance(event, NodeUp) or event.reason == nodedown_reasons.LEFT
+        return is_planned and event.node not in self._known and is_client_name(event.node)
 
     async def announce(self, host: Host) -> None:
         is_of_bus = getattr(host, "is_of_bus", False)

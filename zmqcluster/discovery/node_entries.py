@@ -27,7 +27,7 @@ from zmqcluster.discovery.address import Address, Host
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName
 from zmqcluster.runtime.broadcasts.local_nodes import LOCAL_NODES
-from zmqcluster.transport.name_lock import NameLock, acquire_name, remove_stale_sockets
+from zmqcluster.transport.name_lock import NameLock, acquire_name, is_name_held, remove_stale_sockets
 from zmqcluster.transport.name_locks import KEEP_S, NameLocks
 from zmqcluster.transport.node_entry import SUFFIX, NodeEntry, entry_directories, list_entries, live_entry, scan
 from zmqcluster.transport.run_directory import RunDirectories
@@ -60,7 +60,8 @@ class NodeEntries:
         self._scope_hashes: set[int] | None = None
         self._entry: NodeEntry | None = None
         self._locks: NameLocks | None = None
-        self._file_name = self._text = ""  # of the entry
+        self._file_name = ""  # of the entry
+        self._written: tuple[object, ...] = ()  # the fields of the entry that may change
         self._problems: set[str] = set()  # already logged, and not fixed yet
         self._keeping: asyncio.Task[None] | None = None
         self._times_at_find: dict[Path, int] = {}
@@ -126,6 +127,7 @@ class NodeEntries:
         locks = NameLocks(host.name, partial(entry_directories, self._run_dirs), self._files)
         await acquire_name(locks.acquire)
         self._entry = entry
+        self._written = ()
         self._locks = locks
         self._follow_scopes(getattr(host, "scheduler", None))
         self._write(entry, locks)
@@ -148,7 +150,10 @@ class NodeEntries:
                 self._write(self._entry, self._locks)
 
     def is_running(self, node: str) -> bool:
-        return live_entry(self._directories, node) is not None
+        try:
+            return any(is_name_held(directory, node) for directory in self._directories)
+        except OSError:  # no descriptors left
+            return False
 
     def is_bystander(self, node: str) -> bool:
         if self._bus_cluster is None or not self._scope_hashes:
@@ -172,14 +177,15 @@ class NodeEntries:
     def _write(self, entry: NodeEntry, locks: NameLocks) -> None:
         """Write the entry where it is missing or outdated. Log each directory where that cannot be done."""
         hashes = None if self._scope_hashes is None else tuple(sorted(self._scope_hashes))
-        before = self._text
-        self._text = json.dumps(asdict(replace(entry, cookie_ids=self._cookie_ids(), scope_hashes=hashes)))
+        cookie_ids = self._cookie_ids()
+        is_outdated = self._written != (cookie_ids, hashes)
+        self._written = (cookie_ids, hashes)
         self._directories = list(locks.held)
         problems = {*self._run_dirs.problems, *locks.problems.values()}
         for path in (directory / self._file_name for directory in locks.held):
             try:
-                if self._text != before or not path.exists():
-                    _replace(path, self._text)
+                if is_outdated or not path.exists():
+                    _replace(path, json.dumps(asdict(replace(entry, cookie_ids=cookie_ids, scope_hashes=hashes))))
             except OSError as error:
                 problems.add(f"run directory {path.parent}: {error.strerror}")
         for problem in sorted(problems - self._problems):

@@ -27,6 +27,7 @@ from zmqcluster.transport.run_directory import FRAMES_SUFFIX, GOSSIP_SUFFIX, LOC
 __all__ = [
     "NameLock",
     "acquire_name",
+    "is_name_held",
     "read_holder",
     "read_loop_lag_ms",
     "remove_stale_sockets",
@@ -132,6 +133,22 @@ async def acquire_name(acquire: Callable[[], None]) -> None:
             return
         await asyncio.sleep(LOCK_PAUSE_S)
     acquire()
+
+
+def is_name_held(run_dir: Path, node: str) -> bool:
+    """Return whether a process holds the name: try to take a shared lock, so that two such tests do not collide."""
+    with fork_lock:
+        try:
+            fd = os.open(socket_path(run_dir, node, LOCK_SUFFIX), os.O_RDONLY | os.O_CLOEXEC)
+        except FileNotFoundError:
+            return False
+        try:
+            fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except OSError:
+            return True
+        finally:
+            os.close(fd)
+    return False
 
 
 def remove_stale_sockets(run_dir: Path, node: str) -> None:

@@ -8,10 +8,10 @@ from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
-from zmqcluster.errors import ConfigError, NameInUse
+from zmqcluster.errors import ConfigError
 from zmqcluster.frozen import frozen
 from zmqcluster.ids import NodeName
-from zmqcluster.transport.name_lock import NameLock
+from zmqcluster.transport.name_lock import is_name_held
 from zmqcluster.transport.run_directory import RunDirectories, run_directory
 
 __all__ = ["SUFFIX", "NodeEntry", "entry_directories", "list_entries", "live_entry", "scan"]
@@ -103,7 +103,7 @@ def _read(path: Path) -> NodeEntry | None:
             incarnation=int(fields["incarnation"]),
             pid=int(fields["pid"]),
             endpoints=tuple(str(endpoint) for endpoint in fields["endpoints"]),
-            is_alive=_is_held(path.parent, name),
+            is_alive=is_name_held(path.parent, name),
             joins=bool(fields.get("joins", True)),
             bus_cluster=fields.get("bus_cluster"),
             cookie_ids=tuple(str(each) for each in fields.get("cookie_ids", ())),
@@ -112,14 +112,3 @@ def _read(path: Path) -> NodeEntry | None:
     except (OSError, ValueError, KeyError, TypeError, ConfigError):
         return None
     return entry if entry.name == name else None
-
-
-def _is_held(directory: Path, name: str) -> bool:
-    """Return whether a process holds the lock of a name: try to take it, and release it."""
-    lock = NameLock(directory, name)
-    try:
-        lock.acquire()
-    except NameInUse:
-        return True
-    lock.release()
-    return False

@@ -25,6 +25,7 @@ import tempfile
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
+from itertools import chain
 from pathlib import Path
 
 from zmqcluster.errors import ConfigError
@@ -236,17 +237,18 @@ def usable_endpoint(endpoints: tuple[str, ...], run_dirs: Sequence[Path]) -> str
     for endpoint in endpoints:
         if not endpoint.startswith("ipc://"):
             return endpoint
-        path = Path(endpoint.removeprefix("ipc://"))
-        if found := _first_socket((path, *(run_dir.absolute() / path.name for run_dir in run_dirs)), run_dirs):
+        path = endpoint.removeprefix("ipc://")
+        copies = (os.path.join(run_dir.absolute(), os.path.basename(path)) for run_dir in run_dirs)
+        if found := _first_socket(chain([path], copies), run_dirs):
             return found
     return None
 
 
-def _first_socket(paths: Iterable[Path], run_dirs: Sequence[Path]) -> str | None:
+def _first_socket(paths: Iterable[Path | str], run_dirs: Sequence[Path]) -> str | None:
     """Return the endpoint of the first socket that exists, and is in a run directory."""
     for path in paths:
         endpoint = f"ipc://{path}"
-        if is_in_run_directory(endpoint, run_dirs) and path.exists():
+        if is_in_run_directory(endpoint, run_dirs) and os.path.exists(path):
             return endpoint
     return None
 
@@ -256,5 +258,5 @@ def is_in_run_directory(endpoint: str, run_dirs: Sequence[Path]) -> bool:
 
     The directory is checked each time, because a user who may write to its parent could have replaced it.
     """
-    directory = Path(endpoint.removeprefix("ipc://")).parent
-    return any(directory == run_dir.absolute() for run_dir in run_dirs) and _problem(directory) is None
+    directory = os.path.dirname(endpoint.removeprefix("ipc://"))
+    return any(directory == str(run_dir.absolute()) and _problem(run_dir) is None for run_dir in run_dirs)
