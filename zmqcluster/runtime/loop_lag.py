@@ -37,9 +37,13 @@ class LoopLag:
         if lag_s > LATE_S:
             self._late_s, self._late_until_s = lag_s, now_s
 
-    def rest(self, now_s: float, rest_s: float) -> None:
-        """Record that the next tick is postponed by ``rest_s``. 0: a rest has ended early, and the tick is near."""
-        self._due_s = self._due_s + rest_s if rest_s else now_s + self._tick_s
+    def rest(self, rest_s: float) -> None:
+        """Record that the next tick is postponed by ``rest_s``."""
+        self._due_s += rest_s
+
+    def wake(self, now_s: float) -> None:
+        """Record that a rest has ended early."""
+        self._due_s = now_s + self._tick_s
 
     def was_blocked(self, now_s: float, limit_s: float) -> bool:
         """Whether the event loop was blocked for longer than ``limit_s``, and resumed less than ``limit_s`` ago."""

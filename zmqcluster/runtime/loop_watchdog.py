@@ -74,10 +74,13 @@ class Watchdog:
             self._report_lag(round(lag_s * 1000))
 
     def rest(self, rest_s: float) -> None:
-        """Record that the loop is running, and that its next tick is postponed by ``rest_s``; 0 ends a rest."""
-        self._turned_s = time.monotonic() + rest_s
-        if not rest_s:
-            self._wakeups.put(None)
+        """Record that the next tick is postponed by ``rest_s``."""
+        self._turned_s += rest_s
+
+    def wake(self) -> None:
+        """Record that a rest has ended early."""
+        self._turned_s = time.monotonic()
+        self._wakeups.put(None)
 
     def stop(self) -> None:
         """Stop the thread. Idempotent."""

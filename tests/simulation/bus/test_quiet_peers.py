@@ -183,6 +183,18 @@ def test_a_server_that_is_suspended_after_it_has_acknowledged_a_request_is_down_
     assert ms_until(world, "a", "b", "down") <= SOON_MS
 
 
+def test_a_member_of_a_queue_is_watched_until_it_has_finished_its_messages(world, monkeypatch):
+    reader = world.subscribe(queue="packers")
+    world.publish(1, 2)
+    assert reader.read() == [1, 2]
+    world.cluster.run_ms(2 * SILENCE_MS)
+    assert_all_rest(world, monkeypatch)
+    world.publish(3)
+    world.cluster.run_ms(1_000)
+    world.cluster.stall("b")
+    assert ms_until(world, "a", "b", "down") <= SOON_MS
+
+
 @pytest.mark.parametrize("phase_ms", [0, 4_000, 9_000, 14_000, 19_000])
 def test_a_suspended_program_for_which_nothing_waits_is_down_within_half_a_minute(world, phase_ms):
     world.cluster.run_ms(phase_ms)
@@ -203,11 +215,20 @@ def test_a_blocked_loop_is_stalled_and_not_down_and_is_released_afterwards(world
     assert_all_rest(world, monkeypatch)
 
 
-def test_a_client_connects_for_heartbeats_when_it_first_waits_so_a_blocked_peer_is_not_down(clients_use_ipc):
+@pytest.mark.parametrize("missing_ms", [0, 800])
+def test_a_client_connects_for_heartbeats_when_it_first_waits_so_a_blocked_peer_is_not_down(
+    clients_use_ipc, monkeypatch, missing_ms
+):
+    def without_run_directory(_, endpoint, node):
+        raise zc.ConfigError(f"{endpoint} is not in a run directory")
+
     with quiet_world(clients=["b", "c"]) as world:
         world.subscribe()
         world.cluster.block("b")
         world.publish(1, name="c")
+        with monkeypatch.context() as patch:
+            patch.setattr(MemoryTransport, "subscribe", without_run_directory)
+            world.cluster.run_ms(missing_ms)
         world.cluster.run_ms(5 * SILENCE_MS)
         assert state(world, "c", "b") == "stalled"
 
@@ -228,6 +249,18 @@ def test_a_node_that_rests_notices_each_pause_for_which_a_peer_may_have_given_it
     world.cluster.resume("b")
     world.cluster.run_ms(10)
     assert detector.was_paused(node.links.now_ms())
+
+
+def test_a_short_block_after_a_rest_has_ended_is_no_pause(world):
+    """Otherwise a crash at that moment would be a gap in unrelated topics."""
+    world.subscribe()
+    node = world.cluster.node("b")
+    world.cluster.eventually(lambda: node.scheduler.on_traffic is not None, 1_000, step_ms=1)
+    world.publish(1)
+    world.cluster.eventually(lambda: node.scheduler.on_traffic is None, 100, step_ms=1)
+    world.cluster.block("b")
+    world.cluster.run_ms(950)
+    assert not node._network.detector.was_paused(node.links.now_ms())
 
 
 # --- other peers

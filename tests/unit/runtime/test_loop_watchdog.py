@@ -50,6 +50,18 @@ def hold_the_gil(is_over: Callable[[], bool]) -> None:
         USLEEP(2 * LIMIT_MS * 1000)
 
 
+def test_a_rest_is_no_block_but_a_block_after_its_early_end_is_logged(
+    watchdog: Watchdog, caplog: pytest.LogCaptureFixture
+) -> None:
+    watchdog.turned()
+    watchdog.rest(3_600.0)
+    caplog.clear()
+    time.sleep(3 * LIMIT_MS / 1000)
+    assert caplog.messages == []
+    watchdog.wake()
+    compute(lambda: "has been blocked" in caplog.text)
+
+
 @pytest.mark.parametrize("hang", [compute, hold_the_gil])
 def test_blocked_loop_then_its_stack_is_logged_and_in_telemetry(
     hang: Any,

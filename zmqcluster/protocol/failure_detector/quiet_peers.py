@@ -3,10 +3,11 @@
 A peer is *quiet* if a Bus has started both nodes, and they share a host. There the kernel reports a death at once, and
 the history makes a pause harmless, so heartbeats would only cost CPU time.
 
-    data or a call waits for the peer, and nothing has come from it for beat_ms ──┐
+    work waits for the peer, and nothing has come from it for beat_ms ────────────┐
     another node asks about it, or it is stalled ─────────────────────────────────┼──> watched, as any other peer
     an inspection, every INSPECTION_MS, finds that its loop has not turned ───────┘
 
+Work is data that it has not acknowledged, a call, or the messages of a queue that it has not finished.
 A peer is released when it has been heard, is neither suspected nor stalled, and nothing has asked for it within
 ``silence_ms``. An inspection reads the time of the loop's last turn from the peer's name lock, so it wakes nobody.
 
@@ -49,7 +50,7 @@ class QuietPeers:
 
     Args:
         unwatched: the peers that are not watched; this object adds and removes its members.
-        awaited: returns the peers for which data or a call waits, each with a number that grows when it is heard.
+        awaited: returns the peers for which work waits, each with a number that grows when it is heard.
         loop_lag_ms: returns the time since the loop of a peer last turned; None: it is unknown.
     Attributes:
         members: the quiet peers, each with the time of its next inspection; the earliest first.

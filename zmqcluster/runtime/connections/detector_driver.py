@@ -75,10 +75,6 @@ class PeerSessions(Protocol):
         """Return the peers that have not acknowledged all data, and how many bytes each has acknowledged."""
         ...
 
-    def awaited(self) -> Mapping[str, int]:
-        """Return the peers for which data or a call waits, each with a number that grows when it is heard."""
-        ...
-
     def epoch_of(self, peer: str) -> int | None:
         """Return the epoch of the session with ``peer``."""
         ...
@@ -93,7 +89,7 @@ class DetectorDriver:
         send_udp_probe: sends a datagram to an endpoint; it may be lost.
         end_session: ends the session with a peer, for one of ``nodedown_reasons``.
         can_watch: whether this node has the capability WATCH.
-        loop_lag_ms: returns the time since the loop of a peer on this host last turned; None: it is unknown.
+        awaited, loop_lag_ms: see ``QuietPeers``.
     Attributes:
         on_work: called when a node that rests must tick again, or publish heartbeats without being asked.
         on_watched_changed: called with the peers whose heartbeats are needed; None: all.
@@ -111,6 +107,7 @@ class DetectorDriver:
         send_udp_probe: Callable[[str, bytes], None],
         end_session: Callable[[str, str], object],
         can_watch: bool = False,
+        awaited: Callable[[], Mapping[str, int]] = dict,
         loop_lag_ms: Callable[[str], int | None] = lambda _: None,
     ) -> None:
         self._name = name
@@ -122,12 +119,12 @@ class DetectorDriver:
         sample = Random(random.getrandbits(64)).sample
         self.core = FailureDetector(timing.limits, sample)
         self.watch_list = WatchList(name, incarnation, self.core, timing.limits, sample, sessions.unacknowledged)
-        self._quiet = QuietPeers(self.core, timing.limits, self.watch_list.unwatched, sessions.awaited, loop_lag_ms)
+        self._quiet = QuietPeers(self.core, timing.limits, self.watch_list.unwatched, awaited, loop_lag_ms)
         self.on_watched_changed: Callable[[list[str] | None], None] = lambda _: None
         self.on_work: Callable[[], None] = lambda: None
         self._quiet_nodes: dict[str, NodeDescription] = {}  # all quiet peers, also while they are watched like others
-        self._dependants: set[str] = set()  # the nodes that need this one to watch them; this one, after ``watch_all``
-        self._loud: set[str] = set()  # the peers that are not quiet
+        self._dependants: set[str] = set()  # the peers that depend on this node to watch those
+        self._is_watching_all = False
         self._can_watch = can_watch
         self._epochs: dict[str, int] = {}  # by peer, while its session is up
         self._udp_endpoints: dict[str, str] = {}  # by peer, while its session is up
@@ -151,7 +148,7 @@ class DetectorDriver:
     @property
     def has_only_quiet_peers(self) -> bool:
         """Whether nobody expects this node's heartbeats without asking for them."""
-        return not self._loud and not self._dependants
+        return not self._is_watching_all and self.core.peers.keys() <= self._quiet_nodes.keys()
 
     @property
     def can_rest(self) -> bool:
@@ -176,11 +173,10 @@ class DetectorDriver:
         self.perform(self.core.on_node_up(peer, now_ms, node.incarnation, can_help))
         if is_quiet:
             self._quiet_nodes[peer] = node
-        else:
-            self._loud.add(peer)
-            if needs_relay or self._is_on_ring(node):
-                self._add_dependant(peer, now_ms)
-        if is_quiet and not self._dependants:
+        elif needs_relay or self._is_on_ring(node):
+            self._dependants.add(peer)
+            self._watch_quiet_peers(now_ms)
+        if is_quiet and not self._dependants and not self._is_watching_all:
             self._quiet.add(peer, now_ms)
         else:
             self._watch_like_others(peer, node, now_ms)
@@ -206,34 +202,33 @@ class DetectorDriver:
         self._without_heartbeat.pop(peer, None)
         self.perform(self.core.on_node_down(peer, now_ms))
         self.watch_list.on_node_down(peer, now_ms)
-        self._loud.discard(peer)
         self._quiet_nodes.pop(peer, None)
         self._quiet.remove(peer, now_ms)
-        self._remove_dependant(peer, now_ms)
+        if self._dependants == {peer} and not self._is_watching_all:
+            self._release_quiet_peers(now_ms)
+        self._dependants.discard(peer)
 
-    # --- nodes that depend on this one
+    # --- quiet peers
 
     def watch_all(self) -> None:
         """Watch the quiet peers like all others from now on."""
-        self._add_dependant(self._name, self._sessions.now_ms())
+        self._is_watching_all = True
+        self._watch_quiet_peers(self._sessions.now_ms())
         self.on_work()
 
-    def _add_dependant(self, dependant: str, now_ms: int) -> None:
-        self._dependants.add(dependant)
+    def _watch_quiet_peers(self, now_ms: int) -> None:
         for peer in list(self._quiet.members):
             self._quiet.remove(peer, now_ms)
             self._watch_like_others(peer, self._quiet_nodes[peer], now_ms)
 
-    def _remove_dependant(self, dependant: str, now_ms: int) -> None:
-        if self._dependants == {dependant}:
-            for peer in self._quiet_nodes:
-                self.watch_list.on_node_down(peer, now_ms)
-            for peer in self._quiet_nodes:
-                if peer in self.core.peers:  # otherwise its session is about to end too
-                    self._quiet.add(peer, now_ms)
-        self._dependants.discard(dependant)
+    def _release_quiet_peers(self, now_ms: int) -> None:
+        for peer in self._quiet_nodes:  # first, because a change of the ring may begin to watch any of its members
+            self.watch_list.on_node_down(peer, now_ms)
+        for peer in self._quiet_nodes:
+            if peer in self.core.peers:  # otherwise its session is about to end too
+                self._quiet.add(peer, now_ms)
 
-    def _watch_quiet(self, peer: str, now_ms: int) -> None:
+    def _watch_if_quiet(self, peer: str, now_ms: int) -> None:
         if peer in self._quiet.members:
             self._quiet.watch(peer, now_ms)
             self.on_work()
@@ -254,7 +249,7 @@ class DetectorDriver:
         elif not isinstance(probe, Lost):
             if isinstance(probe, PingRequest):
                 self.watch_list.watch(probe.target, now_ms)
-                self._watch_quiet(probe.target, now_ms)
+                self._watch_if_quiet(probe.target, now_ms)
             self.perform(self.core.on_message(peer, probe, now_ms))
         elif probe.target == self._name:
             self._on_lost_by(probe.by, probe.epoch)
@@ -366,7 +361,7 @@ class DetectorDriver:
     def _on_stalled(self, event: PeerStalled) -> None:
         self._report("stalled", "the event loop of %s has been blocked for %d ms", peer=event.peer, lag_ms=event.lag_ms)
         self.watch_list.on_stalled(event.peer)
-        self._watch_quiet(event.peer, self._sessions.now_ms())  # this may be the last heartbeat of an earlier watch
+        self._watch_if_quiet(event.peer, self._sessions.now_ms())  # this may be the last heartbeat of an earlier watch
 
     def _on_resumed(self, event: PeerResumed) -> None:
         self._report("resumed", "the event loop of %s has resumed", peer=event.peer)
@@ -392,7 +387,8 @@ class DetectorDriver:
     def _lacks_gossip(self, peer: str) -> bool:
         """Behind a closed gossip port a peer is suspected every second. The end that dials it has one warning."""
         known = self.core.peers.get(peer)
-        return peer in self._loud and known is not None and not known.heartbeat and peer not in self._without_heartbeat
+        is_unheard = known is not None and not known.heartbeat
+        return is_unheard and peer not in self._without_heartbeat and peer not in self._quiet_nodes
 
     def _on_silent(self, event: PeerSilent) -> None:
         heard = f", though {', '.join(event.heard_by)} can hear it" if event.heard_by else ""

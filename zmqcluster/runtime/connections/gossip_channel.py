@@ -28,6 +28,7 @@ from __future__ import annotations
 import logging
 from collections import Counter
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any
 
 from zmqcluster.core import decode
@@ -100,6 +101,7 @@ class GossipChannel:
         self._counters = counters
         self._endpoints: dict[str, str] = {}
         self._unconnected: dict[str, str] = {}  # the endpoints of the quiet peers whose gossip was not needed yet
+        self._needed: dict[str, str] = {}  # the same for those whose gossip is needed, until they are connected
         self.peers: dict[bytes, str] = {}  # by the prefix of their heartbeats
         self._subscribers: dict[str, list[Pid]] = {}
         self._eager: set[str] = set()  # visible peers whose replicas expect every digest
@@ -195,9 +197,15 @@ class GossipChannel:
         self._connect_quiet(list(self._unconnected) if peers is None else peers)
 
     def _connect_quiet(self, peers: list[str]) -> None:
-        for peer in peers:
-            if endpoint := self._unconnected.pop(peer, None):
+        self._needed.update({peer: self._unconnected.pop(peer) for peer in peers if peer in self._unconnected})
+        self.connect_needed()
+
+    def connect_needed(self) -> None:
+        """Connect to the quiet peers whose gossip is needed. The node repeats this at each tick."""
+        for peer, endpoint in list(self._needed.items()):
+            with suppress(ConfigError):  # a cleanup job has removed the run directory, which is back within seconds
                 self._connect(peer, endpoint, is_duplex=False)
+                del self._needed[peer]
 
     def _select_topics(self) -> None:
         self._topics = {peer: self._topics_of(peer) for peer in self._incarnations}
@@ -226,24 +234,24 @@ class GossipChannel:
             return
         if may_wait and not self._subscribers and not self._is_watching_all:
             self._unconnected[peer] = endpoint
-        else:
-            self._connect(peer, endpoint, is_duplex=is_duplex)
-
-    def _connect(self, peer: str, endpoint: str, *, is_duplex: bool) -> None:
+            return
         try:
-            self._transport.subscribe(endpoint, peer)
-            if is_duplex:
-                self._transport.publish_to(endpoint, peer)
+            self._connect(peer, endpoint, is_duplex=is_duplex)
         except ConfigError as error:  # the peer is misconfigured or of a later version; the session continues
             log.warning("%s: no heartbeats can come from %s: %s", self._name, peer, error)
-        else:
-            self._endpoints[peer] = endpoint
+
+    def _connect(self, peer: str, endpoint: str, *, is_duplex: bool) -> None:
+        self._transport.subscribe(endpoint, peer)
+        if is_duplex:
+            self._transport.publish_to(endpoint, peer)
+        self._endpoints[peer] = endpoint
 
     def on_down(self, peer: str) -> None:
         """A session ended: unsubscribe."""
         if (incarnation := self._incarnations.pop(peer, None)) is not None:
             del self.peers[heartbeat_prefix(peer, incarnation)]
         self._unconnected.pop(peer, None)
+        self._needed.pop(peer, None)
         self._eager.discard(peer)
         self._paced.discard(peer)
         self._gossiping.discard(peer)

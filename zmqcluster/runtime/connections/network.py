@@ -141,6 +141,7 @@ class Network:
             send_udp_probe=self._transport.send_udp_probe,
             end_session=self.connections.disconnect,
             can_watch=WATCH in own.capabilities,
+            awaited=self._awaited_peers,
             loop_lag_ms=self._transport.loop_lag_ms,
         )
         self.gossip = GossipChannel(
@@ -184,6 +185,9 @@ class Network:
     def _has_untried_nodes(self) -> bool:
         return self._is_searching() or bool(self._waiting_neighbours)
 
+    def _awaited_peers(self) -> dict[str, int]:
+        return self.connections.awaited(also=self._broadcasts.addressing.table.nodes_with_unfinished_work())
+
     def _start_ticks(self) -> None:
         each: list[Callable[[], object]] = [self._transport.turned, self._scheduler.acknowledge]
         is_real = not self._scheduler.virtual
@@ -191,9 +195,12 @@ class Network:
             each.append(self._measure_lag)
         if self._watchdog:
             each.append(self._watchdog.turned)
+        may_rest = QUIET in self.connections.own.capabilities
+        if may_rest:
+            each.append(self.gossip.connect_needed)
         tick_s, checks = self._timing.tick_ms / 1000, (self.connections.on_tick, self.detector.on_tick)
         self._ticker = Ticker(self._scheduler.loop, tick_s, each, *checks, is_aligned=is_real)
-        if QUIET in self.connections.own.capabilities:
+        if may_rest:
             self._ticker.allow_rests(self._timing.resting_tick_ms / 1000, self._try_rest)
             self.detector.on_work = self._on_detector_changed
             self._on_detector_changed()
@@ -205,24 +212,27 @@ class Network:
     # --- rests
 
     def _try_rest(self, rest_s: float) -> bool:
+        """If nothing waits, tell each part that would take a postponed tick for a pause or a blocked loop."""
         if not self.detector.can_rest or self.connections.is_leaving or self.connections.has_attempts():
             return False
         self.detector.core.health.rest(round(rest_s * 1000))
-        self._announce_rest(rest_s)
+        self._transport.rest(rest_s)
+        self.loop_lag.rest(rest_s)
+        if self._watchdog:
+            self._watchdog.rest(rest_s)
         self._scheduler.on_traffic = self._wake
         return True
 
     def _wake(self) -> None:
-        if self._ticker and self._ticker.wake():
-            self._announce_rest(0.0)
-
-    def _announce_rest(self, rest_s: float) -> None:
-        """Tell the parts that would take a postponed tick for a blocked loop. 0: the rest has ended."""
-        self._transport.rest(rest_s)
+        """End a rest. For the same parts, this counts as a tick."""
+        if not (self._ticker and self._ticker.wake()):
+            return
+        self.detector.core.health.on_tick(self.connections.now_ms())
+        self._transport.rest(0.0)
         if not self._scheduler.virtual:
-            self.loop_lag.rest(time.monotonic(), rest_s)
+            self.loop_lag.wake(time.monotonic())
         if self._watchdog:
-            self._watchdog.rest(rest_s)
+            self._watchdog.wake()
 
     def _on_detector_changed(self) -> None:
         self._wake()

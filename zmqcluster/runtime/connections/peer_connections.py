@@ -16,7 +16,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Set
+from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping, Set
 from contextlib import suppress
 from functools import partial
 from itertools import count
@@ -322,13 +322,14 @@ class PeerConnections:
             if (connection := peer.connection) is not None and connection.unacked_count
         }
 
-    def awaited(self) -> dict[str, int]:
-        """Return the peers for which data or a call waits, each with a number that grows when it is heard."""
-        return {
-            name: connection.acked_bytes + connection.received_bytes
-            for name in self.up
-            if (connection := self._scheduler.connection_to(name)) is not None and connection.is_awaited
-        }
+    def awaited(self, also: Container[str]) -> dict[str, int]:
+        """Return the peers for which data or a call waits, and those in ``also``, each with a count of its progress."""
+        progress = {}
+        for name in self.up:
+            connection = self._scheduler.connection_to(name)
+            if connection is not None and (connection.is_awaited or name in also):
+                progress[name] = connection.acked_bytes + connection.received_bytes
+        return progress
 
     def epoch_of(self, peer: str) -> int | None:
         """Return the epoch of the session with ``peer``; None until both halves are known."""

@@ -54,9 +54,6 @@ class RecordingNode:
     def unacknowledged(self) -> dict[str, int]:
         return {}
 
-    def awaited(self) -> dict[str, int]:
-        return {}
-
     def now_ms(self) -> int:
         return 0
 

@@ -81,6 +81,9 @@ class QueueTable(BaseQueueTable):
     def members_on(self, node: str) -> list[Member]:
         return [member for member in self._members.values() if member.node == node]
 
+    def nodes_with_unfinished_work(self) -> set[str]:
+        return {member.node for member in self._members.values() if member.has_unfinished_work}
+
     def members_of(self, scope: str, queue: str) -> list[Member]:
         return [member for member in self._staying(scope) if member.notice.queue == queue]
 
