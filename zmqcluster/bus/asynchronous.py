@@ -204,7 +204,7 @@ class AsyncBus:
         with calling_at_signal(waiter.wake_soon):
             session = await self._lifetime.async_session()
             with session.portal.calling_at_end(waiter.wake):
-                await waiter.wait(inf, session.portal.periodic_check())
+                await waiter.wait(inf, session.portal.check_of_wait())
         if session.failure is not None:
             raise copy(session.failure)
 

@@ -235,7 +235,7 @@ class Bus:
         with calling_at_signal(waiter.wake):
             session = self._lifetime.session()
             with session.portal.calling_at_end(waiter.wake):
-                waiter.wait(inf, session.portal.periodic_check())
+                waiter.wait(inf, session.portal.check_of_wait())
         if session.failure is not None:
             raise copy(session.failure)
 

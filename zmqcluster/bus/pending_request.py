@@ -38,7 +38,7 @@ class Requester(BaseRequester):
         queued = None
         try:
             queued = _put_in_outbox(request, session, waiter.wake)
-            waiter.wait(_limit_s(request), session.portal.periodic_check())
+            waiter.wait(_limit_s(request), session.portal.check_of_wait())
         finally:
             _withdraw(request, session.portal, queued)
         return self.decoder.decode(request.result())
@@ -51,7 +51,7 @@ class Requester(BaseRequester):
         queued = None
         try:
             queued = _put_in_outbox(request, session, waiter.wake)
-            await waiter.wait(_limit_s(request), session.portal.periodic_check())
+            await waiter.wait(_limit_s(request), session.portal.check_of_wait())
         finally:
             _withdraw(request, session.portal, queued)
         return self.decoder.decode(request.result())

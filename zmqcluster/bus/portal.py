@@ -1,7 +1,7 @@
 """``Portal``: the way from any thread to the loop of a Bus's node. Callers hand work to it, and wait for the results.
 
-Invariant: each wait ends. When the Bus ends, all that is pending gets its error. A loop may also be closed without
-notice, so those who wait outside of it call ``check`` now and then.
+Invariant: each wait ends. When the Bus ends, all that is pending gets its error. The host tells of the end of its
+own loop. A loop of the program may be closed without notice, so those who wait outside of it call ``check`` regularly.
 Source: the blocking portal of AnyIO, and trio's entry queue.
 """
 
@@ -36,7 +36,7 @@ OWN_LOOP = (
 
 
 class Portal:
-    """Its methods are for any thread, unless they say otherwise. ``check`` ends it if its loop or node has gone.
+    """Its methods are for any thread, unless they say otherwise. The argument ``check`` ends it if its loop has gone.
 
     Attributes:
         loop: None until the node's thread has made it.
@@ -55,7 +55,7 @@ class Portal:
         self._scope = scope
         self._check = check
         self._is_virtual = current_test() is not None  # until the loop is known
-        self._ends_with_loop = False
+        self._is_told_of_end = False  # of its loop
         self._thread: threading.Thread | None = None
         self._waiters: list[Callable[[], None]] = []
         self._tasks: dict[asyncio.Task[Any], None] = {}
@@ -63,16 +63,15 @@ class Portal:
 
     # --- start and end
 
-    def attach(self, loop: asyncio.AbstractEventLoop, context: Context, *, ends_with_loop: bool) -> None:
-        """``ends_with_loop``: the end of that loop closes the Bus, so its tasks need no ``check``."""
+    def attach(self, loop: asyncio.AbstractEventLoop, context: Context) -> None:
         self._is_virtual = getattr(loop, "is_virtual", False)
-        self._ends_with_loop = ends_with_loop
         self.context = context
         self.loop = loop
 
     def open(self, routes: Routes) -> None:
         """On the loop: begin to run what waits in the outbox."""
         self._thread = threading.current_thread()
+        self._is_told_of_end = HOST.watch_own_loop(self)
         self.outbox.open(routes, HOST.is_own_thread())
 
     def end(self, error: Exception) -> None:
@@ -208,11 +207,20 @@ class Portal:
         """Whether its loop is that of the test kit, which runs during a wait."""
         return self._is_virtual
 
-    def periodic_check(self) -> Callable[[], None] | None:
-        """Return what the caller has to call now and then while it waits."""
-        if self._is_virtual or (self._ends_with_loop and asyncio._get_running_loop() is self.loop):
-            return None
-        return self._check
+    def check_of_wait(self) -> Callable[[], bool] | None:
+        """Return the argument ``check`` of a waiter: see native/bus/waiting.pxi."""
+        return None if self._is_virtual else self.check
+
+    def check(self) -> bool:
+        """End the Bus if its loop has gone. Return whether a caller that waits has to check again."""
+        if self.is_on_loop():
+            return False
+        self._check()
+        return not self._is_told_of_end
+
+    def on_gone(self) -> None:
+        """Its node has stopped, or its loop is closed."""
+        self._check()
 
     def is_on_loop(self) -> bool:
         """Return whether the caller runs on the node's loop, and would stop it by a wait."""
@@ -232,13 +240,13 @@ class Portal:
         """Block until the future is done, and return whether it is."""
         waiter = ThreadWaiter()
         future.add_done_callback(waiter.wake)
-        return waiter.wait(limit_s, self.periodic_check())
+        return waiter.wait(limit_s, self.check_of_wait())
 
     async def until_done(self, future: Future[Any], limit_s: float = inf) -> bool:
         """``wait_for`` on any loop."""
         waiter = TaskWaiter()
         future.add_done_callback(waiter.wake)
-        return await waiter.wait(limit_s, self.periodic_check())
+        return await waiter.wait(limit_s, self.check_of_wait())
 
     def result(self, future: Future[T]) -> T:
         """Block for the result. Ctrl-C cancels the future."""

@@ -34,7 +34,7 @@ __all__ = ["ServiceCaller"]
 
 DID_NOT_RUN = (NoProcessError, Overloaded, LinkBusy)
 BALANCERS_MAX = 4096
-WATCH_S = 0.5  # a watcher for which no request waits any more ends within this time
+RECHECK_S = 0.5  # no event says that a member of a stopping or lost node may be picked again
 
 
 class ServiceCaller:
@@ -101,14 +101,24 @@ class ServiceCaller:
             label = f"Bus({self._scope!r}) waits for {name!r}"
             self._watchers[balancer] = self._scheduler.spawn(self._watch(balancer), label=label)
 
+    def stop_watching(self, balancer: Balancer) -> None:
+        """Its last request has ended. The watcher gets a message, because it must still start the replica."""
+        if balancer in self._watchers:
+            self._scheduler.deliver(self._watchers[balancer], None)
+
+    def count_searches(self) -> None:
+        """Before a report: count each search that still goes on once more, so that it is shown as recent."""
+        for balancer in self._watchers:
+            self.requests.add("", balancer.name, ())
+
     async def _watch(self, balancer: Balancer) -> None:
-        """Run as a process, which ends when the service has a member or no request waits for one."""
+        """Run as a process until the group changes. A request that still finds no member then starts another."""
         try:
             await start_for_node(self._groups)
-            self._groups.monitor(balancer.name)
-            while balancer.waiting and not pickable_members(self._groups, balancer.name):
+            _, members = self._groups.monitor(balancer.name)
+            if balancer.waiting and not pickable_members(self._groups, balancer.name):
                 with suppress(TimeoutError):
-                    await receive(timeout_s=WATCH_S)
+                    await receive(timeout_s=RECHECK_S if members else None)
             balancer.wake()
         except Exception as error:
             for request in list(balancer.waiting):

@@ -34,6 +34,7 @@ from zmqcluster.program.host.futures import SharedFuture, settle
 from zmqcluster.runtime.broadcasts.stopping import ANY_NODE
 from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
 from zmqcluster.runtime.lifecycle.shutdown import LAST_CALLS, ShutdownTime
+from zmqcluster.runtime.node_loop import AFTER_STOP
 from zmqcluster.runtime.process import forever
 
 if TYPE_CHECKING:
@@ -119,12 +120,12 @@ class Session:
         """That node calls ``open_on`` or ``fail`` when it has started. Its loop may not exist yet."""
         self._own_node = node
         if loop is not None:
-            self.portal.attach(loop, Context(), ends_with_loop=True)
+            self.portal.attach(loop, Context())
 
     def open_on(self, scheduler: Scheduler) -> None:
         """Begin to open, and settle ``opened`` later."""
         self._scheduler = scheduler
-        self.portal.attach(scheduler.loop, scheduler.context, ends_with_loop=self._own_node is not None)
+        self.portal.attach(scheduler.loop, scheduler.context)
         self.portal.call_soon(self._open, scheduler)
 
     def _open(self, scheduler: Scheduler) -> None:
@@ -144,11 +145,12 @@ class Session:
     def _watch(self, scheduler: Scheduler) -> None:
         """Have the node send the outbox before it stops, and tell of its end. Raises if it is too late for that."""
         last_calls = scheduler.node_local.get(LAST_CALLS, [])
-        if last_calls is None:
+        if last_calls is None or scheduler.has_left:
             raise self.portal.node_ended()
         if PORTALS not in scheduler.node_local:
             portals = scheduler.node_local.setdefault(PORTALS, set())
             finish_before_stop(lambda: all(each.outbox.is_empty for each in portals))
+            scheduler.node_local.setdefault(AFTER_STOP, []).append(partial(_check_all, portals))
         scheduler.node_local[PORTALS].add(self.portal)
         if LAST_CALLS in scheduler.node_local:
             last_calls.append(self._on_node_end)
@@ -314,7 +316,7 @@ class Session:
     # --- the end
 
     def check(self) -> None:
-        """End it if its loop or its node has gone without notice."""
+        """End it if its loop or its node has gone."""
         if self.portal.has_lost_loop:
             self.fail(self.portal.node_ended())
             settle(self.closed, [])
@@ -345,3 +347,8 @@ class Session:
         self.is_open = False
         self.is_inherited = True
         self.portal.disown(UsageError(INHERITED))
+
+
+def _check_all(portals: set[Portal]) -> None:
+    for portal in list(portals):
+        portal.on_gone()

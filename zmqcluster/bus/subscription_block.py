@@ -44,10 +44,10 @@ class SubscriptionBlock:
         self._on_lagged = on_lagged
         self._rejections = RateLimit(1000, REJECTIONS_LOGGED_MAX)
 
-    def check_of_thread(self) -> Callable[[], None] | None:
-        """Return what a thread calls now and then while it waits. Raises UsageError if it must not wait."""
+    def check_of_thread(self) -> Callable[[], bool] | None:
+        """``Portal.check_of_wait`` for a thread. Raises UsageError if it must not wait."""
         self.portal.check_may_block()
-        return self.portal.periodic_check()
+        return self.portal.check_of_wait()
 
     def on_gap(self, gap: Gap) -> Lagged:
         if self._on_lagged is None:  # which learns all that is known about it

@@ -7,15 +7,18 @@ import os
 import signal
 import threading
 from asyncio import AbstractEventLoop
+from collections.abc import Callable
 from typing import Any
 from weakref import WeakKeyDictionary, WeakSet
 
 from zmqcluster.core import reset_after_fork
 from zmqcluster.errors import NameInUse, UsageError
+from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.forked_child import forbid_loop
 from zmqcluster.runtime.introspection import is_importing_main
 
 __all__ = [
+    "AFTER_STOP",
     "SECOND_THREAD",
     "check_main_guard",
     "claim_thread",
@@ -35,6 +38,7 @@ SECOND_THREAD = (
     "a node runs in another thread of this process: start this one on the same loop, or in a process of its own"
 )
 NODES = "_zmqcluster_nodes"  # the attribute of a loop with the nodes that run on it
+AFTER_STOP: NodeKey[list[Callable[[], None]]] = NodeKey("runtime.after_stop")  # ``Node.stop`` calls these
 
 _threads: WeakKeyDictionary[AbstractEventLoop, int] = WeakKeyDictionary()  # the thread of each loop that has had a node
 _main_loops: WeakSet[AbstractEventLoop] = WeakSet()  # those of them in the main thread: no other handles signals

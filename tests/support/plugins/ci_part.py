@@ -34,6 +34,7 @@ REAL_PROCESSES = ("tests/cluster/", NETLAB)
 # What depends on the interpreter: the compiled core and the shapes of classes, asyncio, threads, and the exit.
 IN_EACH_PART = (
     "tests/cluster/bus/test_bus_threads.py",
+    "tests/cluster/bus/test_bus_waits.py",
     "tests/cluster/runtime/test_process_pools.py",
     "tests/cluster/runtime/test_program_exit.py",
     "tests/cluster/runtime/test_shutdown.py",

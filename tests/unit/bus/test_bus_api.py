@@ -139,9 +139,9 @@ async def test_loops_that_never_wait_let_others_run(node: zc.Node) -> None:
         assert await asyncio.create_task(repeat(numbers.get))
 
 
-def test_publisher_waits_for_a_busy_link(node: zc.Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_publisher_waits_for_a_busy_link(cluster: Simulation, monkeypatch: pytest.MonkeyPatch) -> None:
     sent: list[str] = []
-    loop = node.scheduler.loop
+    loop = cluster.loop
     free_s = loop.time() + 1
 
     def find_sinks(_: Topics, topic: str) -> tuple[()]:
@@ -278,7 +278,9 @@ def test_ctrl_c_at_the_start_of_a_subscription_is_raised_as_it_is(
         pass
 
 
-def test_value_that_has_waited_for_a_busy_link_is_retained(node: zc.Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_value_that_has_waited_for_a_busy_link_is_retained(
+    cluster: Simulation, monkeypatch: pytest.MonkeyPatch
+) -> None:
     refusals = [zc.LinkBusy("b@host", "slow")]
     publish = Topics.publish
 

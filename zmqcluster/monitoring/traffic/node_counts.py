@@ -90,6 +90,9 @@ class ScopeCounts:
         self._bus: Any = node.scheduler.node_local[ADDRESSING].addressees.get(topics.scope)
 
     def report(self) -> ScopeTraffic:
+        """Unlike the other methods, this is only for the node's loop."""
+        for services in () if self._bus is None else self._bus.services():
+            services.caller.count_searches()
         published = self.published()
         retained = tuple(each.name for each in published if self._bus is not None and each.name in self._bus.retained)
         lists = (published, self.received(), self.requested(), self.subscribed(), self.served())

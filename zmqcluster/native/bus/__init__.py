@@ -19,6 +19,7 @@ bus/ and runtime/broadcasts/ are plain Python, and decide all that is rare.
     lock.pxi              the lock of an outbox or a backlog
     await_checks.pxi      finds out whether a caller awaits its result
     quick_coroutine.pxi   a coroutine that costs little unless it has to wait
+    signal_pipe.pxi       wakes the sleeping main thread for a signal handler
     waiting.pxi           how threads and tasks wait for the loop, and when a task yields
     publisher.pxi         the caller's side of ``publish``
     outbox.pxi            the queue from the callers to the node's loop

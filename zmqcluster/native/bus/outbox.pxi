@@ -2,9 +2,10 @@
 #
 #    publish, request, subscribe ──> ring ──one wake-up for a batch──> the loop runs them in order
 #
-# An item is a Delivery, which the loop routes, or a Step. One that raises LinkBusy stays first, and is retried. The
-# queue is bounded because a caller who finds it full gets a future, and waits for it. A caller who cannot wait uses a
-# reserve. Beyond that its messages are dropped, until the loop has reached the step that reports the gap.
+# An item is a Delivery, which the loop routes, or a Step. One that raises LinkBusy stays first, and is retried when
+# a link may have room. The queue is bounded because a caller who finds it full gets a future, and waits for it. A
+# caller who cannot wait uses a reserve. Beyond that its messages are dropped, until the loop has reached the step that
+# reports the gap.
 #
 # Rule: a caller runs no interpreted code under the lock. A signal handler could run there, and wait for the loop.
 
@@ -13,8 +14,6 @@ from copy import copy as shallow_copy
 cdef enum:
     GAP_TOPICS_MAX = 1_000              # the dropped messages to further topics are counted under None
     WAKER_YIELDS_MAX = 16
-
-cdef double OUTBOX_RETRY_S = 0.002
 
 
 @cython.final
@@ -223,7 +222,7 @@ cdef class BaseOutbox:
         cdef bint has_more
         if not flush_and_send(self):
             drop_withdrawn(self)
-            self.scheduler.loop.call_later(OUTBOX_RETRY_S, self._run)
+            self.scheduler.publisher.call_when_room(self._run)
             return
         yield_to_waker(self)
         self.lock.acquire()

@@ -25,7 +25,7 @@ cdef class Reader:
         self.block = block
         self.outbox = <BaseOutbox?>block.session.outbox
         self.backlog = <BaseBacklog?>block.backlog
-        self.check = block.session.check
+        self.check = block.portal.check
         self.decoder = decoder
         self.message_class = message_class
         self.topic_offset = offset_of_slot(message_class, "topic")
@@ -143,7 +143,6 @@ cdef class ThreadReader(Reader):
 @cython.final
 cdef class TaskReader(Reader):
     cdef Turns turns
-    cdef object unchecked_loop          # on which a wait needs no ``check``, once that is known
 
     def __cinit__(self, *_):
         self.turns = Turns(asyncio.get_running_loop())
@@ -195,11 +194,9 @@ cdef class TaskReader(Reader):
 
     cdef object wait_for(self, TaskWaiter waiter, double until_s):
         """Return an awaitable whose result says whether the waiter was woken in time."""
-        check = None if waiter.loop is self.unchecked_loop else self.block.portal.periodic_check()
-        if check is None:
-            self.unchecked_loop = waiter.loop
-            if until_s == INFINITY:
-                return waiter.step
+        check = None if waiter.loop is self.outbox.scheduler.loop else self.block.portal.check_of_wait()
+        if check is None and until_s == INFINITY:
+            return waiter.step
         return waiter.wait(until_s - self.turns.now_s(), check)
 
 

@@ -73,14 +73,6 @@ cdef class RequestRoute:
         """This does not ask for the running loop, which is a system call in Python 3.11."""
         return is_usable(self.outbox) and not is_other_thread(self.outbox.scheduler) and is_clear_for_task(self.outbox)
 
-    cdef int check_node(self) except -1:
-        """End the Bus if its node has stopped, as the callers that use the outbox do while they wait."""
-        if self.outbox.scheduler.has_left:
-            check = self.portal.periodic_check()
-            if check is not None:
-                check()
-        return 0
-
 
 # --- the steps of ``AsyncBus.request``
 

@@ -127,6 +127,8 @@ cdef class PendingRequest(Runnable):
             return
         self.stop_waiting()
         self.balancer.requests_count -= 1
+        if self.balancer.requests_count == 0 and not self.balancer.members:
+            self.balancer.caller.stop_watching(self.balancer)
         self.balancer = None
         self.refusals = None
         if self.call is not None:
@@ -153,8 +155,6 @@ cdef class PendingRequest(Runnable):
             if self.call.state != OPEN:
                 self.on_call_done(self.take_call())
             return 1
-        if self.route is not None:
-            self.route.check_node()
         if self.balancer is not None and not self.is_settled:
             self.attempt(clock_s(self.scheduler))
         return 1
@@ -233,15 +233,16 @@ cdef class PendingRequest(Runnable):
                     raise refusal
             self.refusals = None
         self.begin_choice(now_s)
-        if not self.balancer.members:               # the first one wakes it; until then it only counts as a search
-            return now_s + CHOICE_S_MAX
+        if not self.balancer.members:               # the first one wakes it
+            return INFINITY
         self.pause_s = min(max(2 * self.pause_s, CHOICE_PAUSE_S_MIN), CHOICE_PAUSE_S_MAX)
         return now_s + self.pause_s
 
     cdef int wait_until(self, double until_s, double now_s) except -1:
         self.is_waiting = True
         self.balancer.waiting[self] = None
-        return arm(self, min(until_s, self.deadline_s) - now_s)
+        until_s = min(until_s, self.deadline_s)
+        return 0 if until_s == INFINITY else arm(self, until_s - now_s)
 
     cdef inline int stop_waiting(self) except -1:
         if self.is_waiting:

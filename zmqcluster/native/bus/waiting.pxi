@@ -1,12 +1,17 @@
 # Waits of threads and tasks for the node's loop, and fairness for a task that never has to wait.
 #
-# A loop may be closed without notice. So a wait from outside of that loop calls ``check`` every CHECK_S.
+#    a wait ──CHECK_S──> check() ──False──> it sleeps until it is woken, its time is over, or a signal handler is due
+#      ^                   └──True: the loop may be closed without notice──┐
+#      └───────────────────────────────────────────────────────────────────┘
+#
+# Most waits end before the first check, and are spared the system calls of signal_pipe.pxi.
 
 import threading
 
 cdef object current_loop = asyncio.get_running_loop
 
 cdef double CHECK_S = 0.25
+cdef double SLEEP_S_MAX = 86_400        # the timeouts of the system are bounded
 cdef int TASK_TURN_CALLS_MAX = 512      # a task yields after this many calls, or after ``constants.TASK_TURN_S``
 cdef double STALE_S = 0.01              # if the loop has not run for so long, newer messages may wait in its sockets
 cdef double CATCH_UP_S_MAX = 0.05
@@ -18,6 +23,8 @@ cdef class ThreadWaiter:
     """One wait of a thread. Any thread or signal handler may wake it, also in advance."""
     cdef object held_lock               # until the wake
     cdef object condition               # only in the test kit
+    cdef Mutex pipe_lock                # either ``wake`` sees the pipe, or the sleep sees ``is_woken``
+    cdef SignalPipe pipe                # while the main thread sleeps
     cdef bint is_woken
 
     def __cinit__(self):
@@ -32,7 +39,11 @@ cdef class ThreadWaiter:
         return 0
 
     def wake(self, _=None):
+        lock(&self.pipe_lock)
         self.is_woken = True
+        if self.pipe is not None:
+            self.pipe.wake()
+        unlock(&self.pipe_lock)
         try:
             self.held_lock.release()
         except RuntimeError:            # it was woken before
@@ -46,10 +57,40 @@ cdef class ThreadWaiter:
         if check is None:
             return self.wait_in_test(left_s)
         while left_s > 0 and not self.is_woken:
-            if not self.held_lock.acquire(True, min(left_s, CHECK_S)):
-                check()
+            if not self.held_lock.acquire(True, min(left_s, CHECK_S)) and not check() and left_s > CHECK_S:
+                left_s -= self.sleep(min(left_s - CHECK_S, SLEEP_S_MAX))
             left_s -= CHECK_S
         return self.is_woken
+
+    cdef double sleep(self, double limit_s) except -1:
+        """Return for how long it has slept. A signal ends the sleep early."""
+        cdef double began_s = monotonic_ns() * 1e-9
+        if is_main_thread():
+            self.sleep_on_pipe(limit_s)
+            PyErr_CheckSignals()
+        else:
+            self.held_lock.acquire(True, limit_s)
+        return monotonic_ns() * 1e-9 - began_s
+
+    cdef int sleep_on_pipe(self, double limit_s) except -1:
+        """Without a pipe it does not sleep, so the wait goes on in steps of CHECK_S."""
+        cdef SignalPipe pipe = open_signal_pipe()
+        if pipe is None:
+            return 0
+        self.set_pipe(pipe)
+        try:
+            PyErr_CheckSignals()        # of the signals that have arrived before the pipe
+            if not self.is_woken:
+                pipe.sleep(limit_s)
+        finally:
+            self.set_pipe(None)
+            pipe.close(False)
+        return 0
+
+    cdef void set_pipe(self, SignalPipe pipe) noexcept:
+        lock(&self.pipe_lock)
+        self.pipe = pipe
+        unlock(&self.pipe_lock)
 
     cdef bint wait_in_test(self, double left_s) except -1:
         """The test kit runs its loop during the wait of a Condition, which costs several times as much as a lock."""
@@ -93,20 +134,26 @@ cdef class TaskWaiter:
             self.step.set_result(self.is_woken)
 
     async def wait(self, double left_s, check):
+        """Without a ``check``, it only sleeps, and leaves signals to its loop."""
         cdef double step_s
-        if check is None and left_s == INFINITY:
-            await self.step
-        while left_s > 0 and not self.is_woken:
-            step_s = left_s if check is None else min(left_s, CHECK_S)
-            self.step = self.loop.create_future()
-            timer = self.loop.call_later(step_s, self._end_step)
-            try:
-                await self.step
-            finally:
-                timer.cancel()
-            left_s -= step_s
-            if check is not None and not self.is_woken:
-                check()
+        cdef SignalPipe pipe = None
+        try:
+            while left_s > 0 and not self.is_woken:
+                step_s = left_s if check is None else min(left_s, CHECK_S)
+                self.step = self.loop.create_future()
+                timer = None if step_s == INFINITY else self.loop.call_later(step_s, self._end_step)
+                try:
+                    await self.step
+                finally:
+                    if timer is not None:
+                        timer.cancel()
+                left_s -= step_s
+                if check is not None and not self.is_woken and not check() and left_s > 0:
+                    check = None
+                    pipe = hold_pipe_of(self.loop)
+        finally:
+            if pipe is not None:
+                release_pipe(pipe)
         return self.is_woken
 
 

@@ -70,11 +70,13 @@ cdef class Publisher:
     cdef public double heard_here_s     # when a broadcast last had a receiver on this node
     cdef public bint has_published_alone    # a broadcast has reached nobody, and no node has connected since
     cdef public bint is_reviewing       # broadcasts wait, so the pace of the links is reviewed
+    cdef readonly dict refused          # the callbacks of the publishers that got LinkBusy, and will try again
 
     def __init__(self, Scheduler scheduler not None, Histories histories not None):
         self.scheduler = scheduler
         self.histories = histories
         self.latest_s = LatestTimes()
+        self.refused = {}
         self.published_s = self.heard_here_s = float("-inf")
 
     def __dealloc__(self):
@@ -83,6 +85,13 @@ cdef class Publisher:
     def now_s(self):
         """The clock of ``published_s``."""
         return clock_s(self.scheduler)
+
+    cpdef wake_refused(self):
+        """A link may have room."""
+        if self.refused:
+            retries, self.refused = self.refused, {}
+            for retry in retries:
+                self.scheduler.loop.call_soon(retry, context=PyContext_Copy(self.scheduler.context))
 
     def keep(self, str scope, key, bytes content, Py_ssize_t head_bytes, only_to):
         """Keep a first broadcast of the running code."""

@@ -194,6 +194,7 @@ cdef int flush_connection(PeerConnection connection) except -1:
     """
     if connection.flushing or connection.writing or connection.status != UP:
         return 0
+    cdef uint64_t broadcast_bytes = connection.broadcast_bytes
     connection.flushing = 1
     try:
         send_frames(connection)
@@ -209,6 +210,8 @@ cdef int flush_connection(PeerConnection connection) except -1:
         report_sent(connection)
     if connection.paused_publishers:
         resume_publishers(connection)
+    if connection.broadcast_bytes < broadcast_bytes and connection.scheduler.publisher is not None:
+        connection.scheduler.publisher.wake_refused()
     return 0
 
 

@@ -9,6 +9,8 @@ from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
+from typing import Protocol
+from weakref import WeakSet
 
 from zmqcluster.daemon_threads import is_late_thread
 from zmqcluster.errors import UsageError
@@ -20,7 +22,7 @@ from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, end_tasks_and_th
 from zmqcluster.runtime.node_loop import release_thread
 from zmqcluster.runtime.thread_pool import use_daemon_threads
 
-__all__ = ["HostThread", "check_threads"]
+__all__ = ["HostThread", "LoopWatcher", "check_threads"]
 
 GREEN_THREADS = (
     "{0} has replaced the threads of this program, and zmqcluster needs a real one for its node: "
@@ -28,17 +30,23 @@ GREEN_THREADS = (
 )
 
 
+class LoopWatcher(Protocol):
+    def on_gone(self) -> None: ...
+
+
 class HostThread:
     """It starts at once, and nobody waits for that. So whatever it logs cannot block the caller.
 
     Attributes:
         ended: done when its loop is closed, with the exception that has ended it early, if any.
+        watchers: they are told of that. Only this thread adds one.
     """
 
     def __init__(self) -> None:
         self.loop: asyncio.AbstractEventLoop | None = None
         self.is_ending = False
         self.ended: Future[None] = SharedFuture()
+        self.watchers: WeakSet[LoopWatcher] = WeakSet()
         self._has_loop: Future[None] = SharedFuture()
         self._unused = asyncio.Event()
         self._time: ShutdownTime | None = None
@@ -78,6 +86,8 @@ class HostThread:
                 raise
         finally:
             settle(self.ended, error=failure)
+            for watcher in list(self.watchers):
+                watcher.on_gone()
 
     async def _serve(self) -> None:
         threads = use_daemon_threads()

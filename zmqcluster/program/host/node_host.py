@@ -25,7 +25,7 @@ from zmqcluster.errors import UsageError
 from zmqcluster.program.host.blocked_loop import waits_for_stop
 from zmqcluster.program.host.child_exit import call_at_child_exit
 from zmqcluster.program.host.futures import settle
-from zmqcluster.program.host.host_thread import HostThread, check_threads
+from zmqcluster.program.host.host_thread import HostThread, LoopWatcher, check_threads
 from zmqcluster.program.host.lease import Lease
 from zmqcluster.runtime.current_test import BACKGROUNDS
 from zmqcluster.runtime.fairness import wait_until
@@ -81,6 +81,14 @@ class NodeHost:
         """Return whether the caller runs in the host's thread."""
         thread = self._thread
         return thread is not None and thread.thread is threading.current_thread()
+
+    def watch_own_loop(self, watcher: LoopWatcher) -> bool:
+        """Return whether the caller runs in the host's thread. If so, ``watcher`` is told when that loop is closed."""
+        thread = self._thread
+        if thread is None or thread.thread is not threading.current_thread():
+            return False
+        thread.watchers.add(watcher)
+        return True
 
     def prepare_thread(self) -> None:
         """Call this before a ``start`` in the host's thread, without the lock. Raises UsageError if none can run."""

@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from zmqcluster.constants import BUSY_BYTES
 from zmqcluster.core import Histories, Publisher, Route, Scheduler, encode, running_sender
@@ -78,6 +78,7 @@ class Publishing(Publisher):
         """Have each route find its links again."""
         self.links_version += 1
         self.has_visible_peer = any(not link.is_hidden for link in self.links.values())
+        self.wake_refused()
 
     def use_scope(self, scope: str) -> None:
         """Call this before the first broadcast in a scope."""
@@ -167,32 +168,56 @@ class Publishing(Publisher):
 
     # --- back pressure
 
+    def call_when_room(self, retry: Callable[[], None]) -> None:
+        """After LinkBusy: call ``retry`` once, when a link has sent a waiting broadcast, or the links have changed.
+
+        The next review calls it at the latest. That covers all other reasons, such as a node that is excused.
+        """
+        self.refused[retry] = None
+        if not self.is_reviewing:
+            self.review_soon()
+
     def review_if_behind(self, link: Link) -> None:
         if link.is_behind and not self.is_reviewing:
             self.review_soon()
 
     def review_soon(self) -> None:
         """Begin to review the pace of the links, because broadcasts wait."""
+        if self._review_timer is not None:  # no node has been behind since the last review
+            self._review_timer.cancel()
+            self.pacing.on_calm(self._unreviewed_ms())
         self.is_reviewing = True
+        self._review_after(REVIEW_MS)
+
+    def _review_after(self, delay_ms: int) -> None:
         self._reviewed_s = self.now_s()
         context = self._scheduler.context.copy()
-        self._review_timer = self._scheduler.loop.call_later(REVIEW_MS / 1000, self._review, context=context)
+        self._review_timer = self._scheduler.loop.call_later(delay_ms / 1000, self._review, context=context)
+
+    def _unreviewed_ms(self) -> int:
+        return round((self.now_s() - self._reviewed_s) * 1000)
 
     def stop_reviews(self) -> None:
         if self._review_timer is not None:
             self._review_timer.cancel()
         self._review_timer = None
         self.is_reviewing = False
+        self.wake_refused()
 
     def _review(self) -> None:
         """Decide which nodes pace the publishers, and report the gaps that have ended."""
-        elapsed_ms = round((self.now_s() - self._reviewed_s) * 1000)
+        elapsed_ms = self._unreviewed_ms()
+        if not self.is_reviewing:
+            self.pacing.on_calm(elapsed_ms)
+            elapsed_ms = 0
         recent_s = self.published_s - RECENT_S
         samples = {node: link.sample(recent_s) for node, link in self.links.items()}
         self.pacing.review(samples, self.heard_here_s >= recent_s, elapsed_ms)
         self.stop_reviews()
-        if self.pacing.is_watching:
+        if self.pacing.has_excused or any(sample.is_behind for sample in samples.values()):
             self.review_soon()
+        elif self.pacing.is_watching:
+            self._review_after(max(REVIEW_MS, self.pacing.calm_left_ms))
         for link in list(self.links.values()):
             paces = link.can_pace and self.pacing.paces(link.node)
             waiting_bytes = link.connection.broadcast_bytes - link.conflation.unmarked_bytes

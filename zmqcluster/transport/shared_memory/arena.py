@@ -47,6 +47,9 @@ class Slot:
 class Arena:
     """One segment and its slots. Any thread may use it, and none waits for another.
 
+    Attributes:
+        is_paused: it is empty, and allocates nothing until ``resume``. So it needs no ``trim``.
+
     Raises:
         OSError: the system provides no segment.
     """
@@ -54,6 +57,7 @@ class Arena:
     def __init__(self) -> None:
         self.token = secrets.token_hex(16)
         self.segment = create_segment(self.token)
+        self.is_paused = False
         self._slots: list[Slot] = []  # by offset
         self._unacked: dict[int, list[LongPayload]] = {}  # by the lock of a session that has ended
         self._lock = threading.Lock()
@@ -63,7 +67,7 @@ class Arena:
         if size_bytes > SLOT_BYTES_MAX or not self._lock.acquire(blocking=False):
             return None
         try:
-            slot = self._find_slot(size_bytes)
+            slot = None if self.is_paused else self._find_slot(size_bytes)
             if slot is None:
                 return None
             payload = self.segment.payload(slot.offset, slot.size_bytes)
@@ -85,6 +89,14 @@ class Arena:
                 self._trim(idle_s)
             finally:
                 self._lock.release()
+
+    def pause_if_empty(self) -> None:
+        if self._lock.acquire(blocking=False):
+            self.is_paused = not self._slots
+            self._lock.release()
+
+    def resume(self) -> None:
+        self.is_paused = False
 
     def _trim(self, idle_s: float) -> None:
         for session_lock in list(self._unacked):

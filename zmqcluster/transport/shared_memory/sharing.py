@@ -7,7 +7,6 @@ import itertools
 import logging
 import os
 import threading
-from contextlib import suppress
 from contextvars import Context
 from typing import Any
 from weakref import ref
@@ -27,7 +26,10 @@ KEPT_MAX = 16  # of all peers: each may keep the segment of a publisher that has
 
 
 class ProcessMemory:
-    """What all nodes of this process share. It has an arena from the first offer, while local sessions last."""
+    """What all nodes of this process share. It has an arena from the first offer, while local sessions last.
+
+    One timer returns idle memory, and pauses the arena when none is left. The next long message resumes it.
+    """
 
     def __init__(self) -> None:
         self._session_locks = itertools.count()
@@ -37,6 +39,8 @@ class ProcessMemory:
         self.arena: Arena | None = None
         self.slot_locks: set[ref[ReadLock]] = set()
         self._sessions: set[Sharing] = set()
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_loop: asyncio.AbstractEventLoop | None = None
         self._lock = threading.RLock()
 
     def open_arena(self) -> Arena:
@@ -44,22 +48,41 @@ class ProcessMemory:
         with self._lock:
             if self.arena is None:
                 self.arena = Arena()
-                for session in self._sessions:
-                    session.start_trimming(self.arena)
             return self.arena
+
+    def keep_trimming(self, loop: asyncio.AbstractEventLoop) -> None:
+        """On ``loop``: resume the arena, and have that loop return its idle memory."""
+        with self._lock:
+            if self.arena is not None and loop is not self._timer_loop:
+                self._stop_trimming()
+                self.arena.resume()
+                self._timer_loop = loop
+                self._timer = loop.call_later(IDLE_MS / 1000, self._trim, self.arena, loop, context=Context())
+
+    def _trim(self, arena: Arena, loop: asyncio.AbstractEventLoop) -> None:
+        with self._lock:
+            self._stop_trimming()
+            arena.trim(IDLE_MS / 1000)
+            arena.pause_if_empty()
+            if not arena.is_paused:
+                self.keep_trimming(loop)
+
+    def _stop_trimming(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = self._timer_loop = None
 
     def join(self, session: Sharing) -> int:
         """Return the position of the session's lock."""
         with self._lock:
             self._sessions.add(session)
-            if self.arena is not None:
-                session.start_trimming(self.arena)
             return next(self._session_locks)
 
     def leave(self, session: Sharing) -> None:
         with self._lock:
             self._sessions.discard(session)
             if self.arena is not None and not self._sessions:
+                self._stop_trimming()
                 self.arena.trim(0)
                 self.arena = None  # its slots are never reused, so peers can still read what they were sent
 
@@ -82,10 +105,8 @@ class Sharing:
         self._peer = peer
         self._loop = loop
         self._is_local = is_local
-        self._is_closed = False
         self._arena: Arena | None = None
         self._offered_lock = 0
-        self._timer: asyncio.TimerHandle | None = None
         self._peer_segment: Segment | None = None
         self._session_lock: ReadLock | None = None
         self._slot_locks: set[ref[ReadLock]] = set()
@@ -94,10 +115,7 @@ class Sharing:
             self._offered_lock = PROCESS.join(self)
 
     def close(self) -> None:
-        self._is_closed = True
         self._peer_segment = self._session_lock = self.accepted_segment = None
-        if self._timer is not None:
-            self._timer.cancel()
         if self._arena is not None:
             self._arena.keep_unacked(self._offered_lock, [slot for _, slot in self.lent_slots])
             self._arena = None
@@ -116,6 +134,7 @@ class Sharing:
             log.info("long messages to %s use the socket, without shared memory: %s", self._peer, error)
             return None
         self._arena = arena
+        PROCESS.keep_trimming(self._loop)
         return [os.getpid(), arena.segment.fileno(), arena.token, self._offered_lock]
 
     def on_accepted(self) -> None:
@@ -125,18 +144,8 @@ class Sharing:
 
     def allocate(self, size_bytes: int) -> LongPayload | None:
         assert self._arena is not None
+        PROCESS.keep_trimming(self._loop)
         return self._arena.allocate(size_bytes)
-
-    def start_trimming(self, arena: Arena) -> None:
-        """Return idle memory for as long as this session lasts. Any thread may call this."""
-        with suppress(RuntimeError):  # the loop is closed
-            self._loop.call_soon_threadsafe(self._trim, arena, context=Context())
-
-    def _trim(self, arena: Arena) -> None:
-        if self._is_closed:
-            return
-        arena.trim(IDLE_MS / 1000)
-        self._timer = self._loop.call_later(IDLE_MS / 1000, self._trim, arena)
 
     # --- borrowing
 

@@ -167,6 +167,22 @@ def test_a_slot_is_not_reused_until_both_ends_have_lost_the_session(
     assert used_bytes() == 0
 
 
+def test_an_empty_arena_has_no_timer_until_the_next_long_message(
+    shared: SharingNetwork, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    skip_unless_pages_are_freed()
+    monkeypatch.setattr(sharing, "IDLE_MS", 1)
+    receiver = shared.warmed_up("b")
+    for seed in (1, 2):
+        shared.send(receiver, long(seed))
+        assert shared.run_counting() < LONG_BYTES
+        while PROCESS._timer is not None:
+            shared.sleep(0.01)
+        assert used_bytes() == 0
+        assert allocate_shared(LONG_BYTES) is None  # nothing would return that slot
+    assert receiver.messages == [long(1), long(2)]
+
+
 def test_a_borrowed_slot_outlasts_its_session(shared: SharingNetwork) -> None:
     shared.warmed_up("b")
     borrow = shared.connection("b", "a").sharing.borrow

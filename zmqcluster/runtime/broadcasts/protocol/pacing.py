@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 __all__ = ["REVIEW_MS", "Pacing", "Sample"]
 
-REVIEW_MS = 50  # between two reviews, while any node is watched
+REVIEW_MS = 50  # between two reviews, while any node is behind or excused
 STALL_MS = 900  # with a review before and after it, a stalled node delays publishers by at most a second
 DELAY_MS_MAX = 800
 CALM_MS = 10_000
@@ -74,8 +74,22 @@ class Pacing:
 
     @property
     def is_watching(self) -> bool:
-        """Whether reviews are needed, even if no node is behind."""
+        """Whether another review is needed, even if no node is behind."""
         return bool(self._records)
+
+    @property
+    def has_excused(self) -> bool:
+        return any(record.is_excused for record in self._records.values())
+
+    @property
+    def calm_left_ms(self) -> int:
+        """While it is watching: the time after which a review forgets the delay of a node."""
+        return CALM_MS - max(record.calm_ms for record in self._records.values())
+
+    def on_calm(self, elapsed_ms: int) -> None:
+        """No node has been behind for ``elapsed_ms``, which no review counts."""
+        for record in self._records.values():
+            record.calm_ms += elapsed_ms
 
     def paces(self, node: str) -> bool:
         """Return whether publishers are paused when ``node`` is behind."""
