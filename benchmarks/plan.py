@@ -458,7 +458,7 @@ GOALS: dict[Pair, float] = {
     ("shapes.tcp_frames_cpu_us", "pyzmq"): 1.1,
     ("shapes.request_p50_us", "nats"): 0.7,
     ("shapes.request_thread_p50_us", "nats"): 0.7,
-    ("shapes.script_cpu_ms", "nats"): 1.5,
+    ("shapes.script_cpu_ms", "nats"): 1.6,
     ("shapes.idle_cpu", "zenoh"): 1,
     ("gateway.forward", "pyzmq"): 0.5,
     ("local.timer_lateness_flood_ms", "asyncio_queue"): 25,

@@ -1,22 +1,27 @@
-"""``@frozen``: ``@dataclass(frozen=True, slots=True)``, whose methods are compiled at their first use.
+"""``@frozen`` and ``@mutable``: dataclasses with slots, whose methods are made at their first use.
 
-``dataclass`` compiles six methods for such a class. Every node imports about 140 of these classes, and a short script
-calls few of their methods. Compiling them all would take a quarter of its instructions.
+``dataclass`` compiles three to six methods for a class. Every node imports about 150 of these classes, and a short
+script calls few of their methods. Compiling them all would take a quarter of its instructions.
 
 The methods have the code that ``dataclass`` would write. That function itself cannot be deferred, because it fails
-while Python exits.
+while Python exits. The code is compiled with placeholders for the fields, so classes of the same form share that step.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from dataclasses import MISSING, FrozenInstanceError, dataclass, field, fields
+from functools import cache, partial
 from reprlib import recursive_repr
 from sys import modules
+from types import CodeType, FunctionType
 from typing import Any, TypeVar, dataclass_transform
 
-__all__ = ["frozen", "has_deferred_init"]
+__all__ = ["frozen", "has_deferred_init", "mutable"]
 
 T = TypeVar("T")
+
+Maker = Callable[[type[Any]], Any]  # returns one method for a class
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,12 +39,13 @@ class FromFactory:
 class DeferredMethod:
     """Stands for a method of a dataclass, and replaces itself with that method when it is looked up."""
 
-    def __init__(self, cls: type[Any], name: str) -> None:
+    def __init__(self, cls: type[Any], name: str, make: Maker) -> None:
         self._cls = cls
         self._name = name
+        self._make = make
 
     def __get__(self, instance: object, owner: type[Any] | None = None) -> Any:
-        method = MAKERS[self._name](self._cls)
+        method = self._make(self._cls)
         setattr(self._cls, self._name, method)
         return method.__get__(instance, owner)
 
@@ -51,7 +57,20 @@ def frozen(cls: type[T]) -> type[T]:
     Raises:
         TypeError: it inherits from a frozen dataclass, or its fields are not its positional parameters.
     """
-    deferred = [name for name in MAKERS if vars(cls).get(name) is None]
+    made: Any = _deferred_dataclass(cls, FROZEN_MAKERS, FROZEN_ATTRIBUTES)
+    made.__dataclass_params__ = vars(Template)["__dataclass_params__"]
+    result: type[T] = made
+    return result
+
+
+@dataclass_transform(field_specifiers=(field,))
+def mutable(cls: type[T]) -> type[T]:
+    """Return the class as ``@dataclass(slots=True)`` would. Raises as ``frozen``."""
+    return _deferred_dataclass(cls, MUTABLE_MAKERS, MUTABLE_ATTRIBUTES)
+
+
+def _deferred_dataclass(cls: type[T], makers: Mapping[str, Maker], shared: Mapping[str, object]) -> type[T]:
+    deferred = [name for name in makers if vars(cls).get(name) is None]
     made: Any = cls
     if not made.__doc__:
         made.__doc__ = cls.__name__  # otherwise ``dataclass`` computes a signature, which is slow
@@ -59,19 +78,18 @@ def frozen(cls: type[T]) -> type[T]:
         made.__init__ = _no_init
     made = dataclass(slots=True, init=False, repr=False, eq=False)(made)
     if made.__match_args__ != tuple(each.name for each in fields(made)):
-        raise TypeError(f"{cls.__name__} needs @dataclass: @frozen supports no InitVar, kw_only or init=False")
-    made.__dataclass_params__ = vars(Template)["__dataclass_params__"]
-    for name, method in SHARED_METHODS.items():
+        raise TypeError(f"{cls.__name__} needs @dataclass for InitVar, kw_only or init=False")
+    for name, attribute in shared.items():
         if name not in vars(made):
-            setattr(made, name, method)
+            setattr(made, name, attribute)
     for name in deferred:
-        setattr(made, name, DeferredMethod(made, name))
+        setattr(made, name, DeferredMethod(made, name, makers[name]))
     result: type[T] = made
     return result
 
 
 def has_deferred_init(cls: type) -> bool:
-    """Return whether ``__init__`` is yet to be compiled."""
+    """Return whether ``__init__`` is yet to be made."""
     return isinstance(vars(cls).get("__init__"), DeferredMethod)
 
 
@@ -79,62 +97,90 @@ def _no_init(self: object) -> None:
     """A placeholder, because some releases of Python read the annotations of ``__init__`` when they add slots."""
 
 
-# --- methods that are compiled for each class
+# --- methods that are made for each class. In their source, ``_0`` stands for the first field
 
 
-def _make_init(cls: type[Any]) -> Any:
-    names: dict[str, Any] = {"_set": object.__setattr__, "_from_factory": FromFactory()}
+def _make_init(assignment: str, cls: type[Any]) -> Any:
+    from_factory = FromFactory()
+    names: dict[str, Any] = {"_set": object.__setattr__, "_from_factory": from_factory}
     parameters = ["self"]
+    defaults: list[object] = []
     lines = []
-    for each in fields(cls):
-        name = each.name
+    for index, each in enumerate(fields(cls)):
+        name = f"_{index}"
         if each.default_factory is not MISSING:
-            names[f"_factory_{name}"] = each.default_factory
-            parameters.append(f"{name}=_from_factory")
-            lines.append(f"if {name} is _from_factory: {name} = _factory_{name}()")
+            names[f"_factory{name}"] = each.default_factory
+            defaults.append(from_factory)
+            lines.append(f"if {name} is _from_factory: {name} = _factory{name}()")
         elif each.default is not MISSING:
-            names[f"_default_{name}"] = each.default
-            parameters.append(f"{name}=_default_{name}")
-        else:
-            parameters.append(name)
-        lines.append(f"_set(self, {name!r}, {name})")
+            defaults.append(each.default)
+        elif defaults:
+            raise TypeError(f"{cls.__name__}.{each.name} has no default, but follows a field that has one")
+        parameters.append(name)
+        lines.append(assignment.format(name=name))
     if hasattr(cls, "__post_init__"):
         lines.append("self.__post_init__()")
-    method = _compile(cls, "__init__", parameters, lines or ["pass"], names)
+    method = _method(cls, "__init__", parameters, lines or ["pass"], names, tuple(defaults))
     method.__annotations__ = {each.name: each.type for each in fields(cls)}
     method.__annotations__["return"] = None
     return method
 
 
 def _make_eq(cls: type[Any]) -> Any:
-    compared = [each.name for each in fields(cls) if each.compare]
+    compared = [index for index, each in enumerate(fields(cls)) if each.compare]
     lines = [
         "if other.__class__ is not self.__class__: return NotImplemented",
         f"return {_tuple_of('self', compared)} == {_tuple_of('other', compared)}",
     ]
-    return _compile(cls, "__eq__", ["self", "other"], lines, {})
+    return _method(cls, "__eq__", ["self", "other"], lines, {})
 
 
 def _make_hash(cls: type[Any]) -> Any:
-    hashed = [each.name for each in fields(cls) if each.hash or (each.hash is None and each.compare)]
-    return _compile(cls, "__hash__", ["self"], [f"return hash({_tuple_of('self', hashed)})"], {})
+    hashed = [index for index, each in enumerate(fields(cls)) if each.hash or (each.hash is None and each.compare)]
+    return _method(cls, "__hash__", ["self"], [f"return hash({_tuple_of('self', hashed)})"], {})
 
 
-def _tuple_of(owner: str, attributes: list[str]) -> str:
-    return "(" + "".join(f"{owner}.{name}," for name in attributes) + ")"
+def _tuple_of(owner: str, indexes: list[int]) -> str:
+    return "(" + "".join(f"{owner}._{index}," for index in indexes) + ")"
 
 
-def _compile(cls: type[Any], name: str, parameters: list[str], lines: list[str], names: dict[str, Any]) -> Any:
+def _method(
+    cls: type[Any],
+    name: str,
+    parameters: list[str],
+    lines: list[str],
+    names: dict[str, Any],
+    defaults: tuple[object, ...] = (),
+) -> Any:
     """Return a method that can use ``names``. The codec recognises generated code by the outer function."""
     body = "".join(f"  {line}\n" for line in lines)
     source = f"def __create_fn__({', '.join(names)}):\n def {name}({', '.join(parameters)}):\n{body} return {name}"
+    template = _compiled(source)(**names)
+    code = _with_field_names(template.__code__, cls)
     of_module = getattr(modules.get(cls.__module__), "__dict__", {})  # for ``get_type_hints``
-    defined: dict[str, Any] = {}
-    exec(source, of_module, defined)
-    method = defined["__create_fn__"](**names)
+    method = FunctionType(code, of_module, name, defaults or None, template.__closure__)
     method.__qualname__ = f"{cls.__qualname__}.{name}"
     method.__module__ = cls.__module__
     return method
+
+
+@cache
+def _compiled(source: str) -> Any:
+    defined: dict[str, Any] = {}
+    exec(source, {}, defined)
+    return defined["__create_fn__"]
+
+
+def _with_field_names(code: CodeType, cls: type[Any]) -> CodeType:
+    """Replace the placeholders among the parameters, the attributes and the constants of ``code``."""
+    field_names = {f"_{index}": each.name for index, each in enumerate(fields(cls))}
+
+    def replaced(parts: tuple[Any, ...]) -> tuple[Any, ...]:
+        return tuple([field_names.get(part, part) for part in parts])
+
+    return code.replace(
+        co_varnames=replaced(code.co_varnames), co_names=replaced(code.co_names), co_consts=replaced(code.co_consts)
+    )
 
 
 # --- methods that all classes share
@@ -163,8 +209,14 @@ def _delete_attribute(self: object, name: str) -> None:
     object.__delattr__(self, name)
 
 
-MAKERS = {"__init__": _make_init, "__eq__": _make_eq, "__hash__": _make_hash}
-SHARED_METHODS = {
+MUTABLE_MAKERS: dict[str, Maker] = {"__init__": partial(_make_init, "self.{name} = {name}"), "__eq__": _make_eq}
+MUTABLE_ATTRIBUTES = {"__repr__": _repr, "__hash__": None}
+FROZEN_MAKERS: dict[str, Maker] = {
+    "__init__": partial(_make_init, "_set(self, {name!r}, {name})"),
+    "__eq__": _make_eq,
+    "__hash__": _make_hash,
+}
+FROZEN_ATTRIBUTES = {
     "__repr__": _repr,
     "__setattr__": _set_attribute,
     "__delattr__": _delete_attribute,

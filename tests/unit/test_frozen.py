@@ -1,4 +1,4 @@
-"""A class with ``@frozen`` behaves like a frozen dataclass with slots. Each test gets a new class."""
+"""A class with ``@frozen`` or ``@mutable`` behaves like a dataclass with slots. Each test gets a new class."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import Any, get_type_hints
 import pytest
 
 from zmqcluster.exits import Shutdown
-from zmqcluster.frozen import frozen
+from zmqcluster.frozen import frozen, mutable
 
 
 @pytest.fixture(params=[frozen, dataclass(frozen=True, slots=True)], ids=["frozen", "dataclass"])
@@ -62,6 +62,44 @@ def test_subclasses_inherit_the_methods_and_the_fields(key: Any) -> None:
     members = {"__annotations__": {"size": int}, "size": 0}
     longer: Any = dataclass(frozen=True)(type("Longer", (key,), members))
     assert longer("a", size=2).size == 2
+
+
+@pytest.mark.parametrize("decorate", [mutable, dataclass(slots=True)], ids=["mutable", "dataclass"])
+def test_mutable_value_can_be_changed_but_not_hashed(decorate: Any) -> None:
+    @decorate
+    class Tally:
+        name: str
+        seen: list[int] = field(default_factory=list)
+
+    tally = Tally(name="a")
+    tally.name = "b"
+    assert tally == Tally("b", []) != Tally("b", [1])
+    assert repr(tally).endswith("Tally(name='b', seen=[])")
+    assert copy.deepcopy(tally) == tally
+    assert not hasattr(tally, "__dict__")
+    with pytest.raises(TypeError, match="unhashable"):
+        hash(tally)
+
+
+def test_classes_of_one_form_keep_their_own_fields_and_defaults() -> None:
+    @frozen
+    class Size:
+        width: int
+        height: int = 1
+
+    @frozen
+    class Turned:
+        height: int
+        width: int = 2
+
+    assert (Size(5).width, Size(5).height) == (5, 1)
+    assert (Turned(5).width, Turned(height=5).height) == (2, 5)
+
+
+def test_field_without_a_default_cannot_follow_one_that_has_one() -> None:
+    odd: Any = frozen(type("Odd", (), {"__annotations__": {"size": int, "name": str}, "size": 0}))
+    with pytest.raises(TypeError, match="name has no default"):
+        odd(1, "a")
 
 
 def test_own_method_is_kept() -> None:

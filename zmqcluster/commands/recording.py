@@ -20,7 +20,7 @@ from zmqcluster.constants import MESSAGE_BYTES_MAX
 from zmqcluster.errors import ClusterError, ConfigError, DecodeError
 from zmqcluster.monitoring.readable_state import CLASS
 from zmqcluster.native.codec import encode, split_parts
-from zmqcluster.shown_text import MASK
+from zmqcluster.secret_text import MASK
 
 __all__ = ["Line", "read_lines"]
 

@@ -11,7 +11,8 @@ from collections import Counter
 from zmqcluster.errors import ClusterError, EncodeError, RemoteError
 from zmqcluster.gateway.bridge import Bridge
 from zmqcluster.gateway.counts import Refused
-from zmqcluster.shown_text import encodable, masked_text
+from zmqcluster.secret_text import masked_text
+from zmqcluster.shown_text import encodable
 
 __all__ = ["Requests"]
 

@@ -10,7 +10,7 @@ from dataclasses import fields, is_dataclass
 from typing import Any
 
 from zmqcluster.native.shapes.custom_shape import ENCODED
-from zmqcluster.shown_text import MASK, is_secret_name, masked_text
+from zmqcluster.secret_text import MASK, is_secret_name, masked_text
 
 __all__ = ["MASK", "is_secret_name", "masked", "masked_text"]
 

@@ -20,7 +20,6 @@ from zmqcluster import telemetry
 from zmqcluster.core import current_scheduler, message
 from zmqcluster.exits import Crashed
 from zmqcluster.frozen import frozen
-from zmqcluster.monitoring.masking import masked_text
 from zmqcluster.monitoring.worker_counts import directories
 from zmqcluster.node_local import NodeKey
 from zmqcluster.protocol.session import nodedown_reasons
@@ -103,6 +102,12 @@ def _reason(fields: Fields) -> str:
 
 def _trace(fields: Fields) -> str:
     return str(getattr(fields["reason"], "trace", ""))
+
+
+def _masked(text: str) -> str:
+    from zmqcluster.secret_text import masked_text  # slow to import
+
+    return masked_text(text)
 
 
 def _class_of_reason(fields: Fields) -> str:
@@ -243,7 +248,7 @@ class RecentEvents:
     def _of_worker(self, kind: str, what: str) -> EventFormat:
         form = FORMATS[kind]
         if self._shows_values:
-            return form._replace(text=lambda f: masked_text(form.text(f)), detail=lambda f: masked_text(form.detail(f)))
+            return form._replace(text=lambda f: _masked(form.text(f)), detail=lambda f: _masked(form.detail(f)))
         return form._replace(text=lambda f: f"{what}: {_class_of_reason(f)}", detail=_frames)
 
     def _add_overload(self, now_ms: int, fields: Fields) -> None:

@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from zmqcluster.exits import Crashed
 from zmqcluster.native.message_types import register_stand_in
 
 __all__ = ["TimerFailed"]
 
 
-@dataclass(frozen=True, slots=True)
 class TimerFailed(Crashed):
     """A crash that supervisors neither log nor count in ``max_restarts``. Other nodes get it as ``Crashed``.
 
     The server has logged it, and has saved a pause before the next attempt: see durable/state/agenda.py.
     """
+
+    __slots__ = ()
 
 
 register_stand_in(TimerFailed, Crashed)

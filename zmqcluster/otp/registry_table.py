@@ -13,14 +13,14 @@ its unique keys can be registered again at once, and the later removal keeps the
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from inspect import iscoroutine
 from itertools import count
 from typing import Any, Literal, NamedTuple
 
 from zmqcluster.core import current_scheduler, hash64, matches, message
 from zmqcluster.errors import ConfigError
-from zmqcluster.frozen import frozen
+from zmqcluster.frozen import frozen, mutable
 from zmqcluster.ids import Pid
 from zmqcluster.node_local import ScopedKeys
 from zmqcluster.otp.key_lock import KeyLock
@@ -100,7 +100,7 @@ class RegistrySettings:
     meta: Mapping[Any, Any]
 
 
-@dataclass(slots=True)
+@mutable
 class PartitionTable:
     """The keys of one partition: in ``entries`` if they are unique, in ``bags`` if they are duplicate.
 

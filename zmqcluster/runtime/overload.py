@@ -14,11 +14,11 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import logging
-from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from zmqcluster import telemetry
 from zmqcluster.core import Scheduler
+from zmqcluster.frozen import mutable
 from zmqcluster.node_log import log_fields
 from zmqcluster.shown_text import printable
 
@@ -172,7 +172,7 @@ def describe_overload(reason: str, count: int) -> str:
     return f"{count:,} {noun}{'' if count == 1 else 's'} {what}"
 
 
-@dataclass(slots=True)
+@mutable
 class Tally:
     """The reports of one reason and subject. ``timer`` is set until a line is due and there is nothing to log."""
 

@@ -17,7 +17,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Hashable, Iterable
-from dataclasses import dataclass, field, fields
+from dataclasses import field, fields
 from typing import Any, Literal, Self, cast
 
 from zmqcluster.constants import SUBSCRIBER_PERCENT
@@ -32,7 +32,7 @@ from zmqcluster.core import (
     evictable_backlogs,
     is_never_paused,
 )
-from zmqcluster.frozen import frozen
+from zmqcluster.frozen import frozen, mutable
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.overload import count_missed, report_overload
@@ -190,7 +190,7 @@ def _alias_of(subscription: Subscription) -> Ref | None:
     return cast(Ref, topic) if kind == "group_monitor" else None
 
 
-@dataclass(slots=True)
+@mutable
 class Losses:
     """What one process has lost since it began to lag."""
 

@@ -9,7 +9,6 @@ from pathlib import Path
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.store import Store
-from zmqcluster.stores.store_address import looks_like_address, postgres_conninfo, sqlite_path, without_password
 
 __all__ = ["COPIES", "open_store"]
 
@@ -30,7 +29,12 @@ def open_store(store: Store | str | PathLike[str] | None) -> Store | None:
         raise ConfigError(f'store="{COPIES}" is the memory of running nodes: it is opened by a node, not by itself')
     if not isinstance(store, str | PathLike):  # such as a dict, or a URL object: it may have a password
         raise ConfigError(f"store= cannot be of type {type(store).__name__}: {FORMS}")
-    text = fspath(store)
+    return _store_at(fspath(store))
+
+
+def _store_at(text: str) -> Store:
+    from zmqcluster.stores.store_address import postgres_conninfo, sqlite_path, without_password  # slow to import
+
     if _is_file_name(text):
         return _sqlite(text)
     if (path := sqlite_path(text)) is not None:
@@ -47,6 +51,8 @@ def open_store(store: Store | str | PathLike[str] | None) -> Store | None:
 
 def _is_file_name(text: str) -> bool:
     """A text that looks like an address is a file name if the file exists: an earlier release created it."""
+    from zmqcluster.stores.store_address import looks_like_address, without_password
+
     if not looks_like_address(text):
         return True
     if "://" in text or not os.path.isfile(text):

@@ -20,7 +20,7 @@ from tests.support.command_line.commands import command_host
 from tests.support.node_process import ROOT
 from tests.support.releases import OLD, needs_release
 from zmqcluster.commands.tap_backlog import BACKLOG_MAX
-from zmqcluster.shown_text import MASK
+from zmqcluster.secret_text import MASK
 
 pytestmark = pytest.mark.cluster
 

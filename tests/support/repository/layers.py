@@ -26,7 +26,7 @@ ROWS = [
     ["frozen"],
     [
         *("errors", "constants", "exits", "telemetry", "lazy_imports"),
-        *("text_encoding", "shown_text", "node_local", "node_log", "own_command"),
+        *("text_encoding", "shown_text", "secret_text", "node_local", "node_log", "own_command"),
     ],
     ["private_names"],
     ["core", "daemon_threads"],

@@ -8,12 +8,14 @@ import subprocess
 import sys
 import tempfile
 
-MODULES_MAX = 390  # of this package
-COMPILATIONS_MAX = 170  # of the methods of dataclasses: see zmqcluster/frozen.py
+MODULES_MAX = 368  # of this package, with those of the server
+COMPILATIONS_MAX = 40  # of the methods of dataclasses: see zmqcluster/frozen.py
 UNUSED = (
     "aiohttp",
+    "ctypes",
     "numpy",
     "sqlite3",
+    "zmqcluster.bus.subscriptions",
     "zmqcluster.cluster.groups.presence",
     "zmqcluster.cluster.registry",
     "zmqcluster.cluster.strong_registry",
@@ -21,8 +23,12 @@ UNUSED = (
     "zmqcluster.commands",
     "zmqcluster.durable",
     "zmqcluster.monitoring.hidden_node",
+    "zmqcluster.otp.registry",
+    "zmqcluster.otp.supervisor",
     "zmqcluster.program.client",
+    "zmqcluster.stores.store_address",
     "zmqcluster.testing",
+    "zmqcluster.transport.direct_ipc",
 )
 SCRIPT = """
 import asyncio, json, sys

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-from zmqcluster import shown_text
+from zmqcluster import secret_text
 from zmqcluster.commands import pub
 from zmqcluster.commands.recording import Line, read_lines
 from zmqcluster.commands.shell_values import typed_value
@@ -52,7 +52,7 @@ def test_message_that_cannot_be_read_is_a_line_too() -> None:
 def test_long_bytes_are_spared_the_slow_search_for_secrets(monkeypatch: pytest.MonkeyPatch) -> None:
     content = bytes(range(256)) * 100
     assert "hunter2" not in json_line(arrival(content + b"API-Key=hunter2"))
-    monkeypatch.delattr(shown_text, "NAMED")
+    monkeypatch.delattr(secret_text, "NAMED")
     assert json.loads(json_line(arrival(content)))["message"] == repr(content)
     assert "  bytes(size=25600)  " in text_line(arrival(content))
 

@@ -29,7 +29,8 @@ from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.overload import overload_counts
 from zmqcluster.runtime.subscribers import Pattern
-from zmqcluster.shown_text import encodable, masked_text
+from zmqcluster.secret_text import masked_text
+from zmqcluster.shown_text import encodable
 
 __all__ = ["ScopeCounts", "node_traffic", "scopes_of"]
 

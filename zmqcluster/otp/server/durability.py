@@ -36,6 +36,7 @@ __all__ = [
 
 # Only handles use these attributes of GenServer, so a durable state may have attributes of the same names.
 OF_HANDLES = ("dest", "pid", "whereis")
+OWN_SERVERS = ("zmqcluster.cluster.", "zmqcluster.protocol.")  # these lie below durable workers
 COLLECTIONS = ("Log", "Table")  # the public classes that only a durable server can have as attributes
 
 LoadedState = Any  # a state that was loaded before its server has a process; only ``Durability`` looks into it
@@ -240,7 +241,7 @@ def _may_lack_durable(cls: type[Any], base: type[Any], local: Scope) -> bool:
     for each in cls.__mro__:
         if getattr(each, "_durable", None) is not None:
             return True
-        if each in base.__mro__:
+        if each in base.__mro__ or each.__module__.startswith(OWN_SERVERS):
             continue
         for hint in annotations_of(each).values():
             if any(_is_collection(named) for named in named_by(hint, scope_of(each, local))):

@@ -15,7 +15,6 @@ from __future__ import annotations
 import contextlib
 from asyncio import CancelledError
 from collections.abc import Awaitable
-from dataclasses import dataclass
 from functools import partial
 from inspect import isawaitable
 from typing import Any, NoReturn, cast
@@ -50,9 +49,9 @@ from zmqcluster.errors import (
     UsageError,
 )
 from zmqcluster.exits import Kill, Normal, TimedOut
+from zmqcluster.frozen import mutable
 from zmqcluster.ids import Pid, is_name
 from zmqcluster.native.wire_names import wire_name
-from zmqcluster.otp import erpc
 from zmqcluster.otp.server.callbacks import apply_action, bad_return
 from zmqcluster.otp.server.crash_report import report_crash
 from zmqcluster.otp.server.durability import Durability
@@ -122,7 +121,7 @@ async def _kill_during_init(scheduler: Scheduler, pid: Pid, parent: Pid | None) 
         await ended
 
 
-@dataclass(slots=True)
+@mutable
 class ServerStart:
     """The start of one server, from the registration of its name until the result of its init is known."""
 
@@ -264,6 +263,8 @@ async def start_server_on(
         and what ``start_server`` raises.
     Source: gen_server:start/3 called with erpc.
     """
+    from zmqcluster.otp import erpc  # slow to import, and most servers are started on their own node
+
     try:
         return await erpc.call(
             node, start_server_here, wire_name(cls), arguments, keywords, name, timeout_s, timeout_s=None

@@ -9,8 +9,9 @@ Source: the TransmitLimitedQueue of memberlist.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from math import ceil, log10
+
+from zmqcluster.frozen import mutable
 
 __all__ = ["BroadcastQueue", "transmits_max"]
 
@@ -20,7 +21,7 @@ def transmits_max(nodes: int, mult: int) -> int:
     return mult * ceil(log10(nodes + 1))
 
 
-@dataclass(slots=True)
+@mutable
 class QueuedBroadcast:
     frame: bytes
     added: int

@@ -17,9 +17,9 @@ Invariant: all of this only begins watches. The failure detector alone decides t
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from itertools import takewhile
 
+from zmqcluster.frozen import mutable
 from zmqcluster.protocol.failure_detector.detector import FailureDetector
 from zmqcluster.protocol.failure_detector.detector_events import DetectorLimits
 
@@ -29,7 +29,7 @@ INSPECTION_MS = 20_000  # so a suspended peer is down within half a minute
 LOOP_LAG_MS_MAX = 2_000  # a loop that rests still turns every second
 
 
-@dataclass(slots=True)
+@mutable
 class Watch:
     """The watch of one quiet peer. It lasts at least until ``until_ms``."""
 
@@ -37,7 +37,7 @@ class Watch:
     until_ms: int
 
 
-@dataclass(slots=True)
+@mutable
 class Wait:
     """A wait for one peer, whose ``progress`` has not changed since ``since_ms``."""
 

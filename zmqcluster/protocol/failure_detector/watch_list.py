@@ -22,9 +22,9 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from hashlib import blake2b
 
+from zmqcluster.frozen import mutable
 from zmqcluster.protocol.effects import Effect, Send
 from zmqcluster.protocol.failure_detector.detector import FailureDetector
 from zmqcluster.protocol.failure_detector.detector_events import DetectorLimits
@@ -41,7 +41,7 @@ REPORTING_PEERS_MIN = 16  # below any ``all_to_all_max``, because a peer may alr
 assert SUSPECTS_MANY <= WATCHERS < REPORTING_PEERS_MIN
 
 
-@dataclass(slots=True)
+@mutable
 class Watching:
     """The watch of one peer on the ring."""
 
@@ -53,7 +53,7 @@ class Watching:
     reports_ms: tuple[int, ...] = ()  # when its silence was last reported, by any watcher
 
 
-@dataclass(slots=True)
+@mutable
 class Awaited:
     """Data that a peer has not acknowledged."""
 

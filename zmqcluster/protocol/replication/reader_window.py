@@ -19,8 +19,9 @@ Source: the receive window of TCP.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import field
 
+from zmqcluster.frozen import mutable
 from zmqcluster.protocol.replication.replication_messages import MarkReached, ReadMark
 
 __all__ = ["MARK_BYTES", "PUSHED_BYTES_MAX", "SLOW_BYTES", "STALLED_MS", "Patience", "ReaderWindow", "share_bytes"]
@@ -41,7 +42,7 @@ def share_bytes(nodes_count: int) -> int:
     return max(PUSHED_BYTES_MAX // max(1, nodes_count), 2 * SLOW_BYTES)
 
 
-@dataclass(slots=True)
+@mutable
 class Patience:
     """How long writers have waited for one node. It outlasts a session, because a node may reconnect in a loop."""
 
@@ -52,7 +53,7 @@ class Patience:
         return now_ms - self.slow_ms >= FORGIVEN_MS
 
 
-@dataclass(slots=True)
+@mutable
 class ReaderWindow:
     """What was sent to one reader, how much of that is followed by a mark, and how much it has handled."""
 

@@ -20,9 +20,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import ctypes
 import gc
-import mmap
 import os
 import sys
 import threading
@@ -73,6 +71,8 @@ class Pacer:
     """Owns the collector's first threshold until it is closed, or the program sets another one."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        import ctypes  # slow to import
+
         self._loop = loop
         self._default = gc.get_threshold()[0]
         self._threshold: int | None = self._default  # the last one set here; None once the program has set its own
@@ -103,7 +103,7 @@ class Pacer:
         self._set_threshold(self._default)
 
     def _resident_bytes(self) -> int:
-        return int(os.pread(self._memory_file, 128, 0).split()[1]) * mmap.PAGESIZE
+        return int(os.pread(self._memory_file, 128, 0).split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
     def _has_grown(self) -> bool:
         return self._resident_bytes() > GROWTH_MAX * self._used_bytes

@@ -25,7 +25,7 @@ from zmqcluster.transport.listener.refusal_reports import RefusalReports
 from zmqcluster.transport.listener.tcp_port import BACKLOG
 from zmqcluster.transport.zeromq.connection_fds import LOCAL_HOST
 
-__all__ = ["SOURCE_PREFIX", "DirectAcceptor"]
+__all__ = ["DirectAcceptor"]
 
 SOURCE_PREFIX = b"\x01"  # the automatic ids of a ROUTER begin with 0
 SOURCE_NUMBER_BYTES = 8
@@ -78,6 +78,10 @@ class DirectAcceptor:
             undo.pop_all()
         self._bound.add(path)
         self._thread.listen(listener)
+
+    def has_issued(self, source: bytes) -> bool:
+        """Return whether ``source`` is one of its own, and not of the ROUTER. Its connection may have ended."""
+        return source.startswith(SOURCE_PREFIX)
 
     def reply(self, source: bytes, frame: bytes) -> bool:
         """See ``Transport.reply``."""

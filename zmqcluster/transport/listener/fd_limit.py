@@ -14,8 +14,8 @@ import contextlib
 import math
 import os
 import resource
-from dataclasses import dataclass
 
+from zmqcluster.frozen import mutable
 from zmqcluster.transport.fork_cleanup import open_fds
 
 __all__ = ["OPENED_PER_S_MAX", "raise_fd_limit", "release_fd_limit", "restore_fd_limit", "spare_fds"]
@@ -25,7 +25,7 @@ OPENED_PER_S_MAX = 20_000  # descriptors; it says how long the spare ones last, 
 OPEN_MAX = 10_240  # the highest soft limit of macOS, whose hard limit is infinite. Source: setrlimit(2) there
 
 
-@dataclass(slots=True)
+@mutable
 class RaisedLimit:
     original: int
     raised: int

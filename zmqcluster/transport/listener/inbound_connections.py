@@ -17,9 +17,8 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass
 
-from zmqcluster.frozen import frozen
+from zmqcluster.frozen import frozen, mutable
 from zmqcluster.transport.listener.refusal_reports import UNKNOWN_ADDRESS
 from zmqcluster.transport.zeromq.connection_fds import ConnectionInfo
 
@@ -38,7 +37,7 @@ class Rejection:
     problem: str
 
 
-@dataclass(slots=True)
+@mutable
 class InboundConnection:
     """One connection, by the address of its peer; connections are counted by ``host``.
 

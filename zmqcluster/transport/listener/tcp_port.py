@@ -13,7 +13,6 @@ Rule: the first socket of a port is bound without SO_REUSEPORT, so two nodes nev
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import socket
 import struct
 import sys
@@ -85,6 +84,8 @@ class TcpPort:
 
 def choose_member(member: socket.socket, index: int) -> None:
     """Give all new connections of ``member``'s SO_REUSEPORT group to the member that joined it as number ``index``."""
+    import ctypes  # slow to import, and a client has no port
+
     instruction = ctypes.create_string_buffer(BPF_INSTRUCTION.pack(BPF_RETURN, 0, 0, index))
     program = BPF_PROGRAM.pack(1, ctypes.addressof(instruction))
     member.setsockopt(socket.SOL_SOCKET, SO_ATTACH_REUSEPORT_CBPF, program)

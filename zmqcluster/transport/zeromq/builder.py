@@ -11,12 +11,11 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 from functools import partial
+from typing import TYPE_CHECKING
 
 from zmqcluster.frozen import frozen
 from zmqcluster.native.heartbeat import HeartbeatThread
 from zmqcluster.transport.addresses import tcp_address, tcp_endpoint
-from zmqcluster.transport.direct_ipc import zmtp_handshake
-from zmqcluster.transport.direct_ipc.acceptor import DirectAcceptor
 from zmqcluster.transport.interface import Handler
 from zmqcluster.transport.listener.allowed_networks import accept_filters
 from zmqcluster.transport.listener.connection_guard import ConnectionGuard
@@ -50,6 +49,9 @@ from zmqcluster.transport.zeromq.sockets import (
     poll_function,
 )
 from zmqcluster.transport.zeromq.udp_socket import UdpSocket
+
+if TYPE_CHECKING:
+    from zmqcluster.transport.direct_ipc.acceptor import DirectAcceptor
 
 __all__ = ["ListeningSocket", "TransportBuilder", "TransportParts"]
 
@@ -160,6 +162,10 @@ class TransportBuilder:
 
     def open_acceptor(self) -> DirectAcceptor:
         """Open the acceptor of the nodes of this host, which takes the place of the ROUTER for them."""
+        # Few nodes have ``direct_ipc``, and the others are spared these imports.
+        from zmqcluster.transport.direct_ipc import zmtp_handshake
+        from zmqcluster.transport.direct_ipc.acceptor import DirectAcceptor
+
         keyring, tokens = self._security.keyring, self._security.tokens
         refusal = partial(login_refusal, domain=FRAMES_DOMAIN, keyring=keyring, tokens=tokens) if keyring else None
         acceptor = DirectAcceptor(

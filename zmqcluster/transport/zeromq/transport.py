@@ -18,6 +18,7 @@ import contextlib
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from zmqcluster.constants import DEFAULT_PORT
 from zmqcluster.errors import AlreadyRunning, ConfigError, ConnectionFailed, UsageError
@@ -31,9 +32,6 @@ from zmqcluster.transport.addresses import (
     parse_listen_address,
     resolve,
 )
-from zmqcluster.transport.direct_ipc import zmtp_handshake
-from zmqcluster.transport.direct_ipc.acceptor import SOURCE_PREFIX
-from zmqcluster.transport.direct_ipc.dial import DirectDial
 from zmqcluster.transport.fork_cleanup import InheritedSockets, on_fork
 from zmqcluster.transport.interface import Dial, DialEvent, Endpoints, Handler
 from zmqcluster.transport.listener.connection_guard import ACCEPT_EVENTS
@@ -75,6 +73,9 @@ from zmqcluster.transport.zeromq.sockets import (
     connect_once,
     limit_unacked,
 )
+
+if TYPE_CHECKING:
+    from zmqcluster.transport.direct_ipc.dial import DirectDial
 
 __all__ = ["ZmqTransport"]
 
@@ -349,6 +350,10 @@ class ZmqTransport:
         on_event: Callable[[DialEvent], None],
         on_reply: Callable[[bytes], None],
     ) -> DirectDial:
+        # Few nodes have ``direct_ipc``, and the others are spared these imports.
+        from zmqcluster.transport.direct_ipc import zmtp_handshake
+        from zmqcluster.transport.direct_ipc.dial import DirectDial
+
         dial = DirectDial(
             self._opened().loop,
             endpoint,
@@ -379,7 +384,7 @@ class ZmqTransport:
         if self._parts is None:
             return False
         acceptor = self._parts.acceptor
-        if acceptor and source.startswith(SOURCE_PREFIX):
+        if acceptor and acceptor.has_issued(source):
             return acceptor.reply(source, frame)
         return self._parts.router.reply(source, frame)
 

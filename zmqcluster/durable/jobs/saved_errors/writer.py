@@ -39,7 +39,7 @@ from zmqcluster.errors import EncodeError
 from zmqcluster.native.declarations import without_undeclared
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.private_names import changed_in
-from zmqcluster.shown_text import MASK
+from zmqcluster.secret_text import MASK
 
 __all__ = ["DETAILS", "LINE_ERRORS", "Part", "encode_error"]
 

@@ -19,11 +19,12 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import field
 from itertools import chain, islice
 from math import inf
 from typing import NamedTuple
 
+from zmqcluster.frozen import mutable
 from zmqcluster.runtime.broadcasts.protocol.notices import (
     EVERYTHING,
     LISTED,
@@ -73,7 +74,7 @@ class Unconfirmed(NamedTuple):
     number: float  # the wishes up to this are in effect after it
 
 
-@dataclass(slots=True)
+@mutable
 class Told:
     """What one peer has been told of one scope."""
 
@@ -83,7 +84,7 @@ class Told:
     unconfirmed: deque[Unconfirmed] = field(default_factory=deque)
 
 
-@dataclass(slots=True)
+@mutable
 class Scope:
     start: Wish
     is_routed: bool
@@ -95,7 +96,7 @@ class Scope:
     is_overflowing: bool = False
 
 
-@dataclass(slots=True)
+@mutable
 class PeerRecord:
     is_hidden: bool
     may_run: Callable[[str], bool]  # a scope

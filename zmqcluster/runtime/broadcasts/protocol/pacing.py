@@ -12,8 +12,9 @@ The delay that a node has caused is forgotten when it has not been behind for CA
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import NamedTuple
+
+from zmqcluster.frozen import mutable
 
 __all__ = ["REVIEW_MS", "Pacing", "Sample"]
 
@@ -37,7 +38,7 @@ class Sample(NamedTuple):
 NOT_CONNECTED = Sample(0, is_behind=False, has_paused_publishers=False, is_receiver=False, is_idle=False)
 
 
-@dataclass(slots=True)
+@mutable
 class Record:
     """What is known of a node that is behind, or was so within CALM_MS."""
 

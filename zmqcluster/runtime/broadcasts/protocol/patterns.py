@@ -9,9 +9,10 @@ Cost: a lookup visits only the branches that match so far, so it does not depend
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import field
 
 from zmqcluster.errors import ConfigError
+from zmqcluster.frozen import mutable
 
 __all__ = ["ONE", "REST", "PatternIndex", "check_pattern", "matches"]
 
@@ -50,7 +51,7 @@ def _problem_of(tokens: list[str]) -> str | None:
     return None
 
 
-@dataclass(slots=True)
+@mutable
 class Branch:
     """The patterns that begin with the same tokens. ``pattern`` is the one that ends here, if any."""
 

@@ -7,16 +7,17 @@ wait for its greeting instead: see ``Link.release``.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import field
 from math import inf
 
+from zmqcluster.frozen import mutable
 from zmqcluster.runtime.broadcasts.protocol.notices import EVERYTHING, LISTED, NOTHING, Filter, Interest
 from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
 
 __all__ = ["Filters", "PeerInterest"]
 
 
-@dataclass(slots=True)
+@mutable
 class Filters:
     """Topics and patterns, each with the time since when nothing of it has been skipped."""
 
@@ -47,7 +48,7 @@ class Filters:
         return since_s
 
 
-@dataclass(slots=True)
+@mutable
 class Wanted:
     """What the peer wants of one scope."""
 

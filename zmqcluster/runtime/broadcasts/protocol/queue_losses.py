@@ -7,9 +7,9 @@ that had joined by then gets a gap when it is met.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from math import inf
 
+from zmqcluster.frozen import mutable
 from zmqcluster.runtime.broadcasts.protocol.ledger import forget_oldest
 from zmqcluster.runtime.broadcasts.protocol.notices import QueueMember
 
@@ -18,7 +18,7 @@ __all__ = ["QueueLosses"]
 QUEUES_MAX = 10_000  # the oldest is forgotten. Then each broadcast to its topic so far counts as skipped
 
 
-@dataclass(slots=True)
+@mutable
 class Coverage:
     """What the members of one queue have got of one topic or pattern."""
 

@@ -10,11 +10,11 @@ from a publisher that stops.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
 from functools import partial
 from math import inf
 
 from zmqcluster.core import Histories, History, Scheduler
+from zmqcluster.frozen import mutable
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.ledger import UNNOTICED_S_MAX
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
@@ -41,7 +41,7 @@ SCOPES_MAX = 128  # of the opening. For the others, the ledger reports a gap
 STALL_S = 1.0  # a node that stops waits this long for each answer
 
 
-@dataclass(slots=True)
+@mutable
 class Replay:
     wanted: ReplayWanted
     items: Iterator[Item | None] | None = None  # selected at its first step

@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import field
 from itertools import count
 
 from zmqcluster.core import hash64
 from zmqcluster.errors import ConnectionFailed
+from zmqcluster.frozen import mutable
 from zmqcluster.protocol.session.handshake import DIALS, MESH, RELAYED, Neighbour, NodeDescription, local_endpoints
 from zmqcluster.runtime.connections.relay.protocol import packets
 from zmqcluster.runtime.connections.relay.protocol.packets import Packet
@@ -26,7 +27,7 @@ DELTA = bytes((Kind.DELTA,))
 NO_ROUTE = "it accepts no connections, and no node has a session with both"
 
 
-@dataclass(slots=True)
+@mutable
 class Known:
     """A peer of the nodes in ``routes``, with the tunnel to it, and the receiving end of its own."""
 
