@@ -23,9 +23,7 @@ import threading
 import time
 import traceback
 from collections.abc import Callable
-from contextlib import suppress
 from itertools import takewhile
-from queue import Empty, SimpleQueue
 from types import FrameType
 
 from zmqcluster import telemetry
@@ -61,7 +59,8 @@ class Watchdog:
         self._turned_s = time.monotonic()
         self._stack = ""  # logged since the last turn
         self._reading = threading.Lock()  # held while a stack is read and logged
-        self._wakeups: SimpleQueue[None] = SimpleQueue()  # to wait for it costs half as much as for an Event
+        self._wakeup = threading.Lock()  # released to end a sleep; to wait for it costs half as much as for an Event
+        self._wakeup.acquire()
         self._is_stopping = False
         self._thread = threading.Thread(target=self._run, name="zmqcluster-watchdog", daemon=True)
         self._thread.start()
@@ -80,14 +79,18 @@ class Watchdog:
     def wake(self) -> None:
         """Record that a rest has ended early."""
         self._turned_s = time.monotonic()
-        self._wakeups.put(None)
+        self._end_sleep()
 
     def stop(self) -> None:
         """Stop the thread. Idempotent."""
         if self._thread.is_alive():
             self._is_stopping = True
-            self._wakeups.put(None)
+            self._end_sleep()
             self._thread.join()
+
+    def _end_sleep(self) -> None:
+        if self._wakeup.locked():  # only the loop's thread releases it
+            self._wakeup.release()
 
     def _report_lag(self, lag_ms: int) -> None:
         with self._reading:
@@ -114,8 +117,7 @@ class Watchdog:
 
     def _sleep(self) -> bool:
         """Sleep until the loop may be late; return whether to go on."""
-        with suppress(Empty):
-            self._wakeups.get(timeout=self._limit_s + max(0.0, self._turned_s - time.monotonic()))
+        self._wakeup.acquire(timeout=self._limit_s + max(0.0, self._turned_s - time.monotonic()))
         return not self._is_stopping
 
     def _log_stack(self, lag_s: float) -> None:
