@@ -11,13 +11,20 @@ import asyncio
 import os
 import threading
 from collections.abc import Callable
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
 from math import inf
 
 from zmqcluster.core import TaskWaiter
 from zmqcluster.daemon_threads import DaemonThreads
+from zmqcluster.errors import UsageError
 
 __all__ = ["REQUESTS", "SERVERS", "SUBSCRIPTIONS", "LateImport"]
+
+WAIT_S_MAX = 60.0
+STUCK = (
+    f"the code for this call could not be imported within {WAIT_S_MAX:g} s, so nothing was sent. "
+    "Has a signal handler made it while its thread was importing zmqcluster?"
+)
 
 _importing = threading.Lock()
 os.register_at_fork(before=_importing.acquire, after_in_parent=_importing.release, after_in_child=_importing.release)
@@ -33,8 +40,12 @@ class LateImport:
         os.register_at_fork(after_in_child=self._forget_thread)
 
     def wait(self) -> None:
+        """Raises UsageError if the import does not end."""
         if not self._is_done:
-            self._start().result()
+            running = self._start()
+            if not wait([running], WAIT_S_MAX).done:
+                raise UsageError(STUCK)
+            running.result()
 
     async def until_done(self) -> None:
         """``wait`` on any loop. In virtual time it blocks, because that would pass while the thread works."""

@@ -190,9 +190,15 @@ def read_loop_lag_ms(run_dirs: Iterable[Path], node: str) -> int | None:
 
 
 def _read_turned_ns(path: Path) -> int:
-    with contextlib.suppress(OSError), path.open("rb") as file:
-        content = file.read(TURNED_NS.size)
-        if len(content) == TURNED_NS.size:
-            turned_ns: int = TURNED_NS.unpack(content)[0]
-            return turned_ns
-    return 0
+    """Without a file object, because every program reads this of every other."""
+    try:
+        fd = os.open(path, os.O_RDONLY)
+    except OSError:
+        return 0
+    try:
+        content = os.read(fd, TURNED_NS.size)
+    except OSError:
+        return 0
+    finally:
+        os.close(fd)
+    return TURNED_NS.unpack(content)[0] if len(content) == TURNED_NS.size else 0

@@ -204,7 +204,7 @@ def socket_path(run_dir: Path, node: str, suffix: str = FRAMES_SUFFIX) -> Path:
     return _socket_path(run_dir.absolute(), node, suffix)
 
 
-@lru_cache(maxsize=64)  # each node checks its files every few seconds
+@lru_cache(maxsize=1_024)  # each node checks its own files, and the locks of its quiet peers, again and again
 def _socket_path(run_dir: Path, node: str, suffix: str) -> Path:
     digest = hashlib.blake2b(node.encode(), digest_size=12).hexdigest()
     path = run_dir / f"{digest}{suffix}"

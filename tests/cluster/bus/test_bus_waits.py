@@ -78,6 +78,22 @@ def test_sleep_shares_the_wakeup_descriptor_with_the_program_and_not_with_a_chil
     assert run(source).split() == ["True", "handled", "True", "True"]
 
 
+def test_wakeup_descriptor_that_the_program_has_replaced_stays_open_because_it_may_restore_it(run):
+    source = """
+        import stat
+        async def main():
+            async with zc.AsyncBus("f") as other:
+                waiting = asyncio.create_task(other.wait())
+                await asyncio.to_thread(until_asleep, threading.main_thread())
+                ours = signal.set_wakeup_fd(-1)
+                waiting.cancel()
+                await asyncio.wait([waiting])
+                print(stat.S_ISFIFO(os.fstat(ours).st_mode))
+        asyncio.run(main())
+    """
+    assert run(source) == "True"
+
+
 def test_sleep_ends_with_a_message_a_server_a_timeout_and_the_close(run):
     source = """
         with bus.subscribe("n") as messages:

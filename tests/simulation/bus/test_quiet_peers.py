@@ -9,6 +9,7 @@ import zmqcluster as zc
 from tests.support.bus.bus_world import BusWorld
 from tests.support.bus.quiet_simulation import QuietSimulation
 from zmqcluster.ids import NodeName
+from zmqcluster.protocol.failure_detector.quiet_peers import WATCHES_MAX
 from zmqcluster.protocol.session.handshake import CLIENT, Hello
 from zmqcluster.runtime.connections import session_driver
 from zmqcluster.transport.memory.network import MemoryTransport
@@ -18,6 +19,7 @@ SILENCE_MS = TIMING.silence_ms
 SOON_MS = SILENCE_MS + 2 * TIMING.tick_ms
 QUIET_MS = 63_000  # several inspections
 HALF_MINUTE_MS = 30_000
+CROWD = "abcdefghijklm"
 
 any_phase = pytest.mark.parametrize("phase_ms", [0, 330, 960])  # of the ticks of a node that rests
 
@@ -202,6 +204,43 @@ def test_a_suspended_program_for_which_nothing_waits_is_down_within_half_a_minut
     assert ms_until(world, "a", "b", "down") + ms_until(world, "c", "b", "down") <= HALF_MINUTE_MS
 
 
+@contextmanager
+def publisher_and_crowd():
+    """The node a, and twelve subscribers."""
+    with quiet_world(CROWD, of_buses=CROWD, host=CROWD) as world:
+        for name in CROWD[1:]:
+            world.subscribe(name=name)
+        yield world
+
+
+def watched_count(world):
+    return sum(known.is_watched for known in world.cluster.node("a")._network.detector.core.peers.values())
+
+
+def test_of_many_late_peers_only_some_are_watched_at_first_but_all_suspended_ones_are_found():
+    with publisher_and_crowd() as world:
+        for name in CROWD[1:]:
+            world.cluster.stall(name)
+        world.publish(1)
+        world.cluster.run_ms(900)
+        assert watched_count(world) == WATCHES_MAX
+        world.cluster.eventually(lambda: not world.cluster.node("a").links.up, 2 * SILENCE_MS - 900)
+
+
+def test_a_node_whose_own_ticks_are_late_watches_only_one_peer():
+    with publisher_and_crowd() as world:
+        for name in CROWD[1:]:
+            world.cluster.block(name)
+        world.publish(1)
+        world.cluster.run_ms(1)
+        for _ in range(10):
+            world.cluster.stall("a")
+            world.cluster.run_ms(600)
+            world.cluster.resume("a")
+            world.cluster.run_ms(1)
+        assert watched_count(world) == 1
+
+
 def test_a_blocked_loop_is_stalled_and_not_down_and_is_released_afterwards(world, monkeypatch):
     reader = world.subscribe()
     world.cluster.block("b")
@@ -231,6 +270,9 @@ def test_a_client_connects_for_heartbeats_when_it_first_waits_so_a_blocked_peer_
             world.cluster.run_ms(missing_ms)
         world.cluster.run_ms(5 * SILENCE_MS)
         assert state(world, "c", "b") == "stalled"
+        world.cluster.resume("b")
+        world.cluster.run_ms(2 * SILENCE_MS)
+        assert world.cluster.node("c").gossip.endpoint_of(world.name_of("b")) is None
 
 
 def test_a_hung_loop_for_which_nothing_waits_is_down_in_the_end(world):

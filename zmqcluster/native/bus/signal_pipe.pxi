@@ -53,14 +53,16 @@ cdef class SignalPipe:
         if self.writing_fd < 0:
             return 0
         cdef int current_fd = replace_wakeup_fd(self.writing_fd)    # Python has no function that only reads it
-        if current_fd != self.writing_fd:                           # the program has set another one meanwhile
+        cdef bint is_replaced = current_fd != self.writing_fd       # the program has set another one meanwhile
+        if is_replaced:
             self.replaced_fd = current_fd
         replace_wakeup_fd(self.replaced_fd)
         if not is_inherited:
             self.drain()
         OPEN_PIPES.remove(self)
-        close_fd(self.reading_fd)
-        close_fd(self.writing_fd)
+        if not is_replaced:             # else the program may restore it, and its number must not be a socket's by then
+            close_fd(self.reading_fd)
+            close_fd(self.writing_fd)
         self.reading_fd = self.writing_fd = -1
         return 0
 

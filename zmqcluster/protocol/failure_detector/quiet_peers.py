@@ -11,6 +11,10 @@ Work is data that it has not acknowledged, a call, or the messages of a queue th
 A peer is released when it has been heard, is neither suspected nor stalled, and nothing has asked for it within
 ``silence_ms``. An inspection reads the time of the loop's last turn from the peer's name lock, so it wakes nobody.
 
+On an overloaded host every peer is late, and watching them all would keep it overloaded. So a node begins at most
+``WATCHES_MAX`` watches for waiting work, and inspects the further peers instead. While its own ticks are late, it
+begins only one watch of any kind.
+
 Invariant: all of this only begins watches. The failure detector alone decides that a peer is down.
 """
 
@@ -26,7 +30,8 @@ from zmqcluster.protocol.failure_detector.detector_events import DetectorLimits
 __all__ = ["INSPECTION_MS", "QuietPeers"]
 
 INSPECTION_MS = 20_000  # so a suspended peer is down within half a minute
-LOOP_LAG_MS_MAX = 2_000  # a loop that rests still turns every second
+LOOP_LAG_MS_MAX = 1_500  # a loop that rests still turns every second
+WATCHES_MAX = 8
 
 
 @mutable
@@ -43,6 +48,7 @@ class Wait:
 
     progress: int
     since_ms: int
+    inspected_ms: int
 
 
 class QuietPeers:
@@ -115,9 +121,9 @@ class QuietPeers:
             self.is_changed = True
 
     def on_tick(self, now_ms: int) -> None:
-        """Begin and end watches. Call it before the tick of the detector."""
+        """Begin and end watches. Call it after the tick of the detector, which notices a late one."""
         self._check_waits(now_ms)
-        self._inspect(now_ms)
+        self._inspect_due(now_ms)
         for peer, watch in list(self._watches.items()):
             is_healthy = self._detector.state(peer) == "up" and self._detector.peers[peer].frame_ms > watch.began_ms
             if is_healthy and now_ms >= watch.until_ms:
@@ -132,18 +138,33 @@ class QuietPeers:
                 continue
             wait = before.get(peer)
             if wait is None or wait.progress != progress:
-                wait = Wait(progress, now_ms)
+                wait = Wait(progress, now_ms, now_ms)
             elif now_ms - wait.since_ms >= self._limits.beat_ms:
-                self.watch(peer, now_ms)
+                self._on_overdue(peer, wait, now_ms)
             self._waits[peer] = wait
 
-    def _inspect(self, now_ms: int) -> None:
+    def _on_overdue(self, peer: str, wait: Wait, now_ms: int) -> None:
+        if peer in self._watches or (len(self._watches) < WATCHES_MAX and not self._must_spare_host()):
+            self.watch(peer, now_ms)
+        elif now_ms - wait.inspected_ms >= self._limits.suspect_ms:
+            wait.inspected_ms = now_ms
+            self._inspect(peer, now_ms)
+
+    def _must_spare_host(self) -> bool:
+        return bool(self._watches and self._detector.health.score)
+
+    def _inspect_due(self, now_ms: int) -> None:
         for peer in list(takewhile(lambda peer: self.members[peer] <= now_ms, self.members)):
             del self.members[peer]
             self.members[peer] = now_ms + INSPECTION_MS
-            lag_ms = self._loop_lag_ms(peer)
-            if lag_ms is None or lag_ms > LOOP_LAG_MS_MAX + self._limits.tick_ms:
-                self.watch(peer, now_ms)
+            self._inspect(peer, now_ms)
+
+    def _inspect(self, peer: str, now_ms: int) -> None:
+        if self._must_spare_host():
+            return
+        lag_ms = self._loop_lag_ms(peer)
+        if lag_ms is None or lag_ms > LOOP_LAG_MS_MAX + self._limits.tick_ms:
+            self.watch(peer, now_ms)
 
     def _release(self, peer: str) -> None:
         self._detector.unwatch(peer)

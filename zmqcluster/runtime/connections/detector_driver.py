@@ -297,10 +297,10 @@ class DetectorDriver:
         watch_list = self.watch_list
         if watch_list.is_active:
             self.perform(watch_list.on_tick(now_ms))
-        if self._quiet.members:
-            self._quiet.on_tick(now_ms)
         if effects := self.core.on_tick(now_ms):
             self.perform(effects)
+        if self._quiet.members:
+            self._quiet.on_tick(now_ms)
         if watch_list.is_changed or self._quiet.is_changed:
             watch_list.is_changed = self._quiet.is_changed = False
             self.on_watched_changed(self._watched())

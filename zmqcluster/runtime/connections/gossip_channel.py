@@ -16,7 +16,7 @@ The channel knows who is connected and what each peer must send. It therefore se
 - Blocked loops. A *voter* is a node that grants the leases of a strong registry. The heartbeat thread of a holder whose
   event loop is blocked renews its leases, so a voter receives all heartbeats, and acknowledges those of such a holder.
 
-The channel connects to a quiet peer only when it first needs a frame of it. Most programs with a Bus never do.
+The channel connects to a quiet peer only while it needs frames of it. Most programs with a Bus never do.
 
 Any frame may be lost.
 Invariant: only frames of an incarnation with a session are accepted; others are dropped and counted. A Gossip message
@@ -28,7 +28,6 @@ from __future__ import annotations
 import logging
 from collections import Counter
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from typing import Any
 
 from zmqcluster.core import decode
@@ -100,8 +99,9 @@ class GossipChannel:
         self._detector = detector
         self._counters = counters
         self._endpoints: dict[str, str] = {}
-        self._unconnected: dict[str, str] = {}  # the endpoints of the quiet peers whose gossip was not needed yet
-        self._needed: dict[str, str] = {}  # the same for those whose gossip is needed, until they are connected
+        self._optional: dict[str, str] = {}  # the endpoints of the peers that are connected only while they are needed
+        self._watched: list[str] | None = []  # the peers whose heartbeats are needed; None: all
+        self._has_failed_to_connect = False
         self.peers: dict[bytes, str] = {}  # by the prefix of their heartbeats
         self._subscribers: dict[str, list[Pid]] = {}
         self._eager: set[str] = set()  # visible peers whose replicas expect every digest
@@ -126,8 +126,8 @@ class GossipChannel:
         if pid not in subscribers:
             subscribers.append(pid)
         if len(subscribers) == 1:
-            self._connect_quiet(list(self._unconnected))
             self._select_topics()
+            self._update_connections()
 
     def unsubscribe(self, topic: str, pid: Pid) -> None:
         """Send ``pid`` no more messages of ``topic``."""
@@ -156,8 +156,8 @@ class GossipChannel:
 
     def watch_all(self) -> None:
         """Exchange heartbeats with quiet peers too from now on, and never rest: leases depend on both."""
-        self._connect_quiet(list(self._unconnected))
         self._is_watching_all = True
+        self._update_connections()
         self._detector.watch_all()
 
     def watch_blocked(self, pid: Pid) -> None:
@@ -194,18 +194,29 @@ class GossipChannel:
         else:
             self._heartbeats = [heartbeat_prefix(peer, self._incarnations[peer]) for peer in peers]
         self._select()
-        self._connect_quiet(list(self._unconnected) if peers is None else peers)
+        self._watched = peers
+        self._update_connections()
 
-    def _connect_quiet(self, peers: list[str]) -> None:
-        self._needed.update({peer: self._unconnected.pop(peer) for peer in peers if peer in self._unconnected})
-        self.connect_needed()
+    def _needs_all_peers(self) -> bool:
+        return bool(self._subscribers) or self._is_watching_all
 
-    def connect_needed(self) -> None:
-        """Connect to the quiet peers whose gossip is needed. The node repeats this at each tick."""
-        for peer, endpoint in list(self._needed.items()):
-            with suppress(ConfigError):  # a cleanup job has removed the run directory, which is back within seconds
-                self._connect(peer, endpoint, is_duplex=False)
-                del self._needed[peer]
+    def _update_connections(self) -> None:
+        """Connect to the optional peers that are needed, and disconnect from the others."""
+        self._has_failed_to_connect = False
+        needed = self._optional if self._watched is None or self._needs_all_peers() else self._watched
+        for peer, endpoint in self._optional.items():
+            if peer not in needed:
+                self._disconnect(peer)
+            elif peer not in self._endpoints:
+                try:
+                    self._connect(peer, endpoint, is_duplex=False)
+                except ConfigError:  # a cleanup job has removed the run directory, which is back within seconds
+                    self._has_failed_to_connect = True
+
+    def on_tick(self) -> None:
+        """Retry the connections that have failed."""
+        if self._has_failed_to_connect:
+            self._update_connections()
 
     def _select_topics(self) -> None:
         self._topics = {peer: self._topics_of(peer) for peer in self._incarnations}
@@ -216,8 +227,8 @@ class GossipChannel:
 
     # --- sessions and frames of peers
 
-    def on_up(self, peer: str, node: NodeDescription, *, is_duplex: bool = False, may_wait: bool = False) -> None:
-        """A session began: subscribe to the peer's gossip. With ``may_wait``, do so when it is first needed."""
+    def on_up(self, peer: str, node: NodeDescription, *, is_duplex: bool = False, is_optional: bool = False) -> None:
+        """A session began: subscribe to the peer's gossip. With ``is_optional``, only while that is needed."""
         self.peers[heartbeat_prefix(peer, node.incarnation)] = peer
         self._incarnations[peer] = node.incarnation
         if paces_digests(node):
@@ -232,8 +243,10 @@ class GossipChannel:
         endpoint = self._transport.usable_endpoint(node.gossip)
         if endpoint is None:
             return
-        if may_wait and not self._subscribers and not self._is_watching_all:
-            self._unconnected[peer] = endpoint
+        if is_optional:
+            self._optional[peer] = endpoint
+            if self._needs_all_peers():
+                self._update_connections()
             return
         try:
             self._connect(peer, endpoint, is_duplex=is_duplex)
@@ -250,13 +263,15 @@ class GossipChannel:
         """A session ended: unsubscribe."""
         if (incarnation := self._incarnations.pop(peer, None)) is not None:
             del self.peers[heartbeat_prefix(peer, incarnation)]
-        self._unconnected.pop(peer, None)
-        self._needed.pop(peer, None)
+        self._optional.pop(peer, None)
         self._eager.discard(peer)
         self._paced.discard(peer)
         self._gossiping.discard(peer)
         if self._topics.pop(peer, None):
             self._select()
+        self._disconnect(peer)
+
+    def _disconnect(self, peer: str) -> None:
         endpoint = self._endpoints.pop(peer, None)
         if endpoint is not None:
             self._transport.unsubscribe(endpoint)

@@ -197,7 +197,7 @@ class Network:
             each.append(self._watchdog.turned)
         may_rest = QUIET in self.connections.own.capabilities
         if may_rest:
-            each.append(self.gossip.connect_needed)
+            each.append(self.gossip.on_tick)
         tick_s, checks = self._timing.tick_ms / 1000, (self.connections.on_tick, self.detector.on_tick)
         self._ticker = Ticker(self._scheduler.loop, tick_s, each, *checks, is_aligned=is_real)
         if may_rest:
@@ -274,8 +274,8 @@ class Network:
     def on_up(self, peer: str, node: NodeDescription) -> None:
         endpoint = self.connections.dialled_endpoint(peer)
         is_quiet = self._is_quiet(node, endpoint)
-        may_wait = is_quiet and self._may_subscribe_later(node)
-        self.gossip.on_up(peer, node, is_duplex=self.connections.is_duplex(peer), may_wait=may_wait)
+        is_optional = is_quiet and self._may_subscribe_later(node)
+        self.gossip.on_up(peer, node, is_duplex=self.connections.is_duplex(peer), is_optional=is_optional)
         self.detector.on_up(peer, node, self.connections.now_ms(), is_quiet=is_quiet, needs_relay=endpoint == ACCEPTED)
         self._on_detector_changed()
         is_hidden = HIDDEN in node.capabilities
