@@ -26,9 +26,9 @@ async def find_old_nodes(node: Node) -> list[str]:
         await asyncio.sleep(STEP_S)
         if old := [name for name, problem in node.links.problems.items() if is_too_old(problem)]:
             return sorted(old)
-        peers = node.links.peers.except_for({*node.links.up, *node.links.problems})
+        dialled = node.links.peers.active_except({*node.links.up, *node.links.problems})
         has_searched = all(getattr(topology, "has_searched", True) for topology in node.topologies)
-        quiet_count = quiet_count + 1 if has_searched and all(peer.is_idle for peer in peers) else 0
+        quiet_count = quiet_count + 1 if has_searched and not dialled else 0
         if quiet_count == QUIET_STEPS:
             break
     return []

@@ -160,7 +160,7 @@ class PeerConnections:
 
     def has_attempts(self) -> bool:
         """Return whether an attempt to connect is under way, to or from any node."""
-        return not all(peer.is_idle for peer in self.peers.except_for(self.up))
+        return bool(self.peers.active_except(self.up))
 
     def has_had_session(self, node: str) -> bool:
         """Return whether a session with ``node`` has ended."""
@@ -237,6 +237,7 @@ class PeerConnections:
         elif endpoints:
             self._driver.handle(peer, ConnectRequested(endpoints))
         else:
+            self.peers.activate(peer)
             peer.resolving = self._loop.create_task(self._resolve_and_connect(peer))
 
     def _dial_named(self, named: Neighbour) -> None:
@@ -462,7 +463,7 @@ class PeerConnections:
         gets no answer.
         """
         self.relay.on_tick(now_ms)
-        for peer in self.peers.except_for(self._observer.unwatched()):
+        for peer in self.peers.active_except(self._observer.unwatched()):
             if peer.awaited_ms is not None:
                 self._drop_waiting(peer, now_ms)
             deadline_ms = peer.session.deadline_ms()

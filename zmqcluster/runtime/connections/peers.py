@@ -12,6 +12,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Container
+from itertools import count
+from operator import attrgetter
 
 from zmqcluster.core import PeerConnection
 from zmqcluster.protocol.session.handshake import RELAYED
@@ -27,8 +29,9 @@ PEERS_MAX = 10_000  # records; beyond this, the oldest without a session is evic
 class PeerRecord:
     """The record of one other node."""
 
-    def __init__(self, name: str, session: Session) -> None:
+    def __init__(self, name: str, session: Session, number: int) -> None:
         self.name = name
+        self.number = number  # greater than those of older records
         self.session = session
         self.connection: PeerConnection | None = None
         self.dial: Dial | None = None
@@ -73,6 +76,8 @@ class PeerRecords:
         self._make_session = make_session
         self._by_name: dict[str, PeerRecord] = {}
         self._by_source: dict[bytes, PeerRecord] = {}
+        self._active: set[PeerRecord] = set()  # all that are not idle, and some that have just become so
+        self._numbers = count()
 
     def __len__(self) -> int:
         return len(self._by_name)
@@ -81,11 +86,15 @@ class PeerRecords:
         """Return all records, the oldest first."""
         return list(self._by_name.values())
 
-    def except_for(self, names: Container[str]) -> list[PeerRecord]:
-        """Return the records of all other nodes, the oldest first."""
-        if not names:
-            return list(self._by_name.values())
-        return [peer for name, peer in self._by_name.items() if name not in names]
+    def activate(self, peer: PeerRecord) -> None:
+        """Note that ``peer`` may have stopped being idle."""
+        self._active.add(peer)
+
+    def active_except(self, names: Container[str]) -> list[PeerRecord]:
+        """Return the other records that are not idle, the oldest first. Most idle ones are of scripts that ended."""
+        found = [peer for peer in self._active if peer.name not in names]
+        self._active.difference_update([peer for peer in found if peer.is_idle])
+        return sorted(self._active.intersection(found), key=attrgetter("number"))
 
     def get(self, name: str) -> PeerRecord | None:
         """Return the record of a node."""
@@ -100,7 +109,7 @@ class PeerRecords:
         peer = self._by_name.get(name)
         if peer is None:
             self._make_room()
-            peer = self._by_name[name] = PeerRecord(name, self._make_session(name))
+            peer = self._by_name[name] = PeerRecord(name, self._make_session(name), next(self._numbers))
         return peer
 
     def _make_room(self) -> None:

@@ -164,6 +164,7 @@ class SessionDriver:
 
     def handle(self, peer: PeerRecord, event: object, source: bytes = b"") -> None:
         """Give the peer's session an input, and perform its actions."""
+        self._peers.activate(peer)
         self._observer.on_session_input()
         self.perform(peer, peer.session.on(event, self.now_ms(), source))
 

@@ -31,6 +31,17 @@ def test_bind_twice_then_found_by_the_last_connection_only() -> None:
     assert peers.by_source(b"second") is None
 
 
+def test_active_records_are_listed_oldest_first_and_idle_ones_are_not() -> None:
+    peers = PeerRecords(make_session)
+    first, second, up, idle = records = [peers.get_or_add(f"{name}@h") for name in "pqrs"]
+    for peer in reversed(records):
+        peers.activate(peer)
+        if peer is not idle:
+            peer.session.on(ConnectRequested(("tcp://10.0.0.9:1",)), 0)
+    assert peers.active_except({up.name}) == [first, second]
+    assert peers.active_except(()) == [first, second, up]
+
+
 def test_peer_without_an_offer_then_removed_unless_it_is_being_dialled() -> None:
     peers = PeerRecords(make_session)
     unknown, known, dialled = (peers.get_or_add(name) for name in ("s@h", "k@h", "d@h"))
