@@ -41,6 +41,7 @@ FIXED_GOALS = {
     **dict.fromkeys(BYSTANDERS, 1.15),
     "routing.listeners": 10.0,
     "routing.subscriptions": 1.3,
+    "shapes.idle_8_wakeups": 3.0,
     "strong.idle_messages": 10.0,
     "strong.takeover_leases": 1.25,
     "using.handler_commits": 10.0,

@@ -43,6 +43,8 @@ class Measure:
     def unit_of(self, figure: str) -> str:
         if figure.endswith("_us"):
             return "us"
+        if figure.endswith("_cpu_ms"):
+            return "ms"
         return self.unit
 
 
@@ -150,7 +152,9 @@ MEASURES += [  # Bus and AsyncBus; shapes/driver.py has the loads
     shape("request", WITH_REQUESTS),
     shape("request_thread", WITH_REQUESTS),
     shape("script", ("nats", LIMIT), ("cpu_ms", "elapsed_ms"), unit="ms"),
-    shape("idle", ("zenoh", LIMIT), ("cpu",), unit="% of a core"),
+    shape("idle_8", ("goal",), ("wakeups",), SIZE, "wake-ups/s"),
+    shape("idle", ("zenoh",), ("cpu",), unit="% of a core"),
+    shape("crowd", ("released",), ("idle_cpu", "script_cpu_ms"), unit="% of a core"),
     *(shape(f"tcp_{name}", BROKERLESS) for name in ALSO_ENCRYPTED),
     shape("tcp_request_100", WITH_REQUESTS, ("rate", *COSTS), RATE, "requests/s"),
     shape("tcp_request", WITH_REQUESTS),
@@ -460,6 +464,8 @@ GOALS: dict[Pair, float] = {
     ("shapes.request_thread_p50_us", "nats"): 0.7,
     ("shapes.script_cpu_ms", "nats"): 1.6,
     ("shapes.idle_cpu", "zenoh"): 1,
+    ("shapes.crowd_idle_cpu", "released"): 0.1,
+    ("shapes.crowd_script_cpu_ms", "released"): 0.5,
     ("gateway.forward", "pyzmq"): 0.5,
     ("local.timer_lateness_flood_ms", "asyncio_queue"): 25,
     ("local.cast", "asyncio_queue"): 4,

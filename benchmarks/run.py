@@ -48,7 +48,7 @@ CONFIRMING_ROUNDS_COUNT = 15
 CLOSE_FACTOR = 1.33  # single rounds often differ by this much
 ANSWER_S_MAX = 60.0
 # For slow answers
-TIMEOUT_FACTORS = {"collector": 5, "index": 5, "jobs": 5, "limits": 10, "routing": 3, "shapes": 2, "tasks": 3}
+TIMEOUT_FACTORS = {"collector": 5, "index": 5, "jobs": 5, "limits": 10, "routing": 3, "shapes": 5, "tasks": 3}
 OUTPUT = Path(__file__).parent / "latest.json"
 PACKAGES = ("pyzmq", "msgpack", "uvloop", "msgspec", "pydantic", "nats-py", "redis", "hiredis", "eclipse-zenoh")
 CASTY_PYTHON = Path(__file__).parents[1] / ".venv-casty/bin/python"  # it needs Python 3.12
@@ -71,6 +71,7 @@ MODULES = {
     ("bus", "pyzmq"): "benchmarks.bus.with_pyzmq",
     ("bus", "beam_tls"): "benchmarks.bus.with_erlang",
     ("shapes", OURS): "benchmarks.shapes.shapes_ours",
+    ("shapes", "released"): "benchmarks.shapes.shapes_released",
     **{("shapes", name): f"benchmarks.shapes.shapes_{name}" for name in ("zenoh", "pyzmq", "nats", "no_bus")},
     ("routing", OURS): "benchmarks.routing.routing_ours",
     ("gateway", OURS): "benchmarks.gateway.gateway_ours",
@@ -151,6 +152,7 @@ NEEDS: dict[str, tuple[Callable[[str], object], str]] = {  # of some rows: what 
 }
 SYSTEM_PEERS: dict[str, tuple[Callable[[], object], str]] = {  # likewise, of baselines that no file shows
     "zenoh": (lambda: importlib.util.find_spec("zenoh"), "make bench-peers"),
+    "released": (lambda: os.environ.get("BENCH_RELEASED"), "set BENCH_RELEASED to a built checkout of 0.5.0"),
     "redis": (
         lambda: shutil.which("redis-server") and importlib.util.find_spec("hiredis"),
         "make bench-peers, and on Debian: apt-get install redis-server",

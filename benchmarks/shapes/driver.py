@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
+from pathlib import Path
 
 import msgspec
 
@@ -23,10 +24,14 @@ from benchmarks.bus.loads import ROUND_S, Requests, serve_rows
 from benchmarks.harness.contender import Figures, answer, percentile, scaled
 from benchmarks.harness.peer import free_ports
 from benchmarks.shapes.roles import FEED, Role, Shape
+from tests.support.process_usage import cpu_time_s, wakeups_count
 
 Program = subprocess.Popen[bytes]
-IDLE_ROUND_S = 5 * ROUND_S  # the interval of Zenoh's keep-alives
-SETTLING_S = 8 * IDLE_ROUND_S  # for so long after their start, Zenoh's programs take more than when idle
+ROOT = Path(__file__).parents[2]
+IDLE_ROUND_S = 60 * ROUND_S  # half a minute, so that it includes the rarest check of a peer
+SETTLING_S = 40 * ROUND_S  # for so long after their start, programs take more than when idle
+AFTERMATH_S = 8 * ROUND_S  # what programs take in this time after the end of a script counts as its cost
+SCRIPTS_COUNT = 3
 BURSTS = Shape("bursts", parts_count=2, bursts_count=15, burst_size=500, pause_s=0.01)
 STEADY = Shape("steady", bursts_count=250, pause_s=0.002)
 FLOOD = Shape("flood", bursts_count=1, burst_size=scaled(100_000), is_blocking=True)  # fits into a default backlog
@@ -68,6 +73,8 @@ SHAPES = {
     "request_thread": Shape("requests", is_blocking=True),
     "script": Shape("script"),
     "idle": Shape("idle", bystanders_count=14),
+    "idle_8": Shape("wakeups", bystanders_count=6, is_blocking=True),
+    "crowd": Shape("crowd", bursts_count=1, bystanders_count=62, starting_max=4, is_blocking=True),
 }
 
 
@@ -79,11 +86,13 @@ class Library:
         module: runs a program, given its role.
         prepare: makes what the programs of a row need, such as keys or a broker.
         script: the source of a script that makes one request. Its argument is the port.
+        python: runs the programs. It may have another release of zmqcluster.
     """
 
     module: str
     prepare: Callable[[System], None]
     script: str = ""
+    python: str = sys.executable
 
     def serve(self) -> None:
         os.environ["OPENBLAS_NUM_THREADS"] = "1"  # its idle threads would count as CPU time
@@ -109,21 +118,30 @@ class System:
         self.folder = stack.enter_context(tempfile.TemporaryDirectory())
         self.port = free_ports(1)[0]
         self.programs: list[Program] = []
+        for package in ("benchmarks", "tests"):  # in ROOT, another release would import this one
+            Path(self.folder, package).symlink_to(ROOT / package)
 
     def start(self, job: str, topic: str = FEED) -> Program:
         role = Role(job, topic, len(self.programs), self.shape, self.folder, self.port)
-        command = [sys.executable, "-m", self.library.module, msgspec.json.encode(role).decode()]
-        program = self.stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
+        command = [self.library.python, "-m", self.library.module, msgspec.json.encode(role).decode()]
+        program = subprocess.Popen(command, cwd=self.folder, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        self.stack.enter_context(program)
         self.stack.callback(program.kill)
         self.programs.append(program)
         return program
+
+    def stop(self, program: Program) -> None:
+        """End the input of a publisher or a caller, and wait for its exit."""
+        self.programs.remove(program)
+        program.communicate()
+        if program.returncode:
+            raise RuntimeError("a program has failed")
 
     def cpu_s(self) -> float:
         """Return the CPU time of all processes so far. Raises RuntimeError if one has ended."""
         if any(program.poll() is not None for program in self.programs):
             raise RuntimeError("a program has ended")
-        clocks = [~program.pid << 3 | 2 for program in self.programs]  # as clock_getcpuclockid, which Python lacks
-        return sum(map(time.clock_gettime, clocks))
+        return sum(cpu_time_s(program.pid) for program in self.programs)
 
     def make_certificate(self) -> None:
         """Write key.pem and certificate.pem, for TLS on 127.0.0.1."""
@@ -180,11 +198,14 @@ def start_topic(system: System) -> tuple[Program, list[Program]]:
     """Return the publisher and its subscribers, when they and the bystanders are ready."""
     publisher = system.start("publish")
     read_report(publisher)
-    subscribers = [system.start("subscribe") for _ in range(system.shape.subscribers_count)]
-    bystanders = [system.start("subscribe", "other") for _ in range(system.shape.bystanders_count)]
-    for program in subscribers + bystanders:
-        read_report(program)
-    return publisher, subscribers
+    shape = system.shape
+    topics = [FEED] * shape.subscribers_count + ["other"] * shape.bystanders_count
+    programs = []
+    for first in range(0, len(topics), shape.starting_max):
+        programs += [system.start("subscribe", topic) for topic in topics[first : first + shape.starting_max]]
+        for program in programs[first:]:
+            read_report(program)
+    return publisher, programs[: shape.subscribers_count]
 
 
 def publish_part(publisher: Program, subscribers: list[Program]) -> list[float]:
@@ -270,10 +291,41 @@ def idle_rounds(system: System) -> Iterator[Figures]:
         yield {"cpu": Stopwatch(system).cores_after(IDLE_ROUND_S) * 100}
 
 
+def wakeup_rounds(system: System) -> Iterator[Figures]:
+    """The figure is the mean of the programs."""
+    start_topic(system)
+    time.sleep(SETTLING_S)
+    while True:
+        stopwatch = Stopwatch(system)
+        before_count = sum(wakeups_count(program.pid) for program in system.programs)
+        time.sleep(IDLE_ROUND_S)
+        count = sum(wakeups_count(program.pid) for program in system.programs) - before_count
+        yield {"wakeups": count / len(system.programs) / stopwatch.elapsed_s()}
+
+
+def crowd_rounds(system: System) -> Iterator[Figures]:
+    """The CPU time of idle programs, and how much more they take for a script that publishes once."""
+    _, subscribers = start_topic(system)
+    while True:
+        time.sleep(SETTLING_S)
+        idle_cores = Stopwatch(system).cores_after(IDLE_ROUND_S)
+        load = Stopwatch(system)
+        for _ in range(SCRIPTS_COUNT):
+            script = system.start("publish")
+            read_report(script)
+            publish_part(script, subscribers)
+            system.stop(script)
+            time.sleep(AFTERMATH_S)
+        cpu_s = load.cpu_s() - idle_cores * load.elapsed_s()
+        yield {"idle_cpu": idle_cores * 100, "script_cpu_ms": cpu_s / SCRIPTS_COUNT * 1000}
+
+
 ROUNDS = {
     **dict.fromkeys(("bursts", "steady", "frames"), message_rounds),
     "flood": flood_rounds,
     "requests": request_rounds,
     "script": script_rounds,
     "idle": idle_rounds,
+    "wakeups": wakeup_rounds,
+    "crowd": crowd_rounds,
 }

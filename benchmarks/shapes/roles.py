@@ -34,13 +34,14 @@ decode_tick = msgspec.msgpack.Decoder(Tick).decode
 class Shape:
     """The programs of a row and their load. A burst is what the publisher sends between two pauses."""
 
-    load: str  # bursts, steady, flood, frames, requests, script or idle
+    load: str  # bursts, steady, flood, frames, requests, script, idle, wakeups or crowd
     parts_count: int = 1  # of a round; a part begins when the last one has arrived, so that no queue overflows
     bursts_count: int = 0  # of a part
     burst_size: int = 1
     pause_s: float = 0.0
     subscribers_count: int = 1
     bystanders_count: int = 0
+    starting_max: int = 16  # so many subscribers and bystanders start at once
     callers_count: int = 1
     servers_count: int = 1
     is_bytes: bool = False  # a message is 64 bytes, and not a dataclass

@@ -4,7 +4,6 @@
     frames           one copy into shared memory, and one out of it for each subscriber
     requests         our codec, a future for each request, and one write for each batch
     script           the imports of asyncio, msgpack and pyzmq, and a REQ socket
-    idle             the heartbeats of ``Timing.lan()`` through PUB and SUB sockets, without an event loop
 
 There are no topics, bounds, timeouts or checks of types, and nothing notices a failure.
 """
@@ -16,7 +15,6 @@ import mmap
 import os
 import socket
 import sys
-import time
 from collections import deque
 from collections.abc import Callable
 from typing import Any
@@ -172,26 +170,6 @@ def serve_scripts(role: Role) -> None:
         server.send(server.recv())
 
 
-# --- idle programs
-
-
-def send_heartbeats(role: Role) -> None:
-    publisher = zmq.Context.instance().socket(zmq.PUB)
-    publisher.bind(f"ipc://{role.folder}/{role.number}")
-    subscriber = zmq.Context.instance().socket(zmq.SUB)
-    subscriber.subscribe(b"")
-    for number in range(1 + role.shape.subscribers_count + role.shape.bystanders_count):
-        if number != role.number:
-            subscriber.connect(f"ipc://{role.folder}/{number}")
-    beat_s = zc.Timing.lan().beat_ms / 1000
-    roles.report_ready()
-    while True:
-        publisher.send(b"heartbeat")
-        while subscriber.get(zmq.EVENTS):
-            subscriber.recv()
-        time.sleep(beat_s)
-
-
 ASYNC_JOBS = {"publish": publish, "subscribe": subscribe, "serve": serve, "call": call}
 
 
@@ -199,8 +177,6 @@ def run(role: Role) -> None:
     zc.message(Tick)
     if role.shape.load == "script":
         serve_scripts(role)
-    elif role.shape.load == "idle":
-        send_heartbeats(role)
     elif role.shape.is_blocking:
         run_blocking(role)
     else:

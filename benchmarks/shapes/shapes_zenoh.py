@@ -20,6 +20,7 @@ from benchmarks.shapes.roles import FEED, IMAGE_BYTES, SERVICE, TICK, Role, Shap
 
 POOL_BYTES = 16 << 20
 CHANNEL_SIZE = 10_000
+IDLE_LEASE_MS = 30_000  # as long as a quiet program of ours may be suspended unnoticed; the default is 10 s
 # A killed program leaves its shared memory behind. Zenoh removes that when another program begins to use some.
 CLEAN_UP = "import zenoh; zenoh.shm.ShmProvider.default_backend(4096)"
 
@@ -60,6 +61,8 @@ def open_session(role: Role) -> zenoh.Session:
             "link": {},
         },
     }
+    if is_mesh:
+        config["transport"]["link"] = {"tx": {"lease": IDLE_LEASE_MS}}
     is_connecting = role.job in ("subscribe", "call")
     if is_mesh or not is_connecting:
         config["listen"] = {"endpoints": [endpoint_of(role, role.number)]}

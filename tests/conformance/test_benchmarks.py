@@ -248,14 +248,15 @@ print(*sorted(f"{name} {units[name, 'goal']}" for name in FIXED_GOALS if units[n
 
 
 def test_no_goal_is_an_absolute_speed() -> None:
-    """What an idle node sends a second depends on its timers alone, and its CPU is far below the goal.
+    """How often an idle node sends and wakes depends on its timers alone, and its CPU is far below the goal.
 
     The goals of routing are stated for a link of a fixed rate or delay.
     """
     ended = python("-c", PLAN)
     exceptions = (
         "jobs.waiting_cpu % of a core names.idle_bytes bytes/s "
-        "routing.age_later_ms ms routing.age_ms ms routing.listeners round trips strong.idle_messages messages/s\n"
+        "routing.age_later_ms ms routing.age_ms ms routing.listeners round trips "
+        "shapes.idle_8_wakeups wake-ups/s strong.idle_messages messages/s\n"
     )
     assert ended.stdout == exceptions, ended.stderr
 

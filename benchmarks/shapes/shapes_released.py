@@ -1,0 +1,13 @@
+"""Baseline released: the programs of shapes_ours.py on the last release, whose built checkout BENCH_RELEASED names."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+from pathlib import Path
+
+from benchmarks.shapes.shapes_ours import LIBRARY
+
+if __name__ == "__main__":
+    python = Path(os.environ["BENCH_RELEASED"], ".venv/bin/python").absolute()
+    replace(LIBRARY, python=str(python)).serve()
