@@ -6,12 +6,14 @@ Only the hub listens, so it relays between the hosts b and c. The programs of on
 and with each third seed the hub does too. tests/support/bus/delivery_checks.py describes the checks. They judge by the
 sessions and the stalls that the programs have seen, so a busy machine only makes them more lenient.
 
+Before each fault all programs rest, so that ``left`` and ``right`` stop watching each other. No session may end in a
+rest, and no warning be logged. The long rests of the soak test outlast every silence that a node tolerates.
+
 For other seeds, set ``BUS_SEEDS="1 2 3"``. After a failure, the journals are in pytest's temporary directory.
 """
 
 from __future__ import annotations
 
-import json
 import os
 import random
 import signal
@@ -30,6 +32,7 @@ import pytest
 from tests.support.bus.campaign_program import CALLERS
 from tests.support.bus.delivery_checks import Checks
 from tests.support.bus.delivery_record import Arrival, Gap, Life, Published, Session, Span, Subscription
+from tests.support.bus.journal import JournalReader
 from tests.support.cookie import COOKIE
 from tests.support.netlab import Lab
 from tests.support.node_process import ROOT
@@ -39,11 +42,14 @@ from zmqcluster.constants import BUFFER_BYTES_MAX
 pytestmark = needs_release
 
 HOSTS = {"hub": "a", "left": "b", "right": "b", "far": "c", "old": "c"}
+QUIET_PAIR = ("left", "right")
 STYLES = {"left": "blocking", "right": "async"}  # the seed draws the others
 HISTORIES_BYTES = (8 * 2**20, 8 * 2**20, 8 * 2**20, 2_000)
 CALM_S = 1.0
 STALL_S = 0.5  # a program that runs writes to its journal more often
 WITHIN_S = 60.0
+SHORT_REST_S = 3.5  # a peer that is watched would be down by then
+LONG_REST_S = 35.0
 
 
 def eventually(check: Callable[[], None]) -> None:
@@ -57,29 +63,21 @@ def eventually(check: Callable[[], None]) -> None:
 
 
 class Program:
-    """One OS process of a member, and the events of its journal."""
+    """One OS process of a member, and its journal."""
 
-    def __init__(self, life: Life, process: subprocess.Popen[bytes], journal: Path) -> None:
+    def __init__(self, life: Life, process: subprocess.Popen[bytes], journal: JournalReader) -> None:
         self.life = life
         self.process = process
-        self.events: list[list[Any]] = []
-        self.peers: set[str] = set()
-        self._journal = journal
-        self._read_bytes = 0
+        self.journal = journal
 
     def read_journal(self) -> None:
-        with self._journal.open("rb") as journal:
-            journal.seek(self._read_bytes)
-            *lines, _ = journal.read().split(b"\n")
-        for line in lines:
-            self._read_bytes += len(line) + 1
-            self.events.append(json.loads(line))
-            match self.events[-1]:
-                case [_, "up", name, peer, _]:
-                    self.life.name = name
-                    self.peers.add(peer)
-                case [_, "down", _, peer, _]:
-                    self.peers.discard(peer)
+        self.journal.read()
+        self.life.name = self.journal.name
+
+    def tell(self, command: str) -> None:
+        assert self.process.stdin is not None
+        self.process.stdin.write(f"{command}\n".encode())
+        self.process.stdin.flush()
 
     def end(self) -> None:
         with self.process:
@@ -87,11 +85,12 @@ class Program:
 
 
 class Campaign:
-    def __init__(self, lab: Lab, folder: Path, stack: ExitStack, seed: int) -> None:
+    def __init__(self, lab: Lab, folder: Path, stack: ExitStack, seed: int, rest_s: float) -> None:
         self.lab = lab
         self.folder = folder
         self.stack = stack
         self.seed = seed
+        self.rest_s = rest_s
         self.chance = random.Random(seed)
         self.programs: list[Program] = []
         self.running: dict[str, Program] = {}  # by member
@@ -105,7 +104,8 @@ class Campaign:
         self.recover()
         # The kill comes first, so that the other faults pass the time until a lost program must be reported.
         for fault in (self.kill, *self.chance.sample((self.cut, self.pause, self.reset, self.restart), 4)):
-            member = self.chance.choice(list(HOSTS))
+            member = self.chance.choice((*HOSTS, *QUIET_PAIR))
+            self.rest()
             print(f"{time.monotonic():.3f} s: {fault.__name__} {member}")
             fault(member)
             self.recover()
@@ -124,11 +124,11 @@ class Campaign:
         command = ["ip", "netns", "exec", host.namespace, python, "-m", "tests.support.bus.campaign_program"]
         run_dir = str(self.lab.run_dir / host.name)
         settings = {"HOME": str(self.folder), "ZMQCLUSTER_RUN_DIR": run_dir, "ZMQCLUSTER_COOKIE": COOKIE}
-        (self.folder / label).touch()
+        journal = JournalReader(self.folder / label)
         process = subprocess.Popen(
             [*command, *map(str, arguments)], cwd=self.folder, env=os.environ | settings, stdin=subprocess.PIPE
         )
-        program = self.running[member] = Program(life, process, self.folder / label)
+        program = self.running[member] = Program(life, process, journal)
         self.programs.append(program)
         self.stack.callback(program.end)
 
@@ -147,19 +147,28 @@ class Campaign:
         self.read_journals()
         names = {each.life.name for each in self.running.values()}
         for member, program in self.running.items():
-            assert {program.life.name, *program.peers} == names and "" not in names, f"{member} has {program.peers}"
+            peers = program.journal.peers
+            assert {program.life.name, *peers} == names and "" not in names, f"{member} has {peers}"
+
+    def rest(self) -> None:
+        """The load returns as the next fault begins, or a second later."""
+        since_s = time.monotonic()
+        until_s = since_s + self.rest_s + self.chance.choice((0.1, 1))
+        for program in self.running.values():
+            program.tell(f"rest {until_s}")
+        time.sleep(self.rest_s)
+        for member, program in self.running.items():
+            assert program.journal.troubles(since_s) == [], f"trouble of {member} in a rest"
 
     def settle(self) -> None:
         for program in self.running.values():
-            assert program.process.stdin is not None
-            program.process.stdin.write(b"settle\n")
-            program.process.stdin.flush()
+            program.tell("settle")
         eventually(self.check_settled)
 
     def check_settled(self) -> None:
         self.read_journals()
         for member, program in self.running.items():
-            assert sum(event[1] == "settled" for event in program.events) == len(CALLERS), f"{member} still publishes"
+            assert len(program.journal.find("settled")) == len(CALLERS), f"{member} still publishes"
 
     # --- faults
 
@@ -207,7 +216,7 @@ class Campaign:
             program.process.communicate(timeout=WITHIN_S)
         assert program.process.returncode == 0
         program.read_journal()
-        program.life.ended_s = program.events[-1][0]
+        program.life.ended_s = program.journal.events[-1][0]
         self.start(member)
 
     # --- checks
@@ -230,11 +239,11 @@ class Record:
         self.subscriptions: list[Subscription] = []
         self._messages: dict[tuple[str, str, int], Published] = {}
         for life, program in zip(self.lives, programs, strict=True):
-            self._read_publisher(life, program.events)
-            self._find_stalls(life)
+            self._read_publisher(life, program.journal.events)
+            self._find_stalls(life, program.journal.events)
         for life, program in zip(self.lives, programs, strict=True):
-            self._read_sessions(life, program.events)
-            self._read_subscriptions(life, program.events)
+            self._read_sessions(life, program.journal.events)
+            self._read_subscriptions(life, program.journal.events)
 
     def add_fault(self, members: Sequence[str], span: Span) -> None:
         """A fault of the relay concerns all."""
@@ -253,8 +262,9 @@ class Record:
                     self._messages[life.label, caller, serial].done_s = time_s
         life.published.sort(key=lambda each: each.began_s)
 
-    def _find_stalls(self, life: Life) -> None:
-        for from_s, to_s in pairwise(each.began_s for each in life.published):
+    def _find_stalls(self, life: Life, events: list[list[Any]]) -> None:
+        times_s = sorted(time_s for time_s, kind, *_ in events if kind in ("began", "rested"))
+        for from_s, to_s in pairwise(times_s):
             if to_s - from_s > STALL_S:
                 self.add_fault([life.label.rstrip("0123456789")], Span(from_s, to_s))
 
@@ -288,8 +298,9 @@ class Record:
                     by_key[key].got.append(Gap(time_s, *attributes))
 
 
-@pytest.mark.timeout(300)
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("rest_s", [SHORT_REST_S, pytest.param(LONG_REST_S, marks=pytest.mark.soak)])
 @pytest.mark.parametrize("seed", os.environ.get("BUS_SEEDS", "1").split())
-def test_each_message_arrives_in_order_and_once_or_has_an_excuse(seed: str, tmp_path: Path) -> None:
+def test_each_message_arrives_in_order_and_once_or_has_an_excuse(seed: str, rest_s: float, tmp_path: Path) -> None:
     with Lab(3, seed=int(seed)) as lab, ExitStack() as stack:
-        Campaign(lab, tmp_path, stack, int(seed)).run()
+        Campaign(lab, tmp_path, stack, int(seed), rest_s).run()

@@ -3,16 +3,17 @@
     python -m tests.support.bus.campaign_program LABEL SEED blocking|async HISTORY_BYTES NAME HUB
 
 Several callers publish from its first instant: threads with a Bus, and tasks with an AsyncBus. Some subscriptions last,
-and others keep changing. It writes all that it sends and gets to the journal LABEL, as lines of JSON with the machine's
-monotonic time. A line of input makes it *settle*: the callers end, and the subscriptions stay.
-The end of input stops it.
+and others keep changing. It writes all that it sends and gets to the journal LABEL. The end of input stops it. The
+commands are lines of input:
+
+    rest UNTIL_S   it neither publishes nor changes its subscriptions until this monotonic time
+    settle         the callers end, and the subscriptions stay
 """
 
 from __future__ import annotations
 
 import asyncio
 import itertools
-import json
 import os
 import random
 import sys
@@ -25,6 +26,7 @@ from math import inf
 from typing import Any
 
 import zmqcluster as zc
+from tests.support.bus.journal import Journal
 
 SCOPE = "market"
 NEWS = "news"  # also shared by a queue; all other topics are retained
@@ -48,20 +50,20 @@ class Member:
         self.chance = random.Random(f"{label} {seed}")
         self.is_settled = False
         self.is_stopping = False
-        self._journal = os.open(label, os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+        self.rests_until_s = 0.0
+        self.note = Journal(label).note
         self._keys = itertools.count()
-        zc.telemetry.attach("journal", "zmqcluster.node.up", self._on_session)
-        zc.telemetry.attach("journal", "zmqcluster.node.down", self._on_session)
 
-    def note(self, *event: object) -> None:
-        os.write(self._journal, f"{json.dumps([time.monotonic(), *event])}\n".encode())
+    @property
+    def is_resting(self) -> bool:
+        return time.monotonic() < self.rests_until_s
 
-    def _on_session(self, event: str, fields: dict[str, Any]) -> None:
-        self.note(event.rpartition(".")[2], fields["node"], fields["peer"], fields.get("reason"))
-
-    def messages(self, caller: str) -> Iterator[tuple[dict[str, Any], float]]:
-        """Yield the arguments of each ``publish``, and the pause after it."""
+    def messages(self, caller: str) -> Iterator[tuple[dict[str, Any] | None, float]]:
+        """Yield the arguments of each ``publish``, or None during a rest, and the pause after it."""
         for serial in itertools.count():
+            while self.is_resting:
+                self.note("rested")
+                yield None, POLL_S
             if self.is_settled:
                 self.note("settled", caller)
                 return
@@ -110,7 +112,8 @@ class Reader:
 
     @property
     def continues(self) -> bool:
-        return not self._member.is_stopping and (self._member.is_settled or time.monotonic() < self._until_s)
+        member = self._member
+        return not member.is_stopping and (member.is_settled or member.is_resting or time.monotonic() < self._until_s)
 
     def on_message(self, message: zc.Message[Any]) -> None:
         wall_s = getattr(message, "time_s", None)
@@ -123,16 +126,21 @@ class Reader:
 
 
 def obey_input(member: Member) -> None:
-    for _ in sys.stdin:
-        member.is_settled = True
+    for line in sys.stdin:
+        match line.split():
+            case ["rest", until_s]:
+                member.rests_until_s = float(until_s)
+            case ["settle"]:
+                member.is_settled = True
     member.is_settled = member.is_stopping = True
 
 
 def run_blocking(member: Member, options: dict[str, Any]) -> None:
     def publish(caller: str) -> None:
         for arguments, pause_s in member.messages(caller):
-            bus.publish(**arguments)
-            member.on_published(arguments)
+            if arguments is not None:
+                bus.publish(**arguments)
+                member.on_published(arguments)
             time.sleep(pause_s)
 
     def read(readers: Iterable[Reader]) -> None:
@@ -158,8 +166,9 @@ def run_blocking(member: Member, options: dict[str, Any]) -> None:
 async def run_async(member: Member, options: dict[str, Any]) -> None:
     async def publish(caller: str) -> None:
         for arguments, pause_s in member.messages(caller):
-            await bus.publish(**arguments)
-            member.on_published(arguments)
+            if arguments is not None:
+                await bus.publish(**arguments)
+                member.on_published(arguments)
             await asyncio.sleep(pause_s)
 
     async def read(readers: Iterable[Reader]) -> None:
