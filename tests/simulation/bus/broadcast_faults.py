@@ -97,6 +97,10 @@ class Campaign:
         self.is_changing = True
         self.has_lost_session = False
 
+    @classmethod
+    def simulation(cls, seed: int, patch: pytest.MonkeyPatch) -> Simulation:
+        return Simulation(seed, NODES, clients=[CLIENT], timing=zc.Timing.lan())
+
     # --- the program of each node
 
     async def program(self) -> None:
@@ -345,7 +349,7 @@ def run_seed(seed: int, *, prints: bool = False, kind: type[Campaign] = Campaign
         patch.setattr(own_interest, "EARLY_FILTERS_MAX", 2 if seed % 3 else own_interest.EARLY_FILTERS_MAX)
         patch.setattr(link, "GAP_KEYS_MAX", 1 if seed % 5 == 4 else link.GAP_KEYS_MAX)
         links = SlowLinks(patch)
-        with Simulation(seed, NODES, clients=[CLIENT], timing=zc.Timing.lan()) as cluster:
+        with kind.simulation(seed, patch) as cluster:
             campaign = kind(cluster, links, seed)
             try:
                 campaign.run()

@@ -11,6 +11,9 @@ also shared by a queue, which has lasting members on two nodes, and changing one
 The subscriptions of the Buses have the checks of tests/support/bus/delivery_checks.py, and the listeners of the PubSubs
 those of broadcast_faults.py. No request may run twice.
 
+With each third seed the programs are *quiet*: most of them are Buses of one host, and all rest for minutes before each
+fault, so that they no longer watch each other. In a rest no session may end, and no warning be logged.
+
     python -m tests.simulation.bus.bus_faults SEED          one seed, with its trace
     python -m tests.simulation.bus.bus_faults FIRST END     a range of seeds
 """
@@ -18,19 +21,26 @@ those of broadcast_faults.py. No request may run twice.
 from __future__ import annotations
 
 import asyncio
+import logging
+import random
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from itertools import count
+from logging.handlers import BufferingHandler
 from math import inf
 from typing import Any
+
+import pytest
 
 import zmqcluster as zc
 from tests.simulation.bus import broadcast_faults
 from tests.simulation.bus.broadcast_faults import (
+    CLIENT,
     LATENCIES_MS,
+    NODES,
     PATTERN,
     PUBLISHER_BYTES_MAX,
     TOPICS,
@@ -42,6 +52,7 @@ from tests.simulation.durable.campaigns import run_command
 from tests.support.bus.broadcast_checks import Stream
 from tests.support.bus.delivery_checks import Checks
 from tests.support.bus.delivery_record import Arrival, Gap, Life, Published, Session, Span, Subscription
+from tests.support.bus.quiet_simulation import QuietSimulation, let_clients_use_ipc
 from tests.support.nodes.slow_links import SlowLinks
 from zmqcluster.runtime.lifecycle.phase import phase_of
 from zmqcluster.testing import Simulation
@@ -63,6 +74,16 @@ OPTIONS: dict[str, dict[str, Any]] = {
     "latest": {"latest": True},
     "queue": {"queue": "editors"},
 }
+
+ALL = (*NODES, CLIENT)
+QUIET_LAYOUTS = (  # the nodes that share a host, those that a Bus has started, and the clients
+    (ALL, ALL, (CLIENT,)),
+    (ALL, ALL, ("b", "c", CLIENT)),
+    (("a", "b", CLIENT), ALL, ("b", CLIENT)),
+    (ALL, ("a", "b", CLIENT), ("b", CLIENT)),
+)
+SETTLING_MS = 20_000  # by then the last reader has left its block, and the last fault has been reported
+RESTS_MS = (45_000, 70_000, 150_000)
 
 
 def is_stopping() -> bool:
@@ -92,6 +113,8 @@ class BusCampaign(Campaign):
         self.numbers = count()
         self.errors: list[Exception] = []  # of requests
         self.reader_errors: list[Exception] = []
+        self.has_load = asyncio.Event()  # cleared in a rest
+        self.has_load.set()
         self._now_s = 0.0
 
     def now_s(self) -> float:
@@ -142,6 +165,11 @@ class BusCampaign(Campaign):
             zc.spawn_link(self.keep_requesting, bus)
             await zc.forever()
 
+    async def sleep(self, duration_s: float) -> None:
+        """Sleep, and on through a rest."""
+        await asyncio.sleep(duration_s)
+        await self.has_load.wait()
+
     async def listen(self, name: str) -> None:
         topic = self.chance.choice(TOPICS)
         with suppress(zc.ServerExited):  # the node stops
@@ -151,7 +179,7 @@ class BusCampaign(Campaign):
     async def change_readers(self, bus: zc.AsyncBus) -> None:
         while self.is_changing and not is_stopping():
             await self.read_bus(bus, self.chance.choice(self.options), self.chance.choice((0.01, 1, 4, 15)))
-            await asyncio.sleep(self.chance.choice((0, 0.5, 3, 6)))
+            await self.sleep(self.chance.choice((0, 0.5, 3, 6)))
 
     async def read_bus(self, bus: zc.AsyncBus, option: str, duration_s: float | None) -> None:
         choice = self.chance.choice
@@ -194,7 +222,7 @@ class BusCampaign(Campaign):
             for _ in range(self.chance.choice((1, 1, 3, 12))):
                 if self.is_publishing and not is_stopping():
                     await self.publish_one(life, self.chance.choice(TOPICS), bus)
-            await asyncio.sleep(self.chance.uniform(0.05, self.pause_s_max))
+            await self.sleep(self.chance.uniform(0.05, self.pause_s_max))
 
     async def publish_one(self, life: Life, topic: str, bus: zc.AsyncBus | None) -> None:
         caller = "pubsub" if bus is None else "bus"
@@ -234,7 +262,7 @@ class BusCampaign(Campaign):
             except zc.ClusterError as error:
                 if not is_stopping():
                     self.errors.append(error)
-            await asyncio.sleep(0.5)
+            await self.sleep(0.5)
 
     # --- faults
 
@@ -394,8 +422,57 @@ class BusCampaign(Campaign):
             assert not self.errors, f"failed request: {self.errors[0]!r}"
 
 
+class QuietCampaign(BusCampaign):
+    @classmethod
+    def simulation(cls, seed: int, patch: pytest.MonkeyPatch) -> Simulation:
+        host, of_buses, clients = random.Random(f"layout {seed}").choice(QUIET_LAYOUTS)
+        nodes = [each for each in ALL if each not in clients]
+        let_clients_use_ipc(patch)
+        return QuietSimulation(seed, nodes, clients=clients, hosts=[host], of_buses=of_buses, timing=zc.Timing.lan())
+
+    def choose_faults(self) -> list[Callable[[str], None]]:
+        return [partial(self.rest_before, fault) for fault in super().choose_faults()]
+
+    def rest_before(self, fault: Callable[[str], None], name: str) -> None:
+        """The load returns as the fault begins, or some seconds later."""
+        self.rest()
+        self.cluster.loop.call_later(self.chance.choice((0, 0, 1, 4)), self.has_load.set)
+        fault(name)
+        self.cluster.eventually(self.has_load.is_set, 5_000)
+
+    def rest(self) -> None:
+        self.has_load.clear()
+        self.cluster.run_ms(SETTLING_MS)
+        self.drain()
+        self.cluster.trace.add("all", "rest")
+        since_s = self.now_s()
+        with logged_warnings() as warnings:
+            self.cluster.run_ms(self.chance.choice(RESTS_MS))
+        for life in self.lives.values():
+            for peer, sessions in life.sessions.items():
+                assert not any(since_s < each.down_s < inf for each in sessions), f"lost in a rest: {peer} by {life}"
+        assert not warnings, f"warning in a rest: {warnings[0].getMessage()}"
+        unwatched = self.cluster.node(CLIENT)._network.detector.watch_list.unwatched
+        assert self.cluster.full_name("a") in unwatched, "watched in a rest: the fault would meet no quiet pair"
+
+
+@contextmanager
+def logged_warnings() -> Iterator[list[logging.LogRecord]]:
+    """Yield the list that gets them, although a campaign switches logging off."""
+    handler = BufferingHandler(capacity=1_000_000)
+    handler.setLevel(logging.WARNING)
+    disabled_level = logging.root.manager.disable
+    logging.disable(logging.INFO)
+    logging.root.addHandler(handler)
+    try:
+        yield handler.buffer
+    finally:
+        logging.root.removeHandler(handler)
+        logging.disable(disabled_level)
+
+
 def run_seed(seed: int, *, prints: bool = False) -> None:
-    broadcast_faults.run_seed(seed, prints=prints, kind=BusCampaign)
+    broadcast_faults.run_seed(seed, prints=prints, kind=QuietCampaign if seed % 3 == 2 else BusCampaign)
 
 
 def run_seeds(seeds: Iterable[int]) -> None:

@@ -7,10 +7,12 @@ from math import inf
 
 import pytest
 
-from tests.simulation.bus.bus_faults import run_seeds
+from tests.simulation.bus.broadcast_faults import run_seed
+from tests.simulation.bus.bus_faults import BusCampaign, QuietCampaign, run_seeds
 from tests.simulation.durable.campaigns import every
 from zmqcluster.bus.queue_member import QueueReceiver
 from zmqcluster.bus.topic_receiver import TopicReceiver
+from zmqcluster.protocol.failure_detector.quiet_peers import QuietPeers
 from zmqcluster.runtime.broadcasts import publishing
 from zmqcluster.runtime.broadcasts.addressing import Addressing
 from zmqcluster.runtime.broadcasts.link import Link
@@ -97,4 +99,16 @@ def forgets_a_first_session(recovery, link, on_up=Recovery.on_up):
 def test_planted_bug_is_found_by_one_of_a_few_seeds(owner, method, bug, problem, monkeypatch):
     monkeypatch.setattr(owner, method, bug)
     with pytest.raises(AssertionError, match=problem):
-        run_seeds(range(SEEDS_PER_BUG))
+        for seed in range(SEEDS_PER_BUG):
+            run_seed(seed, kind=BusCampaign)
+
+
+def test_planted_bug_that_takes_a_rest_for_silence_is_found(monkeypatch):
+    def inspect(peers, now_ms):
+        for peer in [peer for peer, due_ms in peers.members.items() if due_ms <= now_ms]:
+            peers.watch(peer, now_ms)
+            peers._detector.presume_silent(peer, now_ms - 20_000)
+
+    monkeypatch.setattr(QuietPeers, "_inspect_due", inspect)
+    with pytest.raises(AssertionError, match=r"(lost|warning) in a rest"):
+        run_seed(5, kind=QuietCampaign)

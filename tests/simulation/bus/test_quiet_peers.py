@@ -7,11 +7,9 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.bus.bus_world import BusWorld
-from tests.support.bus.quiet_simulation import QuietSimulation
-from zmqcluster.ids import NodeName
+from tests.support.bus.quiet_simulation import QuietSimulation, let_clients_use_ipc
 from zmqcluster.protocol.failure_detector.quiet_peers import WATCHES_MAX
-from zmqcluster.protocol.session.handshake import CLIENT, Hello
-from zmqcluster.runtime.connections import session_driver
+from zmqcluster.protocol.session.handshake import CLIENT
 from zmqcluster.transport.memory.network import MemoryTransport
 
 TIMING = zc.Timing.lan()
@@ -44,18 +42,7 @@ def world():
 
 @pytest.fixture
 def clients_use_ipc(monkeypatch):
-    """As on a real host, a client's session is duplex only with a peer of another host."""
-    as_seen_from = session_driver.as_seen_from
-
-    def unchanged_on_one_host(endpoint, message, **options):
-        is_local = isinstance(message, Hello) and f"//{NodeName(message.node.name).host}:" in endpoint
-        return message if is_local else as_seen_from(endpoint, message, **options)
-
-    def is_duplex(driver, endpoint):
-        return driver.tunnels is not None and endpoint.startswith("tcp://") and not driver._transport.is_local(endpoint)
-
-    monkeypatch.setattr(session_driver, "as_seen_from", unchanged_on_one_host)
-    monkeypatch.setattr(session_driver.SessionDriver, "_is_duplex", is_duplex)
+    let_clients_use_ipc(monkeypatch)
 
 
 def state(world, observer, peer):

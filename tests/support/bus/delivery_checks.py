@@ -82,10 +82,13 @@ class Checks:
         for subscription in self.subscriptions:
             if subscription.option not in options:
                 continue
-            stopped = [each for each in self.lives if abs(each.ended_s - subscription.asked_s) < self.calm_s]
+            stopped = [each.name for each in self.lives if self.has_withheld_past(each, subscription)]
             for gap in subscription.gaps:
-                is_of_past = subscription.past_s > 0 and gap.publisher in [each.name for each in stopped]
-                assert is_of_past, f"false alarm: {subscription} got {gap}"
+                assert gap.publisher in stopped, f"false alarm: {subscription} got {gap}"
+
+    def has_withheld_past(self, publisher: Life, subscription: Subscription) -> bool:
+        """A publisher that stops just as it is asked leaves open whether its past has any message."""
+        return subscription.past_s > 0 and abs(publisher.ended_s - subscription.asked_s) < self.calm_s
 
     def check_attributes(self) -> None:
         numbers: dict[Published, int] = {}
@@ -331,11 +334,22 @@ class Flow:
             return self.has_ended_unseen(gap.read_s) or self.has_stayed_away_after_reset(gap)
         if gap.cause in ("unreachable", None) and (self.has_ended_unseen(gap.read_s) or self.has_stayed_away(gap)):
             return True
+        if gap.cause == "lost" and self.has_unknown_past():
+            return True
         if gap.cause != "slow" and self.has_released_excuse(gap):
             return True
         causes = {gap.cause} if gap.cause else {"slow", "lost"}
         recent = (each for each in self.missing if each.began_s <= gap.read_s <= self.settled_s(each) + READING_S_MAX)
         return any(causes & self.excuses(each) for each in recent)
+
+    def has_unknown_past(self) -> bool:
+        """A history knows only the last evicted message of a topic, so not whether the past has had an earlier one."""
+        subscription = self.subscription
+        if self.checks.has_withheld_past(self.publisher, subscription):
+            return True
+        until_s = self.pair.settled_s(subscription.entered_s)
+        of_past = [each for each in self.messages if self.earliest_s <= each.began_s <= until_s]
+        return subscription.past_s > 0 and not all(self.is_sent_again(each, until_s) for each in of_past)
 
     def has_ended_unseen(self, until_s: float) -> bool:
         return self.publisher.ended_s <= until_s and not self.pair.has_goodbye
