@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import resource
 import signal
 import subprocess
 import sys
@@ -170,6 +171,25 @@ async def test_two_hundred_dials_release_their_descriptors(network: TransportNet
             await dial.until(DialEvent.REFUSED)
         dial.close()  # the others while they connect
     await eventually(lambda: open_descriptors() <= before, value=open_descriptors)
+
+
+@on_loop
+async def test_client_raises_the_descriptor_limit_only_for_many_peers(network: TransportNetwork) -> None:
+    before = _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (1_024, hard))
+    try:
+        client = network.node("client")
+        client.transport.raises_fd_limit = False
+        await client.open()
+        unused = f"tcp://127.0.0.1:{free_port()}"
+        for _ in range(109):
+            client.dial(unused)
+        assert resource.getrlimit(resource.RLIMIT_NOFILE)[0] == 1_024
+        client.dial(unused)
+        assert resource.getrlimit(resource.RLIMIT_NOFILE)[0] > 1_024
+        await client.transport.close()
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, before)
 
 
 async def use_transports(network: TransportNetwork, options: dict[str, bool]) -> None:

@@ -18,8 +18,10 @@ import resource
 from zmqcluster.frozen import mutable
 from zmqcluster.transport.fork_cleanup import open_fds
 
-__all__ = ["OPENED_PER_S_MAX", "raise_fd_limit", "release_fd_limit", "restore_fd_limit", "spare_fds"]
+__all__ = ["OPENED_PER_S_MAX", "has_room_for", "raise_fd_limit", "release_fd_limit", "restore_fd_limit", "spare_fds"]
 
+FDS_PER_PEER = 7
+PEERS_SHARE_MAX = 0.75  # of the limit; the rest is for the program, and for the eighth that must be free
 FREE_PART_MIN = 8  # an eighth of the limit must be free
 OPENED_PER_S_MAX = 20_000  # descriptors; it says how long the spare ones last, and so when to count them again
 OPEN_MAX = 10_240  # the highest soft limit of macOS, whose hard limit is infinite. Source: setrlimit(2) there
@@ -35,8 +37,14 @@ class RaisedLimit:
 _limits: list[RaisedLimit] = []  # one element while a node of this process runs
 
 
+def has_room_for(peers_count: int) -> bool:
+    """Return whether the soft limit is enough for so many peers."""
+    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return soft == resource.RLIM_INFINITY or peers_count * FDS_PER_PEER <= soft * PEERS_SHARE_MAX
+
+
 def raise_fd_limit() -> None:
-    """Raise the soft limit to the hard limit, until ``release_fd_limit``; a node needs seven descriptors for each peer.
+    """Raise the soft limit to the hard limit, until ``release_fd_limit``.
 
     The soft limit is low for programs that use select(2), which the asyncio loops of Unix do not.
     Source: Go's runtime does the same, the manual of systemd recommends it.

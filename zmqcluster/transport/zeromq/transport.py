@@ -37,6 +37,7 @@ from zmqcluster.transport.interface import Dial, DialEvent, Endpoints, Handler
 from zmqcluster.transport.listener.connection_guard import ACCEPT_EVENTS
 from zmqcluster.transport.listener.fd_limit import (
     OPENED_PER_S_MAX,
+    has_room_for,
     raise_fd_limit,
     release_fd_limit,
     restore_fd_limit,
@@ -103,7 +104,7 @@ class ZmqTransport:
         direct_ipc: exchange frames with nodes of this host without libzmq, see ``direct_ipc``.
     Attributes:
         has_ports: set it to False before ``open``, and the transport listens at no TCP or UDP port, only over ipc.
-        raises_fd_limit: set it to False before ``open``, and the limit of open files stays as it is.
+        raises_fd_limit: set it to False before ``open``, and the limit of open files rises only for many peers.
     Raises:
         ConfigError: the cookie is empty, or ``encryption`` or ``allow`` is malformed.
     """
@@ -142,6 +143,7 @@ class ZmqTransport:
         self._uplink: GossipUplink | None = None
         self._server_credentials: Credentials | None = None  # those that both listening sockets require
         self._parts: TransportParts | None = None
+        self._has_raised_fd_limit = False
         self._count_fds_s = 0.0  # when to count the free descriptors again
         self._keep_s = 0.0  # when to check the files in the run directories again
 
@@ -166,9 +168,9 @@ class ZmqTransport:
             action = "listen at" if self.has_ports else "connect from"
             raise ConfigError(f"{self.name} would {action} {bound} without a cookie: {advice}")
         with contextlib.ExitStack() as resources:
+            resources.callback(self._release_fd_limit)
             if self.raises_fd_limit:
-                raise_fd_limit()
-                resources.callback(release_fd_limit)
+                self._raise_fd_limit()
             names = NameLocks(self.name, self._run_dirs.open, self._own_files)
             await acquire_name(names.acquire)
             resources.callback(names.release)
@@ -185,6 +187,16 @@ class ZmqTransport:
             ports = free_ports(self.name, "links") if port is None else (port,)
             self._parts, endpoints = self._build(builder, ports if self.has_ports else None)
         return endpoints
+
+    def _raise_fd_limit(self) -> None:
+        if not self._has_raised_fd_limit:
+            self._has_raised_fd_limit = True
+            raise_fd_limit()
+
+    def _release_fd_limit(self) -> None:
+        if self._has_raised_fd_limit:
+            self._has_raised_fd_limit = False
+            release_fd_limit()
 
     def _own_files(self, run_dir: Path) -> list[Path]:
         """Return the files of this node, whoever wrote them."""
@@ -300,6 +312,8 @@ class ZmqTransport:
         is_duplex: bool = False,
     ) -> Dial:
         self._check(endpoint)
+        if not has_room_for(len(self._dials) + 1):
+            self._raise_fd_limit()
         credentials = self._security.client_credentials(node, endpoint)
         open_dial = partial(self._open_dial, endpoint, is_duplex)
         if len(credentials) == 1 and credentials[0].mechanism is not Mechanism.CHALLENGE:
