@@ -53,9 +53,8 @@ class AsyncService:
         return self._stop()
 
     async def _stop(self) -> None:
-        stopped = self._portal.clean_up(self._server.stop)
-        if not self._server.is_calling():
-            await self._portal.outcome(stopped)
+        stop = self._server.leave if self._server.is_calling() else self._server.stop
+        await self._portal.outcome(self._portal.clean_up(stop))
 
 
 class AsyncBus:

@@ -46,9 +46,8 @@ class Service:
         """Take no more requests, and wait for those that have begun."""
         refuse_await("service.stop()")
         self._portal.check_may_block()
-        stopped = self._portal.clean_up(self._server.stop)
-        if not self._server.is_calling():
-            self._portal.result(stopped)
+        stop = self._server.leave if self._server.is_calling() else self._server.stop
+        self._portal.result(self._portal.clean_up(stop))
 
 
 class Bus:

@@ -65,11 +65,19 @@ class Server:
 
     async def stop(self, limit_s: float | None = None) -> None:
         """Take no further requests, and answer those that were sent. A cancellation ends only the wait for that."""
-        if self._stopping is None:
-            stopping = self._drain_and_exit(self._stop_s if limit_s is None else limit_s)
-            self._stopping = asyncio.create_task(stopping, context=self._scheduler.context.copy())
+        stopping = self._start_stopping(self._stop_s if limit_s is None else limit_s)
         if not self.is_calling():
-            await asyncio.shield(self._stopping)
+            await asyncio.shield(stopping)
+
+    async def leave(self) -> None:
+        """``stop`` for its own function. It returns when the member has left its group, so the reply follows that."""
+        self._start_stopping(self._stop_s)
+        await asyncio.sleep(0)  # the task's first step
+
+    def _start_stopping(self, limit_s: float) -> asyncio.Task[None]:
+        if self._stopping is None:
+            self._stopping = asyncio.create_task(self._drain_and_exit(limit_s), context=self._scheduler.context.copy())
+        return self._stopping
 
     async def _drain_and_exit(self, limit_s: float) -> None:
         scheduler = self._scheduler

@@ -251,6 +251,20 @@ def test_a_function_may_stop_its_own_server(pool):
         pool.ask("b")
 
 
+@pytest.mark.parametrize("seed", range(8))
+def test_a_caller_that_has_the_last_reply_of_a_server_that_stopped_itself_knows_of_the_stop(seed):
+    async def last():
+        await service.stop()
+        return "bye"
+
+    with started(seed=seed) as pool:
+        bus = pool.cluster.run_on("a", lambda: zc.AsyncBus("shop").__aenter__())
+        service = pool.cluster.run_on("a", lambda: bus.serve("work", last))
+        assert pool.ask("b") == "bye"
+        with pytest.raises(zc.NoMember):
+            pool.ask("b")
+
+
 async def test_buses_share_a_nameless_node_and_leave_no_leak(node):
     first, second = Services("shop"), Services("shop")
     await asyncio.gather(first.serve("work", lambda: 1), second.serve("work", lambda: 2))
