@@ -31,7 +31,8 @@ async def main() -> None:
 
 @pytest.fixture
 def cluster() -> Iterator[Simulation]:
-    with Simulation(1, 3, conditions=Conditions(gossip_loss=0.0)) as simulation:
+    """All connections are equally fast, because a claim whose request is delayed may be passed by the next one."""
+    with Simulation(1, 3, conditions=Conditions(gossip_loss=0.0, latency_ms=(1.0, 1.0))) as simulation:
         for name in simulation.names:
             simulation.start(name, main)
         simulation.run_ms(LIMITS.hold_ms + 500)
