@@ -78,20 +78,23 @@ def test_sleep_shares_the_wakeup_descriptor_with_the_program_and_not_with_a_chil
     assert run(source).split() == ["True", "handled", "True", "True"]
 
 
-def test_wakeup_descriptor_that_the_program_has_replaced_stays_open_because_it_may_restore_it(run):
+def test_wakeup_descriptor_that_the_program_has_replaced_stays_open_and_is_used_again(run):
     source = """
         import stat
+        async def replace_during_wait(other):
+            waiting = asyncio.create_task(other.wait())
+            while (ours := signal.set_wakeup_fd(-1)) < 0:
+                await asyncio.sleep(0.05)
+            waiting.cancel()
+            await asyncio.wait([waiting])
+            return os.fstat(ours)
         async def main():
             async with zc.AsyncBus("f") as other:
-                waiting = asyncio.create_task(other.wait())
-                await asyncio.to_thread(until_asleep, threading.main_thread())
-                ours = signal.set_wakeup_fd(-1)
-                waiting.cancel()
-                await asyncio.wait([waiting])
-                print(stat.S_ISFIFO(os.fstat(ours).st_mode))
+                first, second = await replace_during_wait(other), await replace_during_wait(other)
+                print(stat.S_ISFIFO(first.st_mode), first.st_ino == second.st_ino)
         asyncio.run(main())
     """
-    assert run(source) == "True"
+    assert run(source) == "True True"
 
 
 def test_sleep_ends_with_a_message_a_server_a_timeout_and_the_close(run):

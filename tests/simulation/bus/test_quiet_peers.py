@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import contextmanager
+from functools import partial
 
 import pytest
 
@@ -226,6 +227,23 @@ def test_a_node_whose_own_ticks_are_late_watches_only_one_peer():
             world.cluster.resume("a")
             world.cluster.run_ms(1)
         assert watched_count(world) == 1
+
+
+def test_a_late_node_that_watches_a_healthy_server_still_notices_a_suspended_subscriber(clients_use_ipc):
+    with quiet_world(clients=["a", "b"]) as world:
+        world.run("c", world.buses["c"].serve, "slow", partial(asyncio.sleep, 1_000))
+        world.cluster.spawn("a", lambda: world.buses["a"].request("slow", timeout_s=None))
+        world.subscribe()
+        world.cluster.run_ms(SILENCE_MS)
+        for second in range(120):  # its timeouts are prolonged, and the blocks do not count
+            world.cluster.block("a")
+            world.cluster.run_ms(800)
+            world.cluster.resume("a")
+            world.cluster.run_ms(200)
+            if second == 2:
+                world.cluster.stall("b")
+                world.publish(1)
+        assert state(world, "a", "b") == "down"
 
 
 def test_a_blocked_loop_is_stalled_and_not_down_and_is_released_afterwards(world, monkeypatch):

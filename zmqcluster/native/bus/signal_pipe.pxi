@@ -20,12 +20,14 @@ cdef extern from "poll.h" nogil:
     enum: POLLIN
 
 cdef list OPEN_PIPES = []               # the newest is last
+cdef list SPARE_FDS = []                # the ends of pipes that the program knows, and may restore at any time
 
 
 @cython.final
 cdef class SignalPipe:
     """Python's wake-up descriptor until ``close``. The descriptor that it has replaced still gets each signal."""
     cdef int reading_fd, writing_fd, replaced_fd
+    cdef bint is_known_to_program       # then it is never closed, or its number could become that of a socket
     cdef Thread thread
     cdef object loop                    # that reads it, or None
     cdef Py_ssize_t tasks_count         # of that loop, which need it
@@ -53,16 +55,18 @@ cdef class SignalPipe:
         if self.writing_fd < 0:
             return 0
         cdef int current_fd = replace_wakeup_fd(self.writing_fd)    # Python has no function that only reads it
-        cdef bint is_replaced = current_fd != self.writing_fd       # the program has set another one meanwhile
-        if is_replaced:
+        if current_fd != self.writing_fd:                           # the program has set another one meanwhile
+            self.is_known_to_program = True
             self.replaced_fd = current_fd
         replace_wakeup_fd(self.replaced_fd)
         if not is_inherited:
             self.drain()
         OPEN_PIPES.remove(self)
-        if not is_replaced:             # else the program may restore it, and its number must not be a socket's by then
+        if not self.is_known_to_program:
             close_fd(self.reading_fd)
             close_fd(self.writing_fd)
+        elif not is_inherited:
+            SPARE_FDS.append((self.reading_fd, self.writing_fd))
         self.reading_fd = self.writing_fd = -1
         return 0
 
@@ -82,8 +86,9 @@ cdef bint is_main_thread() except -1:
 cdef SignalPipe open_signal_pipe():
     """In the main thread. Return None if the process has no free descriptor, or this interpreter gets no signals."""
     cdef SignalPipe pipe = SignalPipe.__new__(SignalPipe)
+    pipe.is_known_to_program = len(SPARE_FDS) > 0
     try:
-        pipe.reading_fd, pipe.writing_fd = os.pipe()
+        pipe.reading_fd, pipe.writing_fd = SPARE_FDS.pop() if SPARE_FDS else os.pipe()
     except OSError:
         return None
     try:
@@ -94,6 +99,8 @@ cdef SignalPipe open_signal_pipe():
         close_fd(pipe.reading_fd)
         close_fd(pipe.writing_fd)
         return None
+    if pipe.replaced_fd == pipe.writing_fd:     # the program has restored it
+        pipe.replaced_fd = -1
     pipe.thread = current_thread()
     OPEN_PIPES.append(pipe)
     return pipe
@@ -104,6 +111,7 @@ def _close_inherited_pipes():
     cdef SignalPipe pipe
     for pipe in list(reversed(OPEN_PIPES)):
         pipe.close(True)
+    SPARE_FDS.clear()
 
 
 os.register_at_fork(after_in_child=_close_inherited_pipes)

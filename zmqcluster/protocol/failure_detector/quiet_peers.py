@@ -13,7 +13,7 @@ A peer is released when it has been heard, is neither suspected nor stalled, and
 
 On an overloaded host every peer is late, and watching them all would keep it overloaded. So a node begins at most
 ``WATCHES_MAX`` watches for waiting work, and inspects the further peers instead. While its own ticks are late, it
-begins only one watch of any kind.
+begins only one, and a further peer's loop must be ``OVERLOAD_FACTOR`` times as late.
 
 Invariant: all of this only begins watches. The failure detector alone decides that a peer is down.
 """
@@ -32,6 +32,7 @@ __all__ = ["INSPECTION_MS", "QuietPeers"]
 INSPECTION_MS = 20_000  # so a suspended peer is down within half a minute
 LOOP_LAG_MS_MAX = 1_500  # a loop that rests still turns every second
 WATCHES_MAX = 8
+OVERLOAD_FACTOR = 8  # as much as ``LocalHealth`` prolongs the timeouts at most
 
 
 @mutable
@@ -160,10 +161,13 @@ class QuietPeers:
             self._inspect(peer, now_ms)
 
     def _inspect(self, peer: str, now_ms: int) -> None:
-        if self._must_spare_host():
-            return
         lag_ms = self._loop_lag_ms(peer)
-        if lag_ms is None or lag_ms > LOOP_LAG_MS_MAX + self._limits.tick_ms:
+        lag_ms_max = LOOP_LAG_MS_MAX + self._limits.tick_ms
+        if self._must_spare_host():
+            is_late = lag_ms is not None and lag_ms > OVERLOAD_FACTOR * lag_ms_max
+        else:
+            is_late = lag_ms is None or lag_ms > lag_ms_max
+        if is_late:
             self.watch(peer, now_ms)
 
     def _release(self, peer: str) -> None:
