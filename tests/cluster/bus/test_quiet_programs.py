@@ -191,7 +191,9 @@ def test_member_that_is_suspended_while_it_holds_messages_is_noticed(observed: d
     with member.suspended() as since_s:
         loss(observer, member, since_s)
     member.tell("release")
-    check_received(member, [1, 2, 3])
+    member.expect("gap")  # the publisher cannot know that it still has its messages
+    wait_for(lambda: len(member.journal.find("got")) >= 3, "the messages of the member")
+    assert [each[2] for each in member.journal.find("got")] == [1, 2, 3]
 
 
 @pytest.mark.usefixtures("observed")
