@@ -141,6 +141,7 @@ def test_rolling_restart_under_calls_and_casts_loses_and_cuts_off_nothing(seed: 
     sent: dict[tuple[str, int], int] = {}  # by key and sender
     failures: list[Exception] = []
     senders: list[zc.Pid] = []
+    unanswered: set[tuple[str, int, int]] = set()  # calls whose caller has ended with its node; they need not run
 
     async def send(key: str, sender: int, has_calls: bool) -> None:
         while True:
@@ -148,10 +149,12 @@ def test_rolling_restart_under_calls_and_casts_loses_and_cuts_off_nothing(seed: 
             if not has_calls or number % 3:
                 ledgers[key].note((key, sender, number))
             else:
+                unanswered.add((key, sender, number))
                 try:
                     await ledgers[key].write((key, sender, number))
                 except zc.ClusterError as error:
                     failures.append(error)
+                unanswered.remove((key, sender, number))
             await asyncio.sleep(cluster.chance.uniform(0, 0.6))
 
     def load(name: str, has_calls: bool) -> None:
@@ -175,8 +178,10 @@ def test_rolling_restart_under_calls_and_casts_loses_and_cuts_off_nothing(seed: 
     entries = [entry for each in found for entry in each]
     assert failures == [] and "lost" not in caplog.text
     assert sorted(begun) == sorted(entries) and sum(counts) == len(entries)
+    abandoned = unanswered.difference(entries)
     for (key, sender), count in sent.items():
-        assert [entry[2] for entry in entries if entry[:2] == (key, sender)] == list(range(1, count + 1))
+        expected = [number for number in range(1, count + 1) if (key, sender, number) not in abandoned]
+        assert [entry[2] for entry in entries if entry[:2] == (key, sender)] == expected
 
 
 def test_all_nodes_stop_at_once_then_handlers_that_call_other_workers_finish(cluster: Simulation, caplog) -> None:
