@@ -26,17 +26,18 @@ from itertools import takewhile
 from zmqcluster.frozen import mutable
 from zmqcluster.protocol.failure_detector.detector import FailureDetector
 from zmqcluster.protocol.failure_detector.detector_events import DetectorLimits
+from zmqcluster.protocol.failure_detector.local_health import SCORE_MAX
 
 __all__ = ["INSPECTION_MS", "QuietPeers"]
 
 INSPECTION_MS = 20_000  # so a suspended peer is down within half a minute
 LOOP_LAG_MS_MAX = 1_500  # a loop that rests still turns every second
 WATCHES_MAX = 8
-OVERLOAD_FACTOR = 8  # as much as ``LocalHealth`` prolongs the timeouts at most
+OVERLOAD_FACTOR = SCORE_MAX + 1  # as much as ``LocalHealth`` prolongs the timeouts at most
 
 
 @mutable
-class Watch:
+class QuietWatch:
     """The watch of one quiet peer. It lasts at least until ``until_ms``."""
 
     began_ms: int
@@ -79,7 +80,7 @@ class QuietPeers:
         self._unwatched = unwatched
         self._awaited = awaited
         self._loop_lag_ms = loop_lag_ms
-        self._watches: dict[str, Watch] = {}
+        self._watches: dict[str, QuietWatch] = {}
         self._waits: dict[str, Wait] = {}
 
     @property
@@ -93,7 +94,7 @@ class QuietPeers:
         if self._detector.state(peer) == "up":
             self._release(peer)
         else:
-            self._watches[peer] = Watch(now_ms, now_ms)
+            self._watches[peer] = QuietWatch(now_ms, now_ms)
 
     def remove(self, peer: str, now_ms: int) -> None:
         """Give a member back: the detector watches it, unless its session has ended."""
@@ -115,7 +116,7 @@ class QuietPeers:
         if watch := self._watches.get(peer):
             watch.until_ms = until_ms
         elif peer in self.members and peer in self._detector.peers:
-            self._watches[peer] = Watch(now_ms, until_ms)
+            self._watches[peer] = QuietWatch(now_ms, until_ms)
             self._detector.watch(peer, now_ms)
             self._detector.presume_silent(peer, now_ms - self._limits.suspect_ms // 2)
             self._unwatched.discard(peer)
