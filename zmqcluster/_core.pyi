@@ -375,6 +375,7 @@ class Tally:
     size_bytes: int
     first_s: float
     last_s: float
+    longest_pause_s: float
 
 @final
 class Tallies:
@@ -386,6 +387,7 @@ class Tallies:
     def busiest(self, count: int) -> list[Tally]: ...
 
 LOAD_PROBE: Final[str]
+REQUEST_DURATIONS_S: Final[tuple[float, ...]]
 
 class BaseRequester:
     decoder: BaseDecoder
@@ -430,9 +432,14 @@ class Balancer:
 class QueuedRequest:
     caller: Call
     arguments: tuple[bytes, ...]
+    deadline_s: float
+    began_s: float
+    thread: int | None
 
 @final
 class ServiceQueue:
+    mean_s: float
+    longest_s: float
     def __init__(
         self,
         scheduler: Scheduler,
@@ -449,6 +456,8 @@ class ServiceQueue:
     def release(self) -> None: ...
     def take(self) -> QueuedRequest | None: ...
     def finish(self, request: QueuedRequest) -> None: ...
+    def durations(self) -> tuple[tuple[int, ...], float]: ...
+    def running_requests(self) -> list[QueuedRequest]: ...
     def load(self) -> tuple[int, int, float]: ...
     def clear(self) -> list[Call]: ...
     def time_out(self, caller: Call) -> None: ...
@@ -1167,7 +1176,7 @@ class Sink:
 
 class BaseBudget:
     huge_id: int
-    def __init__(self, check_bytes: int) -> None: ...
+    def __init__(self, scheduler: Scheduler, check_bytes: int) -> None: ...
 
 class BacklogSink(Sink):
     backlog: Any
@@ -1184,6 +1193,7 @@ class BaseBacklog:
     queue: str | None
     error: Exception | None
     has_in_hand: bool
+    unread_since_s: float | None
     is_pattern: bool
     latest: bool
     is_closed: bool

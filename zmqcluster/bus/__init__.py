@@ -13,7 +13,7 @@
     log_calls.py     recognises a handler of logging, which must not wait
     signals.py       ends ``bus.wait()``
     endpoint.py      one open Bus, as its node sees it
-    backlog.py       the messages that wait for the reader of one subscription
+    backlog.py       the messages that wait for the reader of one subscription; gap_counts.py counts its gaps
     receiver.py      fills a backlog, within the budget of the node
     retained.py      the retained values of a publisher
     topic_receiver.py  a subscription without a queue, which asks for them

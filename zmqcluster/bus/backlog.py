@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 
+from zmqcluster.bus.gap_counts import GapCounts
 from zmqcluster.core import BaseBacklog, Delivery, ReentrantLock
 
 __all__ = ["BACKLOG_MAX", "REPLAY_S", "Backlog"]
@@ -33,6 +34,7 @@ class Backlog(BaseBacklog):
         self.scope = scope
         self.replay_s = replay_s
         self.past_s = past_s
+        self.gaps = GapCounts()
         self.rejected_count = 0
         self._rejection: tuple[str, str, str, float] | None = None
 

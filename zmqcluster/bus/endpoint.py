@@ -39,6 +39,7 @@ class BusScope:
         self.topics = topics_of(scheduler, name)
         self.retained = RetainedValues()
         self.receivers: dict[int, TopicReceiver | QueueReceiver] = self.topics.addressed
+        self.changed_s = scheduler.loop.time()  # when its first Bus was opened, or one was last closed
         self._name = name
         self._scheduler = scheduler
         self._addressing = addressing_of(scheduler)
@@ -56,6 +57,7 @@ class BusScope:
         if endpoint not in self._endpoints:
             return
         self._endpoints.remove(endpoint)
+        self.changed_s = self._scheduler.loop.time()
         self.retained.remove_those_of(endpoint)
         self._bound_history()
         if not self._endpoints:
@@ -254,8 +256,8 @@ class Endpoint:
 
     def unfinished_work(self) -> list[str]:
         """Return the services and queues that have yet to stop, for the log."""
-        servers = [] if self.services is None else self.services.server_counts()
-        services = [f"the service {name!r}" for name, _, _ in servers]
+        servers = [] if self.services is None else self.services.servers()
+        services = [f"the service {server.name!r}" for server in servers]
         return services + [f"the queue {backlog.queue!r}" for backlog in self._drains]
 
     def close_backlogs(self, failure: Exception | None) -> None:

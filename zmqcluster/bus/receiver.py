@@ -69,6 +69,7 @@ class Receiver(BacklogSink):
     def pass_on(self, item: Delivery | Gap) -> None:
         if isinstance(item, Gap):
             count_missed(self._scheduler, item.count)
+            self.backlog.gaps.add(item, self._scheduler.loop.time())
             self.backlog.put_gap(item)
         else:
             self.add(item)
@@ -79,6 +80,7 @@ class Receiver(BacklogSink):
             return last_messages is not None and last_messages.has_arrived(message, True)
 
     def on_dropped(self, dropped: Sequence[Delivery]) -> None:
+        self.backlog.gaps.add_dropped(len(dropped), self._scheduler.loop.time())
         report_overload(self._scheduler, "subscriber_lagged", self.backlog.scope, len(dropped))
 
     # --- in the reader's thread: see native/bus/backlog.pxi
@@ -100,8 +102,8 @@ class Receiver(BacklogSink):
 class Budget(BaseBudget):
     """The backlogs of one node. They are measured whenever an eighth of the budget has arrived."""
 
-    def __init__(self) -> None:
-        super().__init__(BUDGET_BYTES // 8)
+    def __init__(self, scheduler: Scheduler) -> None:
+        super().__init__(scheduler, BUDGET_BYTES // 8)
         self.receivers: dict[Receiver, None] = {}
 
     def enforce(self) -> None:
@@ -127,5 +129,5 @@ class Budget(BaseBudget):
 
 def _budget_of(scheduler: Scheduler) -> Budget:
     if BUDGET not in scheduler.node_local:
-        scheduler.node_local[BUDGET] = Budget()
+        scheduler.node_local[BUDGET] = Budget(scheduler)
     return scheduler.node_local[BUDGET]

@@ -43,6 +43,7 @@ class ServiceCaller:
     def __init__(self, scope: str, groups: Groups) -> None:
         self._scheduler = current_scheduler()
         self.requests = Tallies(self._scheduler)  # by the node of the server; "" counts the searches for one
+        self.timeouts = Tallies(self._scheduler)  # the same; "" counts those that were not sent
         self.balancers: dict[str, Balancer] = {}  # by service
         self._scope = scope
         self._groups = groups
@@ -133,12 +134,15 @@ class ServiceCaller:
         error = _error_for_caller(request, member, failure)
         if isinstance(failure, DID_NOT_RUN):
             request.retry(member, error)
-        else:
-            request.finish(error)
+            return
+        if isinstance(failure, CallTimeout):
+            self.timeouts.add(member.node, request.name, ())
+        request.finish(error)
 
     def timeout_error(self, request: PendingRequest, has_members: bool) -> Exception:
         """Return the error of a request whose time is over before it is sent."""
         if has_members:
+            self.timeouts.add("", request.name, ())
             return CallTimeout(f"the service {request.name!r}", request.timeout_s)
         problem = f"nobody serves {request.name!r} on the Bus {self._scope!r}; the request did not run"
         return NoMember("; ".join([problem, *node().reasons_to_be_alone()]))

@@ -42,6 +42,7 @@ class ServiceFunction:
     Attributes:
         run: takes the arguments, and None or the awaitable that ``call_in_thread`` has returned for them. A task
             awaits it for the encoded result, or the caller's error.
+        calls_on_other_loop: the latest coroutine that each such task has sent there, until its member removes it.
     """
 
     def __init__(
@@ -57,6 +58,7 @@ class ServiceFunction:
         self.context = self._scheduler.context.copy()  # each request begins with these variables
         self.context.run(RUNNING_FUNCTION.set, self)
         self._encoded = EncodedFunction(function, *self._decoders(), self.failure)
+        self.calls_on_other_loop: dict[object, Awaitable[Outcome]] = {}
         self.run: Run = self._run_indirectly
         if self.is_async and self._loop is self._scheduler.loop:
             self.run = self._encoded.await_call
@@ -71,9 +73,11 @@ class ServiceFunction:
         calling = self._encoded.await_call(arguments, begun)
         if self._loop is self._scheduler.loop:
             return calling
+        coroutine = _awaited(calling)
+        self.calls_on_other_loop[asyncio.current_task()] = coroutine
         context = Context()
         context.run(RUNNING_FUNCTION.set, self)
-        return asyncio.wrap_future(context.run(asyncio.run_coroutine_threadsafe, _awaited(calling), self._loop))
+        return asyncio.wrap_future(context.run(asyncio.run_coroutine_threadsafe, coroutine, self._loop))
 
     def call_in_thread(self, arguments: tuple[bytes, ...]) -> Outcome | Awaitable[Any]:
         """Call a plain function, in one of ``threads``."""

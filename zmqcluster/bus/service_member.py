@@ -81,8 +81,16 @@ class ServiceMember(SystemServer):
         return super().handle_call(request, caller)
 
     @property
-    def waiting_count(self) -> int:
-        return len(self._queue)
+    def queue(self) -> ServiceQueue:
+        """For monitoring/traffic, which reads its counts."""
+        return self._queue
+
+    def runner_of(self, request: QueuedRequest) -> object:
+        """Return the coroutine, or the ident of the thread, in which the function handles a running request."""
+        for task, work in self._tasks.items():
+            if work.request is request:
+                return self._function.calls_on_other_loop.get(task) or task.get_coro()
+        return request.thread
 
     def refuse_waiting(self) -> None:
         """Send the callers whose requests have not begun to other members."""
@@ -122,6 +130,7 @@ class ServiceMember(SystemServer):
 
     def _run_in_thread(self, request: QueuedRequest | None) -> None:
         while request is not None and not self._loop.is_closed():
+            request.thread = threading.get_ident()
             result = self._function.call_in_thread(request.arguments)
             if not isinstance(result, OUTCOMES):
                 self._call_on_loop(self._start_task, request, result)
@@ -165,6 +174,7 @@ class ServiceMember(SystemServer):
 
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
         request = self._tasks.pop(task).request
+        self._function.calls_on_other_loop.pop(task, None)
         try:
             task.result()
         except (Exception, asyncio.CancelledError) as error:  # it was cancelled, or had no thread or loop to run on

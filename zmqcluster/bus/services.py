@@ -25,6 +25,7 @@ from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, SHUTDOWN_S
 
 if TYPE_CHECKING:
     from zmqcluster.bus.service_function import ServiceFunction
+    from zmqcluster.bus.service_member import ServiceMember
 
 __all__ = ["Server", "Services"]
 
@@ -40,6 +41,7 @@ class Server:
     """The handle of one member of a service."""
 
     def __init__(self, scope: str, groups: Groups, function: ServiceFunction, member: Pid, stop_s: float) -> None:
+        self.name = function.name
         self._scope = scope
         self._groups = groups
         self._function = function
@@ -56,12 +58,10 @@ class Server:
         """In any thread: return whether the caller is its function, which cannot wait for its own end."""
         return self._function.is_calling()
 
-    def counts(self) -> tuple[str, int, int]:
-        """In any thread: return its service, and how many requests wait and have failed."""
-        member = self._scheduler.server_of(self._member)
-        if member is None:
-            return self._function.name, 0, 0
-        return self._function.name, member.waiting_count, member.failed_count
+    def member(self) -> ServiceMember | None:
+        """In any thread: return what has its counts, unless that has ended."""
+        member: ServiceMember | None = self._scheduler.server_of(self._member)
+        return member
 
     async def stop(self, limit_s: float | None = None) -> None:
         """Take no further requests, and answer those that were sent. A cancellation ends only the wait for that."""
@@ -141,9 +141,9 @@ class Services:
         """As ``Server.is_calling``, for any of its servers."""
         return any(server.is_calling() for server in list(self._servers))
 
-    def server_counts(self) -> list[tuple[str, int, int]]:
-        """Return ``Server.counts`` of each of its servers."""
-        return [server.counts() for server in list(self._servers)]
+    def servers(self) -> list[Server]:
+        """In any thread: return those that have not stopped."""
+        return list(self._servers)
 
     async def close(self, limit_s: float | None = None) -> None:
         """Drain and stop the servers, whose functions may still make requests meanwhile."""

@@ -118,7 +118,8 @@ class ScopeCounts:
     def served(self) -> tuple[Served, ...]:
         if self._bus is None:
             return ()
-        servers = [each for services in self._bus.services() for each in services.server_counts()]
+        members = [(each.name, each.member()) for services in self._bus.services() for each in services.servers()]
+        servers = [(name, len(member.queue), member.failed_count) for name, member in members if member is not None]
         self._note_length(len(servers))
         return tuple(Served(_brief(name), backlog, failed) for name, backlog, failed in servers[: self._rows_max])
 

@@ -11,6 +11,7 @@
 
 cdef enum:
     BACKLOG_ENTRY_BYTES = 120           # the memory of a message, without its payload
+    UNREAD_COUNT = 3                    # so many arrivals without a ``take`` make a backlog unread
 
 
 cdef class BaseBacklog:
@@ -34,6 +35,8 @@ cdef class BaseBacklog:
     cdef size_t messages_count
     cdef size_t live_count              # retained values do not count, or one subscription could never get them all
     cdef size_t count_max, bytes_max
+    cdef uint64_t arrivals_count        # through its sink, since the last ``take``
+    cdef double unread_s                # when that has reached UNREAD_COUNT, on the node's clock
     cdef list wakes
     cdef Ring in_hand                   # for a queue, the publishers of the messages that readers are handling
     cdef Totals finished                # by publisher, the messages that were in hand; None without any
@@ -65,6 +68,12 @@ cdef class BaseBacklog:
     @property
     def has_in_hand(self):
         return self.in_hand.used > 0
+
+    @property
+    def unread_since_s(self):
+        """Since when messages arrive and none is taken, on the node's clock; or None."""
+        with self.lock:
+            return self.unread_s if self.arrivals_count >= UNREAD_COUNT else None
 
     # --- for readers
 
@@ -158,6 +167,7 @@ cdef object take_item(BaseBacklog backlog, object wake):
             if wake is not None and not backlog.is_closed:
                 backlog.wakes.append(wake)
             return None
+        backlog.arrivals_count = 0
         item = pop_oldest(backlog)
         if type(item) is not Delivery:
             if backlog.last_messages is not None:

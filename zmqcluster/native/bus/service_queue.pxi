@@ -9,6 +9,12 @@
 cdef Py_ssize_t ARGUMENT_OVERHEAD_BYTES = 48    # the memory of an argument beside its content
 cdef double DURATION_SMOOTHING = 0.25           # the weight of the latest request in the mean duration
 cdef double EXPIRY_S_MIN = 0.02                 # between two searches for expired requests
+cdef double REQUEST_S_MIN = 0.0001              # the limit of the first bucket of durations; each next is twice as long
+
+cdef enum:
+    REQUEST_BUCKETS_COUNT = 23                  # the last one has no limit
+
+REQUEST_DURATIONS_S = tuple([REQUEST_S_MIN * 2 ** bucket for bucket in range(REQUEST_BUCKETS_COUNT - 1)])
 
 
 @cython.final
@@ -17,8 +23,10 @@ cdef class QueuedRequest:
     cdef readonly tuple arguments
     cdef uint64_t number
     cdef Py_ssize_t size_bytes
-    cdef double deadline_s
-    cdef double began_s
+    cdef double arrived_s
+    cdef readonly double deadline_s
+    cdef readonly double began_s
+    cdef public object thread           # the ident of the one that calls a plain function, for monitoring/traffic
 
 
 @cython.final
@@ -44,7 +52,10 @@ cdef class ServiceQueue(Runnable):
     cdef Py_ssize_t waiting_bytes
     cdef uint64_t added_count
     cdef uint64_t released_count
-    cdef double mean_s
+    cdef readonly double mean_s         # how long the function has run lately
+    cdef readonly double longest_s      # and at most
+    cdef uint64_t buckets[REQUEST_BUCKETS_COUNT]    # the finished requests, by the time since their arrival
+    cdef double total_s                 # the sum of those times
 
     def __cinit__(self, Scheduler scheduler not None, str name not None, concurrency, *, waiting_max,
                   waiting_bytes_max, on_released, call_on_loop):
@@ -72,7 +83,8 @@ cdef class ServiceQueue(Runnable):
         if type(caller.request) is not tuple:
             return False
         cdef QueuedRequest request = QueuedRequest.__new__(QueuedRequest)
-        cdef double now_s = 0
+        cdef double now_s = clock_s(self.scheduler)
+        request.arrived_s = now_s
         request.caller = caller
         request.arguments = <tuple>caller.request
         for argument in request.arguments:
@@ -81,7 +93,6 @@ cdef class ServiceQueue(Runnable):
             request.size_bytes += len(<bytes>argument) + ARGUMENT_OVERHEAD_BYTES
         request.deadline_s = INFINITY
         if has_deadline(caller):
-            now_s = clock_s(self.scheduler)
             request.deadline_s = min(deadline_s(caller), now_s + caller.timeout_s)
         if not self.append(request):
             left_s = max(0.0, request.deadline_s - now_s) if has_deadline(caller) else None
@@ -150,8 +161,29 @@ cdef class ServiceQueue(Runnable):
         try:
             del self.running[request]
             self.mean_s += DURATION_SMOOTHING * (duration_s - self.mean_s)
+            self.longest_s = max(self.longest_s, duration_s)
+            self.count_duration(request.began_s - request.arrived_s + duration_s)
         finally:
             self.lock.release()
+
+    cdef inline void count_duration(self, double duration_s) noexcept:
+        cdef double limit_s = REQUEST_S_MIN
+        cdef int bucket = 0
+        while duration_s > limit_s and bucket < REQUEST_BUCKETS_COUNT - 1:
+            limit_s *= 2
+            bucket += 1
+        self.buckets[bucket] += 1
+        self.total_s += duration_s
+
+    def durations(self):
+        """In any thread: return the finished requests in the buckets of REQUEST_DURATIONS_S, and their seconds."""
+        with self.lock:
+            return counts_of(self.buckets, REQUEST_BUCKETS_COUNT), self.total_s
+
+    def running_requests(self):
+        """In any thread: return those that have begun, the oldest first."""
+        with self.lock:
+            return list(self.running)
 
     def load(self):
         """Return the answer to a probe: the requests that run or wait, the concurrency, and the duration of one."""

@@ -31,10 +31,12 @@ cdef class Sink:
 
 cdef class BaseBudget:
     """Counts what arrives in the backlogs of a node. After each ``check_bytes`` it calls ``enforce`` of a subclass."""
+    cdef Scheduler scheduler
     cdef int64_t check_bytes, until_check_bytes
     cdef readonly size_t huge_id        # of the newest huge message: a reference would keep it in memory
 
-    def __init__(self, int64_t check_bytes):
+    def __init__(self, Scheduler scheduler not None, int64_t check_bytes):
+        self.scheduler = scheduler
         self.check_bytes = self.until_check_bytes = check_bytes
 
 
@@ -87,6 +89,9 @@ cdef inline int add_to_sink(BacklogSink sink, Delivery delivery) except -1:
         sink.last_publisher = delivery.publisher
     backlog.lock.acquire()
     try:
+        backlog.arrivals_count += 1
+        if backlog.arrivals_count == UNREAD_COUNT:
+            backlog.unread_s = clock_s(sink.budget.scheduler)
         dropped = add_to_backlog(backlog, delivery)
     finally:
         backlog.lock.release()

@@ -22,6 +22,7 @@ cdef class Tally:
     cdef readonly str node, name
     cdef readonly uint64_t count, size_bytes
     cdef readonly double first_s, last_s
+    cdef readonly double longest_pause_s    # between two messages
     cdef bint is_evicted
 
 
@@ -77,6 +78,7 @@ cdef class Tallies:
 cdef inline void add_to_tally(Tally tally, size_t size_bytes, double now_s) noexcept:
     tally.count += 1
     tally.size_bytes += size_bytes
+    tally.longest_pause_s = max(tally.longest_pause_s, now_s - tally.last_s)
     tally.last_s = now_s
 
 
