@@ -16,6 +16,10 @@ class Reading:
     celsius: float
 
 
+def show(message: zc.Message[Reading]) -> None:
+    print(message.value.celsius)
+
+
 def blocking() -> None:
     with zc.Bus("factory", name="camera") as bus, bus.subscribe("sensor.>", Reading) as readings:
         for message in readings:
@@ -25,6 +29,9 @@ def blocking() -> None:
         assert_type(bus.subscribe("any").get(timeout_s=1), zc.Message[Any])
         assert_type(bus.subscribe("batches", list[Reading]).get().value, list[Reading])
         bus.serve("length", len, concurrency=2).stop()
+        assert_type(bus.subscribe(["oslo", "sensor.*"], Reading).get().value, Reading)
+        bus.on(["oslo", "sensor.*"], show, Reading, latest=True).stop()
+        bus.on("sensor.*", lambda message: message.value.celsius, Reading)
 
 
 async def asynchronous() -> None:
@@ -34,3 +41,5 @@ async def asynchronous() -> None:
         assert_type(await readings.get(), zc.Message[Reading])
         bus.publish("sensor.oslo", Reading(4.5))  # E: Value of type
         bus.unretain("sensor.oslo")
+        handler = await bus.on("sensor.*", show, Reading, queue="screens")
+        handler.stop()  # E: Value of type

@@ -3,10 +3,12 @@
     blocking.py      ``Bus``; asynchronous.py has ``AsyncBus``, and message.py ``Message``
     publisher.py     the caller of ``publish``; pending_request.py is the caller of a request
     subscriptions.py the block of a subscription; subscription_block.py handles its gaps and errors
+    subscription_plan.py  the checked arguments of a subscription
+    message_handler.py  ``on``; handlers.py has its handle, and callbacks.py calls its function
     checks.py        errors for bad arguments; awaits.py has those for a missing or surplus ``await``
     lifetime.py      when a Bus starts and closes
-    late_imports.py  imports requests, servers and subscriptions at their first use
-    reruns.py        a cell of a notebook replaces the servers of its earlier runs
+    late_imports.py  imports requests, servers, subscriptions and handlers at their first use
+    reruns.py        a cell of a notebook replaces the servers and handlers of its earlier runs
     placement.py     chooses its node; shared_node.py runs one that Buses have started, and own_node.py makes it
     session.py       one Bus on its node, from the start to the end; closing.py has the steps of a close
     portal.py        connects callers in any thread with the node's loop, through outbox.py

@@ -6,7 +6,7 @@ Its methods check and encode their arguments at the call, and return a coroutine
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 from contextlib import asynccontextmanager
 from copy import copy
 from functools import partial
@@ -17,7 +17,7 @@ from zmqcluster.bus.awaits import Done, MustAwait, mark_async, require_await
 from zmqcluster.bus.backlog import BACKLOG_MAX, REPLAY_S
 from zmqcluster.bus.checks import checked_service, checked_topic
 from zmqcluster.bus.endpoint import HISTORY_BYTES
-from zmqcluster.bus.late_imports import SERVERS
+from zmqcluster.bus.late_imports import HANDLERS, SERVERS
 from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.own_node import BusOptions
 from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, REQUESTER
@@ -27,11 +27,14 @@ from zmqcluster.bus.reruns import origin_of
 from zmqcluster.bus.session import Session
 from zmqcluster.bus.signals import calling_at_signal
 from zmqcluster.bus.subscription_block import OnLagged
+from zmqcluster.bus.subscription_plan import SubscriptionOptions, SubscriptionPlan
 from zmqcluster.bus.subscriptions import AsyncSubscription
 from zmqcluster.core import TaskWaiter
 from zmqcluster.errors import UsageError
 
 if TYPE_CHECKING:
+    from zmqcluster.bus.handlers import AsyncHandler
+    from zmqcluster.bus.message import Message
     from zmqcluster.bus.services import Server
 
 __all__ = ["AsyncBus", "AsyncService", "session_of"]
@@ -128,7 +131,7 @@ class AsyncBus:
     @overload
     def subscribe(
         self,
-        topic: str,
+        topic: str | Iterable[str],
         kind: type[T],
         *,
         latest: bool = False,
@@ -141,7 +144,7 @@ class AsyncBus:
     @overload
     def subscribe(
         self,
-        topic: str,
+        topic: str | Iterable[str],
         kind: Any = None,
         *,
         latest: bool = False,
@@ -153,7 +156,7 @@ class AsyncBus:
     ) -> AsyncSubscription[Any]: ...
     def subscribe(
         self,
-        topic: str,
+        topic: str | Iterable[str],
         kind: Any = None,
         *,
         latest: bool = False,
@@ -164,7 +167,58 @@ class AsyncBus:
         past_s: float = 0.0,
     ) -> AsyncSubscription[Any]:
         """As ``Bus.subscribe``, for ``async with``. ``on_lagged`` may be an async function."""
-        return AsyncSubscription(self._lifetime, topic, kind, latest, queue, on_lagged, backlog_max, replay_s, past_s)
+        plan = SubscriptionPlan(
+            self.scope,
+            topic,
+            kind,
+            latest=latest,
+            queue=queue,
+            on_lagged=on_lagged,
+            backlog_max=backlog_max,
+            replay_s=replay_s,
+            past_s=past_s,
+        )
+        return AsyncSubscription(self._lifetime, plan)
+
+    @overload
+    def on(
+        self,
+        topic: str | Iterable[str],
+        function: Callable[[Message[T]], object],
+        kind: type[T],
+        **options: Unpack[SubscriptionOptions],
+    ) -> Coroutine[Any, Any, AsyncHandler]: ...
+    @overload
+    def on(
+        self,
+        topic: str | Iterable[str],
+        function: Callable[[Message[Any]], object],
+        kind: Any = None,
+        **options: Unpack[SubscriptionOptions],
+    ) -> Coroutine[Any, Any, AsyncHandler]: ...
+    @mark_async
+    def on(
+        self,
+        topic: str | Iterable[str],
+        function: Callable[[Message[Any]], object],
+        kind: Any = None,
+        **options: Unpack[SubscriptionOptions],
+    ) -> Coroutine[Any, Any, AsyncHandler]:
+        """As ``Bus.on``. An async function runs on the caller's event loop."""
+        require_await("bus.on(topic, function)")
+        return MustAwait(self._on(topic, function, kind, options), "bus.on(topic, function)")
+
+    async def _on(
+        self, topic: object, function: Callable[[Message[Any]], object], kind: Any, options: SubscriptionOptions
+    ) -> AsyncHandler:
+        await HANDLERS.until_done()
+        from zmqcluster.bus.handlers import AsyncHandler
+        from zmqcluster.bus.message_handler import prepare_handler
+
+        start = prepare_handler(self.scope, topic, function, kind, options)
+        session = await self._lifetime.async_session()
+        starting = session.portal.submit(partial(start, session, asyncio.get_running_loop()))
+        return AsyncHandler(session.portal, await session.portal.outcome(starting))
 
     @mark_async
     def serve(
@@ -199,6 +253,8 @@ class AsyncBus:
         return self._wait()
 
     async def _wait(self) -> None:
+        if self._lifetime.has_closed_in_block:
+            return
         waiter = TaskWaiter()
         with calling_at_signal(waiter.wake_soon):
             session = await self._lifetime.async_session()

@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import time
+from typing import TYPE_CHECKING
 
 from zmqcluster.bus.gap_counts import GapCounts
 from zmqcluster.core import BaseBacklog, Delivery, ReentrantLock
+
+if TYPE_CHECKING:
+    from zmqcluster.bus.callbacks import Callback
 
 __all__ = ["BACKLOG_MAX", "REPLAY_S", "Backlog"]
 
@@ -15,7 +19,12 @@ REPLAY_S = 10.0  # by default
 
 
 class Backlog(BaseBacklog):
-    """The backlog of a subscription to ``topic``. It is safe in any thread."""
+    """The backlog of a subscription to ``topic``. It is safe in any thread.
+
+    Attributes:
+        filters: that topic and the further ones, each with whether it is a pattern.
+        callback: calls the function of ``bus.on``. It is None if the program reads the messages itself.
+    """
 
     def __init__(
         self,
@@ -23,6 +32,7 @@ class Backlog(BaseBacklog):
         topic: str,
         *,
         is_pattern: bool,
+        further_filters: tuple[tuple[str, bool], ...] = (),
         latest: bool = False,
         queue: str | None = None,
         backlog_max: int = BACKLOG_MAX,
@@ -32,6 +42,8 @@ class Backlog(BaseBacklog):
     ) -> None:
         super().__init__(topic, is_pattern, latest, queue, backlog_max, BACKLOG_BYTES_MAX, shared_lock)
         self.scope = scope
+        self.filters = ((topic, is_pattern), *further_filters)
+        self.callback: Callback | None = None
         self.replay_s = replay_s
         self.past_s = past_s
         self.gaps = GapCounts()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from copy import copy
 from functools import partial
 from math import inf
@@ -13,7 +13,7 @@ from zmqcluster.bus.awaits import refuse_await
 from zmqcluster.bus.backlog import BACKLOG_MAX, REPLAY_S
 from zmqcluster.bus.checks import checked_service, checked_topic
 from zmqcluster.bus.endpoint import HISTORY_BYTES
-from zmqcluster.bus.late_imports import SERVERS, SUBSCRIPTIONS
+from zmqcluster.bus.late_imports import HANDLERS, SERVERS, SUBSCRIPTIONS
 from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.own_node import BusOptions
 from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, REQUESTER
@@ -27,7 +27,10 @@ from zmqcluster.core import ThreadWaiter
 from zmqcluster.errors import ConfigError, UsageError
 
 if TYPE_CHECKING:
+    from zmqcluster.bus.handlers import Handler
+    from zmqcluster.bus.message import Message
     from zmqcluster.bus.services import Server
+    from zmqcluster.bus.subscription_plan import SubscriptionOptions
     from zmqcluster.bus.subscriptions import Subscription
 
 __all__ = ["Bus", "Service"]
@@ -98,9 +101,9 @@ class Bus:
         self._finish(self._lifetime.end_block(), may_raise=error_type is None)
 
     def close(self) -> None:
-        """Finish the requests that it serves, send what waits, and end its subscriptions and retained values.
+        """Finish the work of its handlers and servers, send what waits, and end its subscriptions and retained values.
 
-        In a function that it serves, it returns at once, and the bus closes after the reply.
+        In a handler or a served function it returns at once, and the bus closes after that call.
 
         Raises:
             NoConnectionError: its node has stopped without reaching a known receiver, or any configured address.
@@ -140,7 +143,7 @@ class Bus:
     @overload
     def subscribe(
         self,
-        topic: str,
+        topic: str | Iterable[str],
         kind: type[T],
         *,
         latest: bool = False,
@@ -153,7 +156,7 @@ class Bus:
     @overload
     def subscribe(
         self,
-        topic: str,
+        topic: str | Iterable[str],
         kind: Any = None,
         *,
         latest: bool = False,
@@ -165,7 +168,7 @@ class Bus:
     ) -> Subscription[Any]: ...
     def subscribe(
         self,
-        topic: str,
+        topic: str | Iterable[str],
         kind: Any = None,
         *,
         latest: bool = False,
@@ -179,6 +182,7 @@ class Bus:
 
         Args:
             topic: a topic or a pattern. Between dots, ``*`` stands for one token, and a final ``>`` for the rest.
+                A list of several gives one loop, in which the messages of each publisher keep their order.
             kind: the type of the values. A message that does not fit is logged, and is a gap.
             latest: keep only the newest unread message of each topic.
             queue: each message goes to only one of the subscriptions with this name.
@@ -188,15 +192,64 @@ class Bus:
                 is a gap. This is no deadline: a message that waits in a connection or in the backlog arrives late.
             past_s: begin this long in the past, as far as the running publishers have kept it.
         Raises:
-            ConfigError: an argument is malformed, or ``queue`` is combined with ``latest``, ``replay_s`` or
-                ``past_s``.
+            ConfigError: an argument is malformed, or ``queue`` is combined with several topics, ``latest``,
+                ``replay_s`` or ``past_s``.
         """
         if inspect.iscoroutinefunction(on_lagged):
             raise ConfigError("zc.Bus cannot await on_lagged: define it with `def`, or use zc.AsyncBus")
         SUBSCRIPTIONS.wait()
+        from zmqcluster.bus.subscription_plan import SubscriptionPlan
         from zmqcluster.bus.subscriptions import Subscription
 
-        return Subscription(self._lifetime, topic, kind, latest, queue, on_lagged, backlog_max, replay_s, past_s)
+        plan = SubscriptionPlan(
+            self.scope,
+            topic,
+            kind,
+            latest=latest,
+            queue=queue,
+            on_lagged=on_lagged,
+            backlog_max=backlog_max,
+            replay_s=replay_s,
+            past_s=past_s,
+        )
+        return Subscription(self._lifetime, plan)
+
+    @overload
+    def on(
+        self,
+        topic: str | Iterable[str],
+        function: Callable[[Message[T]], object],
+        kind: type[T],
+        **options: Unpack[SubscriptionOptions],
+    ) -> Handler: ...
+    @overload
+    def on(
+        self,
+        topic: str | Iterable[str],
+        function: Callable[[Message[Any]], object],
+        kind: Any = None,
+        **options: Unpack[SubscriptionOptions],
+    ) -> Handler: ...
+    def on(
+        self,
+        topic: str | Iterable[str],
+        function: Callable[[Message[Any]], object],
+        kind: Any = None,
+        **options: Unpack[SubscriptionOptions],
+    ) -> Handler:
+        """Call ``function`` with each message, in the background and one at a time, until ``stop`` or ``close``.
+
+        A plain function runs in a thread, and an async one on the node's loop. An exception is logged, and the next
+        message is handled. The other arguments are those of ``subscribe``. In a notebook it is replaced as a server is.
+        """
+        refuse_await("bus.on(topic, function)")
+        HANDLERS.wait()
+        from zmqcluster.bus.handlers import Handler
+        from zmqcluster.bus.message_handler import prepare_handler
+
+        start = prepare_handler(self.scope, topic, function, kind, options)
+        session = self._lifetime.session()
+        return Handler(session.portal, session.portal.result(session.portal.submit(partial(start, session, None))))
 
     def serve(self, name: str, function: Callable[..., object], *, concurrency: int = 1) -> Service:
         """Answer the requests to ``name`` in the background, at most ``concurrency`` at a time.
@@ -230,6 +283,8 @@ class Bus:
             NoConnectionError: the bus has lost its node.
         """
         refuse_await("bus.wait()")
+        if self._lifetime.has_closed_in_block:
+            return
         waiter = ThreadWaiter()
         with calling_at_signal(waiter.wake):
             session = self._lifetime.session()

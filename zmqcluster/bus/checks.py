@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import inspect
+from collections.abc import Iterable
 from functools import lru_cache
+from itertools import islice
 from math import inf
 
 from zmqcluster.cluster.pubsub.subscription import text_of
@@ -13,11 +16,13 @@ from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST, check_pat
 
 __all__ = [
     "TOPIC_LENGTH_MAX",
+    "check_callback",
     "check_flag",
     "check_history_bytes",
     "check_on_lagged",
     "check_scope",
     "checked_filter",
+    "checked_filters",
     "checked_name",
     "checked_seconds",
     "checked_service",
@@ -27,6 +32,7 @@ __all__ = [
 ]
 
 TOPIC_LENGTH_MAX = 256  # characters; also of a pattern, and of the name of a queue or a service
+FILTERS_MAX = 1_000  # of one subscription
 HISTORY_BYTES_MAX = 64 * 2**30
 NUMBERS = (float, int)
 MQTT_WILDCARDS = {"+": ONE, "#": REST}
@@ -75,17 +81,31 @@ def checked_service_name(name: object) -> str:
 
 def check_on_lagged(on_lagged: object) -> None:
     """A wrong function would otherwise end its reader only at the first gap."""
-    if on_lagged is None:
-        return
-    problem = f"on_lagged is a function that takes a Lagged, not {on_lagged!r:.100}: write on_lagged=lambda gap: ..."
-    if not callable(on_lagged):
-        raise ConfigError(problem)
+    if on_lagged is not None and not _takes_arguments(on_lagged, 1):
+        raise ConfigError(
+            f"on_lagged is a function that takes a Lagged, not {on_lagged!r:.100}: write on_lagged=lambda gap: ..."
+        )
+
+
+def check_callback(function: object, method: str, parameters: tuple[str, ...]) -> None:
+    """Check the function that ``method`` is to call in the background with these arguments."""
+    if not _takes_arguments(function, len(parameters)):
+        example = f"def handle({', '.join(parameters)}):"
+        raise ConfigError(f"{method} takes a function such as `{example}`, not {function!r:.100}")
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise ConfigError(f"{method} takes no generator, because nobody would run it: {function!r:.100} has a `yield`")
+
+
+def _takes_arguments(function: object, count: int) -> bool:
+    if not callable(function):
+        return False
     try:
-        signature(on_lagged, follow_wrapped=False).bind(None)
+        signature(function, follow_wrapped=False).bind(*[None] * count)
     except ValueError:  # some built-in functions have no signature
-        return
+        return True
     except TypeError:
-        raise ConfigError(problem) from None
+        return False
+    return True
 
 
 def checked_topic(topic: object) -> str:
@@ -120,6 +140,18 @@ def checked_filter(topic: object) -> tuple[str, bool]:
     if _has_wildcard(text):
         return check_pattern(text), True
     return text, False
+
+
+def checked_filters(topics: object) -> tuple[tuple[str, bool], ...]:
+    """Return ``checked_filter`` of one topic, or of each of several."""
+    if isinstance(topics, (str, bytes)) or not isinstance(topics, Iterable):
+        return (checked_filter(topics),)
+    filters = [checked_filter(each) for each in islice(topics, FILTERS_MAX + 1)]
+    if not filters:
+        raise ConfigError("a subscription needs at least one topic, but the list is empty")
+    if len(filters) > FILTERS_MAX:
+        raise ConfigError(f"a subscription has at most {FILTERS_MAX} topics: use a pattern, such as 'sensor.*'")
+    return tuple(dict.fromkeys(filters))
 
 
 def _has_wildcard(topic: str) -> bool:

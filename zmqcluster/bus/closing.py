@@ -1,8 +1,9 @@
 """The steps of a Bus's close, on its node's loop. They share one deadline, and log what they wait for.
 
-    finish the requests that have begun, and leave the queues ──> send the outbox ──> end the subscriptions
+    drain the handlers and leave the queues ──> finish the requests ──> send the outbox ──> end the subscriptions
 
-The first step gets ``DRAIN_SHARE`` of the time, as at the stop of a node, so that the last replies can still be sent.
+Each of the first two steps gets ``DRAIN_SHARE`` of the time that is left, as at the stop of a node, so that the last
+replies can still be sent.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from math import inf
+from typing import Any
 
 from zmqcluster.bus.endpoint import Endpoint
 from zmqcluster.bus.holders import Holder
@@ -22,11 +24,18 @@ log = logging.getLogger("zmqcluster.bus")
 
 
 async def finish_work(endpoint: Endpoint, closer: Holder, failure: Exception | None, deadline: ShutdownTime) -> None:
-    """Stop the servers and the members of queues. With a ``failure``, the readers of those raise it."""
+    """Stop the handlers, the servers and the members of queues. With a ``failure``, the readers of those raise it."""
     limit_s = DRAIN_SHARE * deadline.left_s
-    until_s = asyncio.get_running_loop().time() + limit_s
     drains = endpoint.end_queues(closer, failure, limit_s)
-    finished = asyncio.gather(endpoint.close_services(limit_s), *drains)
+    if handlers := endpoint.stop_handlers(limit_s):  # before the services, because a handler may make requests
+        await _wait_for(asyncio.gather(*handlers), endpoint, limit_s)
+        limit_s = DRAIN_SHARE * deadline.left_s
+    await _wait_for(asyncio.gather(endpoint.close_services(limit_s), *drains), endpoint, limit_s)
+
+
+async def _wait_for(finished: asyncio.Future[Any], endpoint: Endpoint, limit_s: float) -> None:
+    """The work keeps ``limit_s`` itself. It is needed here for the log."""
+    until_s = asyncio.get_running_loop().time() + limit_s
     while not (await asyncio.wait([finished], timeout=REPORT_S))[0]:
         log_waiting(endpoint.unfinished_work(), max(0.0, until_s - asyncio.get_running_loop().time()))
     await finished

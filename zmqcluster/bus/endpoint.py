@@ -25,6 +25,7 @@ from zmqcluster.runtime.broadcasts.protocol.notices import RetainedWanted, Retai
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, DRAINS, SHUTDOWN_S
 
 if TYPE_CHECKING:
+    from zmqcluster.bus.handlers import Handlers
     from zmqcluster.bus.services import Server, Services
 
 __all__ = ["HISTORY_BYTES", "Endpoint"]
@@ -71,6 +72,7 @@ class BusScope:
 
     def _drain(self, limit_s: float) -> asyncio.Future[Any]:
         drains = [drain for each in self._endpoints for drain in each.leave_queues(limit_s)]
+        drains += [drain for each in self._endpoints for drain in each.stop_handlers(limit_s)]
         if drains:
             return asyncio.gather(*drains)
         drained = self._scheduler.loop.create_future()
@@ -130,6 +132,8 @@ class Endpoint:
     Attributes:
         has_state: whether it has served or retained anything, which a later session of that Bus would lack.
         services: None until its first request or server.
+        handlers: None until its first handler.
+        stop_s: the time that a server or a handler gets at its ``stop``.
     """
 
     def __init__(
@@ -145,6 +149,8 @@ class Endpoint:
         self.scope = scope
         self.history_bytes = history_bytes
         self.services: Services | None = None
+        self.handlers: Handlers | None = None
+        self.stop_s = DRAIN_SHARE * shutdown_s
         self.topics = shared.topics
         self.has_state = False
         self._shared = shared
@@ -152,6 +158,7 @@ class Endpoint:
         self._on_services_started = on_services_started
         self._is_closing = False
         self._are_services_closed = False
+        self._are_handlers_closed = False
         self._receivers: dict[Backlog, TopicReceiver | QueueReceiver] = {}
         self._holders: dict[Backlog, Holders] = {}
         self._drains: dict[Backlog, asyncio.Task[None]] = {}
@@ -175,7 +182,7 @@ class Endpoint:
         if self.services is None:
             from zmqcluster.bus.services import Services  # see late_imports.py
 
-            self.services = Services(self.scope, DRAIN_SHARE * self._shutdown_s)
+            self.services = Services(self.scope, self.stop_s)
             if self._are_services_closed:
                 self.services.refuse()
             self._on_services_started(self.services)
@@ -194,6 +201,17 @@ class Endpoint:
         if origin is not None:
             await replace_earlier(server, origin)
         return server
+
+    def start_handlers(self) -> Handlers:
+        """Return its handlers, for one more. Raises UsageError once they were stopped."""
+        if self._are_handlers_closed:
+            raise UsageError(f"the Bus {self.scope!r} is closed, so it cannot start a handler")
+        if self.handlers is None:
+            from zmqcluster.bus.handlers import Handlers  # see late_imports.py
+
+            self.handlers = Handlers()
+        self.has_state = True
+        return self.handlers
 
     async def subscribe(self, backlog: Backlog, holders: Holders | None = None) -> None:
         """Return when every later broadcast of a connected node reaches ``backlog``, or its queue."""
@@ -214,12 +232,14 @@ class Endpoint:
             await receiver.begin()
         except BaseException:
             if not loop.is_closed():
-                self._end(backlog, InHand.HANDLED, self._shutdown_s)
+                self.end_subscription(backlog, InHand.HANDLED)
             raise
 
-    async def unsubscribe(self, backlog: Backlog, in_hand: InHand = InHand.HANDLED) -> None:
+    async def unsubscribe(
+        self, backlog: Backlog, in_hand: InHand = InHand.HANDLED, limit_s: float | None = None
+    ) -> None:
         """End a subscription. The member of a queue hands over what is unread, even if this is cancelled."""
-        self._end(backlog, in_hand, self._shutdown_s)
+        self.end_subscription(backlog, in_hand, limit_s)
         if backlog in self._drains:
             await asyncio.wait([self._drains[backlog]])
 
@@ -234,15 +254,20 @@ class Endpoint:
     def leave_queues(self, limit_s: float) -> list[asyncio.Task[None]]:
         """The node stops. Each member gets time for its message in hand."""
         for backlog in self._queues():
-            self._end(backlog, InHand.BUSY, limit_s)
+            self.end_subscription(backlog, InHand.BUSY, limit_s)
         return list(self._drains.values())
 
     def end_queues(self, closer: Holder, failure: Exception | None, limit_s: float) -> list[asyncio.Task[None]]:
         """``closer`` closes the Bus. With a ``failure``, the readers of the queues raise it."""
         for backlog, holders in list(self._holders.items()):
             backlog.close(failure)
-            self._end(backlog, holders.verdict_at_close(closer, has_message=backlog.has_in_hand), limit_s)
+            self.end_subscription(backlog, holders.verdict_at_close(closer, has_message=backlog.has_in_hand), limit_s)
         return list(self._drains.values())
+
+    def stop_handlers(self, limit_s: float) -> list[asyncio.Task[None]]:
+        """Drain and stop its handlers, and refuse later ones."""
+        self._are_handlers_closed = True
+        return [] if self.handlers is None else self.handlers.stop(limit_s)
 
     async def close_services(self, limit_s: float) -> None:
         """Drain and stop its servers, and refuse later requests."""
@@ -251,14 +276,17 @@ class Endpoint:
             await self.services.close(limit_s)
 
     def is_serving_caller(self) -> bool:
-        """In any thread: return whether the caller is a function that it serves."""
+        """In any thread: return whether the caller is a function that it serves, or one of its handlers."""
+        if self.handlers is not None and self.handlers.calling():
+            return True
         return self.services is not None and self.services.is_calling()
 
     def unfinished_work(self) -> list[str]:
-        """Return the services and queues that have yet to stop, for the log."""
+        """Return the handlers, services and queues that have yet to stop, for the log."""
         servers = [] if self.services is None else self.services.servers()
         services = [f"the service {server.name!r}" for server in servers]
-        return services + [f"the queue {backlog.queue!r}" for backlog in self._drains]
+        handlers = [] if self.handlers is None else self.handlers.names()
+        return handlers + services + [f"the queue {backlog.queue!r}" for backlog in self._drains]
 
     def close_backlogs(self, failure: Exception | None) -> None:
         """In any thread: end the waits of all readers. With a ``failure``, they raise it."""
@@ -270,7 +298,7 @@ class Endpoint:
         if failure is not None:
             self.close_backlogs(failure)
         for backlog in list(self._receivers):
-            self._end(backlog, InHand.HANDLED, self._shutdown_s)
+            self.end_subscription(backlog, InHand.HANDLED)
         if self._drains:
             drained = asyncio.gather(*self._drains.values(), return_exceptions=True)
             drained.add_done_callback(lambda _: self._shared.remove(self))
@@ -280,10 +308,11 @@ class Endpoint:
     def _queues(self) -> list[Backlog]:
         return [backlog for backlog in self._receivers if backlog.queue is not None]
 
-    def _end(self, backlog: Backlog, in_hand: InHand, limit_s: float) -> None:
+    def end_subscription(self, backlog: Backlog, in_hand: InHand, limit_s: float | None = None) -> None:
+        """``unsubscribe`` without the wait. A later call may settle a message in hand that was still busy."""
         receiver = self._receivers.get(backlog)
         if isinstance(receiver, QueueReceiver):
-            self._leave_queue(backlog, receiver, limit_s)
+            self._leave_queue(backlog, receiver, self._shutdown_s if limit_s is None else limit_s)
             receiver.settle_in_hand(in_hand)
         elif receiver is not None:
             backlog.close()

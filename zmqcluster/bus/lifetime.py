@@ -70,6 +70,12 @@ class Lifetime:
             self._check_start(session)
         return session
 
+    @property
+    def has_closed_in_block(self) -> bool:
+        """Whether ``close`` has ended it before its block has, as a handler may."""
+        session = self.current
+        return self._is_closed and self.blocks_count > 0 and (session is None or session.has_ended)
+
     def running(self) -> Session | None:
         """Return the session that is open or starting, if any."""
         session = self.current

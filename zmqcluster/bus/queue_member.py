@@ -3,7 +3,8 @@
     joins ──> all peers know it ──> reads ──> leaving ──> what was on its way has arrived ──> left
                                                  └──────── hands over what is unread ─────────┘
 
-It also waits for the message that a reader has in hand: see holders.py.
+It also waits for the message that a reader has in hand: see holders.py. The handler of ``bus.on`` stays until the end,
+and gets back what no other member can take.
 Invariant: a message is handled by one member, or a member gets ``Lagged``, or the log says that no member was left.
 """
 
@@ -117,14 +118,15 @@ class QueueReceiver(Receiver):
     # --- leaving
 
     def stop_reading(self) -> None:
-        """Close the backlog of the readers, and collect all further messages in one without a reader."""
+        """Take the unread messages from the readers, and collect all further ones in a backlog without a reader."""
         self._addressing.announce(replace(self._notice, state=LEAVING))
         read = self._read
         lock = read.lock  # a reader may still finish its message
         self.backlog = Backlog(read.scope, read.topic, is_pattern=read.is_pattern, queue=self.queue, shared_lock=lock)
         with lock:
             self._unread.extend(read.take_all())
-            read.close()
+            if read.callback is None:
+                read.close()
 
     def settle_in_hand(self, in_hand: InHand) -> None:
         """After ``stop_reading``: say what has become of the message in hand, if there is one."""
@@ -152,8 +154,11 @@ class QueueReceiver(Receiver):
                 await barrier.wait(min(step_s, CONFIRMATION_S_MAX))
                 if self._has_late_publisher(marks):
                     await barrier.wait(max(0.0, step_s - CONFIRMATION_S_MAX))
-            await wait_until(lambda: self._hand_over() and not self._read.has_in_hand, step_s)
+            reader_s = step_s if self._read.callback is None else limit_s - step_s
+            await wait_until(lambda: self._hand_over() and self._is_reader_idle(), reader_s)
         finally:
+            self._read.close()
+            self._unread.extendleft(reversed(self._read.take_all()))
             if not self._hand_over():
                 self._tell_of_gap()
             self.settle_in_hand(InHand.FAILED)
@@ -163,6 +168,10 @@ class QueueReceiver(Receiver):
             if lost_count:
                 text = "a member of the queue %r has left %d unread messages, which no other member could take"
                 log.warning(text, self.queue, lost_count)
+
+    def _is_reader_idle(self) -> bool:
+        with self._read.lock:
+            return not self._read.has_in_hand and (self._read.is_closed or len(self._read) == 0)
 
     def _has_late_publisher(self, marks: dict[Link, asyncio.Future[None]]) -> bool:
         return any(not mark.done() and self._topics.scope in link.account.received for link, mark in marks.items())
@@ -177,7 +186,8 @@ class QueueReceiver(Receiver):
                 self._unread.extend(self.backlog.take_all())
             item = self._unread[0]
             if isinstance(item, Gap):
-                self._tell_of_gap()
+                if not self._tell_of_gap() and not self._read.is_closed:
+                    self._read.put_gap(item)
                 self._unread.popleft()
                 continue
             try:
@@ -186,10 +196,17 @@ class QueueReceiver(Receiver):
                 return False
             if is_taken:
                 self._handled[item.publisher] += 1
+            elif not self._read.is_closed:
+                self._give_back(item)
             else:  # it stays outstanding, because its publisher may know a member that this node has not met
                 self._lost_count += 1
             self._unread.popleft()
         return True
+
+    def _give_back(self, message: Delivery) -> None:
+        dropped = self._read.put(message)
+        if dropped:
+            self.on_dropped(dropped)
 
     def _tell_of_gap(self) -> bool:
         return self._addressing.tell_queue_of_gap(self._topics.scope, self.queue, is_publisher=False)

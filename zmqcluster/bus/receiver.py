@@ -1,6 +1,6 @@
 """``Receiver``: the node's side of one subscription, and the budget of memory that all of them share.
 
-Subscriptions with the same filter hold the same messages, so only the longest of their backlogs counts. Above the
+Subscriptions with the same filters hold the same messages, so only the longest of their backlogs counts. Above the
 budget, the largest backlogs lose their oldest messages. A reader that keeps up has a small one, and loses nothing.
 The node's newest huge message counts in no backlog, or its readers would seem to be the slowest.
 
@@ -40,6 +40,7 @@ class Receiver(BacklogSink):
         self._topics = topics
         self._budget = _budget_of(self._scheduler)
         super().__init__(backlog, self._budget)
+        self.filters = tuple((text, is_pattern, backlog.latest) for text, is_pattern in backlog.filters)
         self.number = next(self._addressing.subscription_numbers)
         self.scope = topics.scope
         self.replay_s = backlog.replay_s
@@ -121,7 +122,7 @@ class Budget(BaseBudget):
         references_count = 0
         for receiver in self.receivers:
             backlog = receiver.backlog
-            shared_by = receiver if receiver.is_member else (backlog.scope, receiver.filter)
+            shared_by = receiver if receiver.is_member else (backlog.scope, receiver.filters)
             longest_bytes[shared_by] = max(backlog.bytes_without(self.huge_id), longest_bytes.get(shared_by, 0))
             references_count += len(backlog)
         return sum(longest_bytes.values()) + REFERENCE_BYTES * references_count

@@ -1,4 +1,4 @@
-"""A cell of a notebook that runs again replaces its servers. Otherwise the old function would answer every other time.
+"""A cell of a notebook that runs again replaces its servers and handlers. Otherwise the old function would run too.
 
 A script has one top-level code object for its namespace, so it replaces nothing. Each run of a cell has a new one.
 """
@@ -9,21 +9,26 @@ import sys
 from collections.abc import Callable
 from functools import partial
 from types import CodeType, FrameType
-from typing import TYPE_CHECKING
+from typing import Protocol, Self
 
 from zmqcluster.core import current_scheduler
 from zmqcluster.frozen import frozen
 from zmqcluster.node_local import NodeKey
 
-if TYPE_CHECKING:
-    from zmqcluster.bus.services import Server
-
 __all__ = ["Origin", "origin_of", "replace_earlier"]
+
+
+class Replaceable(Protocol):
+    """A server or a handler."""
+
+    def call_when_stopped(self, callback: Callable[[Self], object]) -> None: ...
+
+    async def stop(self) -> None: ...
 
 
 @frozen
 class Origin:
-    """What a call of ``serve`` serves, and the top-level code that has led to the call."""
+    """What a call of ``serve`` or ``on`` starts, and the top-level code that has led to the call."""
 
     key: tuple[object, ...]
     code: CodeType
@@ -43,16 +48,16 @@ def origin_of(scope: str, name: str, function: Callable[..., object]) -> Origin 
 
 
 # By the key of their origin, the running servers and the code that has started each.
-RUNS: NodeKey[dict[tuple[object, ...], dict[Server, CodeType]]] = NodeKey("bus.runs")
+RUNS: NodeKey[dict[tuple[object, ...], dict[Replaceable, CodeType]]] = NodeKey("bus.runs")
 
 
-async def replace_earlier(server: Server, origin: Origin) -> None:
+async def replace_earlier(server: Replaceable, origin: Origin) -> None:
     """On the node: stop the servers that earlier runs have started in place of ``server``."""
     runs = current_scheduler().node_local.setdefault(RUNS, {})
     servers = runs.setdefault(origin.key, {})
     servers[server] = origin.code
 
-    def forget(_: Server) -> None:
+    def forget(_: Replaceable) -> None:
         del servers[server]
         if not servers:
             del runs[origin.key]

@@ -223,6 +223,9 @@ class Session:
 
     def close(self) -> None:
         """Begin to close, and settle ``closed`` later. Idempotent."""
+        if self.is_open and self.endpoint.handlers is not None:
+            for handler in self.endpoint.handlers.calling():
+                handler.stop_calling()
         begin = partial(self._begin_close, current_holder(), time.monotonic())
 
         def on_opened(_: object) -> None:

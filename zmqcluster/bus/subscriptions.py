@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import logging
 from collections.abc import AsyncIterator, Coroutine, Iterator
 from concurrent.futures import Future
@@ -10,23 +9,15 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, TypeVar
 
 from zmqcluster.bus.awaits import MustAwait, mark_async, refuse_await, require_await
-from zmqcluster.bus.backlog import REPLAY_S, Backlog
-from zmqcluster.bus.checks import (
-    check_flag,
-    check_on_lagged,
-    checked_filter,
-    checked_name,
-    checked_seconds,
-    checked_timeout,
-)
+from zmqcluster.bus.checks import checked_timeout
 from zmqcluster.bus.holders import Holders, InHand, current_holder
 from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.message import Message
 from zmqcluster.bus.session import Session
-from zmqcluster.bus.subscription_block import OnLagged, SubscriptionBlock
-from zmqcluster.bus.values import Decoder
+from zmqcluster.bus.subscription_block import SubscriptionBlock
+from zmqcluster.bus.subscription_plan import SubscriptionPlan
 from zmqcluster.core import Reader, TaskReader, ThreadReader
-from zmqcluster.errors import ConfigError, UsageError
+from zmqcluster.errors import UsageError
 
 __all__ = ["AsyncSubscription", "Subscription"]
 
@@ -46,46 +37,10 @@ class BaseSubscription(Generic[R]):
 
     _PREFIX: ClassVar[str]  # of ``with`` and ``for``
 
-    def __init__(
-        self,
-        lifetime: Lifetime,
-        topic: str,
-        kind: Any,
-        latest: bool,
-        queue: str | None,
-        on_lagged: OnLagged | None,
-        backlog_max: int,
-        replay_s: float,
-        past_s: float,
-    ) -> None:
-        self._topic, is_pattern = checked_filter(topic)
-        check_flag(latest, "latest")
-        if queue is not None:
-            queue = checked_name(queue, "the name of a queue")
-        if latest and queue is not None:
-            raise ConfigError(
-                "latest=True skips messages, and a queue gives each one to a member: write either "
-                f"bus.subscribe({self._topic!r}, latest=True) or bus.subscribe({self._topic!r}, queue={queue!r})"
-            )
-        if queue is not None and (replay_s is not REPLAY_S or past_s != 0):
-            raise ConfigError(
-                "a queue gets no replay, so it takes neither replay_s nor past_s: another member may have handled the "
-                "message. For work that must not be lost, use a durable job"
-            )
-        replay_s = checked_seconds(replay_s, "replay_s")
-        past_s = checked_seconds(past_s, "past_s")
-        if type(backlog_max) is not int or not 1 <= backlog_max < 2**32:
-            raise ConfigError(f"backlog_max is a number of messages, at least 1, not {backlog_max!r:.100}")
-        check_on_lagged(on_lagged)
-        if inspect.isroutine(kind):
-            raise ConfigError(f"subscribe takes a type, not a callback: {self._usage()}")
+    def __init__(self, lifetime: Lifetime, plan: SubscriptionPlan) -> None:
         self._lifetime = lifetime
-        self._decoder = Decoder(kind)
-        self._on_lagged = on_lagged
-        self._new_backlog = partial(
-            Backlog, lifetime.scope, self._topic, is_pattern=is_pattern, latest=latest, queue=queue,
-            backlog_max=backlog_max, replay_s=replay_s, past_s=past_s,
-        )  # fmt: skip
+        self._plan = plan
+        self._topic = plan.topic
         self._reader: R | None = None
         self._holders: Holders | None = None  # of a queue
         self._has_ended = False
@@ -99,8 +54,9 @@ class BaseSubscription(Generic[R]):
             raise UsageError(f"this subscription is open already. For another one, {self._usage()}")
 
     def _subscribe(self, session: Session, reader_class: type[R]) -> Future[None]:
-        backlog = self._new_backlog()
-        self._reader = reader_class(SubscriptionBlock(session, backlog, self._on_lagged), self._decoder, Message)
+        plan = self._plan
+        backlog = plan.new_backlog()
+        self._reader = reader_class(SubscriptionBlock(session, backlog, plan.on_lagged), plan.decoder, Message)
         self._has_ended = False
         if backlog.queue is not None:
             self._holders = Holders()

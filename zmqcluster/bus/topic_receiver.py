@@ -44,7 +44,7 @@ class TopicReceiver(Receiver):
         self._is_asking_again = False
 
     async def begin(self) -> None:
-        await self._topics.take_effect(self.filter)
+        await self._topics.take_effect(*self.filters)
         if self.backlog.is_closed:
             return
         self.is_in_effect = True
@@ -58,7 +58,8 @@ class TopicReceiver(Receiver):
     def detach(self) -> None:
         super().detach()
         for link in self._addressing.links.values():
-            link.questions.pop(self.number, None)
+            for topic, _ in self.backlog.filters:
+                link.questions.pop((self.number, topic), None)
 
     # --- arrivals
 
@@ -103,7 +104,10 @@ class TopicReceiver(Receiver):
             if link.account in self._answered or self._is_asking_again:
                 return
             on_answered = partial(self._on_answered, link, self._gaps_count)
-        link.ask(RetainedWanted(self.scope, self.number, backlog.topic, backlog.is_pattern), on_answered)
+        *earlier, last = [RetainedWanted(self.scope, self.number, *each) for each in backlog.filters]
+        for wanted in earlier:
+            link.ask(wanted, lambda: None)
+        link.ask(last, on_answered)
 
     def _on_answered(self, link: Link, gaps_count: int) -> None:
         """This is also called when the session ends."""
@@ -116,8 +120,9 @@ class TopicReceiver(Receiver):
             self._is_asking_again = False
         if self.backlog.is_closed:
             return
-        for value in self._own.matching(self.backlog.topic, is_pattern=self.backlog.is_pattern).values():
-            self.pass_on(value.message)
+        for text, is_pattern in self.backlog.filters:
+            for value in self._own.matching(text, is_pattern=is_pattern).values():
+                self.pass_on(value.message)
         for link in list(self._addressing.links.values()):
             if self.scope in link.retaining_scopes:
                 self.ask(link)

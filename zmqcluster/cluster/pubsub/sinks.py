@@ -12,31 +12,35 @@ __all__ = ["Sinks"]
 
 
 class Sinks:
-    """The sinks of one scope on one node."""
+    """The sinks of one scope on one node. One with several matching filters is returned once."""
 
     def __init__(self) -> None:
         self._by_filter: dict[Filter, dict[Sink, None]] = {}
         self._patterns = PatternIndex()
 
     def __iter__(self) -> Iterator[Sink]:
-        return iter([sink for sinks in self._by_filter.values() for sink in sinks])
+        return iter({sink: None for sinks in self._by_filter.values() for sink in sinks})
 
     @property
     def is_empty(self) -> bool:
         return not self._by_filter
 
     def add(self, sink: Sink) -> None:
-        text, is_pattern, _ = sink.filter
-        self._by_filter.setdefault(sink.filter, {})[sink] = None
-        if is_pattern:
-            self._patterns.add(text)
+        for wanted in sink.filters:
+            text, is_pattern, _ = wanted
+            self._by_filter.setdefault(wanted, {})[sink] = None
+            if is_pattern:
+                self._patterns.add(text)
 
     def remove(self, sink: Sink) -> None:
-        text, is_pattern, is_latest = sink.filter
-        del self._by_filter[sink.filter][sink]
-        if self._by_filter[sink.filter]:
-            return
-        del self._by_filter[sink.filter]
+        for wanted in sink.filters:
+            del self._by_filter[wanted][sink]
+            if not self._by_filter[wanted]:
+                self._forget(wanted)
+
+    def _forget(self, wanted: Filter) -> None:
+        text, is_pattern, is_latest = wanted
+        del self._by_filter[wanted]
         if is_pattern and (text, True, not is_latest) not in self._by_filter:
             self._patterns.remove(text)
 
@@ -48,4 +52,4 @@ class Sinks:
             return ()
         texts = [(topic, False), *((pattern, True) for pattern in self._patterns.matching(topic))]
         filters = [(text, is_pattern, is_latest) for text, is_pattern in texts for is_latest in (False, True)]
-        return tuple(sink for each in filters for sink in self._by_filter.get(each, ()))
+        return tuple({sink: None for each in filters for sink in self._by_filter.get(each, ())})

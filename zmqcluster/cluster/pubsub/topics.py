@@ -108,10 +108,10 @@ class Topics(ScopeRoutes):
             self.driver.ask_for_broadcasts()
         self.driver.interest.start(self.scope, is_routed=is_routed)
 
-    async def take_effect(self, wanted: Filter | None = None) -> None:
+    async def take_effect(self, *filters: Filter) -> None:
         """Wait until the peers know of a subscription, or else that the scope runs here."""
         if self.driver is not None:
-            await self.driver.interest.take_effect(self.scope, wanted)
+            await self.driver.interest.take_effect(self.scope, *filters)
 
     # --- subscriptions
 
@@ -125,13 +125,17 @@ class Topics(ScopeRoutes):
 
     def add_sink(self, sink: Sink) -> None:
         self._sinks.add(sink)
-        self._invalidate_matches(sink.filter)
-        self._update_interest(sink.filter)
+        self._on_sink_changed(sink)
 
     def remove_sink(self, sink: Sink) -> None:
         self._sinks.remove(sink)
-        self._invalidate_matches(sink.filter)
-        self._update_interest(sink.filter)
+        self._on_sink_changed(sink)
+
+    def _on_sink_changed(self, sink: Sink) -> None:
+        for wanted in sink.filters:
+            self._invalidate_matches(wanted)
+        for wanted in sink.filters:  # after all routes, because a send may deliver messages or gaps
+            self._update_interest(wanted)
 
     def _update_interest(self, wanted: Filter) -> None:
         if self.driver is None:

@@ -77,9 +77,9 @@ class InterestDriver:
         if not self._is_ticking:
             self._tick()
 
-    async def take_effect(self, scope: str, wanted: Filter | None = None) -> None:
-        """Wait until all peers send the broadcasts of a filter, or of the scope. A late one causes a hole."""
-        number = self._own.number_of(scope, wanted)
+    async def take_effect(self, scope: str, *filters: Filter) -> None:
+        """Wait until all peers send the broadcasts of these filters, or of the scope. A late one causes a hole."""
+        number = max(self._own.number_of(scope, wanted) for wanted in filters or [None])
         if number <= self._own.number_in_effect(scope):
             return
         waiter = self._scheduler.loop.create_future()

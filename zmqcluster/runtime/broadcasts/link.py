@@ -66,7 +66,8 @@ class Link(BroadcastLink):
         self.conflation = Conflation()
         self.conflation.held_number = account.held_number
         self.is_overdue = False  # it has not reached a mark in time, and is not waited for until it does
-        self.questions: OrderedDict[int, tuple[RetainedWanted, Callable[[], None]]] = OrderedDict()  # by subscription
+        # By the number of the subscription, and its topic or pattern.
+        self.questions: OrderedDict[tuple[int, str], tuple[RetainedWanted, Callable[[], None]]] = OrderedDict()
         self._is_asking = False
         self._marks: dict[int, Callable[[], None]] = {}
         self._reached_parts: Counter[int] = Counter()
@@ -196,7 +197,7 @@ class Link(BroadcastLink):
 
     def ask(self, wanted: RetainedWanted, on_answered: Callable[[], None]) -> None:
         """Ask for retained values after the earlier questions. The end of the session also calls ``on_answered``."""
-        self.questions[wanted.subscription] = (wanted, on_answered)
+        self.questions[wanted.subscription, wanted.topic] = (wanted, on_answered)
         self._ask_next()
 
     def _ask_next(self) -> None:

@@ -58,7 +58,7 @@ class Recoveries:
         return self._publishing.ledger.started_s > account.started_s
 
     def is_confirmed(self, node: str, subscriber: Subscriber) -> bool:
-        return self._is_confirmed(node, subscriber.scope, subscriber.filter)
+        return all(self._is_confirmed(node, subscriber.scope, wanted) for wanted in subscriber.filters)
 
     def sinks_of(self, scope: str, topic: str) -> Iterable[Any]:
         routes = self._scheduler.routes.get(scope)
@@ -233,7 +233,8 @@ def replay_own_past(subscriber: Subscriber, history: History, node: str, now_s: 
     holes = {subscriber: hole}
     position = Position(subscriber.scope, history.newest_number, history.newest_s, is_replayable=True, is_sent=False)
     hole.locate(position, now_s, Window(0.0, subscriber.past_s, subscriber.replay_s))
-    for item in select_items(history, question_for(holes), matcher_of([subscriber.filter[:2]])):
+    matcher = matcher_of([wanted[:2] for wanted in subscriber.filters])
+    for item in select_items(history, question_for(holes), matcher):
         if item is not None:
             take_item(item, node, holes, holes)
     for _, gap in hole.close():

@@ -44,7 +44,7 @@ class Subscriber(Protocol):
     """A subscription of a Bus: see bus/receiver.py."""
 
     scope: str
-    filter: Filter
+    filters: tuple[Filter, ...]
     is_member: bool
     replay_s: float
     past_s: float
@@ -325,7 +325,7 @@ class Recovery:
 def question_for(holes: Mapping[Subscriber, Hole]) -> ReplayWanted:
     """Return the question that covers these holes, which are of one scope and kind."""
     first = next(iter(holes))
-    filters = tuple(dict.fromkeys(each.filter[:2] for each in holes))
+    filters = tuple(dict.fromkeys(wanted[:2] for each in holes for wanted in each.filters))
     wanted = ReplayWanted(
         first.scope,
         _wants_latest(first),
@@ -354,7 +354,7 @@ def take_item(item: Item, publisher: str, subscribers: Iterable[Subscriber], hol
 
 
 def _wants_latest(subscriber: Subscriber) -> bool:
-    _, _, latest = subscriber.filter
+    _, _, latest = subscriber.filters[0]
     return latest
 
 

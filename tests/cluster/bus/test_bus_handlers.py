@@ -1,0 +1,107 @@
+"""``bus.on`` in real programs: in a thread and on either loop, at SIGTERM, and at the program's exit."""
+
+import signal
+
+import pytest
+
+from tests.support.bus.scripts import output
+
+pytestmark = pytest.mark.cluster
+
+CONSUMERS = {
+    "thread": """
+        def pack(order):
+            time.sleep(0.02)
+            print(order.value)
+        with zc.Bus("f") as bus:
+            bus.on("orders", pack, int, queue="packers")
+            print("ready")
+            bus.wait()
+    """,
+    "task": """
+        async def pack(order):
+            await asyncio.sleep(0.02)
+            print(order.value)
+        async def main():
+            async with zc.AsyncBus("f") as bus:
+                await bus.on("orders", pack, int, queue="packers")
+                print("ready")
+                await bus.wait()
+        asyncio.run(main())
+    """,
+}
+
+
+def test_consumers_that_get_sigterm_in_turn_handle_each_order_once(start):
+    consumers = [start(source) for source in CONSUMERS.values()]
+    publisher = """
+        with zc.Bus("f") as bus:
+            for number in range(100):
+                bus.publish("orders", number)
+    """
+    output(start(publisher))
+    packed = []
+    for consumer in consumers:
+        consumer.send_signal(signal.SIGTERM)
+        packed += consumer.stdout.read().split()
+        assert (consumer.wait(), "gap" in consumer.stderr.read()) == (0, False)
+    assert sorted(map(int, packed)) == list(range(100))
+
+
+@pytest.mark.parametrize("kind", ["def", "async def"])
+def test_exit_handles_what_has_arrived_despite_exceptions(start, kind):
+    source = f"""
+        {kind} invert(message):
+            print(1 / message.value)
+        bus = zc.Bus("f")
+        bus.on("numbers", invert)
+        for number in (1, 0, 4):
+            bus.publish("numbers", number)
+    """
+    printed, logged = start(source).communicate()
+    assert printed.split() == ["1.0", "0.25"]
+    assert "in invert" in logged
+
+
+def test_async_handler_runs_on_the_loop_of_its_caller_and_ends_with_it(start):
+    source = """
+        blocking = zc.Bus("f")
+        blocking.publish("start", None)  # so the node has a thread of its own
+        bus = zc.AsyncBus("f")
+        async def main():
+            loops = asyncio.Queue()
+            async def handle(message):
+                loops.put_nowait(asyncio.get_running_loop())
+            await bus.on("t", handle, queue="q")
+            await bus.publish("t", 1)
+            print(await loops.get() is asyncio.get_running_loop())
+        asyncio.run(main())
+    """
+    assert output(start(source)) == "True"
+
+
+def test_handler_may_close_the_bus_that_the_program_waits_for(start):
+    source = """
+        def obey(command):
+            print(command.value)
+            bus.close()
+        with zc.Bus("f") as bus:
+            has_published = threading.Event()
+            bus.on("commands", lambda command: has_published.wait() and obey(command))
+            bus.publish("commands", "quit")
+            bus.publish("commands", "too late")
+            has_published.set()
+            bus.wait()
+            bus.wait()  # as if the handler had been quicker than the first
+    """
+    assert output(start(source)) == "quit"
+
+
+def test_cell_that_runs_again_replaces_its_handler(start):
+    source = """
+        bus = zc.Bus("f")
+        for run in (1, 2):
+            exec(f"def show(message): print({run})\\nbus.on('t', show)")
+        bus.publish("t", None)
+    """
+    assert output(start(source)) == "2"

@@ -1,0 +1,107 @@
+"""``Handler`` and ``AsyncHandler``: what ``bus.on`` returns. ``Handlers`` are those of one Bus, on its node."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
+from typing import Any, Protocol, Self
+
+from zmqcluster.bus.awaits import mark_async, refuse_await, require_await
+from zmqcluster.bus.portal import Portal
+from zmqcluster.bus.reruns import Origin, replace_earlier
+
+__all__ = ["AsyncHandler", "BackgroundCalls", "Handler", "Handlers"]
+
+
+class BackgroundCalls(Protocol):
+    """Calls a function of the program until it is stopped. message_handler.py describes the methods."""
+
+    name: str
+
+    async def begin(self) -> None: ...
+
+    def call_when_stopped(self, callback: Callable[[Self], object]) -> None: ...
+
+    def is_calling(self) -> bool: ...
+
+    def stop_calling(self) -> None: ...
+
+    def start_stopping(self, limit_s: float | None = None) -> asyncio.Task[None]: ...
+
+    async def stop(self) -> None: ...
+
+
+class Handlers:
+    """Its methods are for the node's loop, unless they say otherwise."""
+
+    def __init__(self) -> None:
+        self._running: dict[BackgroundCalls, None] = {}
+
+    async def start(self, calls: BackgroundCalls, origin: Origin | None) -> None:
+        self._running[calls] = None
+        calls.call_when_stopped(self._running.pop)
+        try:
+            await calls.begin()
+            if origin is not None and calls in self._running:
+                await replace_earlier(calls, origin)
+        except BaseException:
+            if not asyncio.get_running_loop().is_closed():
+                calls.stop_calling()
+                calls.start_stopping()
+            raise
+
+    def names(self) -> list[str]:
+        return [each.name for each in self._running]
+
+    def calling(self) -> list[BackgroundCalls]:
+        """In any thread: return the one whose function is the caller, if any."""
+        return [each for each in list(self._running) if each.is_calling()]
+
+    def stop(self, limit_s: float) -> list[asyncio.Task[None]]:
+        return [each.start_stopping(limit_s) for each in self._running]
+
+
+class BaseHandler:
+    def __init__(self, portal: Portal, calls: BackgroundCalls) -> None:
+        self._portal = portal
+        self._calls = calls
+
+    def _start_stopping(self) -> Future[None] | None:
+        """Return what the caller has to wait for."""
+        if not self._calls.is_calling():
+            return self._portal.clean_up(self._calls.stop)
+        self._calls.stop_calling()
+        self._portal.clean_up(self._calls.stop)
+        return None
+
+
+class Handler(BaseHandler):
+    """A function that a ``Bus`` calls in the background, until ``stop`` or the end of the bus."""
+
+    def stop(self) -> None:
+        """Take nothing further, and wait until the function has handled what has arrived.
+
+        In the function itself it returns at once, and the present call is the last.
+        """
+        refuse_await("handler.stop()")
+        if not self._calls.is_calling():
+            self._portal.check_may_block()
+        stopping = self._start_stopping()
+        if stopping is not None:
+            self._portal.result(stopping)
+
+
+class AsyncHandler(BaseHandler):
+    """``Handler`` for an ``AsyncBus``."""
+
+    @mark_async
+    def stop(self) -> Coroutine[Any, Any, None]:
+        """As ``Handler.stop``."""
+        require_await("handler.stop()")
+        return self._stop()
+
+    async def _stop(self) -> None:
+        stopping = self._start_stopping()
+        if stopping is not None:
+            await self._portal.outcome(stopping)

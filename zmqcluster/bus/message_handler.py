@@ -1,0 +1,192 @@
+"""``MessageHandler``: the subscription of ``bus.on``, with the thread or task that reads it.
+
+    reads ──stop──> takes no further messages ──> has handled what had arrived ──> ended
+                                              └─> its time is over: it logs what it leaves ──┘
+
+A member of a queue first offers its unread messages to the other members: see queue_member.py.
+Rule: a handler that stops itself gets no further message, like a loop after ``break``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import logging
+from collections.abc import Awaitable, Callable, Coroutine
+from concurrent.futures import Future
+from contextvars import copy_context
+from functools import partial
+from typing import Any
+
+from zmqcluster.bus.callbacks import Callback
+from zmqcluster.bus.checks import check_callback
+from zmqcluster.bus.holders import InHand
+from zmqcluster.bus.message import Message
+from zmqcluster.bus.reruns import origin_of
+from zmqcluster.bus.session import Session
+from zmqcluster.bus.subscription_block import SubscriptionBlock
+from zmqcluster.bus.subscription_plan import SubscriptionOptions, SubscriptionPlan
+from zmqcluster.core import Reader, TaskReader, ThreadReader, current_scheduler
+from zmqcluster.runtime.fairness import wait_until
+
+__all__ = ["prepare_handler"]
+
+log = logging.getLogger("zmqcluster.bus")
+
+CUT_OFF = "%s is cut off during a message, because its share of shutdown_s is over. %d more were not handled"
+NO_READER = "%s has ended, because its event loop has: it gets no further messages"
+
+
+def prepare_handler(
+    scope: str, topic: object, function: Callable[[Message[Any]], object], kind: Any, options: SubscriptionOptions
+) -> Callable[[Session, asyncio.AbstractEventLoop | None], Coroutine[Any, Any, MessageHandler]]:
+    """Check the arguments of ``bus.on``, in its caller. The result starts the handler, on the node's loop."""
+    plan = SubscriptionPlan(scope, topic, kind, **options)
+    check_callback(function, "on", ("message",))
+    origin = origin_of(scope, f"on {plan.topic}", function)
+
+    async def start(session: Session, loop: asyncio.AbstractEventLoop | None) -> MessageHandler:
+        handler = MessageHandler(session, plan, function, loop)
+        await session.endpoint.start_handlers().start(handler, origin)
+        return handler
+
+    return start
+
+
+class MessageHandler:
+    """Calls ``function`` with each message. Its methods are for the node's loop, unless they say otherwise."""
+
+    def __init__(
+        self,
+        session: Session,
+        plan: SubscriptionPlan,
+        function: Callable[[Message[Any]], Any],
+        loop: asyncio.AbstractEventLoop | None,
+    ) -> None:
+        self.name = f"the handler of {plan.topic!r}"
+        self._scheduler = current_scheduler()
+        self._session = session
+        self._plan = plan
+        self._function = function
+        self._callback = Callback(f"Bus({session.scope!r}): {self.name}", session.portal, loop)
+        self._backlog = plan.new_backlog()
+        self._backlog.callback = self._callback
+        self._reader: Reader | None = None
+        self._reading: Future[None] | None = None
+        self._stopping: asyncio.Task[None] | None = None
+        self._on_stopped: list[Callable[[MessageHandler], object]] = []
+
+    async def begin(self) -> None:
+        """Return when its subscription is in effect."""
+        callback = self._callback
+        if inspect.iscoroutinefunction(self._function) or self._scheduler.virtual:
+            self._reading = callback.task_context().run(asyncio.run_coroutine_threadsafe, self._read(), callback.loop)
+        else:
+            self._reading = callback.threads.submit(self._read_in_thread)
+        self._reading.add_done_callback(lambda _: self._session.portal.call_soon(self._on_reading_ended))
+        await self._session.endpoint.subscribe(self._backlog)
+
+    # --- reading
+
+    def _new_reader(self, reader_class: Callable[..., Any], call: Callable[..., object]) -> Any:
+        on_lagged = None if self._plan.on_lagged is None else partial(call, self._plan.on_lagged)
+        block = SubscriptionBlock(self._session, self._backlog, on_lagged)
+        self._reader = reader_class(block, self._plan.decoder, Message)
+        return self._reader
+
+    def _read_in_thread(self) -> None:
+        call = self._callback.call_in_thread
+        for message in self._new_reader(ThreadReader, call):
+            call(self._function, message)
+            del message  # it may be large, and the next may be far off
+
+    async def _read(self) -> None:
+        """A task for each message would cost ten times as much, so one is replaced only when a call has changed it."""
+        call = self._callback.await_call if inspect.iscoroutinefunction(self._function) else self._callback.run
+        read_until_changed = partial(self._read_until_changed, self._new_reader(TaskReader, call), call)
+        has_more = True
+        while has_more:
+            reading = asyncio.create_task(read_until_changed(), context=self._callback.task_context())
+            try:
+                await asyncio.wait([reading])
+            finally:
+                reading.cancel()
+            has_more = reading.cancelled() or reading.result()
+
+    async def _read_until_changed(self, reader: TaskReader, call: Callable[..., Awaitable[None]]) -> bool:
+        """Return whether further messages may follow."""
+        task = asyncio.current_task()
+        assert task is not None
+        variables = _variables()
+        async for message in reader:
+            await call(self._function, message)
+            del message
+            if task.cancelling() or _variables() != variables:
+                return True
+        return False
+
+    def _on_reading_ended(self) -> None:
+        assert self._reading is not None
+        if self._stopping is None and not self._backlog.is_closed:
+            error = None if self._reading.cancelled() else self._reading.exception()
+            log.warning(NO_READER, self._callback.name, exc_info=error)
+        self._backlog.close()
+        if not self._session.has_ended:
+            self._session.endpoint.end_subscription(self._backlog, InHand.FAILED)
+            self.start_stopping()
+        self._callback.close()
+
+    # --- stopping
+
+    def call_when_stopped(self, callback: Callable[[MessageHandler], object]) -> None:
+        self._on_stopped.append(callback)
+
+    def is_calling(self) -> bool:
+        """In any thread: return whether the caller is its function, which cannot wait for its own end."""
+        return self._callback.is_calling()
+
+    def stop_calling(self) -> None:
+        """In any thread: begin no further call."""
+        if self._reader is not None:
+            self._reader.end()
+        self._backlog.close()
+
+    async def stop(self) -> None:
+        """A cancellation ends only the wait for ``start_stopping``."""
+        await asyncio.shield(self.start_stopping())
+
+    def start_stopping(self, limit_s: float | None = None) -> asyncio.Task[None]:
+        """Take no further messages, and handle those that have arrived."""
+        if self._stopping is None:
+            draining = self._drain(self._session.endpoint.stop_s if limit_s is None else limit_s)
+            self._stopping = self._scheduler.loop.create_task(draining, context=self._scheduler.context.copy())
+        return self._stopping
+
+    async def _drain(self, limit_s: float) -> None:
+        loop = self._scheduler.loop
+        until_s = loop.time() + limit_s
+        try:
+            await self._session.endpoint.unsubscribe(self._backlog, InHand.BUSY, limit_s)
+            self._backlog.close()
+            await wait_until(self._has_ended, max(0.0, until_s - loop.time()))
+        finally:
+            self._cut_off()
+            for callback in self._on_stopped:
+                callback(self)
+
+    def _has_ended(self) -> bool:
+        is_in_task = not isinstance(self._reader, ThreadReader)
+        return self._reading is None or self._reading.done() or (is_in_task and self._callback.loop.is_closed())
+
+    def _cut_off(self) -> None:
+        self.stop_calling()
+        if self._reading is not None and not self._reading.done():
+            if self._callback.running is not None or len(self._backlog):
+                log.warning(CUT_OFF, self._callback.name, len(self._backlog))
+            if not self._callback.loop.is_closed():
+                self._reading.cancel()
+
+
+def _variables() -> list[tuple[object, int]]:
+    """Values are compared by identity, because their ``==`` is the program's code."""
+    return [(variable, id(value)) for variable, value in copy_context().items()]
