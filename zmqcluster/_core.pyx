@@ -134,8 +134,8 @@ from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 
 from zmqcluster.native.codec cimport (
     FREE_THREADED, Buffer, Cursor, RecordReader, decode_value, encode_payload, encode_value, get_text, get_varint,
-    load32, load64, put_varint, raise_current_error, record_reader, reserve, shared_get, shared_item, store32, store64,
-    unchecked_put,
+    load16, load32, load64, put_varint, raise_current_error, record_reader, reserve, shared_get, shared_item, store32,
+    store64, unchecked_put,
 )
 from zmqcluster.native.ids cimport Pid, Ref, new_pid, new_ref
 from zmqcluster.native.frame_io cimport Frame, FrameReceiver, FrameSender
@@ -321,6 +321,7 @@ include "native/connection/incoming_frames.pxi"
 include "native/connection/shared_memory.pxi"
 include "native/connection/busy_polling.pxi"
 include "native/bus/deliveries.pxi"
+include "native/bus/headers.pxi"
 include "native/bus/gaps.pxi"
 include "native/bus/lock.pxi"
 include "native/bus/await_checks.pxi"

@@ -109,6 +109,7 @@ def figures() -> dict[str, list[float]]:
         "the same, from a handler": [of("bus.outbox.RESERVE_MAX"), of("bus.outbox.RESERVE_BYTES_MAX") / MIB],
         "unread messages of one sub": [of("bus.backlog.BACKLOG_MAX"), of("bus.backlog.BACKLOG_BYTES_MAX") / MIB],
         "unread messages of all Buses": [of("bus.receiver.BUDGET_BYTES") / MIB],
+        "the headers of a message": [of("bus.headers.HEADERS_BYTES_MAX") / 1024],
         "retained values of": [of("bus.retained.RETAINED_MAX"), of("bus.retained.RETAINED_BYTES_MAX") / MIB],
         "the message that a member": [of("bus.queue_member.DRAIN_S_MAX")],
         "latest values that": [of("native.bus.conflation.HELD_BYTES_MAX") / MIB],

@@ -171,9 +171,10 @@ def test_frozen_stamps_are_understood(network: SchedulerNetwork) -> None:
     assert arrived == [stamped, stamped, ("prices", "hello", 0, 0)]
 
 
-def test_a_peer_that_reads_no_stamps_gets_the_bytes_it_always_got(network: SchedulerNetwork) -> None:
+@pytest.mark.parametrize("headers", [b"", b"\xc1\0\5\x81\xa1a\xa1b"], ids=["plain", "headers"])
+def test_a_peer_that_reads_no_stamps_gets_the_bytes_it_always_got(network: SchedulerNetwork, headers: bytes) -> None:
     link = link_over(network.connection("a", "b"), reads_stamps=False)
-    message = Delivery("prices", encode("hello"), number=7, time_ns=8)
+    message = Delivery("prices", headers + encode("hello"), number=7, time_ns=8)
     link.send(encode(("zmqcluster.pubsub:events", "prices", None)), message, 0)
     network.turn()
     assert [frame[HEAD.size :] for frame in network.wires["a", "b"].frames] == [FROZEN["envelope BROADCAST"]]

@@ -337,6 +337,12 @@ def _send_addressed(nodes: Nodes, choices: Choices) -> None:
     _send(nodes, encode(head), choices.of((encode(1), b"", b"\xc1", b"\x92\1")))
 
 
+def _send_with_headers(nodes: Nodes, choices: Choices) -> None:
+    headers = choices.of((encode({"a": "b"}), encode({"a": 1}), encode([]), b"\x81", b""))
+    length = choices.of((len(headers), 0, len(headers) + 1, 2**16 - 1)).to_bytes(2, "big")
+    _send(nodes, encode((_scope(choices), "t", None)), b"\xc1" + length + headers + choices.of((encode(1), b"")))
+
+
 def _send_stamped(nodes: Nodes, choices: Choices) -> None:
     """Send a stamp that is whole, cut off or doubled, before or after an uptime, and before a head or a notice."""
     whole = stamp(choices.of((1, 0, 2**64 - 1)), choices.of((1, 0, 2**64 - 1)))
@@ -368,4 +374,5 @@ SENDERS = (
     *(_send_broadcast, _send_dropped, _send_total, _send_profile, _send_first),
     *(_send_greeting, _send_departed, _send_interest, _send_confirmed, _send_discarding),
     *(_send_mark, _send_count, _send_member, _send_retaining, _send_retained_wanted, _send_addressed, _send_stamped),
+    _send_with_headers,
 )

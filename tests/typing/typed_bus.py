@@ -38,6 +38,9 @@ async def asynchronous() -> None:
     async with zc.AsyncBus("factory") as bus, bus.subscribe("sensor.>", Reading, latest=True) as readings:
         async for message in readings:
             assert_type(message.value.celsius, float)
+            assert_type(message.headers, dict[str, str])
+            await bus.publish("copies", message.value, headers=message.headers)
+            await bus.publish("copies", message.value, headers={"attempt": 1})  # E: incompatible type
         assert_type(await readings.get(), zc.Message[Reading])
         bus.publish("sensor.oslo", Reading(4.5))  # E: Value of type
         bus.unretain("sensor.oslo")

@@ -2,6 +2,7 @@
 
     blocking.py      ``Bus``; asynchronous.py has ``AsyncBus``, and message.py ``Message``
     publisher.py     the caller of ``publish``; pending_request.py is the caller of a request
+    headers.py       checks and encodes the headers of a message
     subscriptions.py the block of a subscription; subscription_block.py handles its gaps and errors
     subscription_plan.py  the checked arguments of a subscription
     message_handler.py  ``on``; handlers.py has its handle, and callbacks.py calls its function

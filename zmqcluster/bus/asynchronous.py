@@ -6,7 +6,7 @@ Its methods check and encode their arguments at the call, and return a coroutine
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
 from contextlib import asynccontextmanager
 from copy import copy
 from functools import partial
@@ -116,9 +116,11 @@ class AsyncBus:
             self._lifetime.finish_close(session, may_raise=may_raise)
 
     @mark_async
-    def publish(self, topic: str, value: object, *, retain: bool = False) -> Coroutine[Any, Any, None]:
+    def publish(
+        self, topic: str, value: object, *, retain: bool = False, headers: Mapping[str, str] | None = None
+    ) -> Coroutine[Any, Any, None]:
         """As ``Bus.publish``."""
-        return self._publisher.prepare(topic, value, retain)
+        return self._publisher.prepare(topic, value, retain, headers)
 
     def unretain(self, topic: str) -> Done:
         """As ``Bus.unretain``. It never waits, and needs no ``await``."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from copy import copy
 from functools import partial
 from math import inf
@@ -117,7 +117,9 @@ class Bus:
             session.wait_until_closed()
             self._lifetime.finish_close(session, may_raise=may_raise)
 
-    def publish(self, topic: str, value: object, *, retain: bool = False) -> None:
+    def publish(
+        self, topic: str, value: object, *, retain: bool = False, headers: Mapping[str, str] | None = None
+    ) -> None:
         """Send ``value``, as it is now, to the subscribers of ``topic``, if any. Waits while a connection is full.
 
         It never waits in a handler of logging, or on its node's event loop. There it drops what exceeds a reserve,
@@ -126,10 +128,11 @@ class Bus:
         Args:
             topic: at most 256 characters, without wildcards.
             retain: also give it to later subscribers, until it is replaced, ``unretain``, or the end of this bus.
+            headers: texts that subscribers find in ``message.headers``; at most 16 KiB in all.
         Raises:
             ConfigError, EncodeError, FrameTooLarge: nothing was sent. UsageError: too much is retained.
         """
-        self._publisher.publish(topic, value, retain)
+        self._publisher.publish(topic, value, retain, headers)
 
     def unretain(self, topic: str) -> None:
         """Drop the value that this bus retains for ``topic``, if any."""

@@ -13,16 +13,27 @@ T = TypeVar("T")
 class Stamped:
     """The attributes of a ``Message`` that are no fields, so that they change neither its construction nor equality."""
 
-    __slots__ = ("number", "time_s")
+    __slots__ = ("_headers", "number", "time_s")
 
     number: int | None
     time_s: float | None
+    _headers: dict[str, str]  # unset until it is needed, so a message without headers pays nothing
 
     def __new__(cls, *_: Any, **__: Any) -> Self:
         message = super().__new__(cls)
-        for name in Stamped.__slots__:  # a subclass may have its own attribute of that name
+        for name in ("number", "time_s"):  # a subclass may have its own attribute of that name
             vars(Stamped)[name].__set__(message, None)
         return message
+
+    @property
+    def headers(self) -> dict[str, str]:
+        if not hasattr(self, "_headers"):
+            self._headers = {}
+        return self._headers
+
+    @headers.setter
+    def headers(self, headers: dict[str, str]) -> None:
+        self._headers = headers
 
 
 @dataclass(slots=True)
@@ -37,6 +48,7 @@ class Message(Stamped, Generic[T]):
         number: it rises with each message of that publisher, also across its restarts, and may skip.
         time_s: the publisher's ``time.time()`` at ``publish``. It is None, and so is ``number``, for a broadcast of a
             PubSub, a message of release 0.5, and one that a member of a queue has passed on.
+        headers: this subscription's own copy of the headers that it was published with; empty without any.
     """
 
     topic: str

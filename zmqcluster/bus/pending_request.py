@@ -31,6 +31,12 @@ class Requester(BaseRequester):
     def request(self, lifetime: Lifetime, name: str, arguments: tuple[object, ...], timeout_s: float | None) -> Any:
         """The body of ``Bus.request``."""
         request = self.new_request(name, arguments, timeout_s)
+        if request.span is None:
+            return self._wait_through_outbox(request, lifetime)
+        with request.span:
+            return self._wait_through_outbox(request, lifetime)
+
+    def _wait_through_outbox(self, request: PendingRequest, lifetime: Lifetime) -> Any:
         session = lifetime.session()
         if session.request_route is None:
             REQUESTS.wait()

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from zmqcluster.bus.awaits import AWAIT_CHECKS
 from zmqcluster.bus.checks import check_flag, checked_topic
+from zmqcluster.bus.headers import checked_headers, encode_headers
 from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.log_calls import LogCall, current_log_call
 from zmqcluster.bus.payloads import allocate_shared
@@ -22,6 +23,9 @@ __all__ = ["Publisher"]
 
 class Publisher(BasePublisher):
     """Publishes for one Bus, in any thread. The core calls these methods."""
+
+    checked_headers = staticmethod(checked_headers)
+    encode_headers = staticmethod(encode_headers)
 
     def __init__(self, lifetime: Lifetime) -> None:
         super().__init__(lifetime, HOST, allocate_shared, AWAIT_CHECKS)

@@ -15,7 +15,7 @@ from functools import partial
 from typing import Any
 
 from zmqcluster.bus.values import Decoder
-from zmqcluster.core import THREAD_POOL, BaseDecoder, EncodedFunction, current_scheduler
+from zmqcluster.core import THREAD_POOL, BaseDecoder, EncodedFunction, QueuedRequest, current_scheduler
 from zmqcluster.daemon_threads import DaemonThreads
 from zmqcluster.errors import RemoteError
 from zmqcluster.native.annotations import named_by, scope_of, signature
@@ -33,14 +33,14 @@ RUNNING_FUNCTION: ContextVar[ServiceFunction | None] = ContextVar("zmqcluster.se
 
 Outcome = bytes | RemoteError
 OUTCOMES = (bytes, RemoteError)
-Run = Callable[[tuple[bytes, ...], Awaitable[Any] | None], Awaitable[Outcome]]
+Run = Callable[[QueuedRequest, Awaitable[Any] | None], Awaitable[Outcome]]
 
 
 class ServiceFunction:
     """``function`` as the service ``name``. If it is async it runs on ``loop``, by default on the node's.
 
     Attributes:
-        run: takes the arguments, and None or the awaitable that ``call_in_thread`` has returned for them. A task
+        run: takes a request, and None or the awaitable that ``call_in_thread`` has returned for it. A task
             awaits it for the encoded result, or the caller's error.
         calls_on_other_loop: the latest coroutine that each such task has sent there, until its member removes it.
     """
@@ -57,7 +57,7 @@ class ServiceFunction:
         self.threads = DaemonThreads(concurrency, "zmqcluster-service")
         self.context = self._scheduler.context.copy()  # each request begins with these variables
         self.context.run(RUNNING_FUNCTION.set, self)
-        self._encoded = EncodedFunction(function, *self._decoders(), self.failure)
+        self._encoded = EncodedFunction(name, function, *self._decoders(), self.failure)
         self.calls_on_other_loop: dict[object, Awaitable[Outcome]] = {}
         self.run: Run = self._run_indirectly
         if self.is_async and self._loop is self._scheduler.loop:
@@ -67,10 +67,10 @@ class ServiceFunction:
         """In any thread: return whether the caller runs within this function."""
         return RUNNING_FUNCTION.get() is self
 
-    def _run_indirectly(self, arguments: tuple[bytes, ...], begun: Awaitable[Any] | None) -> Awaitable[Outcome]:
+    def _run_indirectly(self, request: QueuedRequest, begun: Awaitable[Any] | None) -> Awaitable[Outcome]:
         if not self.is_async and begun is None:
-            return self._run_in_virtual_time(arguments)
-        calling = self._encoded.await_call(arguments, begun)
+            return self._run_in_virtual_time(request)
+        calling = self._encoded.await_call(request, begun)
         if self._loop is self._scheduler.loop:
             return calling
         coroutine = _awaited(calling)
@@ -79,10 +79,10 @@ class ServiceFunction:
         context.run(RUNNING_FUNCTION.set, self)
         return asyncio.wrap_future(context.run(asyncio.run_coroutine_threadsafe, coroutine, self._loop))
 
-    def call_in_thread(self, arguments: tuple[bytes, ...]) -> Outcome | Awaitable[Any]:
+    def call_in_thread(self, request: QueuedRequest) -> Outcome | Awaitable[Any]:
         """Call a plain function, in one of ``threads``."""
         run: Callable[..., Any] = self.context.copy().run
-        work: Callable[[], Outcome | Awaitable[Any]] = partial(run, self._encoded.call, arguments)
+        work: Callable[[], Outcome | Awaitable[Any]] = partial(run, self._encoded.call, request)
         pool = self._scheduler.node_local.get(THREAD_POOL)
         if pool is not None:
             work = partial(pool.call_through, work)  # manages Django's connections
@@ -99,14 +99,14 @@ class ServiceFunction:
         """Let the threads end after their work."""
         self.threads.shutdown()
 
-    async def _run_in_virtual_time(self, arguments: tuple[bytes, ...]) -> Outcome:
-        future = self.threads.submit(self.call_in_thread, arguments)
+    async def _run_in_virtual_time(self, request: QueuedRequest) -> Outcome:
+        future = self.threads.submit(self.call_in_thread, request)
         concurrent.futures.wait([future], QUICK_S)
         while not future.done():
             await asyncio.sleep(STEP_S)
             concurrent.futures.wait([future], STEP_S)
         result = future.result()
-        return result if isinstance(result, OUTCOMES) else await self.run(arguments, result)
+        return result if isinstance(result, OUTCOMES) else await self.run(request, result)
 
     def _decoders(self) -> tuple[list[BaseDecoder], Decoder]:
         """Return those of the positional parameters, and the one for further arguments."""

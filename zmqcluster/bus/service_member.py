@@ -49,6 +49,7 @@ class ServiceMember(SystemServer):
     """Answers requests with ``function``."""
 
     _sheds_load = True
+    _starts_spans = True  # around the function, and not around ``handle_call``
 
     def init(self, function: ServiceFunction) -> None:
         never_pause()  # a caller that reads no replies must not delay the others
@@ -131,7 +132,7 @@ class ServiceMember(SystemServer):
     def _run_in_thread(self, request: QueuedRequest | None) -> None:
         while request is not None and not self._loop.is_closed():
             request.thread = threading.get_ident()
-            result = self._function.call_in_thread(request.arguments)
+            result = self._function.call_in_thread(request)
             if not isinstance(result, OUTCOMES):
                 self._call_on_loop(self._start_task, request, result)
                 return

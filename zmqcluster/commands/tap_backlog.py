@@ -34,8 +34,9 @@ class TapBacklog(Sink):
             self.report_gap(Gap(1, "slow"))
             report_overload(current_scheduler(), "subscriber_lagged", self.scope, 1)
             return
-        self._items.append(Arrival(time.time(), delivery.topic, delivery.publisher, bytes(delivery.payload)))
-        self._size_bytes += len(delivery.payload)
+        payload = bytes(delivery.encoded_value)
+        self._items.append(Arrival(time.time(), delivery.topic, delivery.publisher, payload))
+        self._size_bytes += len(payload)
         self.has_items.set()
 
     def report_gap(self, gap: Gap) -> None:

@@ -137,7 +137,7 @@ class Outbound(Bridge):
             if self._settings.has_sequence:  # a refused message uses up its number
                 sequence.append(b"%d" % self._sequences.next(topic))
             try:
-                payload = self._format.encode(self._decoder.decode(item.payload))
+                payload = self._format.encode(self._decoder.decode(item.encoded_value))
                 frames = self._framing.join(topic.encode(), payload)
             except Refused as refusal:
                 self._counts.add(refusal.reason, f"a message to {topic!r}: {refusal.detail}")

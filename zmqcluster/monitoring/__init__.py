@@ -20,6 +20,7 @@
     metrics.py               the catalogue of metrics
     prometheus.py            exports them
     opentelemetry.py         the spans of calls and casts
+    bus_tracer.py            the spans of a Bus's requests and messages
     work_tracer.py           the spans of letters, jobs and alarms
 
     hidden_node.py           the node through which a command connects

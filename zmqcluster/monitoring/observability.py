@@ -33,9 +33,10 @@ def metrics_collector(node: Node | None = None) -> Collector:
 
 
 def trace_calls(provider: TracerProvider | None = None, *, enabled: bool = True) -> None:
-    """Make spans of the calls and casts between nodes, and continue each trace in letters, jobs, signals and alarms.
+    """Make spans of the calls and casts between nodes, and of the requests and messages of a Bus.
 
-    This concerns all nodes of the program. Other nodes see the context if they trace too.
+    Each trace continues in letters, jobs, signals and alarms. This concerns all nodes and Buses of the program.
+    Other nodes see the context if they trace too.
 
     Args:
         provider: by default the one that the program has set in ``opentelemetry.trace``.
@@ -47,9 +48,9 @@ def trace_calls(provider: TracerProvider | None = None, *, enabled: bool = True)
 
     if enabled:
         with needs_extra("opentelemetry"):
-            from zmqcluster.monitoring.opentelemetry import CallTracer
+            from zmqcluster.monitoring.bus_tracer import BusTracer
             from zmqcluster.monitoring.work_tracer import WorkTracer
-        set_tracer(CallTracer(provider))
+        set_tracer(BusTracer(provider))
         tracing.tracer = WorkTracer(provider)
     else:
         set_tracer(None)

@@ -25,9 +25,10 @@ from zmqcluster.errors import ConfigError, Refusal, find_process_exit
 from zmqcluster.exits import is_expected
 from zmqcluster.ids import NodeName
 
-__all__ = ["SYSTEM", "CallSpan", "CallTracer", "messaging_attributes"]
+__all__ = ["BROKEN", "SYSTEM", "CallSpan", "CallTracer", "address_attributes", "messaging_attributes", "rpc_attributes"]
 
 SYSTEM = "zmqcluster"
+BROKEN = "OpenTelemetry has raised an error, and a span is lost. The work continues. This is logged only once"
 FUNCTION_CALLS = ("$call", "$spawn")  # of remote functions, whose name is the first part of the request
 
 T = TypeVar("T")
@@ -47,12 +48,13 @@ class CallTracer:
     def start_call(self, name: str, request: Any, node: str) -> CallSpan:
         """Start the span of a call to another node."""
         name = request[0] if name in FUNCTION_CALLS else name
-        return self._start(name, SpanKind.CLIENT, {**_rpc(name), **_address(node)})
+        return self._start(name, SpanKind.CLIENT, {**rpc_attributes(name), **address_attributes(node)})
 
     def start_cast(self, method: str | None, node: str) -> CallSpan:
         """Start the span of a cast to another node."""
         name = method or "handle_cast"
-        return self._start(f"send {name}", SpanKind.PRODUCER, {**messaging_attributes("send", name), **_address(node)})
+        attributes = {**messaging_attributes("send", name), **address_attributes(node)}
+        return self._start(f"send {name}", SpanKind.PRODUCER, attributes)
 
     def start_handler(self, context: Any, name: str, is_call: bool) -> CallSpan:
         """Start the span of a handler on this node, for a message with the carrier or the local ``context``."""
@@ -60,7 +62,7 @@ class CallTracer:
             return CallSpan(None, context)
         parent = propagate.extract(context, Context())
         if is_call:
-            return self._start(name, SpanKind.SERVER, _rpc(name), parent)
+            return self._start(name, SpanKind.SERVER, rpc_attributes(name), parent)
         return self._start(f"process {name}", SpanKind.CONSUMER, messaging_attributes("process", name), parent)
 
     def _start(self, name: str, kind: SpanKind, attributes: dict[str, Any], parent: Context | None = None) -> CallSpan:
@@ -119,7 +121,7 @@ class CallSpan:
         self.end(None if call.cancelled() else call.exception())
 
 
-def _rpc(name: str) -> dict[str, Any]:
+def rpc_attributes(name: str) -> dict[str, Any]:
     return {"rpc.system.name": SYSTEM, "rpc.method": name}
 
 
@@ -132,7 +134,7 @@ def messaging_attributes(operation: str, name: str, sort: str = "cast") -> dict[
     }
 
 
-def _address(node: str) -> dict[str, Any]:
+def address_attributes(node: str) -> dict[str, Any]:
     try:
         name = NodeName.parse(node)
     except ConfigError:  # the call fails, and says so

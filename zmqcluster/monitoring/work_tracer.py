@@ -37,7 +37,7 @@ from zmqcluster.durable.jobs.saved_errors import text_of
 from zmqcluster.durable.state.tracing import Destination
 from zmqcluster.errors import Refusal, find_process_exit
 from zmqcluster.exits import is_expected
-from zmqcluster.monitoring.opentelemetry import SYSTEM, messaging_attributes
+from zmqcluster.monitoring.opentelemetry import BROKEN, SYSTEM, messaging_attributes
 
 __all__ = ["WorkTracer"]
 
@@ -49,7 +49,6 @@ TEXT_LENGTH_MAX = 200  # of a key or a name in a span
 HOPS = contexts.create_key("zmqcluster.hops")  # how many are left
 STORED = re.compile(r"(\S+) ([0-9]{1,4}) ?(.*)")
 W3C = TraceContextTextMapPropagator()
-BROKEN = "OpenTelemetry has raised an error, and a span is lost. The work continues. This is logged only once"
 
 
 class WorkTracer:

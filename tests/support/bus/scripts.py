@@ -21,10 +21,11 @@ def scripts(tmp_path: Path) -> Iterator[Start]:
     """Yield a function that starts a script. It waits for the line "ready", if the script has that word."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("ZMQCLUSTER_", "XDG_"))}
 
-    def start(source: str, *, host: str = "run") -> Program:
+    def start(source: str, *, host: str = "run", python: str = sys.executable) -> Program:
         program = subprocess.Popen(
-            [sys.executable, "-u", "-Wignore::DeprecationWarning", "-c", HEAD + dedent(source)],
+            [python, "-u", "-Wignore::DeprecationWarning", "-c", HEAD + dedent(source)],
             env={**environment, "HOME": str(tmp_path), "ZMQCLUSTER_RUN_DIR": str(tmp_path / host)},
+            cwd=None if python == sys.executable else tmp_path,  # an earlier release would import this one
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,

@@ -31,7 +31,7 @@ class Reading:
 
 def emit(topics):
     for number, topic in enumerate(topics):
-        bus.publish(topic, Reading(number))
+        bus.publish(topic, Reading(number), headers={"tenant": "a"} if number % 2 else None)
 
 def fail():
     raise ValueError("password=hunter2")

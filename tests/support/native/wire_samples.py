@@ -400,6 +400,8 @@ def _broadcast(envelope_log: EnvelopeLog) -> None:
     stamped = core.Delivery("prices", core.encode("hello"), number=0x0102030405060708, time_ns=1_700_000_000 * 10**9)
     envelope_log.record("BROADCAST with a stamp", lambda: link.send(head, stamped, 0))
     envelope_log.record("BROADCAST with an uptime and a stamp", lambda: link.send(head, stamped, 0, core.encode(250)))
+    with_headers = core.Delivery("prices", core.headers_prefix(core.encode({"tenant": "a"})) + core.encode("hello"))
+    envelope_log.record("BROADCAST with headers", lambda: link.send(head, with_headers, 0))
 
 
 class SharingSample:

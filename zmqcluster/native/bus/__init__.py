@@ -15,6 +15,7 @@ to it, so its payload is never copied between them. The classes here hold what e
 bus/ and runtime/broadcasts/ are plain Python, and decide all that is rare.
 
     deliveries.pxi        a message, with its number and its time
+    headers.pxi           the headers of a message, which precede the value in its payload
     gaps.pxi              what stands for lost messages, with its cause
     lock.pxi              the lock of an outbox or a backlog
     await_checks.pxi      finds out whether a caller awaits its result

@@ -11,7 +11,7 @@ from posix.time cimport CLOCK_REALTIME
 cdef class Delivery:
     """A message whose value is encoded. An empty payload stands for a gap."""
     cdef readonly str topic
-    cdef readonly object payload        # bytes or a LongPayload
+    cdef readonly object payload        # bytes or a LongPayload: its headers, if any, and its value
     cdef readonly str publisher         # its node
     cdef readonly uint64_t number       # among the messages of that node; 0 if it has none, as that of a PubSub
     cdef readonly uint64_t time_ns      # of ``publish``, by the wall clock there; only together with a number
@@ -32,6 +32,11 @@ cdef class Delivery:
         self.number = number
         self.time_ns = time_ns
         self.routed_s = routed_s
+
+    @property
+    def encoded_value(self):
+        """The payload without the headers."""
+        return without_headers(self.payload)
 
 
 cdef inline Delivery new_delivery(str topic, object payload, str publisher):

@@ -12,7 +12,8 @@ cdef object last_valid_topic = object()         # only with the GIL
 cdef class BasePublisher:
     """Publishes for one Bus, in any thread.
 
-    A subclass defines ``checked``, ``publish_with_care``, ``await_with_care`` and ``on_published_after_exit``.
+    A subclass defines ``checked``, ``checked_headers``, ``encode_headers``, ``publish_with_care``,
+    ``await_with_care`` and ``on_published_after_exit``.
 
     Args:
         lifetime: its ``current`` is the session of the Bus, or None.
@@ -30,31 +31,64 @@ cdef class BasePublisher:
         self.await_checks = await_checks
         self.last_outbox = [None]
 
-    def publish(self, topic, value, retain):
+    def publish(self, topic, value, retain, headers):
         """The body of ``Bus.publish``."""
         refuse_await(self.await_checks, "bus.publish(topic, value)")
-        cdef Delivery message = encode_message(self, topic, value, retain)
-        cdef BaseOutbox outbox = <BaseOutbox>shared_item(self.last_outbox, 0)
-        message.time_ns = wall_clock_ns()
-        if offer_plain_message(outbox, message):
+        if headers is None and tracer is None:
+            submit_message(self, encode_message(self, topic, value, retain, None))
             return
-        if not offer_plain_message(current_outbox(self), message):
-            self.publish_with_care(message)
-        if self.host.has_exited:
-            self.last_outbox[0] = None
-            self.on_published_after_exit()
+        message, span = encode_with_headers(self, topic, value, retain, headers)
+        try:
+            submit_message(self, message)
+        except BaseException as error:
+            end_span(span, error)
+            raise
+        end_span(span, None)
 
-    def prepare(self, topic, value, retain):
+    def prepare(self, topic, value, retain, headers):
         """The body of ``AsyncBus.publish``: take the value as it is now, and return the coroutine that publishes it."""
         require_await(self.await_checks, "bus.publish(topic, value)")
-        return quick_coroutine("AsyncBus.publish", publish_prepared, self, encode_message(self, topic, value, retain))
+        if headers is None and tracer is None:
+            message = encode_message(self, topic, value, retain, None)
+        else:
+            message, span = encode_with_headers(self, topic, value, retain, headers)
+            if span is not None:
+                return quick_coroutine("AsyncBus.publish", publish_in_span, self, (message, span))
+        return quick_coroutine("AsyncBus.publish", publish_prepared, self, message)
 
 
-cdef Delivery encode_message(BasePublisher publisher, object topic, object value, object retain):
+cdef inline int submit_message(BasePublisher publisher, Delivery message) except -1:
+    cdef BaseOutbox outbox = <BaseOutbox>shared_item(publisher.last_outbox, 0)
+    message.time_ns = wall_clock_ns()
+    if offer_plain_message(outbox, message):
+        return 0
+    if not offer_plain_message(current_outbox(publisher), message):
+        publisher.publish_with_care(message)
+    if publisher.host.has_exited:
+        publisher.last_outbox[0] = None
+        publisher.on_published_after_exit()
+    return 0
+
+
+cdef tuple encode_with_headers(BasePublisher publisher, object topic, object value, object retain, object headers):
+    """Return the message, and the span of its publication or None. The context of that is among the headers."""
+    topic = valid_topic(publisher, topic, retain)
+    headers = publisher.checked_headers(headers)
+    current = tracer
+    span = None if current is None else current.start_publish(topic, headers)
+    try:
+        prefix = publisher.encode_headers(headers, None if span is None else span.carrier)
+        return encode_message(publisher, topic, value, retain, prefix), span
+    except BaseException as error:
+        end_span(span, error)
+        raise
+
+
+cdef inline Delivery encode_message(BasePublisher publisher, object topic, object value, object retain, bytes prefix):
     """Until the first try to route the message, ``is_retained`` says that it is to be retained."""
     if topic is not last_valid_topic or retain is not False:
         topic = valid_topic(publisher, topic, retain)
-    cdef Delivery message = new_delivery(<str>topic, encode_payload(value, publisher.allocate), "")
+    cdef Delivery message = new_delivery(<str>topic, encode_payload(value, publisher.allocate, prefix), "")
     message.is_retained = retain is True
     return message
 
@@ -105,6 +139,11 @@ cdef object publish_prepared(QuickCoroutine call):
         call.argument = outbox.turns
         call.next_step = begin_next_turn
     return None
+
+
+cdef object publish_in_span(QuickCoroutine call):
+    message, span = call.argument
+    call.rest = span.end_after(quick_coroutine(call.name, publish_prepared, call.owner, message))
 
 
 cdef object await_with_care(QuickCoroutine call):

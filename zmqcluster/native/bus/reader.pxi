@@ -20,6 +20,7 @@ cdef class Reader:
     cdef bint has_ended
     cdef object message_class
     cdef Py_ssize_t topic_offset, value_offset, publisher_offset, retained_offset, number_offset, time_offset
+    cdef Py_ssize_t headers_offset
 
     def __init__(self, block, BaseDecoder decoder not None, message_class):
         self.block = block
@@ -34,6 +35,7 @@ cdef class Reader:
         self.retained_offset = offset_of_slot(message_class, "retained")
         self.number_offset = offset_of_slot(message_class, "number")
         self.time_offset = offset_of_slot(message_class, "time_s")
+        self.headers_offset = offset_of_slot(message_class, "_headers")
 
     def end(self):
         """Its block has ended."""
@@ -66,8 +68,13 @@ cdef object take_message(Reader reader, object wake):
 
 
 cdef inline object message_of(Reader reader, Delivery delivery):
+    cdef dict headers = None
+    payload = delivery.payload
     try:
-        value = decode_payload(reader.decoder, delivery.payload)
+        if may_have_headers(payload):
+            headers = decode_headers(payload)
+            payload = without_headers(payload)
+        value = decode_payload(reader.decoder, payload)
     except DecodeError as error:
         return reader.block.on_rejected(delivery, error)
     message = PyType_GenericAlloc(<PyTypeObject*>reader.message_class, 0)   # its constructor would be interpreted
@@ -77,6 +84,8 @@ cdef inline object message_of(Reader reader, Delivery delivery):
     zc_set_slot(message, reader.retained_offset, delivery.is_retained)
     zc_set_slot(message, reader.number_offset, <object>delivery.number if delivery.number else None)
     zc_set_slot(message, reader.time_offset, <object>(delivery.time_ns / 1e9) if delivery.number else None)
+    if headers is not None:
+        zc_set_slot(message, reader.headers_offset, headers)
     return message
 
 

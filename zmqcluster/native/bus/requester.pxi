@@ -30,6 +30,8 @@ cdef class BaseRequester:
         cdef PendingRequest request = checked_request(self, name, arguments, timeout_s)
         request.lifetime = lifetime
         cdef QuickCoroutine coroutine = quick_coroutine("AsyncBus.request", begin_request, self, request)
+        if request.span is not None:
+            coroutine.next_step = begin_request_in_span
         coroutine.explains_misuse = True
         return coroutine
 
@@ -50,6 +52,9 @@ cdef PendingRequest checked_request(BaseRequester requester, object name, tuple 
         payload = encode_declaring(arguments[position])
         Py_INCREF(payload)
         PyTuple_SET_ITEM(request.arguments, position, payload)
+    current = tracer                    # another thread may switch tracing off
+    if current is not None:
+        request.span = current.start_request(name)
     return request
 
 
@@ -95,6 +100,11 @@ cdef object begin_request(QuickCoroutine call):
         end_request(call)
         raise
     return await_outcome(call, request.completion())
+
+
+cdef object begin_request_in_span(QuickCoroutine call):
+    cdef PendingRequest request = <PendingRequest>call.argument
+    call.rest = request.span.end_after(quick_coroutine(call.name, begin_request, call.owner, request))
 
 
 cdef inline object await_outcome(QuickCoroutine call, Call promise):

@@ -21,6 +21,7 @@ cdef class PendingRequest(Runnable):
     """A request with its encoded arguments. Its methods are for the node's loop, unless they say otherwise."""
     cdef readonly str name
     cdef readonly object timeout_s
+    cdef readonly object span           # None unless the program traces. The caller ends it
     cdef tuple arguments
     cdef object lifetime                # of its AsyncBus, or None
     cdef RequestRoute route             # None, unless it has skipped the outbox
@@ -187,7 +188,10 @@ cdef class PendingRequest(Runnable):
     cdef int send(self, MemberLoad member, double now_s) except -1:
         timeout_s = None if self.deadline_s == INFINITY else self.deadline_s - now_s
         try:
-            self.call = call_to(self.scheduler, member.pid, self.arguments, timeout_s, None, None, HANDLE_CALL)
+            if self.span is None:
+                self.call = call_to(self.scheduler, member.pid, self.arguments, timeout_s, None, None, HANDLE_CALL)
+            else:
+                self.call = call_in_span(self.scheduler, member.pid, self.arguments, timeout_s, self.span)
         except ClusterError as error:
             self.balancer.caller.on_failure(self, member.pid, error)
             return 0

@@ -63,7 +63,7 @@ cdef int send_addressed_copies(Routes routes, Route route, Delivery message) exc
 cdef int deliver_to_mailboxes(Routes routes, Route route, Delivery message) except -1:
     """The processes of a PubSub get the decoded value."""
     cdef tuple receivers = receivers_of(routes, route)
-    cdef bytes payload = bytes(message.payload)
+    cdef bytes payload = bytes(without_headers(message.payload))
     cdef const char* at = payload
     try:
         return deliver_decoded(routes, receivers, route.key, decode(payload), None, b"", at, at + len(payload))

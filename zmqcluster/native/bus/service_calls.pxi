@@ -1,6 +1,7 @@
 # Calls the function of a service: one call with encoded arguments, and a task that makes one after another.
 #
 # Invariant: whatever decoding, the function or encoding raises, also SystemExit or CancelledError, becomes an outcome.
+# Rule: a request's span stays the current one. A thread drops its context afterwards, and a task ends.
 
 cdef double SERVICE_TASK_S_MAX = 0.001  # an older task takes no further request, so that the loop sends the replies
 
@@ -12,35 +13,54 @@ cdef class EncodedFunction:
     Args:
         decoders: one for each of the first arguments. The others go to ``further_decoder``.
     """
+    cdef str name
     cdef object function
     cdef list decoders
     cdef BaseDecoder further_decoder
     cdef object failure
 
-    def __cinit__(self, function, list decoders not None, BaseDecoder further_decoder not None, failure):
+    def __cinit__(self, str name not None, function, list decoders not None, BaseDecoder further_decoder not None,
+                  failure):
+        self.name = name
         self.function = function
         self.decoders = decoders
         self.further_decoder = further_decoder
         self.failure = failure
 
-    def call(self, tuple arguments not None):
+    def call(self, QueuedRequest request not None):
         """Return the outcome of a plain function, or the awaitable that it has returned."""
         try:
-            result = self.function(*self.decoded(arguments))
+            self.enter_span(request)
+            result = self.function(*self.decoded(request.arguments))
             if may_be_awaitable(result) and inspect.isawaitable(result):
                 return result
-            return encode_declaring(result)
+            outcome = encode_declaring(result)
         except BaseException as error:
+            end_span(request.span, error)
             return self.failure(error)
+        end_span(request.span, None)
+        return outcome
 
-    async def await_call(self, tuple arguments not None, begun):
+    async def await_call(self, QueuedRequest request not None, begun):
         """Return the outcome of an async function, or of the awaitable ``begun`` that ``call`` has returned."""
         try:
+            self.enter_span(request)
             if begun is None:
-                begun = self.function(*self.decoded(arguments))
-            return encode_declaring(await begun)
+                begun = self.function(*self.decoded(request.arguments))
+            outcome = encode_declaring(await begun)
         except BaseException as error:
+            end_span(request.span, error)
             return self.failure(error)
+        end_span(request.span, None)
+        return outcome
+
+    cdef inline int enter_span(self, QueuedRequest request) except -1:
+        current = tracer
+        if current is not None and request.span is None:
+            request.span = current.start_service(self.name, context_of_call(request.caller))
+        if request.span is not None:
+            request.span.enter()
+        return 0
 
     cdef tuple decoded(self, tuple arguments):
         cdef Py_ssize_t position
@@ -86,7 +106,7 @@ cdef class ServiceTask:
         first_context = function.context
         cancelling = asyncio.current_task().cancelling
         while self.request is not None:
-            outcome = await run_function(self.request.arguments, begun)
+            outcome = await run_function(self.request, begun)
             caller = self.request.caller
             self.queue.finish(self.request)
             self.request = None

@@ -21,6 +21,7 @@ REQUEST_DURATIONS_S = tuple([REQUEST_S_MIN * 2 ** bucket for bucket in range(REQ
 cdef class QueuedRequest:
     cdef readonly Call caller
     cdef readonly tuple arguments
+    cdef object span                    # of its function, if the program traces
     cdef uint64_t number
     cdef Py_ssize_t size_bytes
     cdef double arrived_s

@@ -7,6 +7,7 @@
 #    uptime    only of a first broadcast: see runtime/broadcasts/link.py
 #    stamp     0xc1, u64 number, u64 nanoseconds of the wall clock. Only of a Bus's message, to a peer that reads it
 #    head      (scope, key, skipped pid or None), with the address of a subscription as a fourth field; or a notice
+#    payload   its headers, like the stamp, go only to a peer that reads them: see bus/headers.pxi
 #
 # The classes here hold the state that this needs. Their subclasses in runtime/broadcasts decide all that is rare: full
 # links, losses and sessions.

@@ -47,13 +47,16 @@ cdef inline Py_ssize_t write_broadcast(PeerConnection connection, Content* conte
     if connection.out.room - connection.out.used < size_bytes:
         reserve_for_envelope(connection, mark, size_bytes)
     cdef char* at = connection.out.bytes + connection.out.used
-    if with_stamp and content.stamp_bytes:
+    cdef size_t skipped_bytes = 0
+    if not with_stamp:
+        skipped_bytes = value_offset(content.payload, content.payload_bytes)
+    elif content.stamp_bytes:
         memcpy(at, content.stamp, STAMP_BYTES)
         at += STAMP_BYTES
     memcpy(at, content.head, content.head_bytes)
     at += content.head_bytes
-    memcpy(at, content.payload, content.payload_bytes)
-    connection.out.used = at + content.payload_bytes - connection.out.bytes
+    memcpy(at, content.payload + skipped_bytes, content.payload_bytes - skipped_bytes)
+    connection.out.used = at + content.payload_bytes - skipped_bytes - connection.out.bytes
     return mark
 
 
@@ -134,6 +137,8 @@ cdef bint queue_long_broadcast(PeerConnection connection, uint64_t sender, Conte
     """``send_broadcast`` that does not copy the payload."""
     cdef char start[5]
     cdef LongPayload payload = <LongPayload>content.long_payload
+    if not with_stamp:
+        payload = without_headers(payload)
     cdef size_t stamp_bytes = content.stamp_bytes if with_stamp else 0
     cdef size_t length = 1 + stamp_bytes + content.head_bytes + payload.size_bytes
     if connection.writing:

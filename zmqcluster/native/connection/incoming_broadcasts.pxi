@@ -95,6 +95,7 @@ cdef inline int deliver_arrival(PeerConnection connection, BroadcastSource sourc
 
 cdef int decode_for_processes(BroadcastSource source, Head head, tuple receivers, const char* head_at,
                               Cursor* cursor) except -1:
+    cursor.at += value_offset(cursor.at, cursor.end - cursor.at)
     cdef const char* payload_at = cursor.at
     try:
         message = decode_message(cursor)

@@ -12,8 +12,8 @@ cdef struct PayloadBuffer:
     PyObject* slot  # a reference to the LongPayload that has the bytes; NULL while they are from ``malloc``
 
 
-cpdef encode_payload(value, allocate):
-    """``encode_declaring`` that returns a LongPayload above LONG_ENVELOPE_BYTES.
+cpdef encode_payload(value, allocate, bytes prefix=None):
+    """``encode_declaring`` that returns a LongPayload above LONG_ENVELOPE_BYTES. ``prefix`` precedes the value.
 
     ``allocate(size_bytes)`` returns an unused LongPayload of an even length that is at least this, or None.
     It must let no code of the program run, because the encoder holds borrowed references while its buffer grows.
@@ -28,6 +28,8 @@ cpdef encode_payload(value, allocate):
     buffer.room -= 1
     purpose = FOR_BUS
     try:
+        if prefix is not None:
+            put_encoded(buffer, prefix)
         encode_value(buffer, value, 0)
         if buffer.used <= long_bytes:
             return PyBytes_FromStringAndSize(buffer.bytes, buffer.used)

@@ -205,7 +205,11 @@ cdef inline Call call_to(Scheduler scheduler, object dest, object request, objec
 cdef Call call_at(Scheduler scheduler, object server, object dest, object request, object timeout_s, str method,
                   dict keywords, uint32_t number):
     """As ``call_to`` for a ``server`` that is known to be at ``dest``."""
-    cdef Call call = new_call(scheduler)
+    return begin_call(scheduler, new_call(scheduler), server, dest, request, timeout_s, method, keywords, number)
+
+
+cdef inline Call begin_call(Scheduler scheduler, Call call, object server, object dest, object request,
+                            object timeout_s, str method, dict keywords, uint32_t number):
     cdef PyObject* neighbour = NULL
     call.request = request
     call.method = method

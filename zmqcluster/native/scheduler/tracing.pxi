@@ -8,6 +8,8 @@
 # ``traceparent``. It is not sent while the connection is pending.
 #
 # A server that was sent a context has the flag TRACED. Its messages take the same path as those of observed servers.
+#
+# A Bus makes its own spans, which have the name of a topic or a service. The package's internal calls have none.
 
 cdef object tracer = None
 
@@ -18,6 +20,16 @@ def set_tracer(value):
     if FREE_THREADED:
         Py_INCREF(value)            # never freed: the loop may read the variable while another thread replaces it
     tracer = value
+
+
+def current_tracer():
+    return tracer
+
+
+cdef inline int end_span(object span, object error) except -1:
+    if span is not None:
+        span.end(error)
+    return 0
 
 
 @cython.final
@@ -37,10 +49,14 @@ cdef class TracedCast(Cast):
 
 cdef int trace_call(Scheduler scheduler, object dest, Call call, uint32_t number) except -1:
     """Send ``call`` to a resolved destination, with the context of its trace."""
+    cdef bint needs_context = not scheduler.is_calling_internally and context_of_call(call) is None
     if not is_remote(scheduler, dest):
         process = find_local(scheduler, dest)
-        add_context(process, call, tracer.current())
+        if needs_context:
+            add_context(process, call, tracer.current())
         return call_local(process, call)
+    if not needs_context:
+        return call_remote(scheduler, dest, call)
     if is_receipted(call):
         span = tracer.start_cast(call.request[0], node_of(dest))
     else:
@@ -53,6 +69,14 @@ cdef int trace_call(Scheduler scheduler, object dest, Call call, uint32_t number
     except BaseException as error:
         span.end(error)
         raise
+
+
+cdef Call call_in_span(Scheduler scheduler, Pid server, object request, object timeout_s, object span):
+    """``call_to`` for a caller that has a span already, and ends it."""
+    cdef Call call = new_call(scheduler)
+    ensure_origin(call).context = span.carrier
+    span.set_server(server.node)
+    return begin_call(scheduler, call, server, server, request, timeout_s, None, None, HANDLE_CALL)
 
 
 cdef int trace_cast(Scheduler scheduler, object dest, object request, str method, dict keywords) except -1:
@@ -102,6 +126,10 @@ cdef CallOrigin ensure_origin(Call call):
     return call.origin
 
 
+cdef inline object context_of_call(Call call):
+    return None if call.origin is None else call.origin.context
+
+
 cdef TracedCast cast_with(Cast cast, object context):
     cdef TracedCast traced = TracedCast.__new__(TracedCast)
     traced.request = cast.request
@@ -128,10 +156,10 @@ cdef object enter_trace(Process process, object message):
     if type(message) is TracedCast:
         context = (<TracedCast>message).context
         message = new_cast((<Cast>message).request, (<Cast>message).method, (<Cast>message).keywords)
-    elif type(message) is Call and (<Call>message).origin is not None:
-        context = (<Call>message).origin.context
+    elif type(message) is Call:
+        context = context_of_call(<Call>message)
     process.extras.span = None
-    if context is not None and tracer is not None:
+    if context is not None and tracer is not None and not getattr(process.server, "_starts_spans", False):
         try:
             named = message
             if type(message) is Call and is_receipted(<Call>message):
@@ -159,9 +187,7 @@ cdef object handler_name(Process process, object message):
 cdef int leave_trace(Process process, object error) except -1:
     """The plain handler has returned, or raised ``error``."""
     span, process.extras.span = process.extras.span, None
-    if span is not None:
-        span.end(error)
-    return 0
+    return end_span(span, error)
 
 
 cdef int continue_trace(Process process) except -1:
@@ -174,6 +200,6 @@ cdef int continue_trace(Process process) except -1:
 
 def trace_function(Call call not None, str name, coroutine):
     """Return a coroutine that runs ``coroutine`` in the context of ``call``, which asked this node for it."""
-    if tracer is None or call.origin is None or call.origin.context is None:
+    if tracer is None or context_of_call(call) is None:
         return coroutine
     return tracer.start_handler(call.origin.context, name, True).run(coroutine)

@@ -69,7 +69,7 @@ MESH = "mesh"  # sends and reads NEIGHBOURS
 COPIES = "copies"  # has ``store="copies"``: holds replicas of saved states, and reads the messages ``copies.*``
 WATCH = "watch"  # reads WATCH and expects few digests in a large cluster: see failure_detector/watch_list.py
 MEMORY = "memory"  # reads the envelope MEMORY: see native/connection/shared_memory.pxi
-STAMPS = "stamps"  # reads the number and the time before the head of a broadcast: see broadcast_links.pxi
+STAMPS = "stamps"  # reads the number, the time and the headers of a Bus's message: see broadcast_links.pxi
 QUIET = "quiet"  # a Bus has started it, and peers of its host need not watch it: see failure_detector/quiet_peers.py
 DIGESTS = "digests"  # its replicas of maps send their digests over the session: see replication/digest_schedule.py
 CLIENT = "client"  # runs no workers and no cluster supervisor, see program/client.py. Its peers need not have it
