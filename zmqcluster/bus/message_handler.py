@@ -26,7 +26,7 @@ from zmqcluster.bus.reruns import origin_of
 from zmqcluster.bus.session import Session
 from zmqcluster.bus.subscription_block import SubscriptionBlock
 from zmqcluster.bus.subscription_plan import SubscriptionOptions, SubscriptionPlan
-from zmqcluster.core import Reader, TaskReader, ThreadReader, current_scheduler
+from zmqcluster.core import Reader, TaskReader, ThreadReader, current_scheduler, current_tracer
 from zmqcluster.runtime.fairness import wait_until
 
 __all__ = ["prepare_handler"]
@@ -94,10 +94,17 @@ class MessageHandler:
         self._reader = reader_class(block, self._plan.decoder, Message)
         return self._reader
 
+    def _function_for(self, message: Message[Any]) -> Callable[[Message[Any]], object]:
+        """If the program traces, the function runs in a span that continues the trace of its message."""
+        tracer = current_tracer()
+        if tracer is None:
+            return self._function
+        return partial(tracer.start_process(message.topic, message.headers, self._backlog.queue).call, self._function)
+
     def _read_in_thread(self) -> None:
         call = self._callback.call_in_thread
         for message in self._new_reader(ThreadReader, call):
-            call(self._function, message)
+            call(self._function_for(message), message)
             del message  # it may be large, and the next may be far off
 
     async def _read(self) -> None:
@@ -119,7 +126,7 @@ class MessageHandler:
         assert task is not None
         variables = _variables()
         async for message in reader:
-            await call(self._function, message)
+            await call(self._function_for(message), message)
             del message
             if task.cancelling() or _variables() != variables:
                 return True

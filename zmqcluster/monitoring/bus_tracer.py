@@ -9,6 +9,7 @@ Rule: an error of OpenTelemetry, such as that of a sampler, loses a span, but no
 
 from __future__ import annotations
 
+import inspect
 import logging
 from asyncio import CancelledError
 from collections.abc import Callable, Coroutine
@@ -107,6 +108,21 @@ class BusSpan(CallSpan):
             super().end(error)
         except Exception:
             self._report()
+
+    def call(self, function: Callable[..., Any], *arguments: object) -> Any:
+        """Call ``function`` in the context. The span ends with it, or with the awaitable that it returns."""
+        token = contexts.attach(self._context)
+        try:
+            result = function(*arguments)
+        except BaseException as error:
+            self.end(error)
+            raise
+        finally:
+            contexts.detach(token)
+        if inspect.isawaitable(result):
+            return self.run(result)
+        self.end(None)
+        return result
 
     def __enter__(self) -> None:
         pass

@@ -10,7 +10,7 @@ for RPC and messaging. The core calls the methods of ``CallTracer`` and ``CallSp
 
 from __future__ import annotations
 
-from collections.abc import Coroutine
+from collections.abc import Awaitable
 from typing import Any, TypeVar
 
 from opentelemetry import context as contexts
@@ -90,11 +90,11 @@ class CallSpan:
         """Let the plain handler that is called next run in the context. The core restores the one before."""
         contexts.attach(self._context)
 
-    async def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    async def run(self, handling: Awaitable[T]) -> T:
         """Run an async handler in the context, and end the span with it."""
         token = contexts.attach(self._context)
         try:
-            result = await coroutine
+            result = await handling
         except BaseException as error:
             self.end(error)
             raise

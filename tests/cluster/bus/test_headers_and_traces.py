@@ -82,6 +82,26 @@ with zc.Bus("lab") as bus:
     zc.trace_calls(enabled=False)
     bus.request("finish", timeout_s=30)
 """
+PACKER = """
+is_done = threading.Event()
+
+def pack(message):
+    bus.request("packed", timeout_s=30)
+    is_done.set()
+
+with zc.Bus("lab") as bus:
+    bus.on("orders", pack)
+    print("ready")
+    is_done.wait(30)
+"""
+SHOP = """
+is_packed = threading.Event()
+with zc.Bus("lab") as bus:
+    bus.serve("packed", is_packed.set)
+    with span("order"):
+        bus.publish("orders", 1)
+    is_packed.wait(30)
+"""
 old = pytest.param(OLD, id="old", marks=needs_release)
 new = pytest.param(NEW, id="new")
 
@@ -140,6 +160,14 @@ def test_trace_continues_from_threads_and_tasks_into_each_kind_of_function(start
         for name, inner in {"plain": "in a thread", "node's loop": "in a task", "own loop": "in a task"}.items()
     ]
     assert paths_of(caller, server) == sorted([*expected, ["SERVER finish"]])
+
+
+def test_trace_continues_into_a_handler_and_its_request(start):
+    packer = start(TRACED + PACKER)
+    shop = start(TRACED + SHOP)
+    assert paths_of(shop, packer) == [
+        ["INTERNAL order", "PRODUCER publish orders", "CONSUMER process orders", "CLIENT packed", "SERVER packed"]
+    ]
 
 
 @needs_release

@@ -182,6 +182,60 @@ def test_reader_finds_the_context_in_the_headers(world, traces, name):
     }
 
 
+@places
+@styles
+def test_trace_continues_into_a_handler(world, traces, name, style):
+    def pack(message):
+        with traces.span("lookup"):
+            pass
+
+    world.run(name, world.buses[name].on, "orders.*", style(pack), queue="packers")
+    in_span(world, traces, "order", lambda: world.buses["a"].publish("orders.new", 1))
+    world.meet(1)
+
+    assert traces.paths() == ["order > publish orders.new > process orders.new > lookup"]
+    assert traces.only(SpanKind.CONSUMER).attributes == {
+        "messaging.system.name": "zmqcluster",
+        "messaging.operation.name": "process",
+        "messaging.operation.type": "process",
+        "messaging.destination.name": "orders.new",
+        "messaging.consumer.group.name": "packers",
+    }
+
+
+@styles
+def test_failure_of_a_handler_marks_its_span(world, traces, style):
+    world.run("b", world.buses["b"].on, "t", style(lambda message: 1 / 0))
+    world.publish(1, every_ms=1_000)
+    assert (traces.error_of(SpanKind.PRODUCER), traces.error_of(SpanKind.CONSUMER)) == (None, "ZeroDivisionError")
+
+
+@styles
+def test_no_message_sees_the_context_of_another(world, traces, style):
+    tenants = []
+
+    def note(message):
+        tenants.append(baggage.get_baggage("tenant"))
+        context.attach(baggage.set_baggage("tenant", "leaked"))
+
+    world.run("b", world.buses["b"].on, "t", style(note))
+    for headers in ({"baggage": "tenant=x"}, None, {"traceparent": "malformed"}):
+        world.publish(1, headers=headers)
+    world.meet(1)
+    assert tenants == ["x", None, None]
+    assert traces.paths() == ["publish t > process t"] * 3
+
+
+def test_handler_continues_the_trace_in_its_own_requests_and_messages(world, traces):
+    async def pack(message):
+        await world.buses["b"].publish("packed", await world.buses["b"].request("price"))
+
+    world.run("b", world.buses["b"].on, "t", pack)
+    world.run("c", world.buses["c"].serve, "price", int)
+    world.publish(1, every_ms=1_000)
+    assert traces.paths() == ["publish t > process t > price > price", "publish t > process t > publish packed"]
+
+
 def test_headers_that_are_passed_on_continue_their_trace(world, traces):
     reader = world.subscribe()
     world.publish(1)
