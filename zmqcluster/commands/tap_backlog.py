@@ -23,6 +23,7 @@ class TapBacklog(Sink):
 
     def __init__(self, scope: str, pattern: str) -> None:
         super().__init__((pattern, True, False))
+        self.filters = ((pattern, True, False),)
         self.scope = scope
         self.has_items = asyncio.Event()
         self._pattern = pattern
