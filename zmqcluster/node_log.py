@@ -11,7 +11,7 @@
     door.refused  node address problem               a connection that failed before the peer said its name
     node.stalled  node peer lag_ms                   the peer's loop is blocked; then node.resumed: node peer
     node.suspect  node peer silent_ms helpers        the peer is silent; then node.refuted: node peer, or node.down
-    loop.stalled  node lag_ms stack                  this node's loop is blocked; the stack of its callback
+    loop.stalled  node lag_ms stack                  this node's loop is blocked; the stack of its callback, or ""
     threads.full  threads_max waiting_count          a function has waited a second for a thread of asyncio.to_thread
 
 All of them go to the logger ``zmqcluster.node``.

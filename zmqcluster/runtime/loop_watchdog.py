@@ -1,28 +1,34 @@
-"""Watchdog thread for the event loop: it logs the stack of a callback that blocks the loop.
+"""Watchdog thread for the event loop: it logs a block of the loop, with its cause if there is evidence for one.
 
-    loop ──turned() at each tick──> │ lag > limit: log the callback's stack as a warning, while it blocks
-                                    │ lag > 4, 16, 64 × limit: log it again
-                                    │ every limit until the loop turns: call ``while_blocked``
-    loop ──turned(), late─────────> telemetry zmqcluster.loop.stalled(node, lag_ms, stack)
+    while the block lasts, the thread looks at the loop's stack, and calls ``while_blocked``
+        two looks find the same code of the user, and the thread was on time ──> that code blocks the loop
+        it has lasted for 4 × limit since the first look ──────────────────────> unknown, with the stack
+    otherwise, when the loop turns again, it compares the CPU time that was used with the lag
+        it is at least half, and a full garbage collection has ended ──────────> that collection
+        the loop has used half, or other threads have ─────────────────────────> they have computed
+        else ──────────────────────────────────────────────────────────────────> unknown
+    each late turn ──> telemetry zmqcluster.loop.stalled(node, lag_ms, stack)
+
+One look proves nothing. Whatever keeps the GIL or stops the process delays this thread too, which then finds the loop
+at an arbitrary line. A C function that keeps the GIL on the loop is seen there, but cannot be told from those causes.
+Source: asyncio's slow_callback_duration, which logs the callback but not the line; faulthandler.dump_traceback_later.
 
 While the node rests, the thread sleeps until the postponed tick is overdue, or until the rest ends early.
 
-While Python code computes, the thread gets the GIL and sees the running line. A C function that keeps the GIL is seen
-when it releases it: the thread already waits for the GIL and gets it before the next line runs.
-Source: asyncio's slow_callback_duration, which logs the callback but not the line; faulthandler.dump_traceback_later.
-
-Rule: the stack contains the callback's frames only. Each frame costs a file read, which releases the GIL several times,
-and computing code keeps it for 5 ms each time. ``turned`` waits until a stack that is being read is logged.
+Rule: a stack contains the callback's frames only. Each frame costs a file read, which releases the GIL several times,
+and computing code keeps it for 5 ms each time. A late turn waits until a stack that is being read is logged.
 """
 
 from __future__ import annotations
 
 import asyncio
+import gc
 import logging
+import sys
 import threading
 import time
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from itertools import takewhile
 from types import FrameType
 
@@ -30,14 +36,29 @@ from zmqcluster import telemetry
 from zmqcluster.node_log import log_fields
 from zmqcluster.runtime.thread_stack import calls_of
 
-__all__ = ["Watchdog", "is_idle"]
+__all__ = ["Repeats", "Stack", "Watchdog", "is_idle"]
 
-LOG_AGAIN_FACTOR = 4  # the stack is logged again when the lag has grown by this factor
-LOOP_FILES = (asyncio.events.__file__, asyncio.runners.__file__)  # they call the callback; with uvloop only runners
-BLOCKED = (
-    "%s: the event loop has been blocked for %d ms; it is at\n%s\n"
-    "Run code that blocks in a thread: await asyncio.to_thread(function, *arguments)"
+LOG_AGAIN_FACTOR = 4  # a cause is logged again when its count or its lag has grown by this factor
+LOG_AGAIN_S = 3600.0  # or after this time
+CAUSES_MAX = 32  # further ones are counted as one
+LOOP_FILES = (asyncio.events.__file__, asyncio.base_events.__file__, asyncio.runners.__file__)  # uvloop: only runners
+OWN_PACKAGES = {"zmqcluster", "zmq", "uvloop", *sys.stdlib_module_names}
+
+BLOCKED = "%(node)s: the event loop has been blocked for %(lag_ms)d ms"
+IN_USER_CODE = "; it is at\n%(stack)s\nRun code that blocks in a thread: await asyncio.to_thread(function, *arguments)"
+USUAL_CAUSES = (
+    "The cause is unknown. The usual ones are a C function that keeps the GIL in any thread, a call that blocks the "
+    "loop, a busy host or a CPU limit, and a suspended process"
 )
+STILL_UNKNOWN = f". {USUAL_CAUSES}"
+UNKNOWN = f", and has resumed. {USUAL_CAUSES}"
+COLLECTION = ", and has resumed. A full garbage collection ran meanwhile, which stops all threads"
+LOOP_COMPUTED = ", and has resumed. The loop itself computed meanwhile"
+THREADS_COMPUTED = (
+    ", and has resumed. Other threads computed meanwhile. If they keep the GIL, run their work in another process"
+)
+SEEN_AT = ". The loop was seen at this line, which need not be the cause:\n%(stack)s"
+REPEATED = "\nThis has happened %(count)d times, and is logged ever more rarely"
 
 log = logging.getLogger("zmqcluster.node")
 
@@ -48,7 +69,7 @@ class Watchdog:
     Args:
         name: the name of the node.
         limit_ms: a loop that misses its ticks for longer counts as blocked.
-        while_blocked: called in the watchdog thread, every ``limit_ms`` while the loop is blocked.
+        while_blocked: called in the watchdog thread, at least every ``limit_ms`` while the loop is blocked.
     """
 
     def __init__(self, name: str, limit_ms: int, while_blocked: Callable[[], object] = lambda: None) -> None:
@@ -57,8 +78,10 @@ class Watchdog:
         self._while_blocked = while_blocked
         self._loop_thread = threading.get_ident()
         self._turned_s = time.monotonic()
-        self._stack = ""  # logged since the last turn
-        self._reading = threading.Lock()  # held while a stack is read and logged
+        self._usage = Usage()  # at the last turn
+        self._block = Block(self._turned_s)
+        self._repeats = Repeats()
+        self._reading = threading.Lock()  # held for a look or a report
         self._wakeup = threading.Lock()  # released to end a sleep; to wait for it costs half as much as for an Event
         self._wakeup.acquire()
         self._is_stopping = False
@@ -67,10 +90,11 @@ class Watchdog:
 
     def turned(self) -> None:
         """Record that the loop is running. Cheap; called at each tick of the node."""
-        now_s = time.monotonic()
-        lag_s, self._turned_s = now_s - self._turned_s, now_s
-        if lag_s > self._limit_s:
-            self._report_lag(round(lag_s * 1000))
+        since_s, before = self._turned_s, self._usage
+        self._turned_s = time.monotonic()
+        self._usage = Usage()
+        if self._turned_s - since_s > self._limit_s:
+            self._report_end(since_s, before)
 
     def rest(self, rest_s: float) -> None:
         """Record that the next tick is postponed by ``rest_s``."""
@@ -79,6 +103,7 @@ class Watchdog:
     def wake(self) -> None:
         """Record that a rest has ended early."""
         self._turned_s = time.monotonic()
+        self._usage = Usage()
         self._end_sleep()
 
     def stop(self) -> None:
@@ -92,45 +117,200 @@ class Watchdog:
         if self._wakeup.locked():  # only the loop's thread releases it
             self._wakeup.release()
 
-    def _report_lag(self, lag_ms: int) -> None:
+    def _report_end(self, since_s: float, before: Usage) -> None:
+        lag_s = self._turned_s - since_s
+        lag_ms = round(lag_s * 1000)
         with self._reading:
-            stack, self._stack = self._stack, ""
-        if stack:
-            log.warning("%s: the event loop has resumed after %d ms", self._name, lag_ms)
-        telemetry.emit("zmqcluster.loop.stalled", node=self._name, lag_ms=lag_ms, stack=stack)
+            block = self._block_since(since_s)
+            if block.is_logged:
+                log.warning("%s: the event loop has resumed after %d ms", self._name, lag_ms)
+            elif not block.reported_lag_s:
+                self._report_cause(block, lag_s, self._usage.cause_since(before, lag_s))
+        telemetry.emit("zmqcluster.loop.stalled", node=self._name, lag_ms=lag_ms, stack=str(block.shown))
+
+    def _report_cause(self, block: Block, lag_s: float, cause: str) -> None:
+        """Report a block that has ended. Its stack tells it from others only if the loop has computed there."""
+        if cause in (UNKNOWN, LOOP_COMPUTED):
+            block.shown = block.last_of_user
+        has_stack = bool(block.shown.calls)
+        is_long_computation = cause is not UNKNOWN and lag_s > LOG_AGAIN_FACTOR * self._limit_s
+        key = block.shown.functions if cause is LOOP_COMPUTED else has_stack
+        self._log(block, lag_s, cause, key, is_serious=has_stack or is_long_computation)
+
+    def _block_since(self, since_s: float) -> Block:
+        if self._block.since_s != since_s:
+            self._block = Block(since_s)
+        return self._block
+
+    def _log(self, block: Block, lag_s: float, cause: str, key: Hashable, *, is_serious: bool) -> None:
+        """Log a block unless it only repeats one. What is not serious, such as one pause, becomes so by repetition."""
+        count = self._repeats.add((cause, key), block.since_s, lag_s)
+        if count is None:
+            return
+        text = BLOCKED + cause
+        if block.shown.calls and cause is not IN_USER_CODE:
+            text += SEEN_AT
+        if count > 1:
+            text += REPEATED
+        level = logging.WARNING if is_serious or count >= LOG_AGAIN_FACTOR else logging.INFO
+        fields = {"node": self._name, "lag_ms": round(lag_s * 1000), "stack": str(block.shown)}
+        log.log(level, text, {**fields, "count": count}, extra=log_fields("loop.stalled", **fields))
+        block.is_logged = True
 
     # --- in the thread
 
     def _run(self) -> None:
-        logged_lag_s, last_turn_s = 0.0, self._turned_s
-        while self._sleep():
+        sleep_s = self._limit_s
+        while True:
+            due_s = max(time.monotonic(), self._turned_s) + sleep_s
+            self._wakeup.acquire(timeout=max(0.0, due_s - time.monotonic()))
+            if self._is_stopping:
+                return
+            late_s = max(0.0, time.monotonic() - due_s)
             with self._reading:
-                turned_s = self._turned_s
-                lag_s = time.monotonic() - turned_s
-                if turned_s != last_turn_s:
-                    logged_lag_s, last_turn_s = 0.0, turned_s
-                if lag_s > max(self._limit_s, LOG_AGAIN_FACTOR * logged_lag_s):
-                    logged_lag_s = lag_s
-                    self._log_stack(lag_s)
-            if lag_s > self._limit_s:
+                sleep_s = self._look(late_s)
+            if time.monotonic() - self._turned_s > self._limit_s:
                 self._while_blocked()
 
-    def _sleep(self) -> bool:
-        """Sleep until the loop may be late; return whether to go on."""
-        self._wakeup.acquire(timeout=self._limit_s + max(0.0, self._turned_s - time.monotonic()))
-        return not self._is_stopping
+    def _look(self, late_s: float) -> float:
+        """Look at the loop if its tick is overdue, and return the seconds until the next look."""
+        since_s = self._turned_s
+        lag_s = time.monotonic() - since_s
+        if lag_s <= self._limit_s / 2:
+            return self._limit_s
+        block = self._block_since(since_s)
+        stack = Stack.of_callback(self._loop_thread)
+        is_first = not block.first_lag_s
+        block.add_look(stack, lag_s, late_s)
+        if is_first:
+            return max(self._limit_s - lag_s, self._limit_s / 8)
+        if lag_s > max(self._limit_s, LOG_AGAIN_FACTOR * block.reported_lag_s):
+            self._report_lasting(block, stack, lag_s)
+        return self._limit_s
 
-    def _log_stack(self, lag_s: float) -> None:
-        calls = calls_of(self._loop_thread)
-        if not calls:
+    def _report_lasting(self, block: Block, stack: Stack, lag_s: float) -> None:
+        was_on_time = block.late_s < lag_s / 4
+        if was_on_time and block.lasting.has_user_code:
+            cause = IN_USER_CODE
+        elif lag_s - block.first_lag_s > LOG_AGAIN_FACTOR * self._limit_s:
+            cause = STILL_UNKNOWN
+        else:
             return
-        lag_ms, stack = round(lag_s * 1000), _stack_of(calls)
-        fields = log_fields("loop.stalled", node=self._name, lag_ms=lag_ms, stack=stack)
-        if is_idle(calls[0][0]):
-            log.info("%s: the whole process was paused for %d ms", self._name, lag_ms, extra=fields)
-            return
-        self._stack = stack
-        log.warning(BLOCKED, self._name, lag_ms, stack, extra=fields)
+        block.reported_lag_s = lag_s
+        block.shown = stack
+        key = block.lasting.functions if block.lasting.has_user_code else ()
+        self._log(block, lag_s, cause, key, is_serious=True)
+
+
+class Block:
+    """What is known of one block, which began with the turn at ``since_s``."""
+
+    def __init__(self, since_s: float) -> None:
+        self.since_s = since_s
+        self.first_lag_s = 0.0  # at the first look
+        self.late_s = 0.0  # for this long the watchdog thread could not run either
+        self.lasting = Stack()  # the calls that the last two looks have both found
+        self.last_of_user = Stack()
+        self.shown = Stack()  # in the log and in telemetry
+        self.reported_lag_s = 0.0
+        self.is_logged = False  # a report that repeats another is not
+        self._last = Stack()
+
+    def add_look(self, stack: Stack, lag_s: float, late_s: float) -> None:
+        self.first_lag_s = self.first_lag_s or lag_s
+        self.late_s += late_s
+        self.lasting = stack.shared_with(self._last)
+        self._last = stack
+        if stack.has_user_code:
+            self.last_of_user = stack
+
+
+class Stack:
+    """Calls, the outermost first: file, line, function and top-level package. It keeps no frame alive."""
+
+    def __init__(self, calls: tuple[tuple[str, int, str, str], ...] = ()) -> None:
+        self.calls = calls
+        self.functions = tuple((file, function) for file, _, function, _ in calls)
+        self.has_user_code = any(package not in OWN_PACKAGES for *_, package in calls)
+
+    @classmethod
+    def of_callback(cls, thread: int) -> Stack:
+        """Return the calls inside the callback that the loop of ``thread`` runs."""
+        calls = []
+        for frame, line in takewhile(lambda call: call[0].f_code.co_filename not in LOOP_FILES, calls_of(thread)):
+            package = str(frame.f_globals.get("__name__")).partition(".")[0]
+            calls.append((frame.f_code.co_filename, line, frame.f_code.co_name, package))
+        return cls(tuple(reversed(calls)))
+
+    def shared_with(self, other: Stack) -> Stack:
+        """Return the outer calls that are of the same functions in both."""
+        same = takewhile(lambda pair: pair[0] == pair[1], zip(self.functions, other.functions, strict=False))
+        return Stack(self.calls[: len(list(same))])
+
+    def __str__(self) -> str:
+        lines = traceback.format_list([(file, line, function, None) for file, line, function, _ in self.calls])
+        return "".join(lines).rstrip()
+
+
+class Usage:
+    """The CPU time and the full garbage collections until now. The loop's thread creates this object."""
+
+    __slots__ = ("collections_count", "loop_cpu_s", "process_cpu_s")
+
+    def __init__(self) -> None:
+        self.loop_cpu_s = time.thread_time()
+        self.process_cpu_s = time.process_time()
+        self.collections_count: int = gc.get_stats()[-1]["collections"]
+
+    def cause_since(self, before: Usage, lag_s: float) -> str:
+        """Return what has taken at least half of a block that began at ``before``."""
+        loop_cpu_s = self.loop_cpu_s - before.loop_cpu_s
+        process_cpu_s = self.process_cpu_s - before.process_cpu_s
+        if process_cpu_s < lag_s / 2:
+            return UNKNOWN
+        if self.collections_count > before.collections_count:
+            return COLLECTION
+        return LOOP_COMPUTED if loop_cpu_s > process_cpu_s / 2 else THREADS_COMPUTED
+
+
+class Repeats:
+    """Counts the blocks of each cause, and chooses those to log: the 1st, 4th, 16th and so on, and far longer ones."""
+
+    def __init__(self) -> None:
+        self._by_cause: dict[Hashable, CauseCount] = {}
+
+    def add(self, cause: Hashable, since_s: float, lag_s: float) -> int | None:
+        """Count the block that began at ``since_s``, once. Return the count if it is to be logged."""
+        known = self._count_of(cause, since_s)
+        if since_s != known.since_s:
+            known.count += 1
+            known.since_s = since_s
+        is_news = (
+            known.count >= LOG_AGAIN_FACTOR * known.logged_count
+            or lag_s > LOG_AGAIN_FACTOR * known.logged_lag_s
+            or since_s - known.logged_s > LOG_AGAIN_S
+        )
+        if not is_news:
+            return None
+        known.logged_count, known.logged_lag_s, known.logged_s = known.count, lag_s, since_s
+        return known.count
+
+    def _count_of(self, cause: Hashable, now_s: float) -> CauseCount:
+        self._by_cause = {key: each for key, each in self._by_cause.items() if now_s - each.since_s <= LOG_AGAIN_S}
+        if cause not in self._by_cause and len(self._by_cause) >= CAUSES_MAX:
+            cause = None
+        return self._by_cause.setdefault(cause, CauseCount())
+
+
+class CauseCount:
+    """The blocks of one cause, and the last of them that was logged."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.since_s = -1.0  # of the last block
+        self.logged_count = 0
+        self.logged_lag_s = 0.0
+        self.logged_s = 0.0
 
 
 def is_idle(frame: FrameType) -> bool:
@@ -139,10 +319,3 @@ def is_idle(frame: FrameType) -> bool:
     asyncio's own loop waits in ``selectors``, uvloop in C code that ``asyncio.runners`` calls.
     """
     return frame.f_globals.get("__name__") in ("selectors", "asyncio.runners")
-
-
-def _stack_of(calls: list[tuple[FrameType, int]]) -> str:
-    """Return the calls inside the loop's callback as text, the outermost first."""
-    stack = traceback.StackSummary.extract(takewhile(lambda call: call[0].f_code.co_filename not in LOOP_FILES, calls))
-    stack.reverse()
-    return "".join(stack.format()).rstrip()

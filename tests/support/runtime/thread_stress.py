@@ -25,8 +25,7 @@ from tests.support.node_process import free_port
 from zmqcluster.core import current_scheduler
 from zmqcluster.monitoring.metrics import METRICS
 from zmqcluster.native.codec import decode, encode
-from zmqcluster.runtime.loop_watchdog import _stack_of
-from zmqcluster.runtime.thread_stack import calls_of
+from zmqcluster.runtime.loop_watchdog import Stack
 
 HAS_GIL = getattr(sys, "_is_gil_enabled", lambda: True)()
 PROCESSES_COUNT = 20
@@ -157,8 +156,8 @@ def observe() -> None:
     for metric in METRICS:
         list(metric.read(latest["node"]))
     for _ in range(200):
-        calls = calls_of(latest["thread"])
-    _stack_of(calls)
+        stack = Stack.of_callback(latest["thread"])
+    str(stack)
 
 
 def reply() -> None:

@@ -1,10 +1,11 @@
-"""The watchdog thread logs the stack of a callback that blocks the loop. In real time, about 20 ms."""
+"""The watchdog logs a block of the loop with its cause, or none. In real time, about 20 ms."""
 
 from __future__ import annotations
 
 import asyncio
 import ctypes
 import logging
+import threading
 import time
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -13,7 +14,8 @@ import pytest
 
 from tests.support.loops import LoopFactory
 from zmqcluster import telemetry
-from zmqcluster.runtime.loop_watchdog import Watchdog
+from zmqcluster.runtime import loop_watchdog
+from zmqcluster.runtime.loop_watchdog import Repeats, Watchdog
 
 LIMIT_MS = 20
 NAME = "a@127.0.0.1:7100"
@@ -84,14 +86,143 @@ def test_blocked_loop_then_its_stack_is_logged_and_in_telemetry(
     with caplog.at_level(logging.WARNING, "zmqcluster.node"), asyncio.Runner(loop_factory=loop_factory) as runner:
         hung_ms = runner.run(main())
     blocked, *_, after = caplog.records
-    assert hang.__name__ in blocked.getMessage() and NAME in blocked.getMessage()
-    stack, _, advice = blocked.getMessage().rpartition("\n")
-    assert "asyncio" not in stack  # only the frames of the callback
-    assert "await asyncio.to_thread(" in advice
+    assert f"in {hang.__name__}\n" in blocked.getMessage() and NAME in blocked.getMessage()
+    assert "asyncio/" not in blocked.getMessage()  # only the frames of the callback
     assert blocked.zmqcluster["event"] == "loop.stalled"  # type: ignore[attr-defined]
     assert "has resumed" in after.getMessage()
     stall = stalls[-1]
     assert stall["node"] == NAME and stall["lag_ms"] >= hung_ms - 1 and hang.__name__ in stall["stack"]
+
+
+@pytest.fixture
+def scene(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> Scene:
+    caplog.set_level(logging.INFO, "zmqcluster.node")
+    scene = Scene()
+    monkeypatch.setattr(loop_watchdog, "time", scene)
+    monkeypatch.setattr(loop_watchdog, "gc", scene)
+    scene.start()
+    return scene
+
+
+class Scene:
+    """A watchdog with a limit of 1 s, whose clocks and looks the test controls. The test's thread is the loop."""
+
+    def __init__(self) -> None:
+        self.now_s = self.loop_cpu_s = self.other_cpu_s = 0.0
+        self.collections_count = 0
+
+    def start(self) -> None:
+        self.watchdog = Watchdog(NAME, 1_000)
+        self.watchdog.stop()
+
+    def monotonic(self) -> float:
+        return self.now_s
+
+    def thread_time(self) -> float:
+        return self.loop_cpu_s
+
+    def process_time(self) -> float:
+        return self.loop_cpu_s + self.other_cpu_s
+
+    def get_stats(self) -> list[dict[str, int]]:
+        return [{"collections": self.collections_count}]
+
+    def look(self, after_s: float, late_s: float = 0.0) -> None:
+        self.now_s += after_s
+        self.watchdog._look(late_s)
+
+    def turn(self, after_s: float = 0.0) -> None:
+        self.now_s += after_s
+        self.watchdog.turned()
+
+
+def read_device(scene: Scene, late_s: float = 0.0) -> None:
+    scene.look(1.5, late_s)
+    scene.look(0.2)
+    scene.turn()
+
+
+def test_code_that_two_punctual_looks_find_is_blamed_with_advice(
+    scene: Scene, caplog: pytest.LogCaptureFixture
+) -> None:
+    read_device(scene)
+    blocked, resumed = caplog.messages
+    assert "in read_device\n" in blocked and blocked.endswith("await asyncio.to_thread(function, *arguments)")
+    assert resumed.endswith("has resumed after 1700 ms")
+
+
+def test_code_that_runs_after_a_pause_gets_no_advice(scene: Scene, caplog: pytest.LogCaptureFixture) -> None:
+    read_device(scene, late_s=0.5)
+    (blocked,) = caplog.messages
+    assert "The cause is unknown" in blocked and "need not be the cause" in blocked and "to_thread" not in blocked
+
+
+def test_our_own_stack_is_not_shown_for_a_pause(
+    scene: Scene, stalls: list[dict[str, Any]], caplog: pytest.LogCaptureFixture
+) -> None:
+    """The loop is at the same line of the library for two looks. Only a hang there shows that line."""
+    release = threading.Event()
+    loop = threading.Thread(target=release.wait)
+    loop.start()
+    scene.watchdog._loop_thread = loop.ident or 0
+    try:
+        read_device(scene)
+        assert "The cause is unknown" in caplog.text and "File" not in caplog.text and stalls[0]["stack"] == ""
+        scene.look(1)
+        scene.look(5)
+    finally:
+        release.set()
+        loop.join()
+    assert "threading.py" in caplog.messages[-1] and "to_thread" not in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("loop_cpu_s", "other_cpu_s", "does_collect", "cause"),
+    [
+        (0.1, 0.1, True, "The cause is unknown"),
+        (0.0, 4.0, True, "A full garbage collection ran"),
+        (0.1, 4.0, False, "Other threads computed"),
+        (4.0, 0.1, False, "The loop itself computed"),
+    ],
+)
+def test_cause_of_an_ended_block_is_what_has_used_the_cpu(
+    loop_cpu_s: float,
+    other_cpu_s: float,
+    does_collect: bool,
+    cause: str,
+    scene: Scene,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    scene.loop_cpu_s, scene.other_cpu_s = loop_cpu_s, other_cpu_s
+    scene.collections_count += does_collect
+    scene.turn(5)
+    (record,) = caplog.records
+    assert cause in record.getMessage() and "to_thread" not in record.getMessage()
+    assert record.levelno == (logging.INFO if "unknown" in cause else logging.WARNING)
+
+
+def test_repeats_are_summarised_and_a_new_cause_is_still_told(
+    scene: Scene, stalls: list[dict[str, Any]], caplog: pytest.LogCaptureFixture
+) -> None:
+    for _ in range(457):
+        scene.turn(2)
+    assert [record.levelname for record in caplog.records] == ["INFO", *4 * ["WARNING"]]
+    assert "has happened 256 times" in caplog.messages[-1]
+    assert len(stalls) == 457
+    read_device(scene)
+    assert "in read_device" in caplog.text
+
+
+def test_cause_is_logged_again_if_it_is_far_longer_or_after_an_hour() -> None:
+    repeats = Repeats()
+    blocks = [(0, 1), (10, 1), (20, 1), (20, 5), (3_000, 1), (4_000, 1), (9_000, 1)]
+    assert [repeats.add("cause", *each) for each in blocks] == [1, None, None, 3, None, 5, 1]
+
+
+def test_ever_new_causes_do_not_flood() -> None:
+    repeats = Repeats()
+    logged = [cause for cause in range(1_000) if repeats.add(cause, cause, 1)]
+    assert len(logged) == loop_watchdog.CAUSES_MAX + 5
 
 
 def test_blocked_loop_then_while_blocked_is_called_repeatedly() -> None:
