@@ -32,7 +32,7 @@ CHECK_S = 0.01  # interval between checks of the pending handshakes; a handshake
 PAUSE_S = 1.0
 NO_DESCRIPTORS = (errno.EMFILE, errno.ENFILE)
 NOT_ALLOWED = "an address that is not allowed"
-HANDSHAKE_FAILED = "its handshake failed: it has another cookie than ours, or none, or encryption= differs"
+HANDSHAKE_FAILED = "its handshake failed: probably it has another cookie than ours, or none, or encryption= differs"
 
 # What libzmq sends to a connection before it is admitted. Source: RFC 23 and 26, greeting and WELCOME.
 ANSWERED_BYTES = {Mechanism.NULL: None, Mechanism.CHALLENGE: 64, Mechanism.CURVE: 64 + 170}
@@ -140,6 +140,8 @@ class ConnectionGuard:
     def _on_disconnected(self, connection: InboundConnection | None) -> None:
         if connection is not None and not connection.is_admitted and not self._closed_by_peer:
             self._reports.failed(HANDSHAKE_FAILED)
+        if connection is not None and connection.is_admitted and self._closed_by_peer:
+            self._connections.on_handshake_succeeded()  # the success that it was counted for was that of another
         self._closed_by_peer = False
         self._reports.ended(connection.address if connection else None)
 

@@ -107,6 +107,15 @@ async def test_connection_that_the_peer_closes_during_its_handshake_is_not_repor
 
 
 @on_loop
+async def test_peer_that_overtakes_a_dialler_that_gives_up_is_not_reported(bench: Bench) -> None:
+    """libzmq does not say whose handshake has succeeded, so that is first counted for the older connection."""
+    bench.start()
+    await bench.send((ACCEPTED, 5), (ACCEPTED, 6), (SUCCEEDED, 0))
+    await bench.send((CLOSED_BY_PEER, 0), (DISCONNECTED, 5), (DISCONNECTED, 6))
+    assert bench.reports == []
+
+
+@on_loop
 async def test_problem_of_the_auth_token_is_reported(bench: Bench) -> None:
     bench.start(token_problem=lambda: "a replay")
     await bench.send((ACCEPTED, 5), (FAILED_AUTH, 400), (DISCONNECTED, 5))
