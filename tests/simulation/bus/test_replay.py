@@ -8,6 +8,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.bus.broadcast_world import start_with
 from tests.support.bus.bus_world import SCOPE
+from tests.support.bus.bus_world import pair as pair
 from tests.support.bus.bus_world import world as world
 from zmqcluster.bus.asynchronous import session_of
 from zmqcluster.core import Gap
@@ -21,15 +22,6 @@ pytestmark = pytest.mark.usefixtures("quiet")
 
 ROUTES = f"zmqcluster.pubsub:{SCOPE}"
 FRAME = bytes(300_000)
-
-
-@pytest.fixture
-def pair(world):
-    """The publisher a and the subscriber b, after their starts."""
-    world.start("a")
-    world.start("b")
-    world.meet()
-    return world
 
 
 @pytest.fixture

@@ -6,6 +6,7 @@ from unittest.mock import patch
 import pytest
 
 import zmqcluster as zc
+from tests.support.bus.bus_world import pair as pair
 from tests.support.bus.bus_world import world as world
 from zmqcluster.bus.service_caller import ServiceCaller
 from zmqcluster.monitoring.traffic.node_counts import node_traffic
@@ -18,14 +19,6 @@ BURST = [bytes(2_000_000)] * 20  # more than a link holds
 
 def spy(cls, name):
     return patch.object(cls, name, autospec=True, side_effect=getattr(cls, name))
-
-
-@pytest.fixture
-def pair(world):
-    world.start("a")
-    world.start("b")
-    world.meet()
-    return world
 
 
 def test_request_looks_for_a_missing_server_only_when_one_appears(pair):

@@ -90,3 +90,12 @@ def world():
     """Nodes a, b and c, which have not started."""
     with Simulation(1, ["a", "b", "c"], timing=zc.Timing.lan()) as cluster:
         yield BusWorld(cluster)
+
+
+@pytest.fixture
+def pair(world):
+    """The publisher a and the subscriber b, after their starts."""
+    world.start("a")
+    world.start("b")
+    world.meet()
+    return world
