@@ -73,7 +73,7 @@ async def test_address_of_another_machine_is_a_config_error_that_names_listen(ne
 
 @on_loop
 async def test_all_interfaces_without_a_cookie_is_a_config_error(network: TransportNetwork) -> None:
-    with pytest.raises(ConfigError, match="without a cookie"):
+    with pytest.raises(ConfigError, match="without a cookie: run `zmqcluster cookie gen`"):
         await network.open("a", listen="0.0.0.0:7101")
 
 

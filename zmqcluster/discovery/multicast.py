@@ -32,6 +32,7 @@ from zmqcluster.errors import ConfigError, DatagramRefused
 from zmqcluster.frozen import frozen
 from zmqcluster.ids import NodeName
 from zmqcluster.node_log import RateLimit
+from zmqcluster.transport.security.cookie import GENERATE_ADVICE
 from zmqcluster.transport.security.datagram_crypto import DatagramCrypto
 from zmqcluster.transport.security.keyring import Keyring
 
@@ -113,7 +114,8 @@ class Multicast(Discovery):
         keyring = self._secret or host.keyring
         if keyring is None and (self._is_broadcast or self._group.version == 6):
             raise ConfigError(
-                "Multicast needs a cookie for broadcast=True and for IPv6: without one it stays on this host"
+                "Multicast needs a cookie for broadcast=True and for IPv6: without one it stays on this host. "
+                f"To get one, {GENERATE_ADVICE}"
             )
         self._crypto = DatagramCrypto(keyring, lambda: int(time.time() * 1000)) if keyring else None
         fields = {"node": host.name, "incarnation": host.incarnation, "endpoints": host.endpoints}

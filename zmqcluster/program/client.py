@@ -52,7 +52,8 @@ class Client(Background):
             if not _is_part(part):
                 raise ConfigError(
                     f"a client takes Workers, Limit, PubSub, Presence, Groups and registries, not {part!r}: write "
-                    "zc.client(chats, pubsub). To run workers or a supervisor in this process, use zc.running"
+                    "zc.client(chats, pubsub). To run workers or a supervisor in this process, use zc.running. "
+                    "A Bus needs no client"
                 )
         self._parts = parts
         super().__init__(shutdown_s=shutdown_s, **node)

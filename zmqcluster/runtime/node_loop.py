@@ -35,7 +35,8 @@ NO_MAIN_GUARD = (
     "node again: start it below `if __name__ == '__main__':`"
 )
 SECOND_THREAD = (
-    "a node runs in another thread of this process: start this one on the same loop, or in a process of its own"
+    "a node runs in another thread of this process: start this one on the same loop, or in a process of its own. "
+    "An open Bus has such a node: close it first, or use it only after this one has started"
 )
 NODES = "_zmqcluster_nodes"  # the attribute of a loop with the nodes that run on it
 AFTER_STOP: NodeKey[list[Callable[[], None]]] = NodeKey("runtime.after_stop")  # ``Node.stop`` calls these

@@ -104,7 +104,7 @@ class NameLock:
         pid, _, endpoints = read_holder(self._path)
         where = f" at {endpoints}" if endpoints else ""
         if pid == str(os.getpid()):  # the cell of a notebook was run twice
-            return f"this program runs it{where}: use that node, or stop it first"
+            return f"this program runs it{where}: use that node or Bus, or stop it first"
         return f"{f'process {pid}' if pid else 'a process'} of this host runs it{where}, and holds {self._path}"
 
     def _close_in_child(self) -> None:

@@ -22,11 +22,20 @@ from zmqcluster.errors import CookieFileError
 from zmqcluster.transport.security.key_derivation import STRONG_PREFIX
 from zmqcluster.transport.security.keyring import Keyring
 
-__all__ = ["CookieSource", "cookie_path", "find_keyring", "has_cookie_file", "make_cookie_file", "read_cookie_file"]
+__all__ = [
+    "GENERATE_ADVICE",
+    "CookieSource",
+    "cookie_path",
+    "find_keyring",
+    "has_cookie_file",
+    "make_cookie_file",
+    "read_cookie_file",
+]
 
 CookieSource = str | bytes | Path | Keyring
 VARIABLE = "ZMQCLUSTER_COOKIE"
 FILE_VARIABLE = "ZMQCLUSTER_COOKIE_FILE"
+GENERATE_ADVICE = "run `zmqcluster cookie gen` once, and copy the file that it writes to each host"
 FILE_NAME = ".zmqcluster.cookie"
 FILE_BYTES_MAX = 4_096
 RANDOM_BYTES = 24  # of a generated cookie, which has 32 letters
@@ -98,7 +107,10 @@ def read_cookie_file(path: Path) -> list[str]:
     try:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)  # else opening a FIFO blocks
     except OSError as error:
-        raise CookieFileError(str(path), _problem(path, error)) from error
+        problem = _problem(path, error)
+        if isinstance(error, FileNotFoundError):
+            problem += f"; copy it from another host, or for a first one run `zmqcluster cookie gen {path}`"
+        raise CookieFileError(str(path), problem) from error
     try:
         _check(path, os.fstat(fd))
         content = os.read(fd, FILE_BYTES_MAX + 1)

@@ -55,6 +55,7 @@ from zmqcluster.transport.run_directory import (
 )
 from zmqcluster.transport.security.auth_mechanisms import Credentials, Encryption, Mechanism
 from zmqcluster.transport.security.authenticated_dial import AuthenticatedDial
+from zmqcluster.transport.security.cookie import GENERATE_ADVICE
 from zmqcluster.transport.security.keyring import Keyring
 from zmqcluster.transport.security.mutual_auth import Identity
 from zmqcluster.transport.security.plain_login import make_login
@@ -164,7 +165,7 @@ class ZmqTransport:
         if self._listen is None:
             bound = listen_address(self.name, bound, port, has_cookie=has_cookie)
         if not has_cookie and not is_loopback(bound):
-            advice = "give one with cookie= or ZMQCLUSTER_COOKIE, or use 127.0.0.1"
+            advice = f"{GENERATE_ADVICE}. Or give one with cookie= or ZMQCLUSTER_COOKIE, or use 127.0.0.1"
             action = "listen at" if self.has_ports else "connect from"
             raise ConfigError(f"{self.name} would {action} {bound} without a cookie: {advice}")
         with contextlib.ExitStack() as resources:

@@ -62,7 +62,7 @@ def test_environment_names_another_file(home: Path, monkeypatch: pytest.MonkeyPa
 
 def test_missing_file_named_by_the_environment_is_an_error(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("ZMQCLUSTER_COOKIE_FILE", str(home / "missing"))
-    with pytest.raises(CookieFileError, match="No such file"):
+    with pytest.raises(CookieFileError, match=r"No such file.*`zmqcluster cookie gen "):
         find_keyring(None)
 
 
