@@ -9,8 +9,10 @@ from contextlib import suppress
 import numpy
 
 import zmqcluster as zc
+from tests.support.bus.quiet_simulation import QuietSimulation, let_clients_use_ipc
 from zmqcluster.bus.services import Services
 from zmqcluster.bus.values import encode_value
+from zmqcluster.testing import Simulation
 
 PADDING = "x" * 60_000
 BATCH_COUNT = 25
@@ -42,6 +44,9 @@ class Shared:
     def __init__(self):
         self.seen = defaultdict(dict)
         self.told = set()
+
+    def simulation(self, nodes, clients, monkeypatch):
+        return Simulation(1, nodes, clients=clients, timing=zc.Timing.lan())
 
     async def produce(self, number):
         """Run in a process on the node a."""
@@ -257,6 +262,15 @@ class BusTopic(Shared):
         return all(number in self.seen[node] for number in range(count - KEPT_COUNT, count))
 
 
+class BusOfQuietPeers(BusTopic):
+    """All nodes are those of Buses on one host, so they watch each other only while something waits."""
+
+    def simulation(self, nodes, clients, monkeypatch):
+        let_clients_use_ipc(monkeypatch)
+        names = [*nodes, *clients]
+        return QuietSimulation(1, nodes, clients=clients, timing=zc.Timing.lan(), of_buses=names, hosts=[names])
+
+
 class BusTyped(BusTopic):
     async def observe(self):
         await self.read(tuple[int, str])
@@ -414,6 +428,7 @@ ROWS = [
     QueueGroup,
     Service,
     BusTopic,
+    BusOfQuietPeers,
     BusTyped,
     BusBacklog,
     BusLatest,

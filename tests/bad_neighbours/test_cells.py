@@ -12,7 +12,6 @@ import zmqcluster as zc
 from tests.bad_neighbours.neighbours import NEIGHBOURS, noise
 from tests.bad_neighbours.shared import ROWS
 from tests.support.nodes.slow_links import SlowLinks
-from zmqcluster.testing import Simulation
 
 PAUSE_S = 0.02
 DELAY_S_MAX = 1.1  # a second, and the time that an item takes anyway
@@ -58,7 +57,7 @@ def test_cell(row, neighbour, monkeypatch, caplog):
     caplog.set_level(logging.INFO, "zmqcluster")
     links, shared = SlowLinks(monkeypatch), row()
     nodes, clients = (["a", "b"], ["web"]) if neighbour.node == "web" else (["a", "b", "x"], [])
-    with Simulation(1, nodes, clients=clients, timing=zc.Timing.lan()) as cluster:
+    with shared.simulation(nodes, clients, monkeypatch) as cluster:
         cell = Cell(cluster, shared)
         for name in cluster.names:
             cluster.start(name, cell.program)
