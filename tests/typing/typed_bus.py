@@ -40,7 +40,7 @@ async def asynchronous() -> None:
             assert_type(message.value.celsius, float)
             assert_type(message.headers, dict[str, str])
             await bus.publish("copies", message.value, headers=message.headers)
-            await bus.publish("copies", message.value, headers={"attempt": 1})  # E: incompatible type
+            await bus.publish("copies", message.value, headers={"attempt": 1})  # E: Dict entry 0 has
         assert_type(await readings.get(), zc.Message[Reading])
         bus.publish("sensor.oslo", Reading(4.5))  # E: Value of type
         bus.unretain("sensor.oslo")
