@@ -15,15 +15,18 @@ import sys
 import threading
 import weakref
 from collections.abc import Callable
-from concurrent.futures import Executor, Future
+from concurrent.futures import Executor, Future, wait
 from functools import partial
 from typing import Any, TypeVar
 
-__all__ = ["DaemonThreads", "in_own_thread", "is_late_thread", "perform"]
+__all__ = ["DaemonThreads", "in_own_thread", "is_late_thread", "perform", "wait_in_virtual_time"]
 
 T = TypeVar("T")
 
 Work = Callable[[], None]
+
+QUICK_S = 0.25  # in virtual time, a thread that ends within this real time takes no time, so runs are repeatable
+STEP_S = 0.002  # after that, virtual time follows real time in these steps
 
 
 async def in_own_thread(name: str, function: Callable[..., T], *arguments: Any) -> T:
@@ -33,6 +36,14 @@ async def in_own_thread(name: str, function: Callable[..., T], *arguments: Any) 
         return await asyncio.get_running_loop().run_in_executor(thread, function, *arguments)
     finally:
         thread.shutdown()
+
+
+async def wait_in_virtual_time(future: Future[Any]) -> None:
+    """Wait for the work of a thread, on a loop of the test kit."""
+    wait([future], QUICK_S)
+    while not future.done():
+        await asyncio.sleep(STEP_S)
+        wait([future], STEP_S)
 
 
 def is_late_thread(error: BaseException) -> bool:

@@ -250,6 +250,10 @@ class DecodeError(RemoteProtocolError, ValueError):
     offset: int
     problem: str
 
+    def __str__(self) -> str:
+        is_misfit = self.offset == 0 and self.problem.startswith("argument ")  # of a request; its bytes are fine
+        return f"{self.problem}.{self.advice}" if is_misfit else super().__str__()
+
     @property
     def advice(self) -> str:
         """What to do about an unknown tag: a class that each program defines in its main module is two classes."""

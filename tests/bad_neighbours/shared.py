@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict, deque
 from contextlib import suppress
+from itertools import count
 
 import numpy
 
@@ -235,6 +236,44 @@ class Service(Shared):
             await asyncio.sleep(0.2)
 
 
+class BusStream(Shared):
+    """Each node reads its own stream of one service. The neighbour also opens streams that it never reads."""
+
+    waits_for_neighbours = False
+
+    async def produce(self, number):
+        if number == 0:
+            self.has_changed = asyncio.Condition()
+            self.count = 0
+            await zc.AsyncBus("bus").serve("items", self.items, concurrency=10)
+        async with self.has_changed:
+            self.count = number + 1
+            self.has_changed.notify_all()
+
+    async def items(self):
+        for number in count():
+            async with self.has_changed:
+                await self.has_changed.wait_for(lambda: number < self.count)  # noqa: B023
+            yield number, PADDING
+
+    async def read_one(self, bus):
+        with suppress(zc.ClusterError):
+            async with bus.stream("items", timeout_s=None) as items:
+                await anext(items)
+                await zc.forever()
+
+    async def observe(self):
+        bus, name = zc.AsyncBus("bus"), short(zc.node().name)
+        for _ in range(0 if name == "b" else 3):
+            zc.spawn(self.read_one, bus)
+        try:
+            async with bus.stream("items", timeout_s=None) as items:
+                async for number, _ in items:
+                    self.see(number)
+        except zc.ClusterError:
+            self.told.add(name)
+
+
 class BusTopic(Shared):
     """An AsyncBus on each node. Its subclasses have one option each."""
 
@@ -427,6 +466,7 @@ ROWS = [
     Group,
     QueueGroup,
     Service,
+    BusStream,
     BusTopic,
     BusOfQuietPeers,
     BusTyped,

@@ -44,6 +44,7 @@ def figures() -> dict[str, list[float]]:
             of("bus.service_member.WAITING_MAX"),
             of("bus.service_member.WAITING_BYTES_MAX") / MIB,
         ],
+        "failed requests that one": [of("bus.failure_log.FAILURES_LOGGED_MAX"), of("bus.failure_log.INTERVAL_S")],
         "requests of a server of": [round(100 * of("runtime.lifecycle.shutdown.DRAIN_SHARE"))],
         "unread items of a": [
             of("otp.streams.source.BUFFERED_ITEMS_MAX"),

@@ -32,6 +32,8 @@ def blocking() -> None:
         assert_type(bus.subscribe(["oslo", "sensor.*"], Reading).get().value, Reading)
         bus.on(["oslo", "sensor.*"], show, Reading, latest=True).stop()
         bus.on("sensor.*", lambda message: message.value.celsius, Reading)
+        with bus.stream("scan", 10, timeout_s=None) as steps:
+            assert_type(list(steps), list[Any])
 
 
 async def asynchronous() -> None:
@@ -42,6 +44,9 @@ async def asynchronous() -> None:
             await bus.publish("copies", message.value, headers=message.headers)
             await bus.publish("copies", message.value, headers={"attempt": 1})  # E: Dict entry 0 has
         assert_type(await readings.get(), zc.Message[Reading])
+        await bus.serve("get", readings.get, cancellable=True)
+        async with bus.stream("scan", 10) as steps:
+            assert_type([step async for step in steps], list[Any])
         bus.publish("sensor.oslo", Reading(4.5))  # E: Value of type
         bus.unretain("sensor.oslo")
         handler = await bus.on("sensor.*", show, Reading, queue="screens")

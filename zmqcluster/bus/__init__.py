@@ -24,6 +24,10 @@
     payloads.py      decodes a value without a type, and values.py one with a type
     services.py      ``serve``; service_caller.py finds the servers for requests, and has their errors
     service_member.py  one server, with service_function.py
+    call_errors.py   its errors for wrong arguments; failure_log.py logs its failed requests
+    service_generator.py  the server's end of a stream; generator_steps.py runs its generator
+    streams.py       the block of ``stream``; service_reading.py is that on the node's loop
+    function_kinds.py  tells generators and async functions from plain ones
 
 What each message needs is in the core: native/bus has the picture of its path.
 Routes, links and the ledger of losses are those of PubSub: see cluster/pubsub and runtime/broadcasts.

@@ -17,7 +17,7 @@ from zmqcluster.bus.awaits import Done, MustAwait, mark_async, require_await
 from zmqcluster.bus.backlog import BACKLOG_MAX, REPLAY_S
 from zmqcluster.bus.checks import checked_service, checked_topic
 from zmqcluster.bus.endpoint import HISTORY_BYTES
-from zmqcluster.bus.late_imports import HANDLERS, SERVERS
+from zmqcluster.bus.late_imports import HANDLERS, SERVERS, STREAMS
 from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.own_node import BusOptions
 from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, REQUESTER
@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from zmqcluster.bus.handlers import AsyncHandler
     from zmqcluster.bus.message import Message
     from zmqcluster.bus.services import Server
+    from zmqcluster.bus.streams import AsyncServiceStream
 
 __all__ = ["AsyncBus", "AsyncService", "session_of"]
 
@@ -224,22 +225,28 @@ class AsyncBus:
 
     @mark_async
     def serve(
-        self, name: str, function: Callable[..., object], *, concurrency: int = 1
+        self, name: str, function: Callable[..., object], *, concurrency: int = 1, cancellable: bool = False
     ) -> Coroutine[Any, Any, AsyncService]:
         """As ``Bus.serve``. An async function runs on the caller's event loop."""
         require_await("bus.serve(name, function)")
-        serving = self._serve(checked_service(name, function, concurrency), function, concurrency)
-        return MustAwait(serving, "bus.serve(name, function)")
+        name = checked_service(name, function, concurrency, cancellable)
+        return MustAwait(self._serve(name, function, concurrency, cancellable), "bus.serve(name, function)")
 
-    async def _serve(self, name: str, function: Callable[..., object], concurrency: int) -> AsyncService:
+    async def _serve(
+        self, name: str, function: Callable[..., object], concurrency: int, cancellable: bool
+    ) -> AsyncService:
         session = await self._lifetime.async_session()
         loop = None
         if asyncio.get_running_loop() is not session.portal.loop:
             loop = asyncio.get_running_loop()
         origin = origin_of(self.scope, name, function)
         await SERVERS.until_done()
-        serving = session.portal.submit(partial(session.endpoint.serve, name, function, concurrency, origin, loop))
-        return AsyncService(session.portal, await session.portal.outcome(serving))
+        from zmqcluster.bus.function_kinds import may_be_generator
+
+        if may_be_generator(function):
+            await STREAMS.until_done()
+        serve = partial(session.endpoint.serve, name, function, concurrency, origin, loop, cancellable)
+        return AsyncService(session.portal, await session.portal.outcome(session.portal.submit(serve)))
 
     @mark_async
     def request(
@@ -247,6 +254,12 @@ class AsyncBus:
     ) -> Coroutine[Any, Any, Any]:
         """As ``Bus.request``."""
         return REQUESTER.prepare(self._lifetime, name, arguments, timeout_s)
+
+    def stream(self, name: str, *arguments: object, timeout_s: float | None = REQUEST_TIMEOUT_S) -> AsyncServiceStream:
+        """As ``Bus.stream``, for ``async with`` and ``async for``."""
+        from zmqcluster.bus.streams import AsyncServiceStream
+
+        return AsyncServiceStream(self._lifetime, REQUESTER.new_request(name, arguments, timeout_s))
 
     @mark_async
     def wait(self) -> Coroutine[Any, Any, None]:

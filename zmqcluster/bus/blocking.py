@@ -13,7 +13,7 @@ from zmqcluster.bus.awaits import refuse_await
 from zmqcluster.bus.backlog import BACKLOG_MAX, REPLAY_S
 from zmqcluster.bus.checks import checked_service, checked_topic
 from zmqcluster.bus.endpoint import HISTORY_BYTES
-from zmqcluster.bus.late_imports import HANDLERS, SERVERS, SUBSCRIPTIONS
+from zmqcluster.bus.late_imports import HANDLERS, SERVERS, STREAMS, SUBSCRIPTIONS
 from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.own_node import BusOptions
 from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, REQUESTER
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from zmqcluster.bus.handlers import Handler
     from zmqcluster.bus.message import Message
     from zmqcluster.bus.services import Server
+    from zmqcluster.bus.streams import ServiceStream
     from zmqcluster.bus.subscription_plan import SubscriptionOptions
     from zmqcluster.bus.subscriptions import Subscription
 
@@ -254,19 +255,29 @@ class Bus:
         session = self._lifetime.session()
         return Handler(session.portal, session.portal.result(session.portal.submit(partial(start, session, None))))
 
-    def serve(self, name: str, function: Callable[..., object], *, concurrency: int = 1) -> Service:
+    def serve(
+        self, name: str, function: Callable[..., object], *, concurrency: int = 1, cancellable: bool = False
+    ) -> Service:
         """Answer the requests to ``name`` in the background, at most ``concurrency`` at a time.
 
         A plain function runs in a thread, and an async one on the node's loop. Servers of one name share the requests.
         In a notebook, it replaces the server that an earlier run has started with a function of the same name.
+
+        Args:
+            function: for ``request``, or a generator function for ``stream``.
+            cancellable: cancel an async function when its caller has cancelled, has timed out, or is lost.
         """
         refuse_await("bus.serve(name, function)")
-        name = checked_service(name, function, concurrency)
+        name = checked_service(name, function, concurrency, cancellable)
         session = self._lifetime.session()
         SERVERS.wait()
+        from zmqcluster.bus.function_kinds import may_be_generator
+
+        if may_be_generator(function):
+            STREAMS.wait()
         origin = origin_of(self.scope, name, function)
-        serving = session.portal.submit(partial(session.endpoint.serve, name, function, concurrency, origin))
-        return Service(session.portal, session.portal.result(serving))
+        serve = partial(session.endpoint.serve, name, function, concurrency, origin, None, cancellable)
+        return Service(session.portal, session.portal.result(session.portal.submit(serve)))
 
     def request(self, name: str, *arguments: object, timeout_s: float | None = REQUEST_TIMEOUT_S) -> Any:
         """Call the function of one server of ``name``, and return its result.
@@ -278,6 +289,20 @@ class Bus:
         """
         refuse_await("bus.request(name, ...)")
         return REQUESTER.request(self._lifetime, name, arguments, timeout_s)
+
+    def stream(self, name: str, *arguments: object, timeout_s: float | None = REQUEST_TIMEOUT_S) -> ServiceStream:
+        """Return the items of the generator of one server of ``name``: ``with bus.stream("scan", 10) as steps:``.
+
+        Leaving the block closes the generator. The block's start and its loop raise as ``request`` does.
+
+        Args:
+            timeout_s: limits the wait for a server to begin, and then the wait for each item.
+        """
+        request = REQUESTER.new_request(name, arguments, timeout_s)
+        STREAMS.wait()
+        from zmqcluster.bus.streams import ServiceStream
+
+        return ServiceStream(self._lifetime, request)
 
     def wait(self) -> None:
         """Return when the bus is closed or, in the main thread, at Ctrl-C or SIGTERM.

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 from zmqcluster.bus.portal import Portal
 from zmqcluster.core import THREAD_POOL, current_scheduler
-from zmqcluster.daemon_threads import DaemonThreads
+from zmqcluster.daemon_threads import DaemonThreads, wait_in_virtual_time
 from zmqcluster.node_log import RateLimit
 
 __all__ = ["Callback", "Running"]
@@ -28,8 +28,6 @@ __all__ = ["Callback", "Running"]
 log = logging.getLogger("zmqcluster.bus")
 
 TRACEBACKS_MAX = 10  # in a minute. The first failure of each class is logged beyond that
-QUICK_S = 0.25  # in virtual time, a thread that ends within this real time takes no time, so runs are repeatable
-STEP_S = 0.002  # after that, virtual time follows real time in these steps
 
 RUNNING_CALLBACK: ContextVar[Callback | None] = ContextVar("zmqcluster.callback", default=None)
 
@@ -80,7 +78,7 @@ class Callback:
             return
         calling = self.threads.submit(self.call_in_thread, function, *arguments)
         if self._scheduler.virtual:
-            await _in_virtual_time(calling)
+            await wait_in_virtual_time(calling)
         else:
             await asyncio.wrap_future(calling)
 
@@ -142,10 +140,3 @@ class Callback:
         self._unlogged_count = 0
         if count:
             log.error("%s has raised %d more exceptions, which were not logged", self.name, count)
-
-
-async def _in_virtual_time(future: concurrent.futures.Future[Any]) -> None:
-    concurrent.futures.wait([future], QUICK_S)
-    while not future.done():
-        await asyncio.sleep(STEP_S)
-        concurrent.futures.wait([future], STEP_S)

@@ -60,7 +60,7 @@ def check_scope(scope: str) -> None:
         )
 
 
-def checked_service(name: object, function: object, concurrency: object) -> str:
+def checked_service(name: object, function: object, concurrency: object, cancellable: object) -> str:
     """Check the arguments of ``serve``, and return the name as a plain ``str``."""
     text = checked_service_name(name)
     if _has_wildcard(text) or _translated_from_mqtt(text) is not None:
@@ -72,6 +72,7 @@ def checked_service(name: object, function: object, concurrency: object) -> str:
         raise ConfigError(f"serve takes a function, not {function!r:.100}: write bus.serve({text!r}, function)")
     if type(concurrency) is not int or concurrency < 1:
         raise ConfigError(f"concurrency is a number of requests, at least 1, not {concurrency!r:.100}")
+    check_flag(cancellable, "cancellable")
     return text
 
 

@@ -195,8 +195,10 @@ class Endpoint:
         concurrency: int,
         origin: Origin | None,
         loop: asyncio.AbstractEventLoop | None = None,
+        cancellable: bool = False,
     ) -> Server:
-        server = await self.start_services().serve(name, function, concurrency=concurrency, loop=loop)
+        services = self.start_services()
+        server = await services.serve(name, function, concurrency=concurrency, loop=loop, cancellable=cancellable)
         self.has_state = True
         if origin is not None:
             await replace_earlier(server, origin)

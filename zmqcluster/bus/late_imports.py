@@ -1,4 +1,4 @@
-"""Late imports: a program imports the code of requests, servers, subscriptions and handlers when it first uses each.
+"""Late imports: a program imports the code of each feature, such as requests or subscriptions, at its first use.
 
 The caller waits while a thread imports. An import on the node's loop would block that, and one in the caller's thread
 could be interrupted by a signal handler that needs the same modules. A fork waits for the thread, because a child
@@ -18,7 +18,7 @@ from zmqcluster.core import TaskWaiter
 from zmqcluster.daemon_threads import DaemonThreads
 from zmqcluster.errors import UsageError
 
-__all__ = ["HANDLERS", "REQUESTS", "SERVERS", "SUBSCRIPTIONS", "LateImport"]
+__all__ = ["HANDLERS", "REQUESTS", "SERVERS", "STREAMS", "SUBSCRIPTIONS", "LateImport"]
 
 WAIT_S_MAX = 60.0
 STUCK = (
@@ -83,6 +83,12 @@ def _import_servers() -> None:
     import zmqcluster.bus.services  # noqa: F401
 
 
+def _import_streams() -> None:
+    import zmqcluster.bus.service_generator
+    import zmqcluster.bus.service_reading
+    import zmqcluster.bus.services  # noqa: F401
+
+
 def _import_subscriptions() -> None:
     import zmqcluster.bus.subscriptions  # noqa: F401
 
@@ -94,4 +100,5 @@ def _import_handlers() -> None:
 HANDLERS = LateImport(_import_handlers)
 REQUESTS = LateImport(_import_requests)
 SERVERS = LateImport(_import_servers)
+STREAMS = LateImport(_import_streams)
 SUBSCRIPTIONS = LateImport(_import_subscriptions)

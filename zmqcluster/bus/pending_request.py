@@ -21,7 +21,7 @@ from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.session import Session
 from zmqcluster.core import BaseRequester, PendingRequest, TaskWaiter, ThreadWaiter
 
-__all__ = ["REQUESTER", "REQUEST_TIMEOUT_S"]
+__all__ = ["GRACE_S", "REQUESTER", "REQUEST_TIMEOUT_S"]
 
 REQUEST_TIMEOUT_S = 5.0
 GRACE_S = 0.25  # the node's own timeout should come first, because its error says more

@@ -13,9 +13,10 @@ from copy import copy
 from typing import Any
 
 from zmqcluster.cluster.groups.handle import Groups, cached_candidates, pickable_members, start_for_node
-from zmqcluster.core import Balancer, PendingRequest, Tallies, current_scheduler
+from zmqcluster.core import WITHDRAWAL, Balancer, PendingRequest, Tallies, current_scheduler
 from zmqcluster.errors import (
     CallTimeout,
+    ClusterError,
     LinkBusy,
     NoMember,
     NoProcessError,
@@ -76,6 +77,14 @@ class ServiceCaller:
             request.cancel()
         return request.result()
 
+    def withdraw(self, member: Pid, number: int) -> None:
+        """Tell ``member`` that the call ``number`` is cancelled.
+
+        This is a call, because a member of 0.5 refuses that in silence, and would log a message or a cast.
+        """
+        with suppress(ClusterError):  # the member is gone
+            self._scheduler.call_internal(member, (WITHDRAWAL, number), None, None).close()
+
     def close(self) -> None:
         """Refuse all requests that have not been sent."""
         self._is_closed = True
@@ -101,6 +110,9 @@ class ServiceCaller:
         if balancer not in self._watchers:
             label = f"Bus({self._scope!r}) waits for {name!r}"
             self._watchers[balancer] = self._scheduler.spawn(self._watch(balancer), label=label)
+
+    def has_members(self, name: str) -> bool:
+        return bool(pickable_members(self._groups, name))
 
     def stop_watching(self, balancer: Balancer) -> None:
         """Its last request has ended. The watcher gets a message, because it must still start the replica."""

@@ -12,22 +12,28 @@ import logging
 from collections.abc import Awaitable, Callable
 from contextvars import Context, ContextVar
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
+from zmqcluster.bus.call_errors import CallErrors
+from zmqcluster.bus.function_kinds import may_be_async
 from zmqcluster.bus.values import Decoder
 from zmqcluster.core import THREAD_POOL, BaseDecoder, EncodedFunction, QueuedRequest, current_scheduler
-from zmqcluster.daemon_threads import DaemonThreads
-from zmqcluster.errors import RemoteError
+from zmqcluster.daemon_threads import DaemonThreads, wait_in_virtual_time
+from zmqcluster.errors import ConfigError, RemoteError
 from zmqcluster.native.annotations import named_by, scope_of, signature
 from zmqcluster.runtime.remote.remote_errors import remote_error
 from zmqcluster.values.hint import Hint
 
-__all__ = ["OUTCOMES", "Outcome", "ServiceFunction"]
+__all__ = ["OUTCOMES", "RUNNING_FUNCTION", "Outcome", "ServiceFunction", "result_of_thread"]
+
+T = TypeVar("T")
 
 log = logging.getLogger("zmqcluster.bus")
 
-QUICK_S = 0.25  # in virtual time, a thread that ends within this real time takes no time, so runs are repeatable
-STEP_S = 0.002  # after that, virtual time follows real time in these steps
+NOT_CANCELLABLE = (
+    "cancellable=True needs an `async def`, because nothing can interrupt the thread of a plain function. Write the "
+    "function of {!r} as one, or as a generator without cancellable=True: that is closed at its next yield"
+)
 
 RUNNING_FUNCTION: ContextVar[ServiceFunction | None] = ContextVar("zmqcluster.service", default=None)
 
@@ -40,16 +46,30 @@ class ServiceFunction:
     """``function`` as the service ``name``. If it is async it runs on ``loop``, by default on the node's.
 
     Attributes:
+        takes_requests, takes_streams: whether ``bus.request`` and ``bus.stream`` may run it.
         run: takes a request, and None or the awaitable that ``call_in_thread`` has returned for it. A task
             awaits it for the encoded result, or the caller's error.
-        calls_on_other_loop: the latest coroutine that each such task has sent there, until its member removes it.
+        runners: by such a task, the coroutine or the thread to which it has passed its latest request, if any. Its
+            member removes that.
     """
 
+    takes_streams = False
+
     def __init__(
-        self, name: str, function: Callable[..., Any], concurrency: int, loop: asyncio.AbstractEventLoop | None
+        self,
+        name: str,
+        function: Callable[..., Any],
+        concurrency: int,
+        loop: asyncio.AbstractEventLoop | None,
+        is_cancellable: bool,
     ) -> None:
+        if is_cancellable and not may_be_async(function):
+            raise ConfigError(NOT_CANCELLABLE.format(name))
         self.name = name
         self.concurrency = concurrency
+        self.is_cancellable = is_cancellable
+        self.takes_requests = True
+        self._is_closed = False
         self._function = function
         self.is_async = inspect.iscoroutinefunction(function)
         self._scheduler = current_scheduler()
@@ -57,8 +77,9 @@ class ServiceFunction:
         self.threads = DaemonThreads(concurrency, "zmqcluster-service")
         self.context = self._scheduler.context.copy()  # each request begins with these variables
         self.context.run(RUNNING_FUNCTION.set, self)
-        self._encoded = EncodedFunction(name, function, *self._decoders(), self.failure)
-        self.calls_on_other_loop: dict[object, Awaitable[Outcome]] = {}
+        self._errors = CallErrors(name, _signature_of(function), self.takes_streams)
+        self._encoded = EncodedFunction(name, function, *self._decoders(), self.failure, self._errors.misfit)
+        self.runners: dict[object, object] = {}
         self.run: Run = self._run_indirectly
         if self.is_async and self._loop is self._scheduler.loop:
             self.run = self._encoded.await_call
@@ -69,15 +90,35 @@ class ServiceFunction:
 
     def _run_indirectly(self, request: QueuedRequest, begun: Awaitable[Any] | None) -> Awaitable[Outcome]:
         if not self.is_async and begun is None:
-            return self._run_in_virtual_time(request)
+            return self._run_in_thread(request)
         calling = self._encoded.await_call(request, begun)
         if self._loop is self._scheduler.loop:
             return calling
         coroutine = _awaited(calling)
-        self.calls_on_other_loop[asyncio.current_task()] = coroutine
+        self.runners[asyncio.current_task()] = coroutine
         context = Context()
         context.run(RUNNING_FUNCTION.set, self)
+        if self.is_cancellable:
+            return self._await_cancellable(coroutine, context)
         return asyncio.wrap_future(context.run(asyncio.run_coroutine_threadsafe, coroutine, self._loop))
+
+    async def _await_cancellable(self, calling: Awaitable[Outcome], context: Context) -> Outcome:
+        """Pass a cancellation on to the function's loop. The request counts as running until the function has ended."""
+        task: concurrent.futures.Future[Any] = concurrent.futures.Future()
+
+        async def call() -> Outcome:
+            task.set_result(asyncio.current_task())
+            return await calling
+
+        outcome = asyncio.wrap_future(context.run(asyncio.run_coroutine_threadsafe, call(), self._loop))
+        try:
+            return await asyncio.shield(outcome)
+        except asyncio.CancelledError:
+            if self._is_closed:
+                outcome.cancel()
+                raise
+        task.add_done_callback(lambda _: self._loop.call_soon_threadsafe(task.result().cancel))
+        return await outcome
 
     def call_in_thread(self, request: QueuedRequest) -> Outcome | Awaitable[Any]:
         """Call a plain function, in one of ``threads``."""
@@ -91,28 +132,27 @@ class ServiceFunction:
         except BaseException as error:
             return self.failure(error)
 
-    def failure(self, error: BaseException) -> RemoteError:
-        """Return what the caller gets for ``error``."""
+    def failure(self, error: BaseException, arguments: tuple[bytes, ...] | None = None) -> RemoteError:
+        """Return what the caller gets for ``error``. With ``arguments``, it is that of a call with these."""
+        if arguments is not None:
+            error = self._errors.explained(error, len(arguments))
         return remote_error(self._scheduler.node, self.name, error)
 
     def close(self) -> None:
         """Let the threads end after their work."""
+        self._is_closed = True
         self.threads.shutdown()
 
-    async def _run_in_virtual_time(self, request: QueuedRequest) -> Outcome:
-        future = self.threads.submit(self.call_in_thread, request)
-        concurrent.futures.wait([future], QUICK_S)
-        while not future.done():
-            await asyncio.sleep(STEP_S)
-            concurrent.futures.wait([future], STEP_S)
-        result = future.result()
+    async def _run_in_thread(self, request: QueuedRequest) -> Outcome:
+        """For a task. Usually the member gives a plain function's requests to its threads directly."""
+        result = await result_of_thread(self.threads.submit(self.call_in_thread, request))
         return result if isinstance(result, OUTCOMES) else await self.run(request, result)
 
     def _decoders(self) -> tuple[list[BaseDecoder], Decoder]:
         """Return those of the positional parameters, and the one for further arguments."""
         decoders: list[BaseDecoder] = []
         further_decoder = Decoder()
-        for parameter in _parameters_of(self._function):
+        for parameter in _signature_of(self._function).parameters.values():
             if parameter.kind is parameter.VAR_POSITIONAL:
                 further_decoder = self._decoder_of(parameter)
             elif parameter.kind in (parameter.POSITIONAL_ONLY, parameter.POSITIONAL_OR_KEYWORD):
@@ -135,16 +175,24 @@ class ServiceFunction:
             return Decoder()
 
 
+async def result_of_thread(future: concurrent.futures.Future[T]) -> T:
+    """Wait on the node's loop, whose time may be virtual."""
+    if not current_scheduler().virtual:
+        return await asyncio.wrap_future(future)
+    await wait_in_virtual_time(future)
+    return future.result()
+
+
 async def _awaited(calling: Awaitable[Outcome]) -> Outcome:
     """The coroutine of a task. ``Task.print_stack`` fails for a compiled one, which has no line number."""
     return await calling
 
 
-def _parameters_of(function: Callable[..., Any]) -> list[inspect.Parameter]:
+def _signature_of(function: Callable[..., Any]) -> inspect.Signature:
     try:
-        return list(signature(function).parameters.values())
+        return signature(function)
     except ValueError:  # some built-in functions have no signature
-        return []
+        return inspect.Signature([inspect.Parameter("arguments", inspect.Parameter.VAR_POSITIONAL)])
 
 
 def _defining(function: Callable[..., Any]) -> Any:

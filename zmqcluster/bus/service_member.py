@@ -2,6 +2,7 @@
 
     call with the encoded arguments ──> queue ──> a task or thread ──> the encoded result, or a RemoteError's fields
     a probe ──────────────────────────> its load, at once
+    a withdrawal, or a lost node ─────> their requests leave the queue; a cancellable function is cancelled
 
 Invariant: a request that fails with ``Overloaded``, ``NoProcessError`` or ``LinkBusy`` did not run, and never will.
 Rules: each request is a deferred reply, which is what the drain of groups waits for. A task or thread that has finished
@@ -11,16 +12,17 @@ one takes the next. The queue is in native/bus/service_queue.pxi.
 from __future__ import annotations
 
 import asyncio
-import logging
 import threading
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from zmqcluster.bus.failure_log import FailureLog
 from zmqcluster.bus.service_function import OUTCOMES, Outcome, ServiceFunction
 from zmqcluster.core import (
     LOAD_PROBE,
+    WITHDRAWAL,
     Call,
     NoReply,
     QueuedRequest,
@@ -31,18 +33,22 @@ from zmqcluster.core import (
     never_pause,
 )
 from zmqcluster.core import self as current_pid
-from zmqcluster.errors import NoProcessError
+from zmqcluster.errors import NoProcessError, Refusal, UsageError
 from zmqcluster.ids import Pid
-from zmqcluster.node_log import RateLimit
 from zmqcluster.otp.server.system_server import SystemServer
+from zmqcluster.protocol.node_events import NodeDown
+from zmqcluster.runtime.current_node import node
 
 __all__ = ["ServiceMember"]
-
-log = logging.getLogger("zmqcluster.bus")
 
 WAITING_MAX = 10_000
 WAITING_BYTES_MAX = 64 * 1024 * 1024
 NO_REPLY = NoReply()
+USE_STREAM = (
+    "the service {0!r} is a generator, so the request did not run: "
+    "write `with bus.stream({0!r}, ...) as items:`, which needs zmqcluster 0.6 or later"
+)
+USE_REQUEST = "the service {0!r} is no generator, so it did not run: write `bus.request({0!r}, ...)`"
 
 
 class ServiceMember(SystemServer):
@@ -66,20 +72,37 @@ class ServiceMember(SystemServer):
             waiting_bytes_max=WAITING_BYTES_MAX,
             on_released=self._start_waiting,
             call_on_loop=self._call_on_loop,
+            on_abandoned=self._cancel if function.is_cancellable else None,
         )
         self._tasks: dict[asyncio.Task[None], ServiceTask] = {}
         self._replies: list[tuple[Call, Outcome]] = []  # of threads, until the loop takes them
         self._replies_lock = threading.Lock()
         self._has_ended = False
-        self._logged = RateLimit()
+        self._cancelled: set[Call] = set()  # until their tasks have ended
+        self._log = FailureLog(function.name, self._loop)
+        node().monitor_nodes(current_pid(), node_type="all")
         at_end(current_pid(), "service", self._on_end)
 
     def handle_call(self, request: Any, caller: Call) -> Any:
-        if self._queue.add(caller):
+        if self._function.takes_requests and self._queue.add(caller):
             return NO_REPLY
         if type(request) is str and request == LOAD_PROBE:
             return self._queue.load()
-        return super().handle_call(request, caller)
+        match request:
+            case (str() as word, int() as number) if word == WITHDRAWAL and 0 <= number < 2**64:
+                return self._queue.withdraw(caller, number)
+            case (Pid(), *_) if not self._function.takes_streams:
+                raise Refusal(UsageError(USE_REQUEST.format(self._function.name)))
+            case (Pid(), *_) if self._queue.add(caller, is_stream=True):
+                return NO_REPLY
+            case () | (bytes(), *_) if not self._function.takes_requests:
+                raise Refusal(UsageError(USE_STREAM.format(self._function.name)))
+            case _:
+                return super().handle_call(request, caller)
+
+    def handle_info(self, message: Any) -> None:
+        if isinstance(message, NodeDown):
+            self._queue.sweep()
 
     @property
     def queue(self) -> ServiceQueue:
@@ -90,7 +113,7 @@ class ServiceMember(SystemServer):
         """Return the coroutine, or the ident of the thread, in which the function handles a running request."""
         for task, work in self._tasks.items():
             if work.request is request:
-                return self._function.calls_on_other_loop.get(task) or task.get_coro()
+                return self._function.runners.get(task) or task.get_coro()
         return request.thread
 
     def refuse_waiting(self) -> None:
@@ -104,6 +127,7 @@ class ServiceMember(SystemServer):
         for task in self._tasks:
             task.cancel()
         self._function.close()
+        self._log.report_left_out()
 
     # --- running requests
 
@@ -120,7 +144,7 @@ class ServiceMember(SystemServer):
         request = self._queue.take()
         if request is None:
             return False
-        if self._function.is_async or self._scheduler.virtual:
+        if self._function.is_async or self._function.takes_streams or self._scheduler.virtual:
             self._start_task(request, None)
             return True
         try:
@@ -167,6 +191,15 @@ class ServiceMember(SystemServer):
             task = self._loop.create_task(self._run_in_task(work, begun), context=self._function.context.copy())
             self._tasks[task] = work
             task.add_done_callback(self._on_task_done, context=self._context)
+            if request.is_abandoned:  # while a thread has called a wrapper of the async function
+                self._loop.call_soon(self._cancel, request, context=self._context)
+
+    def _cancel(self, request: QueuedRequest) -> None:
+        for task, work in self._tasks.items():
+            if work.request is request and request.caller not in self._cancelled:
+                self._cancelled.add(request.caller)
+                task.add_done_callback(lambda _: self._cancelled.remove(request.caller), context=self._context)
+                task.cancel()
 
     async def _run_in_task(self, work: ServiceTask, begun: Awaitable[Any] | None) -> None:
         if asyncio.current_task() not in self._tasks:  # an eager task: ``_start_all`` would never let the loop run
@@ -175,7 +208,7 @@ class ServiceMember(SystemServer):
 
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
         request = self._tasks.pop(task).request
-        self._function.calls_on_other_loop.pop(task, None)
+        self._function.runners.pop(task, None)
         try:
             task.result()
         except (Exception, asyncio.CancelledError) as error:  # it was cancelled, or had no thread or loop to run on
@@ -196,7 +229,9 @@ class ServiceMember(SystemServer):
         if isinstance(outcome, bytes):
             caller.reply(outcome)
             return
+        if caller in self._cancelled and outcome.kind == "CancelledError":
+            self._queue.time_out(caller)
+            return
         self.failed_count += 1
         caller.reply(outcome.args)
-        if self._logged.allows(outcome.kind, int(self._loop.time() * 1000)):
-            log.warning("service %r: a request failed with %s: %.200r", self._function.name, outcome.kind, outcome.text)
+        self._log.add(outcome)

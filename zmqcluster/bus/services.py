@@ -120,12 +120,12 @@ class Services:
         *,
         concurrency: int = 1,
         loop: asyncio.AbstractEventLoop | None = None,
+        cancellable: bool = False,
     ) -> Server:
         """Add a member to the service ``name``. An async function runs on ``loop``, by default on the node's."""
-        from zmqcluster.bus.service_function import ServiceFunction  # see late_imports.py
-        from zmqcluster.bus.service_member import ServiceMember
+        from zmqcluster.bus.service_member import ServiceMember  # see late_imports.py
 
-        served = ServiceFunction(name, function, concurrency, loop)
+        served = _class_for(function)(name, function, concurrency, loop, cancellable)
         await start_for_node(self._groups)
         member = await start_server(ServiceMember, (served,), {})
         server = Server(self._scope, self._groups, served, member, self._stop_s)
@@ -157,3 +157,14 @@ class Services:
         """Refuse further servers, and all requests that have not been sent."""
         self._is_closing = True
         self.caller.close()
+
+
+def _class_for(function: Callable[..., Any]) -> type[ServiceFunction]:
+    from zmqcluster.bus.function_kinds import may_be_generator  # see late_imports.py
+    from zmqcluster.bus.service_function import ServiceFunction
+
+    if not may_be_generator(function):
+        return ServiceFunction
+    from zmqcluster.bus.service_generator import ServiceGenerator
+
+    return ServiceGenerator

@@ -280,3 +280,27 @@ def test_api_without_an_sdk_adds_no_headers(world, traces):
     world.run("b", world.buses["b"].serve, "price", lambda: 7)
     world.publish(world.run("a", world.buses["a"].request, "price"))
     assert reader.read() == [7] and reader.messages[0].headers == {}
+
+
+@places
+@pytest.mark.parametrize("is_async", [False, True])
+def test_trace_continues_into_a_generator(world, traces, name, is_async):
+    def scan():
+        for step in ("first", "second"):
+            with traces.span(step):
+                yield step
+        raise KeyError("gain")
+
+    async def async_scan():
+        for step in scan():
+            yield step
+
+    async def read():
+        with pytest.raises(zc.RemoteError):
+            async with zc.AsyncBus("lab") as bus, bus.stream("scan") as steps:
+                assert [step async for step in steps]
+
+    world.run(name, lambda: zc.AsyncBus("lab").serve("scan", async_scan if is_async else scan))
+    in_span(world, traces, "click", read)
+    assert traces.paths() == ["click > scan > scan > first", "click > scan > scan > second"]
+    assert (traces.error_of(SpanKind.CLIENT), traces.error_of(SpanKind.SERVER)) == ("RemoteError", "KeyError")

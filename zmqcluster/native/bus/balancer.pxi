@@ -14,6 +14,7 @@
 # Source: the probes of Sparrow, and their reuse in Prequal.
 
 LOAD_PROBE = "load"                     # the request of a probe; ServiceQueue.load answers it
+WITHDRAWAL = "withdraw"                 # with the number of a call, a request for ServiceQueue.withdraw
 
 cdef Py_ssize_t PROBES_MAX = 8          # for one choice
 cdef double PROBE_OVERDUE_S = 0.05
@@ -102,7 +103,8 @@ cdef class Balancer:
         member.own_count += 1
         member.later_count += 1
         for argument in arguments:
-            size_bytes += len(argument)
+            if type(argument) is bytes:         # the request for a stream begins with a Pid
+                size_bytes += len(<bytes>argument)
         if member.tally is None or member.tally.is_evicted:
             member.tally = find_tally(self.tallies, member.pid.node, self.name)
         add_to_tally(member.tally, size_bytes, now_s)

@@ -22,7 +22,7 @@ cdef class PendingRequest(Runnable):
     cdef readonly str name
     cdef readonly object timeout_s
     cdef readonly object span           # None unless the program traces. The caller ends it
-    cdef tuple arguments
+    cdef readonly tuple arguments
     cdef object lifetime                # of its AsyncBus, or None
     cdef RequestRoute route             # None, unless it has skipped the outbox
 
@@ -46,8 +46,9 @@ cdef class PendingRequest(Runnable):
     cdef double pause_s
     cdef bint is_waiting
 
-    def __init__(self, str name not None, tuple arguments not None, timeout_s):
+    def __init__(self, str name not None, tuple arguments not None, timeout_s, span=None):
         self.name = name
+        self.span = span
         self.arguments = arguments
         self.timeout_s = timeout_s
 
@@ -123,8 +124,10 @@ cdef class PendingRequest(Runnable):
         self.cancel()
 
     cpdef cancel(self):
-        """End it, unless it has ended. A call that was sent may still run."""
-        if self.balancer is None:
+        """End it, unless it has ended. A call that was sent is withdrawn, but may have begun."""
+        cdef Balancer balancer = self.balancer
+        cdef Call call
+        if balancer is None:
             return
         self.stop_waiting()
         self.balancer.requests_count -= 1
@@ -133,7 +136,9 @@ cdef class PendingRequest(Runnable):
         self.balancer = None
         self.refusals = None
         if self.call is not None:
-            self.take_call().cancel()
+            call = self.take_call()
+            if call.cancel():
+                balancer.caller.withdraw(self.member.pid, call.number)
         if self.promise is not None:
             self.promise.reply_with(None)
             self.promise = None

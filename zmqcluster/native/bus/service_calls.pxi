@@ -8,24 +8,28 @@ cdef double SERVICE_TASK_S_MAX = 0.001  # an older task takes no further request
 
 @cython.final
 cdef class EncodedFunction:
-    """``function`` with encoded arguments, in any thread. Its outcome is the encoded result, or ``failure(error)``.
+    """``function`` with encoded arguments, in any thread. Its outcome is the encoded result, or that of ``failure``.
 
     Args:
         decoders: one for each of the first arguments. The others go to ``further_decoder``.
+        failure: takes the exception and the encoded arguments.
+        misfit: returns the error to raise, for the position of an argument and its DecodeError.
     """
     cdef str name
     cdef object function
     cdef list decoders
     cdef BaseDecoder further_decoder
     cdef object failure
+    cdef object misfit
 
     def __cinit__(self, str name not None, function, list decoders not None, BaseDecoder further_decoder not None,
-                  failure):
+                  failure, misfit):
         self.name = name
         self.function = function
         self.decoders = decoders
         self.further_decoder = further_decoder
         self.failure = failure
+        self.misfit = misfit
 
     def call(self, QueuedRequest request not None):
         """Return the outcome of a plain function, or the awaitable that it has returned."""
@@ -37,7 +41,7 @@ cdef class EncodedFunction:
             outcome = encode_declaring(result)
         except BaseException as error:
             end_span(request.span, error)
-            return self.failure(error)
+            return self.failure(error, request.arguments)
         end_span(request.span, None)
         return outcome
 
@@ -49,10 +53,15 @@ cdef class EncodedFunction:
                 begun = self.function(*self.decoded(request.arguments))
             outcome = encode_declaring(await begun)
         except BaseException as error:
-            end_span(request.span, error)
-            return self.failure(error)
+            end_span(request.span, None if request.is_abandoned and type(error) is CancelledError else error)
+            return self.failure(error, request.arguments)
         end_span(request.span, None)
         return outcome
+
+    def begin_stream(self, QueuedRequest request not None):
+        """Return the generator, or raise. The caller ends the span."""
+        self.enter_span(request)
+        return self.function(*self.decoded(request.arguments[1:]))
 
     cdef inline int enter_span(self, QueuedRequest request) except -1:
         current = tracer
@@ -71,7 +80,7 @@ cdef class EncodedFunction:
             try:
                 value = decode_payload(decoder, arguments[position])
             except DecodeError as error:
-                raise DecodeError(error.offset, f"argument {position + 1}: {error.problem}") from None
+                raise self.misfit(position, error) from None
             Py_INCREF(value)
             PyTuple_SET_ITEM(values, position, value)
         return values

@@ -1,8 +1,9 @@
 # The requests of one member of a service. The node's loop adds them, and the member's tasks and threads take them.
 #
 #    add ──> waiting ──release──> may be taken ──take──> running ──finish──> gone
-#               └── its deadline passes, or its reply has no room ──> the call fails, and did not run
+#               └── it is abandoned, or its reply has no room ──> the call fails, and did not run
 #
+# A request is *abandoned* when its deadline has passed, or its caller has withdrawn it or is lost.
 # Invariants: a request leaves the waiting ones exactly once. At most ``concurrency`` are running.
 # Rule: a request is released only after the turn in which it has arrived, so that it does not overtake messages.
 
@@ -21,13 +22,34 @@ REQUEST_DURATIONS_S = tuple([REQUEST_S_MIN * 2 ** bucket for bucket in range(REQ
 cdef class QueuedRequest:
     cdef readonly Call caller
     cdef readonly tuple arguments
-    cdef object span                    # of its function, if the program traces
+    cdef readonly bint is_stream
+    cdef readonly bint is_abandoned     # as far as a sweep has found
+    cdef readonly object span           # of its function, if the program traces
     cdef uint64_t number
     cdef Py_ssize_t size_bytes
     cdef double arrived_s
     cdef readonly double deadline_s
     cdef readonly double began_s
     cdef public object thread           # the ident of the one that calls a plain function, for monitoring/traffic
+    cdef readonly double busy_since_s   # for the same: ``began_s``, or when the current step of a stream began
+
+    def begin_step(self):
+        self.busy_since_s = clock_s(self.caller.scheduler)
+
+    def end_step(self):
+        """A stream that waits for its reader does not hang."""
+        self.busy_since_s = INFINITY
+
+    def begin_close(self):
+        """The reader of a stream has gone. A step may still run."""
+        self.deadline_s = clock_s(self.caller.scheduler)
+        self.busy_since_s = min(self.busy_since_s, self.deadline_s)
+
+
+cdef inline bint is_cancelled_or_lost(Call call) noexcept:
+    """In any thread. Of a call from another node, only a withdrawal says that it is cancelled."""
+    cdef PeerConnection connection = call.connection
+    return call.state != OPEN or (connection is not None and connection.status != UP)
 
 
 @cython.final
@@ -37,6 +59,8 @@ cdef class ServiceQueue(Runnable):
     Args:
         on_released: called on the loop when further requests may be taken.
         call_on_loop: lets the loop call a function with arguments, from any thread.
+        on_abandoned: None, or called on the loop with a request that is abandoned while it runs. A stream has its own
+            means to notice that.
     """
     cdef str name
     cdef Py_ssize_t concurrency
@@ -44,6 +68,8 @@ cdef class ServiceQueue(Runnable):
     cdef Py_ssize_t waiting_bytes_max
     cdef object on_released
     cdef object call_on_loop
+    cdef object on_abandoned
+    cdef set withdrawn                  # the connection and the number of each such call, until ``release`` sweeps
     cdef bint is_releasing              # the loop will call ``release``
     cdef double expiry_s                # the deadline for which the timer is set
 
@@ -59,7 +85,7 @@ cdef class ServiceQueue(Runnable):
     cdef double total_s                 # the sum of those times
 
     def __cinit__(self, Scheduler scheduler not None, str name not None, concurrency, *, waiting_max,
-                  waiting_bytes_max, on_released, call_on_loop):
+                  waiting_bytes_max, on_released, call_on_loop, on_abandoned):
         self.scheduler = scheduler
         self.name = name
         self.concurrency = min(concurrency, sys.maxsize)
@@ -67,6 +93,8 @@ cdef class ServiceQueue(Runnable):
         self.waiting_bytes_max = waiting_bytes_max
         self.on_released = on_released
         self.call_on_loop = call_on_loop
+        self.on_abandoned = on_abandoned
+        self.withdrawn = set()
         self.expiry_s = INFINITY
         self.lock = ReentrantLock()
         self.waiting = collections.deque()
@@ -79,19 +107,24 @@ cdef class ServiceQueue(Runnable):
         """The number of waiting requests."""
         return len(self.waiting)
 
-    def add(self, Call caller not None):
-        """Queue a call, or fail it with Overloaded. Return False if it is no request: a tuple of encoded arguments."""
+    def add(self, Call caller not None, bint is_stream=False):
+        """Queue a call, or fail it with Overloaded. Return False if it is no request: a tuple of encoded arguments.
+
+        That for a stream has the Pid of its reader before them.
+        """
         if type(caller.request) is not tuple:
             return False
         cdef QueuedRequest request = QueuedRequest.__new__(QueuedRequest)
         cdef double now_s = clock_s(self.scheduler)
         request.arrived_s = now_s
         request.caller = caller
+        request.is_stream = is_stream
         request.arguments = <tuple>caller.request
         for argument in request.arguments:
-            if type(argument) is not bytes:
+            if type(argument) is bytes:
+                request.size_bytes += len(<bytes>argument) + ARGUMENT_OVERHEAD_BYTES
+            elif not is_stream or argument is not request.arguments[0]:
                 return False
-            request.size_bytes += len(<bytes>argument) + ARGUMENT_OVERHEAD_BYTES
         request.deadline_s = INFINITY
         if has_deadline(caller):
             request.deadline_s = min(deadline_s(caller), now_s + caller.timeout_s)
@@ -101,10 +134,14 @@ cdef class ServiceQueue(Runnable):
             return True
         if request.deadline_s + EXPIRY_S_MIN < self.expiry_s:
             self.expire_at(request.deadline_s)
+        self.release_soon()
+        return True
+
+    cdef inline int release_soon(self) except -1:
         if not self.is_releasing:
             self.is_releasing = True
             self.scheduler.call_soon(self.release, context=PyContext_Copy(self.scheduler.context))
-        return True
+        return 0
 
     cdef bint append(self, QueuedRequest request) except -1:
         """Return False if there is no room. A request that can begin at once does not count for the bounds."""
@@ -127,6 +164,8 @@ cdef class ServiceQueue(Runnable):
     def release(self):
         """Let the requests that were added until now be taken."""
         self.is_releasing = False
+        if self.withdrawn:
+            self.sweep()
         with self.lock:
             self.released_count = self.added_count
         self.on_released()
@@ -140,7 +179,8 @@ cdef class ServiceQueue(Runnable):
                 request = self.waiting.popleft()
                 self.waiting_bytes -= request.size_bytes
                 request.began_s = clock_s(self.scheduler)
-                if request.began_s >= request.deadline_s or request.caller.state != OPEN:
+                request.busy_since_s = request.began_s
+                if request.began_s >= request.deadline_s or is_cancelled_or_lost(request.caller):
                     self.call_on_loop(self.time_out, request.caller)
                 elif lacks_room_for_reply(request.caller):
                     self.call_on_loop(Call.refuse_as_busy, request.caller)
@@ -200,25 +240,53 @@ cdef class ServiceQueue(Runnable):
         """Remove the waiting requests, and return their calls."""
         return self.remove_due(INFINITY)
 
-    # --- deadlines
+    # --- abandoned requests
+
+    def withdraw(self, Call withdrawal not None, uint64_t number):
+        """The sender of ``withdrawal`` has cancelled its call ``number``. One sweep serves all those of a turn."""
+        self.withdrawn.add((withdrawal.connection, number))
+        self.release_soon()
+
+    cpdef sweep(self):
+        """Remove the abandoned requests that wait, and report those that run."""
+        cdef double now_s = clock_s(self.scheduler)
+        cdef QueuedRequest request
+        for caller in self.remove_due(now_s):
+            self.time_out(caller)
+        if self.on_abandoned is not None:
+            with self.lock:
+                running = [request for request in self.running if not (request.is_abandoned or request.is_stream)]
+            for request in running:
+                if self.is_due(request, now_s):
+                    request.is_abandoned = True
+                    self.on_abandoned(request)
+                elif request.deadline_s < self.expiry_s:
+                    self.expire_at(request.deadline_s)
+        self.withdrawn.clear()
+
+    cdef inline bint is_due(self, QueuedRequest request, double until_s) except -1:
+        """Whether it is abandoned by ``until_s``."""
+        cdef Call call = request.caller
+        if request.deadline_s <= until_s or is_cancelled_or_lost(call):
+            return True
+        return call.incoming and len(self.withdrawn) > 0 and (call.connection, call.number) in self.withdrawn
 
     def time_out(self, Call caller not None):
         caller.fail(CallTimeout(self.name, 0.0))
 
     cdef int on_timer(self) except -1:
-        for caller in self.remove_due(clock_s(self.scheduler)):
-            self.time_out(caller)
+        self.sweep()
         return 0
 
     cdef list remove_due(self, double until_s):
-        """Remove the waiting requests whose deadline is at most ``until_s``, and return their calls."""
+        """Remove the waiting requests that are abandoned by ``until_s``, and return their calls."""
         cdef QueuedRequest request
         cdef list callers = []
         cdef double next_deadline_s = INFINITY
         with self.lock:
             for _ in range(len(self.waiting)):
                 request = self.waiting.popleft()
-                if request.deadline_s <= until_s:
+                if self.is_due(request, until_s):
                     self.waiting_bytes -= request.size_bytes
                     callers.append(request.caller)
                 else:

@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial, wraps
 from typing import Any, Concatenate, Generic, NoReturn, ParamSpec, Protocol, TypeVar, overload
 
-from zmqcluster.core import CallMethod
+from zmqcluster.core import CallMethod, current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, NoSuchMethod, Refusal, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.native.declared_errors import declare
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.streams.open_streams import count_stream
-from zmqcluster.otp.streams.reading import Opener, Reading
-from zmqcluster.otp.streams.server_view import is_view
+from zmqcluster.otp.streams.reading import Reading
+from zmqcluster.otp.streams.server_view import is_view, view_of
 from zmqcluster.otp.streams.source import Source
 from zmqcluster.otp.streams.stream import Stream
 from zmqcluster.runtime.process import is_duration, spawn_link
@@ -26,6 +26,34 @@ P = ParamSpec("P")
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 Raises = type[Exception] | tuple[type[Exception], ...]
+
+
+class Opener(Protocol):
+    """The call that opens a stream, bound to a server or a worker."""
+
+    def __call__(self, *arguments: Any, **keywords: Any) -> Awaitable[Any]: ...
+
+    def within(self, timeout_s: float | None) -> Opener: ...
+
+
+class MethodReading(Reading):
+    def __init__(
+        self, name: str, opener: Opener, arguments: tuple[Any, ...], keywords: dict[str, Any], timeout_s: float | None
+    ) -> None:
+        super().__init__(name, timeout_s)
+        self._opener = opener
+        self._arguments = arguments
+        self._keywords = keywords
+
+    async def _start_source(self, stand_in: Pid) -> Pid:
+        try:
+            source: Pid = await self._opener(stand_in, *self._arguments, **self._keywords)
+        except NoSuchMethod as error:
+            missing = NoSuchMethod(error.server, "stream", self.name)
+            missing.node = error.node
+            raise missing from None
+        current_scheduler().deliver_unpaused(stand_in, source)
+        return source
 
 
 class BoundStream(Generic[P, T_co]):
@@ -40,7 +68,7 @@ class BoundStream(Generic[P, T_co]):
 
     def __call__(self, /, *arguments: P.args, **keywords: P.kwargs) -> Stream[T_co]:
         """Return the items, for ``async for``. Nothing is sent until the first one is awaited."""
-        return Stream(Reading(self._name, self._opener, arguments, keywords, self._timeout_s))
+        return Stream(MethodReading(self._name, self._opener, arguments, keywords, self._timeout_s))
 
     def within(self, timeout_s: float | None) -> BoundStream[P, T_co]:
         """Return the same method with a timeout in seconds for the start, and for each item."""
@@ -104,9 +132,12 @@ def _open(server: GenServer, name: str, stand_in: Pid, arguments: tuple[Any, ...
     method = getattr(type(server), name, None)
     if not isinstance(method, StreamMethod):  # a subclass has replaced it
         raise Refusal(NoSuchMethod(type(server).__qualname__, "stream", name))
-    source = Source(server, name, method.raises)
+    whom = f"the stream {type(server).__qualname__}.{name}"
+    state = None if server._durable is None else server._durable.stream_state(server, whom)
+    source = Source(whom, method.raises, current_pid(), state)
+    view = view_of(server, current_pid(), state)
     try:
-        items = method.function(source.view, *arguments, **keywords)
+        items = method.function(view, *arguments, **keywords)
     except TypeError as error:  # the arguments do not fit; no code of a generator has run yet
         raise Refusal(error.with_traceback(None)) from None
     pid = spawn_link(source.run, items, stand_in)

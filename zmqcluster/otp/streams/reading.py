@@ -6,19 +6,18 @@ Invariant: the iteration ends without an error only after the generator has retu
 from __future__ import annotations
 
 import asyncio
+from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Awaitable
 from contextlib import suppress
-from typing import Any, Protocol
+from typing import Any
 
 from zmqcluster.constants import CLEANUP_S_MAX
-from zmqcluster.core import Down, Process, Scheduler, current_scheduler
+from zmqcluster.core import Call, Down, Process, Scheduler, current_scheduler
 from zmqcluster.errors import (
     CallTimeout,
     ClusterError,
     NoConnectionError,
     NoProcessError,
-    NoSuchMethod,
     ServerExited,
     UsageError,
 )
@@ -28,27 +27,16 @@ from zmqcluster.otp.streams.source import CLOSE, NEXT
 from zmqcluster.runtime.introspection import has_exception
 from zmqcluster.runtime.process import exit, monitor, receive, set_label, spawn
 
-__all__ = ["Opener", "Reading"]
+__all__ = ["Reading"]
 
 CLOSED = Shutdown("the stream was closed")
 
 
-class Opener(Protocol):
-    """The call that opens a stream, bound to a server or a worker."""
-
-    def __call__(self, *arguments: Any, **keywords: Any) -> Awaitable[Any]: ...
-
-    def within(self, timeout_s: float | None) -> Opener: ...
-
-
-class Reading:
+class Reading(ABC):
     """``timeout_s`` limits the wait for each batch."""
 
-    def __init__(
-        self, name: str, opener: Opener, arguments: tuple[Any, ...], keywords: dict[str, Any], timeout_s: float | None
-    ) -> None:
+    def __init__(self, name: str, timeout_s: float | None) -> None:
         self.name = name
-        self._opener, self._arguments, self._keywords = opener, arguments, keywords
         self._timeout_s = timeout_s
         self._items: deque[Any] = deque()
         self._scheduler: Scheduler | None = None  # while the stand-in runs
@@ -95,33 +83,38 @@ class Reading:
             self._release()
 
     async def _open(self) -> Pid:
-        self._scheduler = scheduler = current_scheduler()
+        self._scheduler = current_scheduler()
         self._stand_in = stand_in = spawn(self._stand_in_for_reader)
-        try:
-            source: Pid = await self._opener(stand_in, *self._arguments, **self._keywords)
-        except NoSuchMethod as error:
-            missing = NoSuchMethod(error.server, "stream", self.name)
-            missing.node = error.node
-            raise missing from None
-        self._source = source
-        scheduler.deliver_unpaused(stand_in, source)
+        self._source = source = await self._start_source(stand_in)
         return source
+
+    @abstractmethod
+    async def _start_source(self, stand_in: Pid) -> Pid:
+        """Return a new source, whose Pid ``stand_in`` must get too."""
 
     async def _stand_in_for_reader(self) -> None:
         set_label(f"reader of the stream {self.name}")
-        monitor(await receive(Pid))
+        monitor(await self._receive_source())
         self._source_exit = (await receive(Down)).reason
+
+    async def _receive_source(self) -> Pid:
+        """Runs in the stand-in."""
+        source: Pid = await receive(Pid)
+        return source
 
     async def _next_batch(self, source: Pid) -> tuple[list[Any], bool]:
         if self._is_complete:  # closed while it was being opened
             return [], True
         try:
-            batch: tuple[list[Any], bool] = await current_scheduler().call(source, NEXT, self._timeout_s)
+            batch: tuple[list[Any], bool] = await self._ask_for_batch(source)
         except (NoProcessError, ServerExited, CallTimeout) as error:
             if error.args[:1] != (source,):  # an error of the generator
                 raise
             raise self._about_stream(error, source) from None
         return batch
+
+    def _ask_for_batch(self, source: Pid) -> Call:
+        return current_scheduler().call(source, NEXT, self._timeout_s)
 
     def _about_stream(self, error: Exception, source: Pid) -> Exception:
         """Return the error of a call to the source, in terms that the reader knows."""

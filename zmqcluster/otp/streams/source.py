@@ -12,18 +12,18 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from zmqcluster.constants import CLEANUP_S_MAX
 from zmqcluster.core import Call, Down, Exit, copy_value, current_scheduler, is_exiting, message_bytes
-from zmqcluster.core import self as current_pid
 from zmqcluster.errors import Refusal, ServerExited
 from zmqcluster.exits import Kill, Shutdown
 from zmqcluster.ids import Pid
-from zmqcluster.otp.gen_server import GenServer
-from zmqcluster.otp.streams.server_view import view_of
 from zmqcluster.runtime.fairness import end_long_turn
 from zmqcluster.runtime.process import exit, monitor, receive, set_label, spawn_link, trap_exits, unlink
+
+if TYPE_CHECKING:
+    from zmqcluster.otp.server.durability import StreamState
 
 __all__ = ["BUFFERED_BYTES_MAX", "BUFFERED_ITEMS_MAX", "CLOSE", "NEXT", "Source"]
 
@@ -34,15 +34,25 @@ STOPPED = Shutdown("the stream has ended")
 
 
 class Source:
-    """Created in a handler of ``server``. ``raises`` are the errors that its method ``name`` declares."""
+    """The source of one stream, which errors and labels call ``name``.
 
-    def __init__(self, server: GenServer, name: str, raises: tuple[type[Exception], ...]) -> None:
+    Args:
+        raises: the errors that the generator declares.
+        server: the GenServer that links to the source, if any. A durable one has a ``state``.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        raises: tuple[type[Exception], ...] = (),
+        server: Pid | None = None,
+        state: StreamState | None = None,
+    ) -> None:
         self._scheduler = current_scheduler()
-        self._server = current_pid()
-        self._name = f"the stream {type(server).__qualname__}.{name}"
+        self._server = server
+        self._name = name
         self._raises = raises
-        self._state = None if server._durable is None else server._durable.stream_state(server, self._name)
-        self.view = view_of(server, self._server, self._state)
+        self._state = state
         # The reply to the opening call is held until this state is committed.
         self._confirmed = None if self._state is None else self._state.encoded
         self._is_confirming = False
@@ -64,7 +74,8 @@ class Source:
             self._cut_off(self._name, await self._serve(items))
             await self._stop_generator()
         finally:
-            unlink(self._server)
+            if self._server is not None:
+                unlink(self._server)
 
     async def _serve(self, items: AsyncGenerator[Any, None]) -> Any:
         """Return why the stream ends, when the reader needs nothing more or the node stops."""
@@ -138,7 +149,7 @@ class Source:
         if state is None or state.encoded is self._confirmed:
             self._ready_count, self._is_end_ready = len(self._items), self._has_ended
             self._answer()
-        elif self._scheduler.is_alive(self._server):
+        elif self._server is not None and self._scheduler.is_alive(self._server):
             self._is_confirming = True
             confirmed = self._scheduler.promise()
             count = len(self._items) - self._ready_count

@@ -1,0 +1,187 @@
+"""Streams and cancelled requests between real processes, also beside programs of the last release."""
+
+import signal
+
+import pytest
+
+from tests.support.bus.scripts import output
+from tests.support.node_process import free_port
+from tests.support.releases import OLD, needs_release
+
+pytestmark = pytest.mark.cluster
+
+# Each makes ``count`` items and then waits, the plain one for SIGUSR1. They say when they are closed, and where.
+GENERATORS = """
+released = threading.Event()
+signal.signal(signal.SIGUSR1, lambda *_: released.set())
+
+def plain(count):
+    try:
+        yield from range(count)
+        released.wait(30)
+        yield count
+    finally:
+        print("closed", threading.current_thread() is threading.main_thread())
+
+async def awaiting(count):
+    try:
+        for number in range(count):
+            yield number
+        await asyncio.Event().wait()
+    finally:
+        await asyncio.sleep(0)
+        print("closed", threading.current_thread() is threading.main_thread())
+"""
+SERVERS = {
+    "plain": 'with zc.Bus("lab", {0}) as bus: bus.serve("scan", plain, concurrency=4); print("ready"); bus.wait()',
+    "node's loop": 'with zc.Bus("lab") as bus: bus.serve("scan", awaiting); print("ready"); bus.wait()',
+    "own loop": """
+async def main():
+    async with zc.AsyncBus("lab") as bus:
+        await bus.serve("scan", awaiting)
+        print("ready")
+        await bus.wait()
+with zc.Bus("lab"):
+    asyncio.run(main())
+""",
+}
+READER = """
+signal.signal(signal.SIGINT, signal.default_int_handler)
+with zc.Bus("lab", {0}) as bus, bus.stream("scan", 300, timeout_s=30) as items:
+    assert [next(items) for _ in range(300)] == list(range(300))
+    print("ready")
+    try:
+        print(list(items))
+    except zc.ClusterError as error:
+        print(type(error).__name__)
+"""
+
+
+def stopped(server):
+    server.terminate()
+    printed, logged = server.communicate()
+    assert (server.returncode, logged) == (0, "")
+    return printed
+
+
+@pytest.mark.parametrize("end", [signal.SIGKILL, signal.SIGINT])
+@pytest.mark.parametrize("kind", SERVERS)
+def test_the_end_of_the_reader_closes_the_generator(start, kind, end):
+    server = start(GENERATORS + SERVERS[kind].format(""))
+    reader = start(READER.format(""))
+    reader.send_signal(end)
+    reader.wait()
+    server.send_signal(signal.SIGUSR1)
+    assert server.stdout.readline() == f"closed {kind == 'own loop'}\n"
+    stopped(server)
+
+
+def test_the_death_of_the_server_is_an_error_also_behind_a_relay(start):
+    hub = f"hub@127.0.0.1:{free_port()}"
+    options = f"topologies=[zc.Static([{hub!r}])]"
+    start(f'with zc.Bus("lab", name={hub!r}) as bus: print("ready"); bus.wait()', host="hub")
+    server = start(GENERATORS + SERVERS["plain"].format(options), host="other")
+    reader = start(READER.format(options))
+    server.kill()
+    assert output(reader) == "NoConnectionError"
+
+
+def test_a_stop_finishes_the_streams_of_concurrent_readers(start):
+    server = start(GENERATORS + SERVERS["plain"].format("") + '\nprint("stopped")')
+    readers = [start(READER.format("")) for _ in range(3)]
+    server.terminate()
+    output(
+        start("""
+            with zc.Bus("lab") as bus:
+                while True:
+                    try:
+                        bus.request("scan", timeout_s=1)
+                    except zc.NoMember:
+                        break
+                    except zc.ClusterError:
+                        time.sleep(0.05)
+        """)
+    )
+    server.send_signal(signal.SIGUSR1)
+    assert [output(each) for each in readers] == ["[300]"] * 3
+    assert output(server).splitlines()[-1] == "stopped"
+
+
+CANCELLABLE = """
+async def work(label):
+    print(label, "begins")
+    try:
+        await asyncio.Event().wait()
+    finally:
+        await asyncio.sleep(0.05)
+        print(label, "ends", threading.current_thread() is threading.main_thread())
+
+async def main():
+    async with zc.AsyncBus("lab") as bus:
+        await bus.serve("work", work, cancellable=True)
+        print("ready")
+        await bus.wait()
+with zc.Bus("lab"):
+    asyncio.run(main())
+"""
+CALLER = """
+signal.signal(signal.SIGINT, signal.default_int_handler)
+with zc.Bus("lab") as bus:
+    try:
+        bus.request("work", {0!r}, timeout_s={1})
+    except (KeyboardInterrupt, zc.CallTimeout):
+        bus.wait()
+"""
+
+
+def test_a_function_on_the_programs_loop_is_cancelled_when_its_caller_has_gone(start):
+    server = start(CANCELLABLE)
+    for label, timeout_s in [("SIGINT", None), ("SIGKILL", None), ("timeout", 3)]:
+        caller = start(CALLER.format(label, timeout_s))
+        assert server.stdout.readline() == f"{label} begins\n"
+        if timeout_s is None:
+            caller.send_signal(getattr(signal, label))
+        assert server.stdout.readline() == f"{label} ends True\n"
+    stopped(server)
+
+
+@needs_release
+def test_callers_of_the_last_release(start):
+    generator = start(GENERATORS + SERVERS["plain"].format(""))
+    cancellable = start(CANCELLABLE)
+    asking = """
+        with zc.Bus("lab") as bus:
+            try:
+                bus.request("scan", 1, timeout_s=30)
+            except zc.UsageError as error:
+                print(error)
+            bus.request("work", "old", timeout_s=None)
+    """
+    caller = start(asking, python=OLD)
+    assert "write `with bus.stream('scan'" in caller.stdout.readline()
+    assert cancellable.stdout.readline() == "old begins\n"
+    caller.kill()
+    assert cancellable.stdout.readline() == "old ends True\n"
+    assert stopped(generator) == ""
+
+
+@needs_release
+def test_a_server_of_the_last_release_refuses_a_stream_and_ignores_a_withdrawal(start):
+    serving = 'with zc.Bus("lab") as bus: bus.serve("scan", lambda text: print(text)); print("ready"); bus.wait()'
+    server = start(serving, python=OLD)
+    caller = start("""
+        async def main():
+            async with zc.AsyncBus("lab") as bus:
+                try:
+                    async with bus.stream("scan", "stream", timeout_s=30):
+                        pass
+                except zc.UsageError as error:
+                    print(error)
+                cancelled = asyncio.create_task(bus.request("scan", "cancelled"))
+                await asyncio.sleep(0)
+                cancelled.cancel()
+                await bus.request("scan", "last")
+        asyncio.run(main())
+    """)
+    assert output(caller) == "the server of 'scan' runs zmqcluster 0.5, which has no streams: upgrade it"
+    assert stopped(server).split() == ["cancelled", "last"]

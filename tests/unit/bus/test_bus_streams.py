@@ -1,0 +1,270 @@
+"""``stream`` under the test kit: what is a generator, its items, its errors, and its end."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import threading
+import types
+from contextvars import ContextVar
+
+import pytest
+
+import zmqcluster as zc
+from zmqcluster.bus import generator_steps
+from zmqcluster.otp.streams.source import BUFFERED_ITEMS_MAX
+
+USER = ContextVar("user", default=None)
+
+
+def count(limit: int):
+    yield from range(limit)
+
+
+async def async_count(limit: int):
+    for number in range(limit):
+        yield number
+
+
+def decorated(function, convert=lambda result: result):
+    return functools.wraps(function)(lambda *arguments: convert(function(*arguments)))
+
+
+class Counter:
+    def __call__(self, limit):
+        yield from range(limit)
+
+    async def method(self, limit):
+        for number in range(limit):
+            yield number
+
+
+GENERATORS = {
+    "plain": count,
+    "async": async_count,
+    "partial": functools.partial(async_count),
+    "object": Counter(),
+    "method": Counter().method,
+    "decorated": decorated(count),
+    "decorated async": functools.partial(decorated(async_count)),
+}
+both_kinds = pytest.mark.parametrize("is_async", [False, True])
+
+
+def as_kind(function, is_async):
+    async def stepped(*arguments):
+        generator = function(*arguments)
+        try:
+            for item in generator:
+                yield item
+        finally:
+            generator.close()
+
+    return stepped if is_async else function
+
+
+@pytest.fixture
+def bus(node):
+    with zc.Bus("lab") as bus:
+        yield bus
+
+
+def read(bus, *arguments, **options):
+    with bus.stream("scan", *arguments, **options) as items:
+        return list(items)
+
+
+@pytest.mark.parametrize("kind", GENERATORS)
+def test_any_generator_function_is_a_stream(bus, kind):
+    bus.serve("scan", GENERATORS[kind])
+    assert read(bus, 250) == list(range(250))
+    assert read(bus, 0) == []
+    with pytest.raises(zc.ClusterError, match=r"write `with bus.stream\('scan'"):
+        bus.request("scan", 1)
+
+
+def test_a_stream_of_another_function_does_not_run_it(bus):
+    calls = []
+    bus.serve("scan", lambda: calls.append(1) or count(1))
+    with pytest.raises(zc.UsageError, match=r"write `bus.request\('scan'"):
+        read(bus)
+    assert not calls
+    with pytest.raises(zc.RemoteError, match="serve the generator function itself"):
+        bus.request("scan")
+
+
+def test_what_only_looks_like_a_generator_still_takes_requests(bus):
+    @types.coroutine
+    def awaited():
+        yield
+        return 7
+
+    bus.serve("scan", decorated(count, list))
+    bus.serve("seven", awaited)
+    assert bus.request("scan", 2) == read(bus, 2) == [0, 1]
+    assert bus.request("seven") == 7
+
+
+@both_kinds
+@pytest.mark.parametrize("kind", ["KeyError", "SystemExit", "EncodeError", "FrameTooLarge"])
+def test_an_error_follows_the_items_before_it(bus, is_async, kind, monkeypatch, caplog):
+    def scan():
+        yield from range(150)
+        if kind in ("KeyError", "SystemExit"):
+            raise {"KeyError": KeyError, "SystemExit": SystemExit}[kind]("gain")
+        yield object() if kind == "EncodeError" else bytes(2_000)
+
+    monkeypatch.setattr(generator_steps, "ITEM_BYTES_MAX", 1_000)
+    bus.serve("scan", as_kind(scan, is_async))
+    with bus.stream("scan") as items:
+        assert [next(items) for _ in range(150)] == list(range(150))
+        for _ in range(2):
+            with pytest.raises(zc.RemoteError) as raised:
+                next(items)
+            assert raised.value.kind == kind
+    assert caplog.text.count(f"a request failed with {kind}") == 1
+
+
+def test_wrong_arguments_and_no_server_raise_at_the_start(bus):
+    with pytest.raises(zc.NoMember), bus.stream("scan", timeout_s=0.1):
+        pass
+    bus.serve("scan", count)
+    with pytest.raises(zc.RemoteError, match=r"argument 1 \(limit\)"), bus.stream("scan", "ten"):
+        pass
+    with pytest.raises(zc.RemoteError, match=r"takes \(limit\), and got 0"), bus.stream("scan"):
+        pass
+
+
+@both_kinds
+def test_a_slow_reader_holds_the_generator_back_and_leaving_closes_it(bus, is_async, caplog):
+    made, places = [], set()
+
+    def place():
+        return asyncio.current_task() if is_async else threading.current_thread(), USER.get()
+
+    def scan():
+        USER.set("ada")
+        try:
+            while True:
+                made.append(len(made))
+                places.add(place())
+                yield made[-1]
+        finally:
+            places.add(place())
+            made.append("closed")
+
+    bus.serve("scan", as_kind(scan, is_async))
+    bus.serve("pause", functools.partial(asyncio.sleep, 1))
+    with bus.stream("scan") as items:
+        assert next(items) == 0
+        bus.request("pause")
+        assert BUFFERED_ITEMS_MAX <= len(made) <= 2 * BUFFERED_ITEMS_MAX + 1
+    assert made[-1] == "closed"
+    [(runner, user)] = places
+    assert user == "ada" and runner is not threading.current_thread()
+    assert not caplog.text
+
+
+@both_kinds
+def test_an_error_of_the_cleanup_is_logged(bus, is_async, caplog):
+    def scan():
+        try:
+            while True:
+                yield
+        finally:
+            raise OSError("the shutter is stuck")
+
+    bus.serve("scan", as_kind(scan, is_async))
+    with bus.stream("scan") as items:
+        next(items)
+    assert "the shutter is stuck" in caplog.text
+
+
+async def ticks(events, pause_s):
+    try:
+        for number in range(10):
+            yield number
+            await asyncio.sleep(pause_s)
+    finally:
+        await asyncio.sleep(0.5)
+        events.append("closed")
+
+
+async def test_timeout_limits_each_item_and_none_waits_for_a_batch(node, caplog):
+    events = []
+    clock = asyncio.get_running_loop().time
+    async with zc.AsyncBus("lab") as bus:
+        await bus.serve("scan", functools.partial(ticks, events))
+        began_s = clock()
+        async with bus.stream("scan", 4) as items:
+            assert [round(clock() - began_s) async for _ in items] == list(range(0, 40, 4))
+        with pytest.raises(zc.CallTimeout, match="'scan'"):
+            async with bus.stream("scan", 6) as items:
+                async for item in items:
+                    events.append(item)
+        await asyncio.sleep(0.6)
+        assert events == ["closed", 0, "closed"]
+    assert not caplog.text
+
+
+async def test_a_cancelled_read_loses_no_item(node):
+    async with zc.AsyncBus("lab") as bus:
+        await bus.serve("scan", functools.partial(ticks, []))
+        async with bus.stream("scan", 1) as items:
+            assert await anext(items) == 0
+            waiting = asyncio.ensure_future(anext(items))
+            await asyncio.sleep(0.1)
+            with pytest.raises(zc.UsageError, match="another reader"):
+                await anext(items)
+            waiting.cancel()
+            await asyncio.sleep(3)
+            assert [item async for item in items] == list(range(1, 10))
+
+
+@pytest.mark.parametrize("turns", range(0, 24, 2))
+async def test_a_reader_that_is_cancelled_at_any_stage_frees_the_server(node, turns, caplog):
+    async def first():
+        async with bus.stream("scan", 1_000, timeout_s=None) as items:
+            item = await anext(items)
+            if not reading.done():
+                await anext(items)
+            return item
+
+    async with zc.AsyncBus("lab") as bus:
+        await bus.serve("scan", functools.partial(ticks, []))
+        processes = set(node.scheduler.pids())
+        reading = asyncio.create_task(first())
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        reading.cancel()
+        await asyncio.wait([reading])
+        assert await asyncio.wait_for(first(), 2) == 0
+        assert set(node.scheduler.pids()) == processes
+    assert not caplog.text
+
+
+async def test_the_close_of_the_readers_bus_is_an_error_and_closes_the_generator(node):
+    events = []
+    async with zc.AsyncBus("lab") as server, zc.AsyncBus("lab") as bus:
+        await server.serve("scan", functools.partial(ticks, events))
+        async with bus.stream("scan", 1_000) as items:
+            await anext(items)
+            waiting = asyncio.ensure_future(anext(items))
+            await asyncio.sleep(0.1)
+            await bus.close()
+            with pytest.raises(zc.UsageError, match="closed"):
+                await waiting
+            await asyncio.sleep(1)
+            assert events == ["closed"]
+
+
+async def test_mistakes_of_habit_say_what_to_write(node):
+    async with zc.AsyncBus("lab") as bus:
+        with pytest.raises(zc.UsageError, match=r"async with bus\.stream"):
+            await bus.stream("scan")
+        with pytest.raises(zc.UsageError, match="inside its block"):
+            await anext(aiter(bus.stream("scan")))
+        with pytest.raises(zc.UsageError, match=r"async with bus\.stream"), bus.stream("scan"):
+            pass
+        with pytest.raises(zc.ConfigError, match="timeout_s"):
+            bus.stream("scan", timeout_s=-1)

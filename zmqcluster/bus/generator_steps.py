@@ -1,0 +1,152 @@
+"""Runs the generator of one stream. A *step* takes its next item, and encodes that.
+
+Invariant: all steps and the close run one after another, in one thread or one task, and with one context. So a
+generator may hold a lock, a database cursor or a context variable across its ``yield``.
+Rule: a step raises nothing. It returns None after the last item, and ``error`` is what the generator has raised.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable, Iterator
+from concurrent.futures import Future
+from contextlib import suppress
+from contextvars import Context
+from functools import partial
+from typing import Any, TypeVar
+
+from zmqcluster.bus.service_function import result_of_thread
+from zmqcluster.bus.values import encode_value
+from zmqcluster.constants import MESSAGE_BYTES_MAX
+from zmqcluster.core import THREAD_POOL, current_scheduler
+from zmqcluster.daemon_threads import DaemonThreads
+from zmqcluster.errors import FrameTooLarge
+from zmqcluster.otp.streams.source import BUFFERED_BYTES_MAX
+from zmqcluster.program.host.futures import SharedFuture
+
+__all__ = ["StreamThread", "TaskSteps", "ThreadSteps"]
+
+T = TypeVar("T")
+
+ITEM_BYTES_MAX = MESSAGE_BYTES_MAX - 2 * BUFFERED_BYTES_MAX  # it shares a message with the items before it
+END = object()
+
+
+def _encoded(item: object) -> bytes:
+    payload = encode_value(item)
+    if len(payload) > ITEM_BYTES_MAX:
+        raise FrameTooLarge(len(payload), ITEM_BYTES_MAX)
+    return payload
+
+
+class StreamThread:
+    """The thread of one stream. It calls the function, and runs the generator if that is plain."""
+
+    def __init__(self, context: Context) -> None:
+        self.context = context
+        self._thread = DaemonThreads(1, "zmqcluster-service")
+        self._pool = current_scheduler().node_local.get(THREAD_POOL)
+
+    def submit(self, function: Callable[[], T]) -> Future[T]:
+        return self._thread.submit(self.context.run, function)
+
+    def submit_managed(self, function: Callable[[], T]) -> Future[T]:
+        """``submit`` for the first and the last work, around which Django's connections are managed."""
+        if self._pool is None:
+            return self.submit(function)
+        return self._thread.submit(self._pool.call_through, partial(self.context.run, function))
+
+    def end(self) -> None:
+        """Let it end after its work."""
+        self._thread.shutdown()
+
+
+class ThreadSteps:
+    """The steps of a plain generator. Nothing can interrupt one, so the close waits for it."""
+
+    def __init__(self, generator: Iterator[Any], thread: StreamThread) -> None:
+        self.error: BaseException | None = None
+        self._generator = generator
+        self._thread = thread
+        self._closing: Future[None] | None = None
+
+    async def step(self) -> bytes | None:
+        return await result_of_thread(self._thread.submit(self._step))
+
+    def close(self) -> None:
+        self._closing = self._thread.submit_managed(self._close)
+
+    async def until_closed(self) -> None:
+        assert self._closing is not None
+        await result_of_thread(self._closing)
+
+    def _step(self) -> bytes | None:
+        try:
+            item = next(self._generator, END)
+            return None if item is END else _encoded(item)
+        except BaseException as error:
+            self.error = error
+            return None
+
+    def _close(self) -> None:
+        try:
+            if hasattr(self._generator, "close"):  # a decorator may have returned a list
+                self._generator.close()
+        except BaseException as error:
+            self.error = self.error or error
+
+
+class TaskSteps:
+    """The steps of an async generator, on ``loop``. The close cancels the one that runs."""
+
+    def __init__(self, generator: AsyncGenerator[Any, None], loop: asyncio.AbstractEventLoop, context: Context) -> None:
+        self.error: BaseException | None = None
+        self._generator = generator
+        self._loop = loop
+        # These three are used only on ``loop``.
+        self._wanted: asyncio.Queue[Future[bytes | None] | None] = asyncio.Queue()
+        self._stepping: asyncio.Task[Any] | None = None  # the task, during a step
+        self._is_closing = False
+        self.coroutine = self._run()
+        self._ended = asyncio.wrap_future(context.run(asyncio.run_coroutine_threadsafe, self.coroutine, loop))
+
+    async def step(self) -> bytes | None:
+        wanted: Future[bytes | None] = SharedFuture()
+        self._loop.call_soon_threadsafe(self._wanted.put_nowait, wanted)
+        either: list[asyncio.Future[Any]] = [asyncio.wrap_future(wanted), self._ended]
+        await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
+        if wanted.done():
+            return wanted.result()
+        return self._ended.result()  # raises if the task was cancelled before it began
+
+    def close(self) -> None:
+        with suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(self._interrupt)
+
+    async def until_closed(self) -> None:
+        if not self._loop.is_closed():
+            await asyncio.shield(self._ended)
+
+    def _interrupt(self) -> None:
+        self._is_closing = True
+        self._wanted.put_nowait(None)
+        if self._stepping is not None:
+            self._stepping.cancel()
+
+    async def _run(self) -> None:
+        try:
+            while (wanted := await self._wanted.get()) is not None and not self._is_closing:
+                self._stepping = asyncio.current_task()
+                item = await anext(self._generator, END)
+                self._stepping = None
+                if item is END:
+                    break
+                wanted.set_result(_encoded(item))
+        except BaseException as error:
+            if not (self._is_closing and isinstance(error, asyncio.CancelledError)):
+                self.error = error
+        self._stepping = None
+        try:
+            await self._generator.aclose()
+        except BaseException as error:
+            self.error = self.error or error

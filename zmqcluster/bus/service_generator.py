@@ -1,0 +1,141 @@
+"""The server's end of a Bus's stream: a request that runs a generator behind a source of otp/streams.
+
+    reader ── 1. a request, with its stand-in ──> member ── starts ──> source <── items ── generator_steps.py
+       │  <── 2. the Pid of the source, to the stand-in ─────────────────┤
+       │  ─── 3. calls for batches ──────────────────────────────────────┘
+       │  <── 4. the reply, when the source has ended and the generator is closed
+
+The request is open for as long as the stream. So a stream is queued, balanced, counted and drained like any request.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import threading
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
+from contextvars import Context
+from functools import partial
+from typing import Any, cast
+
+from zmqcluster.bus.function_kinds import is_generator
+from zmqcluster.bus.generator_steps import StreamThread, TaskSteps, ThreadSteps
+from zmqcluster.bus.service_function import RUNNING_FUNCTION, Outcome, ServiceFunction, result_of_thread
+from zmqcluster.bus.values import encode_value
+from zmqcluster.core import QueuedRequest, at_end
+from zmqcluster.errors import Refusal
+from zmqcluster.exits import Shutdown
+from zmqcluster.ids import Pid
+from zmqcluster.otp.streams.source import Source
+
+__all__ = ["ServiceGenerator"]
+
+ENDED = encode_value(None)
+
+Items = Iterator[Any] | AsyncGenerator[Any, None]
+Steps = ThreadSteps | TaskSteps
+
+
+class ServiceGenerator(ServiceFunction):
+    """A generator function. A decorated one takes requests too, because its wrapper may collect the items."""
+
+    takes_streams = True
+
+    def __init__(
+        self,
+        name: str,
+        function: Callable[..., Any],
+        concurrency: int,
+        loop: asyncio.AbstractEventLoop | None,
+        is_cancellable: bool,
+    ) -> None:
+        super().__init__(name, function, concurrency, loop, is_cancellable)
+        self.takes_requests = not is_generator(function)
+        self._run_request = self.run
+        self.run = self._run
+
+    def _run(self, request: QueuedRequest, begun: Awaitable[Any] | None) -> Awaitable[Outcome]:
+        return self._run_stream(request) if request.is_stream else self._run_request(request, begun)
+
+    async def _run_stream(self, request: QueuedRequest) -> Outcome:
+        error = None
+        try:
+            error = await self._run_generator(request)
+        finally:
+            if request.span is not None:
+                request.span.end(error)
+        return ENDED if error is None else self.failure(error)
+
+    async def _run_generator(self, request: QueuedRequest) -> BaseException | None:
+        """Return what it has raised, once it is closed."""
+        thread = StreamThread(self.context.copy())
+        try:
+            generator = await result_of_thread(thread.submit_managed(partial(self._call, request)))
+            if isinstance(generator, BaseException):
+                return generator
+            steps = self._steps_of(generator, thread, request)
+            try:
+                await self._run_source(steps, request)
+            finally:
+                request.begin_close()
+                steps.close()
+        finally:
+            thread.end()
+        await steps.until_closed()
+        return steps.error
+
+    def _call(self, request: QueuedRequest) -> Items | BaseException:
+        """In a thread, because a decorator may block. No code of a generator runs yet."""
+        request.thread = threading.get_ident()
+        try:
+            result = self._encoded.begin_stream(request)
+        except BaseException as error:
+            return self._errors.explained(error, len(request.arguments) - 1)
+        if isinstance(result, Iterator | AsyncGenerator):
+            return result
+        if isinstance(result, list | tuple):
+            return iter(result)
+        if inspect.iscoroutine(result):
+            result.close()
+        return TypeError(f"the function has returned {type(result).__name__}, which is no generator: use bus.request")
+
+    def _steps_of(self, generator: Items, thread: StreamThread, request: QueuedRequest) -> Steps:
+        if isinstance(generator, Iterator):
+            self.runners[asyncio.current_task()] = request.thread
+            return ThreadSteps(generator, thread)
+        thread.end()
+        context = thread.context
+        if self._loop is not self._scheduler.loop:
+            context = Context()
+            context.run(RUNNING_FUNCTION.set, self)
+            if request.span is not None:
+                context.run(request.span.enter)
+        steps = TaskSteps(generator, self._loop, context)
+        self.runners[asyncio.current_task()] = steps.coroutine
+        return steps
+
+    async def _run_source(self, steps: Steps, request: QueuedRequest) -> None:
+        """Return when the reader has all items, or has gone."""
+        scheduler = self._scheduler
+        stand_in = cast(Pid, request.arguments[0])
+        request.end_step()
+        source = scheduler.spawn(Source(f"the stream {self.name!r}").run(self._items(steps, request), stand_in))
+        has_ended = asyncio.Event()
+        if not at_end(source, "stream", lambda _: has_ended.set()):
+            return
+        try:
+            scheduler.deliver_internal(source, stand_in, source)
+            await has_ended.wait()
+        finally:
+            scheduler.exit(source, source, Shutdown("the service was stopped"))
+
+    async def _items(self, steps: Steps, request: QueuedRequest) -> AsyncGenerator[bytes, None]:
+        while True:
+            request.begin_step()
+            item = await steps.step()
+            request.end_step()
+            if item is None:
+                break
+            yield item
+        if steps.error is not None:
+            raise Refusal(self.failure(steps.error))
