@@ -237,7 +237,10 @@ class Service(Shared):
 
 
 class BusStream(Shared):
-    """Each node reads its own stream of one service. The neighbour also opens streams that it never reads."""
+    """Each node reads its own stream of one service. The neighbour also opens streams that it stops reading.
+
+    Its items are half as long, because a stream carries only one batch in each round trip, which a flood prolongs.
+    """
 
     waits_for_neighbours = False
 
@@ -254,7 +257,7 @@ class BusStream(Shared):
         for number in count():
             async with self.has_changed:
                 await self.has_changed.wait_for(lambda: number < self.count)  # noqa: B023
-            yield number, PADDING
+            yield number, PADDING[::2]
 
     async def read_one(self, bus):
         with suppress(zc.ClusterError):
