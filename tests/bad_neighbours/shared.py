@@ -365,6 +365,29 @@ class BusQueue(BusTopic):
         await self.read(queue=short(zc.node().name))
 
 
+class BusAttendance(BusTopic):
+    """The publisher asks who is there while it publishes, and so does each other node. Subscriptions come and go."""
+
+    async def produce(self, number):
+        await super().produce(number)
+        if number == 0:
+            zc.spawn(self.keep_asking)
+
+    async def observe(self):
+        zc.spawn_link(self.keep_asking)
+        await self.read()
+
+    async def keep_asking(self):
+        async with zc.AsyncBus("bus") as own:
+            await own.watch_programs(self.ignore)
+            while True:
+                async with own.subscribe("other"):
+                    await own.subscribers("other")
+                await asyncio.sleep(0.2)
+
+    async def ignore(self, name, is_running): ...
+
+
 class BusCombined(BusRetained):
     """Retained values for a complete and a latest subscription and a shared queue, beside a plain PubSub."""
 
@@ -478,6 +501,7 @@ ROWS = [
     BusRetained,
     BusReplay,
     BusQueue,
+    BusAttendance,
     BusCombined,
     Presence,
     Registry,

@@ -106,6 +106,8 @@ def figures() -> dict[str, list[float]]:
             of("runtime.broadcasts.protocol.own_interest.FILTER_LENGTH_MAX"),
         ],
         "a topic or pattern of a Bus": [of("bus.checks.TOPIC_LENGTH_MAX")],
+        "topics for whose `subscribers`": [of("runtime.broadcasts.attendance.INQUIRIES_MAX")],
+        "changes that wait for": [of("bus.program_watch.CHANGES_MAX")],
         "messages of one Bus": [of("bus.outbox.OUTBOX_MAX"), of("bus.outbox.OUTBOX_BYTES_MAX") / MIB],
         "the same, from a handler": [of("bus.outbox.RESERVE_MAX"), of("bus.outbox.RESERVE_BYTES_MAX") / MIB],
         "unread messages of one sub": [of("bus.backlog.BACKLOG_MAX"), of("bus.backlog.BACKLOG_BYTES_MAX") / MIB],

@@ -332,6 +332,14 @@ def _send_retained_wanted(nodes: Nodes, choices: Choices) -> None:
     _send_notice(nodes, choices, "broadcast.retained_wanted", *fields)
 
 
+def _send_inquiry(nodes: Nodes, choices: Choices) -> None:
+    question = (_scope(choices), choices.of((None, *FILTER_TEXTS)))
+    if choices.of((True, False)):
+        _send_notice(nodes, choices, "broadcast.inquiry", *question, choices.of((True, False)))
+    else:
+        _send_notice(nodes, choices, "broadcast.attendance", *question, (("b", choices.of(NUMBERS)),))
+
+
 def _send_addressed(nodes: Nodes, choices: Choices) -> None:
     head = _seldom_odd(choices, _scope(choices), choices.of(FILTER_TEXTS), None, choices.of(NUMBERS))
     _send(nodes, encode(head), choices.of((encode(1), b"", b"\xc1", b"\x92\1")))
@@ -375,4 +383,5 @@ SENDERS = (
     *(_send_greeting, _send_departed, _send_interest, _send_confirmed, _send_discarding),
     *(_send_mark, _send_count, _send_member, _send_retaining, _send_retained_wanted, _send_addressed, _send_stamped),
     _send_with_headers,
+    _send_inquiry,
 )

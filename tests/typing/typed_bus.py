@@ -34,6 +34,8 @@ def blocking() -> None:
         bus.on("sensor.*", lambda message: message.value.celsius, Reading)
         with bus.stream("scan", 10, timeout_s=None) as steps:
             assert_type(list(steps), list[Any])
+        assert_type(bus.subscribers("jobs", min_count=1, timeout_s=10), list[str])
+        bus.watch_programs(lambda name, is_running: name.upper()).stop()
 
 
 async def asynchronous() -> None:
@@ -51,3 +53,5 @@ async def asynchronous() -> None:
         bus.unretain("sensor.oslo")
         handler = await bus.on("sensor.*", show, Reading, queue="screens")
         handler.stop()  # E: Value of type
+        assert_type(await bus.subscribers("jobs"), list[str])
+        await (await bus.watch_programs(lambda name, is_running: name.upper())).stop()

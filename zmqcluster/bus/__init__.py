@@ -6,6 +6,7 @@
     subscriptions.py the block of a subscription; subscription_block.py handles its gaps and errors
     subscription_plan.py  the checked arguments of a subscription
     message_handler.py  ``on``; handlers.py has its handle, and callbacks.py calls its function
+    program_watch.py ``watch_programs``; subscribers.py has ``subscribers``
     checks.py        errors for bad arguments; awaits.py has those for a missing or surplus ``await``
     lifetime.py      when a Bus starts and closes
     late_imports.py  imports requests, servers, subscriptions and handlers at their first use

@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
 from zmqcluster.bus.awaits import Done, MustAwait, mark_async, require_await
 from zmqcluster.bus.backlog import BACKLOG_MAX, REPLAY_S
-from zmqcluster.bus.checks import checked_service, checked_topic
+from zmqcluster.bus.checks import checked_service, checked_subscribers, checked_topic
 from zmqcluster.bus.endpoint import HISTORY_BYTES
-from zmqcluster.bus.late_imports import HANDLERS, SERVERS, STREAMS
+from zmqcluster.bus.late_imports import HANDLERS, SERVERS, STREAMS, SUBSCRIBERS
 from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.own_node import BusOptions
 from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, REQUESTER
@@ -260,6 +260,39 @@ class AsyncBus:
         from zmqcluster.bus.streams import AsyncServiceStream
 
         return AsyncServiceStream(self._lifetime, REQUESTER.new_request(name, arguments, timeout_s))
+
+    @mark_async
+    def subscribers(
+        self, topic: str, *, min_count: int = 0, timeout_s: float | None = 10.0
+    ) -> Coroutine[Any, Any, list[str]]:
+        """As ``Bus.subscribers``."""
+        require_await("bus.subscribers(topic)")
+        finding = self._subscribers(*checked_subscribers(topic, min_count, timeout_s))
+        return MustAwait(finding, "bus.subscribers(topic)")
+
+    async def _subscribers(self, topic: str, min_count: int, timeout_s: float) -> list[str]:
+        session = await self._lifetime.async_session()
+        await SUBSCRIBERS.until_done()
+        from zmqcluster.bus.subscribers import wait_for_subscribers
+
+        waiting = partial(wait_for_subscribers, session.endpoint.topics, topic, min_count, timeout_s)
+        return await session.portal.outcome(session.portal.submit(waiting))
+
+    @mark_async
+    def watch_programs(self, function: Callable[[str, bool], object]) -> Coroutine[Any, Any, AsyncHandler]:
+        """As ``Bus.watch_programs``. An async function runs on the caller's event loop."""
+        require_await("bus.watch_programs(function)")
+        return MustAwait(self._watch_programs(function), "bus.watch_programs(function)")
+
+    async def _watch_programs(self, function: Callable[[str, bool], object]) -> AsyncHandler:
+        await HANDLERS.until_done()
+        from zmqcluster.bus.handlers import AsyncHandler
+        from zmqcluster.bus.program_watch import prepare_watch
+
+        start = prepare_watch(self.scope, function)
+        session = await self._lifetime.async_session()
+        starting = session.portal.submit(partial(start, session, asyncio.get_running_loop()))
+        return AsyncHandler(session.portal, await session.portal.outcome(starting))
 
     @mark_async
     def wait(self) -> Coroutine[Any, Any, None]:

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
 from zmqcluster.bus.awaits import refuse_await
 from zmqcluster.bus.backlog import BACKLOG_MAX, REPLAY_S
-from zmqcluster.bus.checks import checked_service, checked_topic
+from zmqcluster.bus.checks import checked_service, checked_subscribers, checked_topic
 from zmqcluster.bus.endpoint import HISTORY_BYTES
-from zmqcluster.bus.late_imports import HANDLERS, SERVERS, STREAMS, SUBSCRIPTIONS
+from zmqcluster.bus.late_imports import HANDLERS, SERVERS, STREAMS, SUBSCRIBERS, SUBSCRIPTIONS
 from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.own_node import BusOptions
 from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, REQUESTER
@@ -303,6 +303,38 @@ class Bus:
         from zmqcluster.bus.streams import ServiceStream
 
         return ServiceStream(self._lifetime, request)
+
+    def subscribers(self, topic: str, *, min_count: int = 0, timeout_s: float | None = 10.0) -> list[str]:
+        """Return the name of the program of each subscription that a message to ``topic`` would now reach, sorted.
+
+        Each member of a queue counts, and no tool. It waits until there are at least ``min_count``.
+
+        Raises:
+            TimeoutError: there are fewer after ``timeout_s``. Its text names them.
+        """
+        refuse_await("bus.subscribers(topic)")
+        arguments = checked_subscribers(topic, min_count, timeout_s)
+        session = self._lifetime.session()
+        SUBSCRIBERS.wait()
+        from zmqcluster.bus.subscribers import wait_for_subscribers
+
+        waiting = session.portal.submit(partial(wait_for_subscribers, session.endpoint.topics, *arguments))
+        return session.portal.result(waiting)
+
+    def watch_programs(self, function: Callable[[str, bool], object]) -> Handler:
+        """Call ``function(name, is_running)`` for each program with a Bus in this scope, and when one comes or goes.
+
+        This program is among them, and copies with one name count as one. A program that is suspended or cut off counts
+        as gone until it returns. The function runs as that of ``on`` does.
+        """
+        refuse_await("bus.watch_programs(function)")
+        HANDLERS.wait()
+        from zmqcluster.bus.handlers import Handler
+        from zmqcluster.bus.program_watch import prepare_watch
+
+        start = prepare_watch(self.scope, function)
+        session = self._lifetime.session()
+        return Handler(session.portal, session.portal.result(session.portal.submit(partial(start, session, None))))
 
     def wait(self) -> None:
         """Return when the bus is closed or, in the main thread, at Ctrl-C or SIGTERM.

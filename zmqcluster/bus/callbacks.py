@@ -74,7 +74,11 @@ class Callback:
     async def run(self, function: Callable[..., object], *arguments: object) -> None:
         """On any loop: call ``function`` where it belongs, and wait for its end."""
         if inspect.iscoroutinefunction(function):
-            await asyncio.wait([asyncio.wrap_future(self.start_on_loop(partial(function, *arguments)))])
+            call = asyncio.wrap_future(self.start_on_loop(partial(function, *arguments)))
+            try:
+                await asyncio.wait([call])
+            finally:
+                call.cancel()
             return
         calling = self.threads.submit(self.call_in_thread, function, *arguments)
         if self._scheduler.virtual:

@@ -27,6 +27,7 @@ __all__ = [
     "checked_seconds",
     "checked_service",
     "checked_service_name",
+    "checked_subscribers",
     "checked_timeout",
     "checked_topic",
 ]
@@ -164,6 +165,16 @@ def _translated_from_mqtt(topic: str) -> str | None:
     if MQTT_WILDCARDS.keys().isdisjoint(tokens):
         return None
     return ".".join(MQTT_WILDCARDS.get(token, token) for token in tokens)
+
+
+def checked_subscribers(topic: object, min_count: object, timeout_s: object) -> tuple[str, int, float]:
+    """Return the arguments of ``subscribers``."""
+    text, is_pattern = checked_filter(topic)
+    if is_pattern:
+        raise ConfigError(f"subscribers takes the topic of a message, not a pattern such as {text!r}")
+    if type(min_count) is not int or min_count < 0:
+        raise ConfigError(f"min_count is a number of subscribers, at least 0, not {min_count!r:.100}")
+    return text, min_count, checked_timeout(timeout_s)
 
 
 def check_flag(value: object, name: str) -> None:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, cast
 from zmqcluster.bus.backlog import Backlog
 from zmqcluster.bus.holders import Holder, Holders, InHand
 from zmqcluster.bus.queue_member import QueueReceiver
+from zmqcluster.bus.receiver import Receiver
 from zmqcluster.bus.reruns import Origin, replace_earlier
 from zmqcluster.bus.retained import RetainedValues
 from zmqcluster.bus.topic_receiver import TopicReceiver
@@ -23,6 +24,7 @@ from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import RetainedWanted, Retaining
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, DRAINS, SHUTDOWN_S
+from zmqcluster.runtime.node_identity import program_name
 
 if TYPE_CHECKING:
     from zmqcluster.bus.handlers import Handlers
@@ -53,6 +55,7 @@ class BusScope:
             self.topics.set_bus(is_open=True)
         self._endpoints.append(endpoint)
         self._bound_history()
+        self._addressing.on_attendance_changed(self._name)
 
     def remove(self, endpoint: Endpoint) -> None:
         if endpoint not in self._endpoints:
@@ -61,6 +64,7 @@ class BusScope:
         self.changed_s = self._scheduler.loop.time()
         self.retained.remove_those_of(endpoint)
         self._bound_history()
+        self._addressing.on_attendance_changed(self._name)
         if not self._endpoints:
             del self._addressing.addressees[self._name]
             del self._scheduler.node_local[DRAINS][self._name]
@@ -108,6 +112,13 @@ class BusScope:
     def is_retaining(self) -> bool:
         return self.retained.is_used
 
+    def attendees(self, topic: str | None) -> list[str]:
+        if topic is None:
+            names = [each.program for each in self._endpoints]
+        else:
+            names = [each.program for each in self.topics.find_sinks(topic) if isinstance(each, Receiver)]
+        return [name for name in names if name is not None]
+
     def on_retaining(self, link: Link) -> None:
         for receiver in self.receivers.values():
             if isinstance(receiver, TopicReceiver):
@@ -131,6 +142,7 @@ class Endpoint:
 
     Attributes:
         has_state: whether it has served or retained anything, which a later session of that Bus would lack.
+        program: the name by which other programs know it: ``name``, or else that of its node. None for a tool.
         services: None until its first request or server.
         handlers: None until its first handler.
         stop_s: the time that a server or a handler gets at its ``stop``.
@@ -142,10 +154,14 @@ class Endpoint:
         shutdown_s: float = SHUTDOWN_S,
         history_bytes: int = HISTORY_BYTES,
         on_services_started: Callable[[Services], None] = lambda services: None,
+        *,
+        name: str | None = None,
+        is_tool: bool = False,
     ) -> None:
         scheduler = current_scheduler()
-        name = replica_name(f"{KIND}:", scope, "a Bus")
-        shared = cast(BusScope | None, addressing_of(scheduler).addressees.get(name)) or BusScope(scheduler, name)
+        key = replica_name(f"{KIND}:", scope, "a Bus")
+        shared = cast(BusScope | None, addressing_of(scheduler).addressees.get(key)) or BusScope(scheduler, key)
+        self.program = None if is_tool else program_name(name or scheduler.node)
         self.scope = scope
         self.history_bytes = history_bytes
         self.services: Services | None = None
@@ -236,6 +252,8 @@ class Endpoint:
             if not loop.is_closed():
                 self.end_subscription(backlog, InHand.HANDLED)
             raise
+        if not backlog.is_closed:
+            receiver.count_as(self.program)
 
     async def unsubscribe(
         self, backlog: Backlog, in_hand: InHand = InHand.HANDLED, limit_s: float | None = None
@@ -313,6 +331,8 @@ class Endpoint:
     def end_subscription(self, backlog: Backlog, in_hand: InHand, limit_s: float | None = None) -> None:
         """``unsubscribe`` without the wait. A later call may settle a message in hand that was still busy."""
         receiver = self._receivers.get(backlog)
+        if receiver is not None:
+            receiver.count_as(None)
         if isinstance(receiver, QueueReceiver):
             self._leave_queue(backlog, receiver, self._shutdown_s if limit_s is None else limit_s)
             receiver.settle_in_hand(in_hand)

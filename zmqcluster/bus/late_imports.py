@@ -18,7 +18,7 @@ from zmqcluster.core import TaskWaiter
 from zmqcluster.daemon_threads import DaemonThreads
 from zmqcluster.errors import UsageError
 
-__all__ = ["HANDLERS", "REQUESTS", "SERVERS", "STREAMS", "SUBSCRIPTIONS", "LateImport"]
+__all__ = ["HANDLERS", "REQUESTS", "SERVERS", "STREAMS", "SUBSCRIBERS", "SUBSCRIPTIONS", "LateImport"]
 
 WAIT_S_MAX = 60.0
 STUCK = (
@@ -94,11 +94,17 @@ def _import_subscriptions() -> None:
 
 
 def _import_handlers() -> None:
-    import zmqcluster.bus.message_handler  # noqa: F401
+    import zmqcluster.bus.message_handler
+    import zmqcluster.bus.program_watch  # noqa: F401
+
+
+def _import_subscribers() -> None:
+    import zmqcluster.bus.subscribers  # noqa: F401
 
 
 HANDLERS = LateImport(_import_handlers)
 REQUESTS = LateImport(_import_requests)
 SERVERS = LateImport(_import_servers)
 STREAMS = LateImport(_import_streams)
+SUBSCRIBERS = LateImport(_import_subscribers)
 SUBSCRIPTIONS = LateImport(_import_subscriptions)

@@ -43,6 +43,7 @@ class Lifetime:
         self.current: Session | None = None
         self._placement = Placement(self.scope, options, shutdown_s, is_blocking=is_blocking)
         self._history_bytes = history_bytes
+        self._is_tool = False
         self._lock = threading.RLock()
         self.blocks_count = 0
         self._is_closed = False
@@ -51,6 +52,10 @@ class Lifetime:
 
     def __reduce__(self) -> NoReturn:
         raise TypeError(f"a Bus cannot be pickled: write zc.Bus({self.scope!r}) in the other process, or in a module")
+
+    def use_for_tool(self) -> None:
+        """Before its start: it is the Bus of a command, which ``watch_programs`` and ``subscribers`` leave out."""
+        self._is_tool = True
 
     def session(self) -> Session:
         """Return the open session, after its start if necessary."""
@@ -91,7 +96,7 @@ class Lifetime:
             return session
         HOST.end_daemon_thread()
         self.running()
-        new = self._placement.new_session(self._history_bytes)
+        new = self._placement.new_session(self._history_bytes, is_tool=self._is_tool)
         with new.being_placed():
             with self._lock:
                 ended = self.current

@@ -43,14 +43,14 @@ class Placement:
         HOST.expect_use()
         self._scope = scope
         self._given = NodeArguments(options)
+        self._name = options.get("name")
         self._key = comparable(options)
         self._shutdown_s = shutdown_s
         self._is_blocking = is_blocking
 
-    def new_session(self, history_bytes: int) -> Session:
-        if self._shutdown_s is None:
-            return Session(self._scope, complete({})[1].shutdown_s, history_bytes)
-        return Session(self._scope, self._shutdown_s, history_bytes)
+    def new_session(self, history_bytes: int, *, is_tool: bool) -> Session:
+        shutdown_s = complete({})[1].shutdown_s if self._shutdown_s is None else self._shutdown_s
+        return Session(self._scope, shutdown_s, history_bytes, self._name, is_tool=is_tool)
 
     def place(self, session: Session, *, has_block: bool, will_block: bool) -> None:
         """Give a new session its node, and begin to open it.

@@ -45,6 +45,7 @@ class Receiver(BacklogSink):
         self.scope = topics.scope
         self.replay_s = backlog.replay_s
         self.past_s = backlog.past_s
+        self.program: str | None = None  # the name that ``bus.subscribers`` gives it, from its beginning to its end
 
     def attach(self) -> None:
         self.backlog.observe(self)
@@ -56,6 +57,11 @@ class Receiver(BacklogSink):
         self._topics.remove_sink(self)
         if self._topics.driver is not None:
             self._topics.driver.recoveries.remove(self)
+
+    def count_as(self, program: str | None) -> None:
+        if program != self.program:
+            self.program = program
+            self._addressing.on_attendance_changed(self.scope)
 
     def _begin_recovery(self) -> None:
         if self._topics.driver is not None:

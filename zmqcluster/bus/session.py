@@ -74,10 +74,10 @@ class Session:
 
     endpoint: Endpoint
 
-    def __init__(self, scope: str, shutdown_s: float, history_bytes: int) -> None:
+    def __init__(self, scope: str, shutdown_s: float, history_bytes: int, name: str | None, *, is_tool: bool) -> None:
         self.scope = scope
         self.shutdown_s = shutdown_s
-        self.history_bytes = history_bytes
+        self._new_endpoint = partial(Endpoint, scope, shutdown_s, history_bytes, name=name, is_tool=is_tool)
         self.portal = Portal(scope, self.check)
         self.outbox = self.portal.outbox
         self.opened: Future[None] = SharedFuture()
@@ -131,7 +131,7 @@ class Session:
     def _open(self, scheduler: Scheduler) -> None:
         try:
             self._watch(scheduler)
-            self.endpoint = Endpoint(self.scope, self.shutdown_s, self.history_bytes, self._on_services_started)
+            self.endpoint = self._new_endpoint(self._on_services_started)
         except Exception as error:
             self.fail(error)
             self._leave_node()

@@ -59,6 +59,7 @@ class CommandBus(Bus):
         if options.node is not None:
             arguments["topologies"] = _topologies_of(options.node)
         super().__init__(options.scope, name=options.command, **arguments)
+        self._lifetime.use_for_tool()
         self._full_scope = f"{KIND}:{self.scope}"
 
     def check_scope(self) -> None:

@@ -19,6 +19,7 @@ __all__ = [
     "is_command_name",
     "new_incarnation",
     "of_client",
+    "program_name",
     "start_time_s",
     "unique_name",
 ]
@@ -40,6 +41,14 @@ def is_client_name(name: str) -> bool:
 def is_command_name(name: str) -> bool:
     """Return whether a command, such as ``top``, has made up this name."""
     return re.match(r"[a-z]+-\d+-[0-9a-f]{6}@", name) is not None and not is_client_name(name)
+
+
+def program_name(node: str) -> str:
+    """Return the ``name=`` from which the name of a node was made, without a host. Without one, return ``node``."""
+    if not is_client_name(node):
+        return node.partition("@")[0]
+    named = re.match(r"([^@]+)-client-\d+-[0-9a-f]{6}@", node)
+    return node if named is None else named[1]
 
 
 def new_incarnation() -> int:

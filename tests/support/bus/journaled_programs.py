@@ -69,13 +69,15 @@ class Programs(ExitStack):
         self._folder = folder
         (folder / "tests").symlink_to(ROOT / "tests")  # in ROOT, 0.5 would import this release
 
+    def environment(self, host: str = "run") -> dict[str, str]:
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith(LEFT_OUT)}
+        return inherited | {"HOME": str(self._folder), "ZMQCLUSTER_RUN_DIR": str(self._folder / host)}
+
     def start(self, label: str, *arguments: object, host: str = "run", python: str = sys.executable) -> Program:
         """Programs of one ``host`` share a run directory. The label is the name of the journal."""
-        environment = {name: value for name, value in os.environ.items() if not name.startswith(LEFT_OUT)}
-        environment |= {"HOME": str(self._folder), "ZMQCLUSTER_RUN_DIR": str(self._folder / host)}
         journal = JournalReader(self._folder / label)
         command = [python, "-m", self._module, label, *map(str, arguments)]
-        process = subprocess.Popen(command, cwd=self._folder, env=environment, stdin=subprocess.PIPE)
+        process = subprocess.Popen(command, cwd=self._folder, env=self.environment(host), stdin=subprocess.PIPE)
         self.enter_context(process)
         self.callback(process.kill)
         return Program(label, process, journal)

@@ -9,6 +9,8 @@ It writes the journal LABEL, and stops at the end of its input. The commands:
     request SERVICE [hold]    with ``hold``, the function runs until its program is told to release it
     join TOPIC                joins a queue, takes one message, and reads the others when it is told to release them
     release
+    watch                     notes each call of ``watch_programs``
+    count TOPIC [MIN_COUNT]   notes the ``subscribers``, and publishes "counted" to them
 """
 
 from __future__ import annotations
@@ -17,6 +19,7 @@ import asyncio
 import sys
 import threading
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import zmqcluster as zc
@@ -57,6 +60,14 @@ class Commands:
 
     def release(self) -> None:
         self._is_released.set()
+
+    def watch(self) -> None:
+        self._bus.watch_programs(partial(self._journal.note, "program"))
+
+    def count(self, topic: str, min_count: str = "0") -> None:
+        names = self._bus.subscribers(topic, min_count=int(min_count), timeout_s=REQUEST_S_MAX)
+        self._bus.publish(topic, "counted")
+        self._journal.note("subscribers", names)
 
     def read(self, topic: str) -> None:
         with self._bus.subscribe(topic, on_lagged=self._on_lagged) as messages:

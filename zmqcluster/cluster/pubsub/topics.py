@@ -80,6 +80,7 @@ class Topics(ScopeRoutes):
             for wanted in before.filters():
                 self._update_interest(wanted)
         self._update_extent()
+        self.addressing.on_attendance_changed(self.scope)
 
     def set_bus(self, *, is_open: bool) -> None:
         self._has_bus = is_open
@@ -122,6 +123,7 @@ class Topics(ScopeRoutes):
             self._invalidate_matches(changed)
             if subscribers.is_routed:
                 self._update_interest(changed)
+            self.addressing.on_attendance_changed(self.scope)
 
     def add_sink(self, sink: Sink) -> None:
         self._sinks.add(sink)

@@ -10,6 +10,7 @@ the history makes a pause harmless, so heartbeats would only cost CPU time.
 Work is data that it has not acknowledged, a call, or the messages of a queue that it has not finished.
 A peer is released when it has been heard, is neither suspected nor stalled, and nothing has asked for it within
 ``silence_ms``. An inspection reads the time of the loop's last turn from the peer's name lock, so it wakes nobody.
+The peers that ``Bus.watch_programs`` reports on are inspected every ``beat_ms``, or at each tick of a node that rests.
 
 On an overloaded host every peer is late, and watching them all would keep it overloaded. So a node begins at most
 ``WATCHES_MAX`` watches for waiting work, and inspects the further peers instead. While its own ticks are late, it
@@ -20,7 +21,7 @@ Invariant: all of this only begins watches. The failure detector alone decides t
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from itertools import takewhile
 
 from zmqcluster.frozen import mutable
@@ -60,6 +61,7 @@ class QuietPeers:
         unwatched: the peers that are not watched; this object adds and removes its members.
         awaited: returns the peers for which work waits, each with a number that grows when it is heard.
         loop_lag_ms: returns the time since the loop of a peer last turned; None: it is unknown.
+        reported: returns the peers whose suspension the program wants to hear of.
     Attributes:
         members: the quiet peers, each with the time of its next inspection; the earliest first.
         is_changed: set when the watched peers may have changed; the caller resets it.
@@ -72,6 +74,7 @@ class QuietPeers:
         unwatched: set[str],
         awaited: Callable[[], Mapping[str, int]],
         loop_lag_ms: Callable[[str], int | None],
+        reported: Callable[[], Iterable[str]],
     ) -> None:
         self.members: dict[str, int] = {}
         self.is_changed = False
@@ -80,6 +83,8 @@ class QuietPeers:
         self._unwatched = unwatched
         self._awaited = awaited
         self._loop_lag_ms = loop_lag_ms
+        self._reported = reported
+        self._reported_due_ms = 0
         self._watches: dict[str, QuietWatch] = {}
         self._waits: dict[str, Wait] = {}
 
@@ -126,6 +131,7 @@ class QuietPeers:
         """Begin and end watches. Call it after the tick of the detector, which notices a late one."""
         self._check_waits(now_ms)
         self._inspect_due(now_ms)
+        self._inspect_reported(now_ms)
         for peer, watch in list(self._watches.items()):
             is_healthy = self._detector.state(peer) == "up" and self._detector.peers[peer].frame_ms > watch.began_ms
             if is_healthy and now_ms >= watch.until_ms:
@@ -160,6 +166,13 @@ class QuietPeers:
             del self.members[peer]
             self.members[peer] = now_ms + INSPECTION_MS
             self._inspect(peer, now_ms)
+
+    def _inspect_reported(self, now_ms: int) -> None:
+        if now_ms >= self._reported_due_ms:
+            self._reported_due_ms = now_ms + self._limits.beat_ms
+            for peer in self._reported():
+                if peer in self.members and peer not in self._watches:
+                    self._inspect(peer, now_ms)
 
     def _inspect(self, peer: str, now_ms: int) -> None:
         lag_ms = self._loop_lag_ms(peer)

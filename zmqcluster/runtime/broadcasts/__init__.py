@@ -7,6 +7,7 @@
     driver.py                     passes sessions and notices to the ledger, and performs its effects
     interest.py                   tells the peers what this node wants, and follows what they want
     addressing.py                 broadcasts for one subscription: those of a queue, and retained values
+    attendance.py                 asks the peers which programs and subscriptions they have
     replay/                       sends a Bus's subscriptions what they have missed, from the history
     stopping.py                   what a graceful shutdown waits for, and what it warns of
     local_nodes.py                what the run directories say about the other nodes of this host

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 from itertools import count
 from math import inf
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from zmqcluster.core import BaseAddressing, Delivery, Scheduler, running_sender
 from zmqcluster.errors import LinkBusy
@@ -38,6 +38,9 @@ from zmqcluster.runtime.broadcasts.protocol.queue_losses import QueueLosses
 from zmqcluster.runtime.broadcasts.protocol.queue_table import Member, QueueTable
 from zmqcluster.runtime.broadcasts.publishing import Publishing
 from zmqcluster.runtime.fairness import wait_until
+
+if TYPE_CHECKING:
+    from zmqcluster.runtime.broadcasts.attendance import Inquiries
 
 __all__ = ["ADDRESSING", "Addressee", "Addressing", "addressing_of"]
 
@@ -64,6 +67,8 @@ class Addressee(Protocol):
 
     def on_member_lost(self, queue: str, cause: str) -> None: ...
 
+    def attendees(self, topic: str | None) -> list[str]: ...
+
 
 def addressing_of(scheduler: Scheduler) -> Addressing:
     """Return that of a node. One without a name has no peers, and gets it at the first use."""
@@ -83,6 +88,7 @@ class Addressing(BaseAddressing):
         super().__init__(scheduler, table, {} if publishing is None else publishing.links)
         self.addressees: dict[str, Addressee] = {}  # by scope
         self.subscription_numbers = count(1)
+        self.inquiries: Inquiries | None = None  # until this node asks who is there, or is asked
         self._scheduler = scheduler
         self._publishing = publishing
         self._is_joining = is_joining
@@ -92,6 +98,20 @@ class Addressing(BaseAddressing):
 
     def _now_s(self) -> float:
         return 0.0 if self._publishing is None else self._publishing.now_s()
+
+    # --- who is there
+
+    def start_inquiries(self) -> Inquiries:
+        if self.inquiries is None:
+            from zmqcluster.runtime.broadcasts.attendance import Inquiries  # most programs never need it
+
+            self.inquiries = Inquiries(self._scheduler, self.links, self.table, self.addressees.get)
+        return self.inquiries
+
+    def on_attendance_changed(self, scope: str) -> None:
+        """A Bus or a subscription of this node has begun or ended."""
+        if self.inquiries is not None:
+            self.inquiries.on_own_change(scope)
 
     # --- what this node tells its peers
 

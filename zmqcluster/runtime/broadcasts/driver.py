@@ -29,15 +29,18 @@ from zmqcluster.runtime.broadcasts.protocol.first_sessions import STARTING_S
 from zmqcluster.runtime.broadcasts.protocol.ledger import Effect, EndOfKept, Peer, Report, SendKept, Tell
 from zmqcluster.runtime.broadcasts.protocol.notices import (
     FIRST_USE,
+    Attendance,
     Confirmed,
     Departed,
     Discarding,
     Dropped,
     Greeting,
+    Inquiry,
     Interest,
     Listening,
     Mark,
     MarkReached,
+    QueueMember,
     Total,
     is_well_formed,
 )
@@ -55,6 +58,7 @@ log = logging.getLogger("zmqcluster.node")
 
 BROADCAST_DRIVER: NodeKey[BroadcastDriver] = NodeKey("runtime.broadcasts")  # on a node with a name
 GREETED_CLIENTS_MAX = 200  # a greeting must be short, or later envelopes would pass it
+ATTENDANCE_NOTICES = (Greeting, Interest, QueueMember)  # these may change who is known to be on a peer
 NOT_CONNECTED = "the two nodes were not connected"
 DROPPED = "this node read them too slowly, or they could not be kept or encoded for it"
 
@@ -207,6 +211,8 @@ class BroadcastDriver:
             self._ledger.on_lost(node, self.now_s())
             self._set_timer()
         self.interest.on_down(link, has_left=has_left)
+        if self.addressing.inquiries is not None:
+            self.addressing.inquiries.on_down(link)
 
     def on_died(self, node: str, *, was_connected: bool) -> None:
         """A lost node is known to have died. Unless it ``was_connected``, its session had been lost before."""
@@ -239,6 +245,7 @@ class BroadcastDriver:
                 return
             self._scheduler.hooks.on_undecodable(node, DecodeError(0, "the head of a broadcast is malformed"))
             return
+        was_overdue = link.is_overdue
         match notice:
             case Listening():
                 self._on_listening(link)
@@ -270,8 +277,13 @@ class BroadcastDriver:
             case MarkReached():
                 link.on_mark_reached(notice)
                 self.publishing.review_if_behind(link)
+            case Inquiry() | Attendance():
+                self.addressing.start_inquiries().on_notice(link, notice)
             case _:
                 self.addressing.on_notice(link, notice)
+        inquiries = self.addressing.inquiries
+        if inquiries is not None and (isinstance(notice, ATTENDANCE_NOTICES) or link.is_overdue != was_overdue):
+            inquiries.on_peer_changed(link)
 
     def _on_replay_notice(self, link: Link, notice: Any) -> None:
         match notice:

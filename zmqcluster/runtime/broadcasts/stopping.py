@@ -147,8 +147,12 @@ class Stopping:
 
     def awaits_dials(self) -> bool:
         """Return whether this node has broadcast, and its first round of dials is not over."""
+        return self.is_in_first_round() and self._latest_s() > -inf
+
+    def is_in_first_round(self) -> bool:
+        """Return whether programs that were running before this node may have yet to dial it."""
         is_round_over = self._bus is None or self._listened_s >= self._bus.dial_round_s
-        return not is_round_over and self._ledger.first.is_open and self._latest_s() > -inf
+        return not is_round_over and self._ledger.first.is_open
 
     def is_joining(self) -> bool:
         """Return whether peers that were discovered or named have yet to answer."""

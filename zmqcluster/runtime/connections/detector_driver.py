@@ -20,7 +20,7 @@ authenticated with the epoch.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from random import Random
 from typing import Any, Protocol
 
@@ -89,7 +89,7 @@ class DetectorDriver:
         send_udp_probe: sends a datagram to an endpoint; it may be lost.
         end_session: ends the session with a peer, for one of ``nodedown_reasons``.
         can_watch: whether this node has the capability WATCH.
-        awaited, loop_lag_ms: see ``QuietPeers``.
+        awaited, loop_lag_ms, reported: see ``QuietPeers``.
     Attributes:
         on_work: called when a node that rests must tick again, or publish heartbeats without being asked.
         on_watched_changed: called with the peers whose heartbeats are needed; None: all.
@@ -109,6 +109,7 @@ class DetectorDriver:
         can_watch: bool = False,
         awaited: Callable[[], Mapping[str, int]] = dict,
         loop_lag_ms: Callable[[str], int | None] = lambda _: None,
+        reported: Callable[[], Iterable[str]] = tuple,
     ) -> None:
         self._name = name
         self._incarnation = incarnation
@@ -119,7 +120,7 @@ class DetectorDriver:
         sample = Random(random.getrandbits(64)).sample
         self.core = FailureDetector(timing.limits, sample)
         self.watch_list = WatchList(name, incarnation, self.core, timing.limits, sample, sessions.unacknowledged)
-        self._quiet = QuietPeers(self.core, timing.limits, self.watch_list.unwatched, awaited, loop_lag_ms)
+        self._quiet = QuietPeers(self.core, timing.limits, self.watch_list.unwatched, awaited, loop_lag_ms, reported)
         self.on_watched_changed: Callable[[list[str] | None], None] = lambda _: None
         self.on_work: Callable[[], None] = lambda: None
         self._quiet_nodes: dict[str, NodeDescription] = {}  # all quiet peers, also while they are watched like others

@@ -143,6 +143,7 @@ class Network:
             can_watch=WATCH in own.capabilities,
             awaited=self._awaited_peers,
             loop_lag_ms=self._transport.loop_lag_ms,
+            reported=self._reported_peers,
         )
         self.gossip = GossipChannel(
             name,
@@ -187,6 +188,10 @@ class Network:
 
     def _awaited_peers(self) -> dict[str, int]:
         return self.connections.awaited(also=self._broadcasts.addressing.table.nodes_with_unfinished_work())
+
+    def _reported_peers(self) -> list[str]:
+        inquiries = self._broadcasts.addressing.inquiries
+        return [] if inquiries is None else inquiries.watched_nodes()
 
     def _start_ticks(self) -> None:
         each: list[Callable[[], object]] = [self._transport.turned, self._scheduler.acknowledge]

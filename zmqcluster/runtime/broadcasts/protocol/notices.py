@@ -10,9 +10,10 @@ from zmqcluster.frozen import frozen
 from zmqcluster.protocol.replication.keys import Key
 
 __all__ = [
-    "ALL_TOPICS", "EVERYTHING", "FIRST_USE", "JOINED", "LEAVING", "LEFT", "LISTED", "NOTHING", "Confirmed", "Departed",
-    "Discarding", "Dropped", "Filter", "Greeting", "Handled", "Interest", "Listening", "Mark", "MarkReached", "Notice",
-    "QueueMember", "RetainedWanted", "Retaining", "Total", "is_well_formed",
+    "ALL_TOPICS", "ATTENDEES_MAX", "EVERYTHING", "FIRST_USE", "JOINED", "LEAVING", "LEFT", "LISTED", "NOTHING",
+    "Attendance", "Confirmed", "Departed", "Discarding", "Dropped", "Filter", "Greeting", "Handled", "Inquiry",
+    "Interest", "Listening", "Mark", "MarkReached", "Notice", "QueueMember", "RetainedWanted", "Retaining", "Total",
+    "is_well_formed",
 ]
 
 Filter = tuple[str, bool, bool]  # a text; whether it is a pattern; whether only the latest of each topic is wanted
@@ -29,6 +30,7 @@ LISTED = "listed"
 EVERYTHING = "everything"
 
 FIRST_USE = 2**62  # the ``uptime_ms`` of a Total that only names its scope: no node has run that long
+ATTENDEES_MAX = 1_000_000  # the subscriptions of one program that an Attendance counts
 
 
 @message(tag="broadcast.listening")
@@ -181,9 +183,29 @@ class RetainedWanted:
     is_pattern: bool
 
 
+@message(tag="broadcast.inquiry")
+@frozen
+class Inquiry:
+    """While it ``is_open``, asks for the Attendance of ``topic``: at once, and after each change."""
+
+    scope: str
+    topic: str | None
+    is_open: bool
+
+
+@message(tag="broadcast.attendance")
+@frozen
+class Attendance:
+    """The sender's programs, each with its number of subscriptions to ``topic``; with None, of Buses in ``scope``."""
+
+    scope: str
+    topic: str | None
+    programs: tuple[tuple[str, int], ...]
+
+
 Notice = (
     Listening | Dropped | Total | Greeting | Departed | Interest | Confirmed | Discarding
-    | Mark | MarkReached | QueueMember | Handled | Retaining | RetainedWanted
+    | Mark | MarkReached | QueueMember | Handled | Retaining | RetainedWanted | Inquiry | Attendance
 )
 
 
@@ -208,6 +230,10 @@ def is_well_formed(notice: object) -> bool:
             return extent in (NOTHING, LISTED, EVERYTHING) and all(map(_is_filter, added + removed))
         case Confirmed(str(), tuple(skipped)):
             return all(map(_is_skip, skipped))
+        case Inquiry(str(), str() | None, bool()):
+            return True
+        case Attendance(str(), str() | None, tuple(programs)):
+            return all(map(_is_attendee, programs))
     return False
 
 
@@ -221,6 +247,10 @@ def _are_texts(values: tuple[object, ...]) -> bool:
 
 def _is_filter(value: object) -> bool:
     return type(value) is tuple and tuple(map(type, value)) == (str, bool, bool)
+
+
+def _is_attendee(value: object) -> bool:
+    return type(value) is tuple and tuple(map(type, value)) == (str, int) and 0 < value[1] <= ATTENDEES_MAX
 
 
 def _is_skip(value: object) -> bool:

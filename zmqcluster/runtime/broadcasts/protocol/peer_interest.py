@@ -47,6 +47,9 @@ class Filters:
                 since_s = min(since_s, self.patterns[pattern])
         return since_s
 
+    def count(self, topic: str) -> int:
+        return (topic in self.topics) + len(self.index.matching(topic))
+
 
 @mutable
 class Wanted:
@@ -94,6 +97,15 @@ class PeerInterest:
 
     def may_run(self, scope: str) -> bool:
         return self.extent_of(scope) != NOTHING
+
+    def has_named(self, scope: str) -> bool:
+        """Return whether the peer has said that it runs a scope."""
+        return scope in self._scopes
+
+    def filters_count(self, scope: str, topic: str) -> int:
+        """Return how many of the filters that the peer has listed match ``topic``."""
+        wanted = self._scopes.get(scope)
+        return 0 if wanted is None else wanted.complete.count(topic) + wanted.latest.count(topic)
 
     def wants(self, scope: str, topic: str) -> bool:
         return self.wanted_since_s(scope, topic) < inf

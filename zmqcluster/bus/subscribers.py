@@ -1,0 +1,62 @@
+"""``bus.subscribers``, on the node's loop. The peers are asked through runtime/broadcasts/attendance.py."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from math import inf
+
+from zmqcluster.cluster.pubsub.topics import Topics
+from zmqcluster.runtime.broadcasts.attendance import Question
+from zmqcluster.runtime.fairness import wait_until
+
+__all__ = ["wait_for_subscribers"]
+
+JOINING_S_MAX = 3.0  # a suspended program, or a host that is down, delays each call of a starting node this long
+NAMES_SHOWN_MAX = 20
+
+
+async def wait_for_subscribers(topics: Topics, topic: str, min_count: int, timeout_s: float) -> list[str]:
+    """Return the sorted names of at least ``min_count`` subscribers. Raises TimeoutError."""
+    loop = asyncio.get_running_loop()
+    until_s = loop.time() + timeout_s
+    inquiries = topics.addressing.start_inquiries()
+    question = Question(topics.scope, topic)
+    changed = asyncio.Event()
+    inquiries.follow(question, changed.set)
+    try:
+        await _meet_peers(topics, timeout_s, awaits_dials=min_count == 0)
+        await inquiries.refresh(question)
+        while (found := inquiries.attendees(question)).total() < min_count:
+            changed.clear()
+            try:
+                async with asyncio.timeout_at(None if until_s == inf else until_s):
+                    await changed.wait()
+            except TimeoutError:
+                raise TimeoutError(_too_few(topic, min_count, timeout_s, inquiries.attendees(question))) from None
+            if inquiries.attendees(question).total() >= min_count:
+                await inquiries.refresh(question)  # an estimate may count a subscription that is not in effect yet
+        return sorted(found.elements())
+    finally:
+        inquiries.unfollow(question, changed.set)
+
+
+async def _meet_peers(topics: Topics, limit_s: float, *, awaits_dials: bool) -> None:
+    """Wait while the node starts. One that listens learns of the programs on other hosts only when they dial it."""
+    if topics.driver is None:
+        return
+    stopping = topics.driver.stopping
+    until_s = topics.now_s() + limit_s
+    if awaits_dials:
+        await wait_until(lambda: not stopping.is_in_first_round(), limit_s)
+    await wait_until(lambda: not stopping.is_joining(), min(JOINING_S_MAX, until_s - topics.now_s()))
+
+
+def _too_few(topic: str, min_count: int, timeout_s: float, found: Counter[str]) -> str:
+    problem = f"{topic!r} has {found.total()} of {min_count} subscribers after {timeout_s:g} s"
+    if not found:
+        return f"{problem}. `python -m zmqcluster topics` shows what the running programs subscribe to"
+    names = [name if count == 1 else f"{name} ({count})" for name, count in sorted(found.items())]
+    if len(names) > NAMES_SHOWN_MAX:
+        names[NAMES_SHOWN_MAX:] = ["and others"]
+    return f"{problem}: {', '.join(names)}"
