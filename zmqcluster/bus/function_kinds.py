@@ -25,7 +25,8 @@ def may_be_generator(function: Callable[..., Any]) -> bool:
 
 
 def may_be_async(function: Callable[..., Any]) -> bool:
-    return any(inspect.iscoroutinefunction(each) or inspect.isasyncgenfunction(each) for each in _layers_of(function))
+    layers = [function, *_layers_of(function)]  # an object may be marked as async, as AsyncMock is
+    return any(inspect.iscoroutinefunction(each) or inspect.isasyncgenfunction(each) for each in layers)
 
 
 def _layers_of(function: Callable[..., Any]) -> list[Any]:

@@ -36,7 +36,7 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.errors import NoProcessError, Refusal, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.otp.server.system_server import SystemServer
-from zmqcluster.protocol.node_events import NodeDown
+from zmqcluster.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.runtime.current_node import node
 
 __all__ = ["ServiceMember"]
@@ -103,6 +103,8 @@ class ServiceMember(SystemServer):
     def handle_info(self, message: Any) -> None:
         if isinstance(message, NodeDown):
             self._queue.sweep()
+        elif not isinstance(message, NodeUp):
+            super().handle_info(message)
 
     @property
     def queue(self) -> ServiceQueue:

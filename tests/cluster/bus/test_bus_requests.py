@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import gc
 import io
 import sys
@@ -270,3 +271,32 @@ def test_a_request_is_a_coroutine_that_cannot_be_taken_for_its_result():
             del requesting
 
     run(scenario)
+
+
+def test_a_cancellation_during_the_plain_wrapper_of_an_async_function_reaches_that(caplog):
+    has_begun, may_continue, has_ended = threading.Event(), threading.Event(), threading.Event()
+
+    async def work():
+        try:
+            await asyncio.Event().wait()
+        finally:
+            has_ended.set()
+
+    @functools.wraps(work)
+    def wrapper():
+        has_begun.set()
+        may_continue.wait(30)
+        return work()
+
+    async def scenario(bus):
+        service = await bus.serve("work", wrapper, cancellable=True)
+        await bus.serve("release", may_continue.set)
+        asking = asyncio.create_task(bus.request("work", timeout_s=None))
+        await asyncio.to_thread(has_begun.wait, 30)
+        asking.cancel()
+        await bus.request("release", timeout_s=30)
+        assert await asyncio.to_thread(has_ended.wait, 30)
+        assert service._server.member().failed_count == 0
+
+    run(scenario)
+    assert "failed" not in caplog.text

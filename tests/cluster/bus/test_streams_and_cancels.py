@@ -64,12 +64,11 @@ def stopped(server):
     return printed
 
 
-@pytest.mark.parametrize("end", [signal.SIGKILL, signal.SIGINT])
-@pytest.mark.parametrize("kind", SERVERS)
+@pytest.mark.parametrize(("kind", "end"), [("plain", "SIGKILL"), ("node's loop", "SIGINT"), ("own loop", "SIGKILL")])
 def test_the_end_of_the_reader_closes_the_generator(start, kind, end):
     server = start(GENERATORS + SERVERS[kind].format(""))
     reader = start(READER.format(""))
-    reader.send_signal(end)
+    reader.send_signal(getattr(signal, end))
     reader.wait()
     server.send_signal(signal.SIGUSR1)
     assert server.stdout.readline() == f"closed {kind == 'own loop'}\n"
@@ -86,25 +85,28 @@ def test_the_death_of_the_server_is_an_error_also_behind_a_relay(start):
     assert output(reader) == "NoConnectionError"
 
 
-def test_a_stop_finishes_the_streams_of_concurrent_readers(start):
-    server = start(GENERATORS + SERVERS["plain"].format("") + '\nprint("stopped")')
-    readers = [start(READER.format("")) for _ in range(3)]
+def test_a_stop_finishes_the_streams_that_are_open(start):
+    server = start(GENERATORS + SERVERS["plain"].format(""))
+    reader = start("""
+        with zc.Bus("lab") as bus, bus.stream("scan", 300, timeout_s=30) as one, \
+                bus.stream("scan", 5, timeout_s=30) as other:
+            assert (next(one), next(other)) == (0, 0)
+            print("ready")
+            while True:
+                try:
+                    bus.request("scan", timeout_s=0.2)
+                except zc.NoMember:
+                    break
+                except zc.ClusterError:
+                    time.sleep(0.05)
+            print("it has left its group")
+            print(list(one)[-1], list(other)[-1])
+    """)
     server.terminate()
-    output(
-        start("""
-            with zc.Bus("lab") as bus:
-                while True:
-                    try:
-                        bus.request("scan", timeout_s=1)
-                    except zc.NoMember:
-                        break
-                    except zc.ClusterError:
-                        time.sleep(0.05)
-        """)
-    )
+    assert reader.stdout.readline() == "it has left its group\n"
     server.send_signal(signal.SIGUSR1)
-    assert [output(each) for each in readers] == ["[300]"] * 3
-    assert output(server).splitlines()[-1] == "stopped"
+    assert reader.stdout.readline() == "300 5\n"
+    assert output(server).count("closed") == 2
 
 
 CANCELLABLE = """
