@@ -71,6 +71,19 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} dropped {{ $value | printf "%.0f" }} messages in 5 minutes: {{ $labels.reason }}'
           runbook_url: docs/reference/metrics.md#zmqclustermessagesdropped
+      - alert: ZmqclusterSubscriptionHasGaps
+        expr: sum without (size) (increase(zmqcluster_subscription_gaps_total[5m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "the subscription of {{ $labels.instance }} to {{ $labels.topic }} has had a gap"
+          runbook_url: docs/reference/metrics.md#zmqclustersubscriptionhasgaps
+      - alert: ZmqclusterFunctionHangs
+        expr: zmqcluster_hung_functions > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "the {{ $labels.function }} {{ $labels.name }} hangs on {{ $labels.instance }}"
+          runbook_url: docs/reference/metrics.md#zmqclusterfunctionhangs
       - alert: ZmqclusterBackPressure
         expr: increase(zmqcluster_overload_total{reason="sender_paused"}[2m]) > 0
         for: 5m

@@ -268,6 +268,7 @@ def figures() -> dict[str, list[float]]:
             of(f"native.scheduler.tallies.{name}")
             for name in ("TALLIES_MAX", "TALLIED_NAME_LENGTH_MAX", "TALLIES_KEPT")
         ],
+        "calls that hang": [of("monitoring.traffic.node_details.HANGS_MAX")],
         "what a node reports": [of(f"monitoring.traffic.node_counts.{name}") for name in ("SCOPES_MAX", "ROWS_MAX")],
         "recent events": [of("monitoring.recent_events.EVENTS_MAX")],
         "workers whose last crash": [of("monitoring.recent_events.EVENTS_MAX")],

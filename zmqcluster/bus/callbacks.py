@@ -35,7 +35,7 @@ RUNNING_CALLBACK: ContextVar[Callback | None] = ContextVar("zmqcluster.callback"
 class Running(NamedTuple):
     """A call that has not returned."""
 
-    began_s: float  # by ``time.monotonic``
+    began_s: float  # by ``Callback.clock``
     runner: int | asyncio.Task[Any] | None  # the identifier of its thread, or its task
 
 
@@ -46,6 +46,7 @@ class Callback:
         loop: where async functions run; by default the node's.
         context: the variables with which each call begins.
         running: None between two calls.
+        longest_s: of the calls that have ended; None before the first.
     """
 
     def __init__(self, name: str, portal: Portal, loop: asyncio.AbstractEventLoop | None) -> None:
@@ -55,7 +56,9 @@ class Callback:
         self.context = self._scheduler.context.copy()
         self.context.run(RUNNING_CALLBACK.set, self)
         self.threads = DaemonThreads(1, "zmqcluster-handler")
+        self.clock = self._scheduler.loop.time if self._scheduler.virtual else time.monotonic  # for any thread
         self.running: Running | None = None
+        self.longest_s: float | None = None
         self.failed_count = 0
         self._portal = portal
         self._logged = RateLimit(keys_max=TRACEBACKS_MAX)
@@ -90,7 +93,8 @@ class Callback:
         """In one of ``threads``: call ``function``, and wait for the awaitable that it may return."""
         work = partial(self.context.copy().run, function, *arguments)
         pool = self._scheduler.node_local.get(THREAD_POOL)
-        self.running = Running(time.monotonic(), threading.get_ident())
+        began_s = self.clock()
+        self.running = Running(began_s, threading.get_ident())
         try:
             result = work() if pool is None else pool.call_through(work)  # that manages Django's connections
             if result is not None and inspect.isawaitable(result):
@@ -98,12 +102,13 @@ class Callback:
         except BaseException as error:
             self._log_failure(error)
         finally:
-            self.running = None
+            self._on_call_ended(began_s)
 
     async def await_call(self, function: Callable[..., object], *arguments: object) -> None:
         """In a task on ``loop``: call ``function`` there, and await its result. That task's cancellation is raised."""
         task = asyncio.current_task()
-        self.running = Running(time.monotonic(), task)
+        began_s = self.clock()
+        self.running = Running(began_s, task)
         try:
             result = function(*arguments)
             if inspect.isawaitable(result):
@@ -115,7 +120,7 @@ class Callback:
                 raise
             self._log_failure(error)
         finally:
-            self.running = None
+            self._on_call_ended(began_s)
 
     def start_on_loop(self, function: Callable[[], object]) -> concurrent.futures.Future[None]:
         """In any thread: start a task for ``await_call``."""
@@ -128,6 +133,12 @@ class Callback:
         context = Context()
         context.run(RUNNING_CALLBACK.set, self)
         return context
+
+    def _on_call_ended(self, began_s: float) -> None:
+        self.running = None
+        duration_s = self.clock() - began_s
+        if self.longest_s is None or duration_s > self.longest_s:
+            self.longest_s = duration_s
 
     def _log_failure(self, error: BaseException) -> None:
         self.failed_count += 1

@@ -42,7 +42,7 @@ class BusScope:
         self.topics = topics_of(scheduler, name)
         self.retained = RetainedValues()
         self.receivers: dict[int, TopicReceiver | QueueReceiver] = self.topics.addressed
-        self.changed_s = scheduler.loop.time()  # when its first Bus was opened, or one was last closed
+        self.changed_s = self.topics.published.now_s()  # when its first Bus was opened, or one was last closed
         self._name = name
         self._scheduler = scheduler
         self._addressing = addressing_of(scheduler)
@@ -61,7 +61,7 @@ class BusScope:
         if endpoint not in self._endpoints:
             return
         self._endpoints.remove(endpoint)
-        self.changed_s = self._scheduler.loop.time()
+        self.changed_s = self.topics.published.now_s()
         self.retained.remove_those_of(endpoint)
         self._bound_history()
         self._addressing.on_attendance_changed(self._name)

@@ -76,7 +76,7 @@ class Receiver(BacklogSink):
     def pass_on(self, item: Delivery | Gap) -> None:
         if isinstance(item, Gap):
             count_missed(self._scheduler, item.count)
-            self.backlog.gaps.add(item, self._scheduler.loop.time())
+            self.backlog.gaps.add(item, self._topics.published.now_s())
             self.backlog.put_gap(item)
         else:
             self.add(item)
@@ -87,7 +87,7 @@ class Receiver(BacklogSink):
             return last_messages is not None and last_messages.has_arrived(message, True)
 
     def on_dropped(self, dropped: Sequence[Delivery]) -> None:
-        self.backlog.gaps.add_dropped(len(dropped), self._scheduler.loop.time())
+        self.backlog.gaps.add_dropped(len(dropped), self._topics.published.now_s())
         report_overload(self._scheduler, "subscriber_lagged", self.backlog.scope, len(dropped))
 
     # --- in the reader's thread: see native/bus/backlog.pxi

@@ -3,25 +3,31 @@
     $ python -m zmqcluster dashboard a
     http://127.0.0.1:8571/?token=…
 
-While a page is open, the command runs a hidden node that polls the cluster. Otherwise it sleeps.
+If no program runs yet, it waits for one. While a page is open, it runs a hidden node that polls the cluster.
+Otherwise it sleeps.
 """
 
 from __future__ import annotations
 
 import argparse
+import time
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 
-from zmqcluster.commands.command import Command, Options, add_security, print_text, security_of
-from zmqcluster.discovery.node_entries import list_entries
-from zmqcluster.errors import ConfigError, NoProcessError
+from zmqcluster.commands.command import Command, Options, add_security, print_remark, print_text, security_of
+from zmqcluster.commands.running_scopes import nodes_of_this_host
+from zmqcluster.errors import ConnectionFailed, NoProcessError
+from zmqcluster.ids import NodeName
 from zmqcluster.monitoring import inspect
-from zmqcluster.monitoring.hidden_node import connect_to, full_name_of, run_hidden_node
+from zmqcluster.monitoring.hidden_node import connect_to, full_name_of, nodes_called, run_hidden_node
+from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.extras import needs_extra
 from zmqcluster.runtime.node_identity import is_command_name
-from zmqcluster.transport.run_directory import RunDirectories
 
 __all__ = ["DASHBOARD"]
+
+LOOK_AGAIN_S = 0.5
 
 
 def _configure(options: argparse.ArgumentParser) -> None:
@@ -36,31 +42,47 @@ def _perform(options: Options) -> None:
     with needs_extra("dashboard"):
         from zmqcluster.dashboard import application
         from zmqcluster.web import server
-    target = full_name_of(options.node or _any_node())
     security = security_of(options)
 
-    def run(main: Callable[..., Awaitable[Any]], *arguments: Any) -> Any:
+    def run(target: NodeName, main: Callable[..., Awaitable[Any]], *arguments: Any) -> Any:
         return run_hidden_node(main, *arguments, peer=target, purpose="dashboard", **security)
 
-    members = run(_members, target)
-    server.serve(application.dashboard_app(members), run, port=options.port, on_start=print_text)
+    has_waited = False
+    while (target := _target(options.node)) is None or (members := run(target, _members, target)) is None:
+        if not has_waited:
+            has_waited = True
+            print_remark(_waiting_text(options.node))
+        time.sleep(LOOK_AGAIN_S)
+    server.serve(application.dashboard_app(members), partial(run, target), port=options.port, on_start=print_text)
 
 
-def _any_node() -> str:
-    run_dirs = RunDirectories()
-    for entry in list_entries(run_dirs):
-        if entry.is_alive and not is_command_name(entry.name):
-            return entry.name
-    raise ConfigError(f"no node of this host runs in {run_dirs}: start one, or give the full name of another")
+def _target(name: str | None) -> NodeName | None:
+    """Return the node with this name, by default any of this host. None: it does not run yet."""
+    if name is None:
+        name = next((each for each in nodes_of_this_host() if not is_command_name(each)), None)
+    if name is None or ("@" not in name and not nodes_called(name)):
+        return None
+    return full_name_of(name)
 
 
-async def _members(target: str) -> list[str]:
-    """Return the nodes of the cluster: ``target`` may be lost when a page is opened.
+def _waiting_text(name: str | None) -> str:
+    if name is None:
+        return "waiting for a program: no node or Bus of this user runs on this host yet"
+    return f"waiting for {name!r}, which does not run yet"
+
+
+async def _members(target: str) -> list[str] | None:
+    """Return the nodes of the cluster: ``target`` may be lost when a page is opened. None: it does not run.
 
     Raises:
-        ConnectionFailed: ``target`` cannot be reached.
+        ConnectionFailed: ``target`` cannot be reached for another reason, such as its cookie.
     """
-    await connect_to(target)
+    try:
+        await connect_to(target)
+    except ConnectionFailed:
+        if node().last_problem(target) == "nobody listens there":
+            return None
+        raise
     try:
         peers = (await inspect.at(target).overview()).peers
     except NoProcessError:  # it runs no inspector

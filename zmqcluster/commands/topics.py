@@ -12,16 +12,17 @@ from zmqcluster.commands.command import Command, Options, add_security, non_nega
 from zmqcluster.commands.running_scopes import required_nodes_of_this_host
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.monitoring.hidden_node import full_name_of, run_hidden_node
-from zmqcluster.monitoring.text_table import columns, count, listed, size
+from zmqcluster.monitoring.text_table import columns, count, listed, short_duration, size
 from zmqcluster.monitoring.traffic.collect import INTERVAL_S, TIMEOUT_S, measure
 from zmqcluster.monitoring.traffic.findings import Finding, findings
-from zmqcluster.monitoring.traffic.summary import Flow, LinkRow, ServiceRow, SubscriptionRow, Summary, TopicRow
+from zmqcluster.monitoring.traffic.rows import Flow, LinkRow, ServiceRow, SubscriptionRow, Summary, TopicRow
 
 __all__ = ["TOPICS"]
 
 ROWS_MAX = 30  # of each table
 NAMES_MAX = 4
 RATES = ("MSG/S", "BYTES/S")
+DURATIONS = ("MEAN", "P99")
 
 
 def _configure(options: argparse.ArgumentParser) -> None:
@@ -75,6 +76,7 @@ def _of_scope(summary: Summary, scope: str) -> Summary:
         topics=[each for each in summary.topics if each.scope == scope],
         subscriptions=[each for each in summary.subscriptions if each.scope == scope],
         services=[each for each in summary.services if each.scope == scope],
+        hangs=[each for each in summary.hangs if each.scope == scope],
         links=[each for each in summary.links if each.sender in nodes or each.receiver in nodes],
     )
 
@@ -85,6 +87,8 @@ def _document(summary: Summary, found: list[Finding]) -> dict[str, Any]:
     for subscription in document["subscriptions"]:
         del subscription["before"]
         subscription.update(subscription.pop("now"))
+    for row in document["hangs"]:
+        row.update(row.pop("hang"))
     return {"findings": [asdict(each) for each in found], **document}
 
 
@@ -111,11 +115,11 @@ class Tables:
             ("SCOPE", "TOPIC", *RATES, "TOTAL", "PUBLISHERS", "SUBSCRIBERS"), map(self._topic, summary.topics)
         )
         lines += _table(
-            ("SCOPE", "SUBSCRIPTION", "PROGRAM", "QUEUE", "MSG/S", "BACKLOG", "LOST", "WRONG TYPE"),
-            map(self._subscription, summary.subscriptions),
+            ("SCOPE", "SUBSCRIPTION", "PROGRAM", "QUEUE", "MSG/S", "BACKLOG", "LOST", "GAPS", "WRONG TYPE"),
+            map(self._subscription, sorted(summary.subscriptions, key=_has_missed, reverse=True)),
         )
         lines += _table(
-            ("SCOPE", "SERVICE", *RATES, "BACKLOG", "FAILED", "SERVERS", "CALLERS"),
+            ("SCOPE", "SERVICE", *RATES, *DURATIONS, "RUNNING", "BACKLOG", "FAILED", "TIMEOUTS", "SERVERS", "CALLERS"),
             map(self._service, summary.services),
         )
         lines += _table(("FROM", "TO", *RATES, "BACKLOG", "LOST", "MOSTLY"), map(self._link, summary.links))
@@ -142,17 +146,33 @@ class Tables:
         rate = "-"
         if row.per_s is not None:
             rate = f"{row.per_s:,.1f}"
-        counts = map(count, (now.backlog, now.dropped + now.missed, now.rejected))
-        return row.scope, now.topic, program, now.queue or "-", rate, *counts
+        wanted = listed([each.topic for each in row.filters], NAMES_MAX)
+        counts = (count(now.backlog), count(now.dropped + now.missed), _gaps(row), count(now.rejected))
+        return row.scope, wanted, program, now.queue or "-", rate, *counts
 
     def _service(self, row: ServiceRow) -> Sequence[str]:
         programs = (self._names(row.servers), self._names(row.callers))
-        return row.scope, row.name, *_rates(row), count(row.backlog), count(row.failed), *programs
+        durations = (short_duration(row.mean_s) or "-", short_duration(row.p99_s) or "-")
+        counts = (count(each) or "-" for each in (row.running, row.backlog, row.failed, sum(row.timeouts.values())))
+        return row.scope, row.name, *_rates(row), *durations, *counts, *programs
 
     def _link(self, row: LinkRow) -> Sequence[str]:
         mostly = next((each.name for each in (row.heaviest, *row.flows) if each is not None), "-")
         programs = (self._names([row.sender]), self._names([row.receiver]))
         return *programs, *_rates(row), size(row.backlog_bytes), count(row.dropped), mostly
+
+
+def _has_missed(row: SubscriptionRow) -> bool:
+    """Such a row comes first, or those with a backlog might hide it."""
+    return any(each.cause != "slow" for each in row.gaps or ())
+
+
+def _gaps(row: SubscriptionRow) -> str:
+    if row.gaps is None:
+        return "-"
+    text = count(sum(each.count for each in row.gaps))
+    unknown_count = sum(each.unknown_count for each in row.gaps)
+    return f"{text} ({unknown_count:,} of unknown size)" if unknown_count else text
 
 
 def _rates(row: Flow | LinkRow) -> tuple[str, str]:

@@ -12,10 +12,12 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
+from zmqcluster.dashboard.bus_tables import gap_lines, service_lines
 from zmqcluster.dashboard.view import SAMPLES_MAX, BusView, FlowRow, Sentence, TopicTrend
 from zmqcluster.monitoring.traffic.findings import Finding, findings
-from zmqcluster.monitoring.traffic.report import Snapshot
-from zmqcluster.monitoring.traffic.summary import Flow, Summary, summarize
+from zmqcluster.monitoring.traffic.rows import Flow, Summary
+from zmqcluster.monitoring.traffic.snapshot import Snapshot
+from zmqcluster.monitoring.traffic.summary import summarize
 from zmqcluster.shown_text import printable
 
 __all__ = ["BusHistory"]
@@ -25,6 +27,7 @@ ROWS_PER_POLL = 1_000  # a larger snapshot serves for several polls, so that loo
 SKIPS_MAX = 14
 TRENDS_MAX = 200
 TOPICS_SHOWN = 10
+LINES_SHOWN = 10  # of the other tables
 FLOWS_SHOWN = 16
 MESSAGE_BYTES = 100  # what a message weighs beside its value, which has no size unless it is encoded
 
@@ -74,12 +77,19 @@ class BusHistory:
         for flow in flows:
             flow.troubled = tuple(sorted(troubled.get((flow.scope, flow.name), ())))
         drawn = _drawn(flows)
+        services = service_lines(self._summary)
+        gaps = gap_lines(self._summary)
         return BusView(
             flows=[replace(each, scope=printable(each.scope), name=printable(each.name)) for each in drawn],
             flows_left_out=len(flows) - sum(1 + each.others for each in drawn),
             topics=list(self._busiest_topics()),
             topics_count=len(self._summary.topics),
+            services=services[:LINES_SHOWN],
+            services_count=len(services),
+            gaps=gaps[:LINES_SHOWN],
+            gaps_count=len(gaps),
             is_partial=bool(self._summary.partial_scopes),
+            has_timeouts=any(each.is_problem and each.kind in ("hung_service", "timeouts") for each in self._findings),
             problems=[_sentence(each) for each in self._findings if _is_problem(each)],
             notes=[_sentence(each) for each in self._findings if not _is_problem(each)],
         )
@@ -135,8 +145,9 @@ def _flows(summary: Summary) -> Iterator[FlowRow]:
         yield FlowRow("service", service.scope, service.name, service.per_s, service.bytes_per_s, senders, receivers)
     unmatched: dict[tuple[str, str], list[str]] = {}
     for each in summary.subscriptions:
-        if not each.topics:
-            unmatched.setdefault((each.scope, each.now.topic), []).append(each.node)
+        for wanted in each.filters:
+            if not wanted.topics:
+                unmatched.setdefault((each.scope, wanted.topic), []).append(each.node)
     for (scope, name), nodes in unmatched.items():
         yield FlowRow("topic", scope, name, 0.0, 0.0, {}, _rates(nodes, {}))
 

@@ -29,8 +29,8 @@ from zmqcluster.dashboard.view import SAMPLES_MAX, EventRow, NodeRow, QueueRow, 
 from zmqcluster.ids import Pid
 from zmqcluster.monitoring.inspect import NodeReport, ProcessInfo
 from zmqcluster.monitoring.recent_events import OVERLOAD_GAP_MS
-from zmqcluster.monitoring.traffic.report import Snapshot
-from zmqcluster.monitoring.traffic.summary import program_names
+from zmqcluster.monitoring.traffic.program_names import program_names
+from zmqcluster.monitoring.traffic.snapshot import Snapshot
 from zmqcluster.runtime.node_identity import INCARNATION_RANDOM_BITS, is_client_name
 from zmqcluster.web.edge import Edge
 
@@ -124,7 +124,7 @@ class ClusterHistory:
     def add_traffic(self, snapshot: Snapshot) -> None:
         """Add the traffic of the last poll. A silent node that the others have lost counts as gone."""
         silent = {name: why for name, why in snapshot.silent.items() if self._nodes[name].state != "down"}
-        self.bus.add(Snapshot(snapshot.reports, silent))
+        self.bus.add(Snapshot(snapshot.reports, silent, snapshot.details))
 
     def add_stores(self, answers: Mapping[str, Mapping[str, Any]]) -> None:
         """Add what the nodes have said of their stores in the last poll: see monitoring/worker_requests.py."""

@@ -91,6 +91,8 @@ def sentences(
                 "all known nodes are down, replaced, or cut off from the dashboard.",
             )
         ]
+    if bus.has_timeouts:  # requests count as calls of this method, and their own sentence says more
+        calls = [each for each in calls if each.method != "handle_call"]
     found = [
         *_of_lost(nodes, has_workers),
         *_of_nodes([*nodes, *(each for each in clients if each.state in client_states)]),

@@ -10,7 +10,7 @@ from zmqcluster.web.edge import Edge
 
 __all__ = [
     "NAMES_MAX", "SAMPLES_MAX", "BusView", "CallRow", "EventRow", "FlowRow", "KindRow", "NodeRow", "QueueRow",
-    "Sentence", "StoreRow", "TopicTrend", "View", "WorkRow",
+    "Sentence", "ServiceLine", "StoreRow", "SubscriptionLine", "TopicTrend", "View", "WorkRow",
 ]
 
 NAMES_MAX = 4  # a longer list of names is abbreviated
@@ -190,11 +190,42 @@ class TopicTrend:
 
 
 @dataclass(frozen=True, slots=True)
+class ServiceLine:
+    """A service in its table. ``mean`` and ``p99`` are durations as text, and empty if they are unknown."""
+
+    scope: str
+    name: str
+    mean: str
+    p99: str
+    running: int | None
+    backlog: int
+    failed: int
+    timeouts: int
+    is_hung: bool
+
+
+@dataclass(frozen=True, slots=True)
+class SubscriptionLine:
+    """A subscription that has had gaps. ``unknown_count`` of them have an unknown size, and the last had ``cause``."""
+
+    scope: str
+    name: str
+    node: str
+    lost: int
+    gaps_count: int
+    unknown_count: int
+    age_s: float
+    cause: str
+
+
+@dataclass(frozen=True, slots=True)
 class BusView:
     """The traffic of Buses and PubSubs.
 
     Attributes:
         is_partial: a node has reported only its busiest topics.
+        has_timeouts: one of the ``problems`` is that requests time out, or hang.
+        gaps: the first of the ``gaps_count`` subscriptions that have had any.
         notes: the findings that a healthy program can also cause.
     """
 
@@ -202,7 +233,12 @@ class BusView:
     flows_left_out: int = 0
     topics: list[TopicTrend] = field(default_factory=list)
     topics_count: int = 0
+    services: list[ServiceLine] = field(default_factory=list)
+    services_count: int = 0
+    gaps: list[SubscriptionLine] = field(default_factory=list)
+    gaps_count: int = 0
     is_partial: bool = False
+    has_timeouts: bool = False
     problems: list[Sentence] = field(default_factory=list)
     notes: list[Sentence] = field(default_factory=list)
 

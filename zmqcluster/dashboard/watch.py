@@ -23,7 +23,7 @@ from zmqcluster.monitoring import inspect
 from zmqcluster.monitoring.inspect import NodeReport
 from zmqcluster.monitoring.peer_endpoints import endpoints_of
 from zmqcluster.monitoring.traffic.collect import traffic_at
-from zmqcluster.monitoring.traffic.report import Snapshot
+from zmqcluster.monitoring.traffic.snapshot import Snapshot
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_identity import is_client_name
 from zmqcluster.transport.run_directory import RunDirectories
@@ -174,7 +174,7 @@ class Watch:
 
     async def _add_traffic(self, name: str, traffic: Snapshot) -> None:
         try:
-            traffic.reports[name] = await traffic_at(name, ANSWER_S_MAX)
+            traffic.reports[name], traffic.details[name] = await traffic_at(name, ANSWER_S_MAX)
         except ClusterError:
             traffic.silent[name] = "it is frozen, busy, or without an inspector"
 

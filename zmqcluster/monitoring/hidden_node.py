@@ -25,7 +25,7 @@ from zmqcluster.runtime.node_identity import is_client_name, unique_name
 from zmqcluster.transport.addresses import own_address
 from zmqcluster.transport.run_directory import RunDirectories
 
-__all__ = ["PATIENT_TIMING", "TIMEOUT_S", "connect_to", "full_name_of", "run_hidden_node"]
+__all__ = ["PATIENT_TIMING", "TIMEOUT_S", "connect_to", "full_name_of", "nodes_called", "run_hidden_node"]
 
 T = TypeVar("T")
 
@@ -75,16 +75,20 @@ def full_name_of(name: str) -> NodeName:
     """
     if "@" in name:
         return NodeName.parse(name)
-    run_dirs = RunDirectories()
-    running = [entry.name for entry in list_entries(run_dirs) if entry.is_alive]
-    found = [each for each in running if each.partition("@")[0] == name]
+    found = nodes_called(name)
     if not found:
-        found = [each for each in running if is_client_name(each) and each.startswith(f"{name}-client-")]
-    if not found:
+        run_dirs = RunDirectories()
         raise ConfigError(f"no node of this host is called {name!r} in {run_dirs}: try ls, or give its full name")
     if len(found) > 1:
         raise ConfigError(f"{len(found)} nodes of this host are called {name!r}: {', '.join(found)}")
     return NodeName.parse(found[0])
+
+
+def nodes_called(name: str) -> list[str]:
+    """Return the nodes of this host with this part before their ``@``, or else the clients whose Bus has this name."""
+    running = [entry.name for entry in list_entries(RunDirectories()) if entry.is_alive]
+    found = [each for each in running if each.partition("@")[0] == name]
+    return found or [each for each in running if is_client_name(each) and each.startswith(f"{name}-client-")]
 
 
 async def connect_to(target: str, timeout_s: float = TIMEOUT_S, *, known_to: str | None = None) -> None:

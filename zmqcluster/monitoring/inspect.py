@@ -444,10 +444,14 @@ class Inspector(SystemServer):
             case ("arguments", tuple(about)):
                 spawn(_reply_with_arguments, about, caller)
                 return NoReply()
-            case ("traffic",):
+            case ("traffic",):  # from a tool of 0.5
                 from zmqcluster.monitoring.traffic.node_counts import node_traffic  # slow to import
 
                 return node_traffic(own_node())
+            case ("detailed traffic",):
+                from zmqcluster.monitoring.traffic.node_details import detailed_traffic
+
+                return detailed_traffic(own_node())
         return super().handle_call(request, caller)
 
 

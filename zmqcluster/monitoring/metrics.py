@@ -26,7 +26,7 @@ from zmqcluster import constants
 from zmqcluster.cluster.replica import running_replica
 from zmqcluster.cluster.replica_keys import GROUPS, PRESENCES, REGISTRIES, SUPERVISORS
 from zmqcluster.cluster.supervisor.server import SupervisorServer
-from zmqcluster.core import CALL_DURATIONS_S, CALL_OUTCOMES, THREAD_POOL, PeerConnection
+from zmqcluster.core import CALL_DURATIONS_S, CALL_OUTCOMES, REQUEST_DURATIONS_S, THREAD_POOL, PeerConnection
 from zmqcluster.durable.cleanup.retention import RETAINED
 from zmqcluster.durable.indexes.catalog import CATALOGS, Catalog
 from zmqcluster.durable.jobs.pool import NODE_JOBS
@@ -36,8 +36,8 @@ from zmqcluster.monitoring.open_work.saved_limit import SavedLimit
 from zmqcluster.monitoring.open_work.survey import COUNTED, Survey
 from zmqcluster.monitoring.open_work.surveys import Surveys, hosted_kinds, kind_lists_of, surveys_of
 from zmqcluster.monitoring.open_work.waiting_mail import DELAYED, HELD, OVERDUE, QUEUED
+from zmqcluster.monitoring.traffic import series
 from zmqcluster.monitoring.traffic.node_counts import ScopeCounts
-from zmqcluster.monitoring.traffic.series import Reader, of_names, of_scope, of_servers, of_subscriptions, series
 from zmqcluster.monitoring.worker_counts import KindCounts, kind_counts
 from zmqcluster.node_local import ScopedKeys
 from zmqcluster.otp.registry_table import TABLES
@@ -194,13 +194,17 @@ def _overload_by_subject(node: Node) -> Iterable[Sample]:
 # --- topics and services
 
 
-def _of_traffic(name: str, labels: tuple[str, ...], help: str, read: Reader) -> Metric:
+def _of_traffic(name: str, labels: tuple[str, ...], help: str, read: series.Reader) -> Metric:
     """Return a metric of each scope of a Bus or PubSub."""
 
     def samples(node: Node) -> Iterable[Sample]:
-        return [Sample(*each) for each in series(node, read).items()]
+        return [Sample(*each) for each in series.sums(node, read).items()]
 
     return Metric(name, _kind(name), ("scope", *labels), help, samples)
+
+
+def _request_durations(node: Node) -> Iterable[Sample]:
+    return [Sample(labels, Histogram(REQUEST_DURATIONS_S, *each)) for labels, each in series.durations(node).items()]
 
 
 # --- supervisors
@@ -441,73 +445,110 @@ METRICS: tuple[Metric, ...] = (
         "zmqcluster_scope_messages_total",
         ("way",),
         "Messages of all topics that were published here, or received from other nodes.",
-        of_scope("count"),
+        series.of_scope("count"),
     ),
     _of_traffic(
         "zmqcluster_scope_bytes_total",
         ("way",),
         "Bytes of the messages of all topics.",
-        of_scope("size_bytes"),
+        series.of_scope("size_bytes"),
     ),
     _of_traffic(
         "zmqcluster_topic_published_messages_total",
         ("topic",),
         "Messages that this node has published.",
-        of_names(ScopeCounts.published, "count"),
+        series.of_names(ScopeCounts.published, "count"),
     ),
     _of_traffic(
         "zmqcluster_topic_published_bytes_total",
         ("topic",),
         "Bytes that this node has published.",
-        of_names(ScopeCounts.published, "size_bytes"),
+        series.of_names(ScopeCounts.published, "size_bytes"),
     ),
     _of_traffic(
         "zmqcluster_topic_received_messages_total",
         ("topic",),
         "Messages of other nodes for the subscribers on this one.",
-        of_names(ScopeCounts.received, "count"),
+        series.of_names(ScopeCounts.received, "count"),
     ),
     _of_traffic(
         "zmqcluster_topic_received_bytes_total",
         ("topic",),
         "Bytes of other nodes for the subscribers on this one.",
-        of_names(ScopeCounts.received, "size_bytes"),
+        series.of_names(ScopeCounts.received, "size_bytes"),
     ),
     _of_traffic(
         "zmqcluster_subscription_backlog_messages",
         ("topic", "queue"),
         "Unread messages; for a PubSub, the longest mailbox of a subscriber.",
-        of_subscriptions("backlog", has_processes=True),
+        series.of_subscriptions("backlog", has_processes=True),
     ),
     _of_traffic(
         "zmqcluster_subscription_lost_messages_total",
         ("topic", "queue"),
         "Messages that subscriptions of a Bus are known to have lost.",
-        of_subscriptions("dropped", "missed"),
+        series.of_subscriptions("dropped", "missed"),
+    ),
+    _of_traffic(
+        "zmqcluster_subscription_gaps_total",
+        ("topic", "queue", "size"),
+        "Gaps in subscriptions of a Bus. One of unknown size adds nothing to the lost messages.",
+        series.gaps,
+    ),
+    _of_traffic(
+        "zmqcluster_subscription_failed_messages_total",
+        ("topic", "queue"),
+        "Messages for which a handler has raised.",
+        series.failures_of_handlers,
     ),
     _of_traffic(
         "zmqcluster_subscription_rejected_messages_total",
         ("topic", "queue"),
         "Messages of the wrong type, which subscriptions of a Bus have skipped.",
-        of_subscriptions("rejected"),
+        series.of_subscriptions("rejected"),
     ),
     _of_traffic(
         "zmqcluster_service_requests_total",
         ("service",),
         "Requests that this node has sent to a server.",
-        of_names(ScopeCounts.requested, "count"),
+        series.of_names(ScopeCounts.requested, "count"),
+    ),
+    _of_traffic(
+        "zmqcluster_service_timeouts_total",
+        ("service",),
+        "Requests of this node that have timed out, although the service had a server.",
+        series.timeouts,
+    ),
+    Metric(
+        "zmqcluster_service_request_duration_seconds",
+        "histogram",
+        ("scope", "service"),
+        "Time from the arrival of a request at a server of this node to the end of its function.",
+        _request_durations,
+    ),
+    _of_traffic(
+        "zmqcluster_service_running_requests",
+        ("service",),
+        "Requests that the servers of this node are running.",
+        series.running_requests,
     ),
     _of_traffic(
         "zmqcluster_service_backlog_requests",
         ("service",),
         "Requests that wait at the servers of this node.",
-        of_servers("backlog"),
+        series.of_servers("backlog"),
     ),
     _of_traffic(
         "zmqcluster_service_failed_requests_total",
         ("service",),
         "Requests that have raised here, or had arguments of the wrong type.",
-        of_servers("failed"),
+        series.of_servers("failed"),
+    ),
+    _of_traffic(
+        "zmqcluster_hung_functions",
+        ("function", "name"),
+        "Servers and handlers of a Bus in which a call hangs.",
+        series.hung_functions,
     ),
     Metric("zmqcluster_calls_total", "counter", ("method", "outcome"), "Calls made by processes of this node.", _calls),
     Metric(

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from zmqcluster.shown_text import printable
 
-__all__ = ["columns", "count", "duration", "listed", "size"]
+__all__ = ["columns", "count", "duration", "listed", "short_duration", "size"]
 
 
 def columns(header: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]:
@@ -28,6 +28,15 @@ def duration(seconds_total: float | None) -> str:
     minutes, seconds = divmod(int(max(0.0, seconds_total)), 60)
     hours, minutes = divmod(minutes, 60)
     return f"{hours}h {minutes:02}m" if hours else f"{minutes}m {seconds:02}s"
+
+
+def short_duration(seconds: float | None) -> str:
+    """Return ``0.25 ms``, ``13 ms`` or ``4.2 s``, and a minute or more as ``duration``."""
+    if seconds is None or seconds >= 60:
+        return duration(seconds)
+    if seconds >= 1:
+        return f"{seconds:.1f} s"
+    return f"{seconds * 1000:.0f} ms" if seconds >= 0.01 else f"{seconds * 1000:.2f} ms"
 
 
 def listed(names: Sequence[str], names_max: int | None = None) -> str:

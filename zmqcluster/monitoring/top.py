@@ -21,6 +21,7 @@ from zmqcluster.monitoring.inspect import Branch, Event, NodeInfo, Order, Overlo
 from zmqcluster.monitoring.text_table import columns, listed, size
 from zmqcluster.monitoring.top_traffic import traffic_lines
 from zmqcluster.monitoring.traffic.collect import traffic_at
+from zmqcluster.monitoring.traffic.details import Details
 from zmqcluster.monitoring.traffic.report import NodeTraffic
 from zmqcluster.monitoring.worker_counts import KindCounts, shards_setting
 from zmqcluster.shown_text import printable
@@ -74,7 +75,7 @@ class NodeSnapshot(NamedTuple):
     overload: Sequence[OverloadInfo] = ()  # the largest count first
     kinds: Sequence[KindCounts] = ()
     work: Sequence[Fields] = ()  # of each kind in the whole cluster: see open_work/answers.py
-    traffic: NodeTraffic | None = None
+    traffic: tuple[NodeTraffic, Details] | None = None
 
 
 TakeSnapshot = Callable[[Order], Awaitable[NodeSnapshot]]  # with the processes in this order
@@ -164,7 +165,7 @@ def screen(
     overload: Sequence[OverloadInfo] = (),
     kinds: Sequence[KindCounts] = (),
     work: Sequence[Fields] = (),
-    traffic: NodeTraffic | None = None,
+    traffic: tuple[NodeTraffic, Details] | None = None,
 ) -> Iterator[str]:
     """Yield the lines of one screen, escaped."""
     yield from map(printable, summary(node, events, overload, kinds, work, traffic))
@@ -183,7 +184,7 @@ def summary(
     overload: Sequence[OverloadInfo] = (),
     kinds: Sequence[KindCounts] = (),
     work: Sequence[Fields] = (),
-    traffic: NodeTraffic | None = None,
+    traffic: tuple[NodeTraffic, Details] | None = None,
 ) -> Iterator[str]:
     """Yield the lines about the node as a whole, with the last of its events."""
     yield f"{node.name}  os pid {node.os_pid}  {node.processes} processes  {node.dropped_messages} dropped messages"
@@ -195,7 +196,7 @@ def summary(
         more = f", and {len(overload) - OVERLOAD_SHOWN} more" if len(overload) > OVERLOAD_SHOWN else ""
         yield f"overload since startup: {counts}{more}"
     if traffic is not None:
-        yield from traffic_lines(traffic)
+        yield from traffic_lines(*traffic)
     for peer in node.peers:
         totals = f"sent {size(peer.sent_bytes)}, received {size(peer.received_bytes)}"
         yield f"  connected to {peer.node}: {totals}, waiting {size(peer.buffered_bytes)}"

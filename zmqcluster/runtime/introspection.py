@@ -26,7 +26,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from opcode import opname
-from types import CellType, CoroutineType, FrameType, MethodType
+from types import AsyncGeneratorType, CellType, CoroutineType, FrameType, MethodType
 from typing import Any
 
 from zmqcluster.core import Process
@@ -44,6 +44,7 @@ __all__ = [
     "contents_of_manager",
     "enclosed_by",
     "errors_held_by",
+    "frames_of",
     "has_exception",
     "held_by",
     "ids_used_by_tasks",
@@ -59,6 +60,7 @@ __all__ = [
     "items_of",
     "module_of",
     "package_of",
+    "running_frame",
     "tasks_of_group",
     "timer_in",
     "variable_in",
@@ -147,6 +149,29 @@ def chain_of(task: Any) -> list[Any]:
         else:
             coroutine = coroutine.cr_await
     return chain
+
+
+def frames_of(awaited: Any) -> Iterator[FrameType]:
+    """Yield the frames of a waiting coroutine and of all that it awaits, through generators and compiled coroutines."""
+    wrappers = ("anext_awaitable", "async_generator_asend", "coroutine_wrapper")
+    wrapped = (*wrappers, "async_generator", "coroutine")  # by name, which a compiled coroutine has too
+    while awaited is not None:
+        frame = None
+        if type(awaited) is AsyncGeneratorType:
+            frame, awaited = awaited.ag_frame, awaited.ag_await
+        elif type(awaited) is CoroutineType:
+            frame, awaited = awaited.cr_frame, awaited.cr_await
+        elif type(awaited).__name__ in wrappers:
+            awaited = next((each for each in gc.get_referents(awaited) if type(each).__name__ in wrapped), None)
+        else:
+            awaited = getattr(awaited, "cr_await", None)
+        if frame is not None:
+            yield frame
+
+
+def running_frame(coroutine: Any) -> FrameType | None:
+    """Return the frame of a coroutine that some thread is running now."""
+    return coroutine.cr_frame if type(coroutine) is CoroutineType and coroutine.cr_running else None
 
 
 def held_by(coroutine: Any) -> Iterator[Any]:

@@ -7,9 +7,14 @@ import os
 import sys
 import threading
 import traceback
+from collections.abc import Iterator
+from contextlib import contextmanager
 from types import FrameType
+from typing import Any
 
-__all__ = ["calls_of"]
+from zmqcluster.runtime.introspection import frames_of, running_frame
+
+__all__ = ["calls_in", "calls_of"]
 
 _reading = threading.RLock()  # or the first of two readers would end the pause of the second
 os.register_at_fork(before=_reading.acquire, after_in_parent=_reading.release, after_in_child=_reading.release)
@@ -19,18 +24,44 @@ def calls_of(thread: int) -> list[tuple[FrameType, int]]:
     """Return the frames of a thread with their line numbers, the innermost first; none if it has ended.
 
     Without the GIL only the innermost is returned: to follow ``f_back`` of a running thread crashes the interpreter.
-    Python 3.11 may collect garbage while it creates a frame object. A finalizer can then let that thread run on, and
-    free the frame that is being read, so the collector is paused.
+    """
+    with _paused_collector():
+        frame = sys._current_frames().get(thread)
+        if frame is None:
+            return []
+        return list(traceback.walk_stack(frame)) if _has_gil() else [(frame, frame.f_lineno)]
+
+
+def calls_in(coroutine: Any) -> list[tuple[FrameType, int]]:
+    """As ``calls_of``, for a coroutine of any thread and all that it awaits. If it blocks its loop, for that thread.
+
+    Without the GIL there are none, because another thread may resume it meanwhile.
+    """
+    if not _has_gil():
+        return []
+    with _paused_collector():
+        running = running_frame(coroutine)
+        if running is not None:
+            stacks = map(calls_of, sys._current_frames())
+            return next((calls for calls in stacks if running in dict(calls)), [])
+        return [(frame, frame.f_lineno) for frame in frames_of(coroutine)][::-1]
+
+
+def _has_gil() -> bool:
+    return bool(getattr(sys, "_is_gil_enabled", lambda: True)())
+
+
+@contextmanager
+def _paused_collector() -> Iterator[None]:
+    """Python 3.11 may collect garbage while it creates a frame object.
+
+    A finalizer can then let the other thread run on, and free the frame that is being read.
     """
     with _reading:
         was_enabled = gc.isenabled()
         gc.disable()
         try:
-            frame = sys._current_frames().get(thread)
-            if frame is None:
-                return []
-            has_gil = getattr(sys, "_is_gil_enabled", lambda: True)()
-            return list(traceback.walk_stack(frame)) if has_gil else [(frame, frame.f_lineno)]
+            yield
         finally:
             if was_enabled:
                 gc.enable()

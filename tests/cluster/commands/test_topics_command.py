@@ -33,6 +33,39 @@ async def main():
         time.sleep(600)
 asyncio.run(main())
 """
+# Each function hangs in a line that ends with its name. The async ones run on the node's loop, and on that of a thread.
+HUNG = """
+import asyncio, contextlib, queue, threading, time, zmqcluster as zc
+def plain():
+    queue.Queue().get()  # plain
+def streaming():
+    yield time.sleep(600)  # streaming
+async def awaiting():
+    await asyncio.Event().wait()  # awaiting
+async def steps():
+    yield await asyncio.Event().wait()  # iterating
+async def iterating():
+    async for _ in steps(): ...
+async def elsewhere():
+    await asyncio.Event().wait()  # elsewhere
+async def blocking():
+    time.sleep(600)  # blocking
+async def serve_on_this_loop(function):
+    async with zc.AsyncBus("factory", name="driver") as bus:
+        await bus.serve(function.__name__, function)
+        await asyncio.Event().wait()
+with zc.Bus("factory", name="driver") as bus:
+    for function in (plain, streaming, awaiting, iterating):
+        bus.serve(function.__name__, function)
+    for function in (elsewhere, blocking):
+        threading.Thread(target=asyncio.run, args=(serve_on_this_loop(function),), daemon=True).start()
+    while True:
+        with contextlib.suppress(zc.CallTimeout, zc.NoMember), bus.stream("streaming", timeout_s=0.2) as items:
+            next(items)
+        for name in ("plain", "awaiting", "iterating", "elsewhere", "blocking"):
+            with contextlib.suppress(zc.CallTimeout, zc.NoMember):
+                bus.request(name, timeout_s=0.2)
+"""
 SCRAPED = """
 import sys, zmqcluster as zc
 with zc.Bus("factory", name=sys.argv[1], health=sys.argv[2]) as bus:
@@ -124,6 +157,25 @@ def test_factory_is_healthy_until_seven_mistakes_are_made(start: Start) -> None:
     problems = look_until(set(expected), "--timeout", "2")
     for kind, parts in expected.items():
         assert all(part in problems[kind] for part in parts), problems[kind]
+
+
+def test_line_of_a_hang_is_found_in_a_thread_and_on_either_loop(start: Start) -> None:
+    start("-c", HUNG)
+    lines = enumerate(HUNG.splitlines(), 1)
+    expected = {text.partition("# ")[2]: f"<string>:{number}" for number, text in lines if "# " in text}
+    deadline_s = time.monotonic() + WITHIN_S
+    hangs: list[dict[str, str]] = []
+    while len(hangs) < len(expected):
+        assert time.monotonic() < deadline_s, hangs
+        hangs = json.loads(topics("--timeout", "30").stdout or "{}").get("hangs", [])
+    assert {each["name"]: each["line"].split()[0] for each in hangs} == expected
+
+
+@needs_release
+def test_command_of_the_last_release_reads_our_program(start: Start) -> None:
+    assert start("-c", SCRAPED, "oven", f"127.0.0.1:{free_port()}").stdout.readline() == "ready\n"
+    document = json.load(start("-m", "zmqcluster", "topics", "--timeout", "30", python=OLD).stdout)
+    assert (document["silent"], [each["name"] for each in document["services"]]) == ({}, ["echo"])
 
 
 @needs_release

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -20,6 +22,16 @@ import zmqcluster as zc
 with zc.Bus("factory", name="panel") as bus, bus.subscribe("sensor.ovn"):
     bus.publish("&lt;<img/src=x\\u202e" + 200 * "x", 1)
     bus.wait()
+"""
+DRIVER = """
+import contextlib, time, zmqcluster as zc
+with zc.Bus("factory", name="driver") as bus, bus.subscribe("<img gap", backlog_max=1) as messages:
+    bus.publish("<img gap", 1)
+    bus.publish("<img gap", 2)
+    bus.serve("<img move", lambda: time.sleep(600))
+    while True:
+        with contextlib.suppress(zc.CallTimeout):
+            bus.request("<img move", timeout_s=0.5)
 """
 
 Programs = dict[str, subprocess.Popen[str]]
@@ -85,6 +97,20 @@ def test_a_mistyped_topic_is_in_the_headline_and_a_topic_is_text(opened: OpenPag
     assert page.evaluate("document.documentElement.scrollWidth") == 390
 
 
+def test_a_hang_is_in_the_headline_and_timeouts_and_gaps_are_in_tables(opened: OpenPage, programs: Programs) -> None:
+    programs["driver"] = start("-c", DRIVER)
+    page = opened.page
+    expect(page.locator("#sentences")).to_contain_text("driver hangs in the service '<img move'", timeout=SHOWN_MS_MAX)
+    expect(page.locator("#sentences")).to_contain_text("<string>:6 in <lambda>")
+    expect(page.locator("#sentences")).not_to_contain_text("handle_call")
+    expect(page.locator("#services tbody tr").first).to_contain_text("<img move")
+    expect(page.locator("#services .look")).to_have_count(2)
+    expect(page.locator("#services tbody tr").last).to_contain_text(re.compile(r"grade.* m?s"))
+    expect(page.locator("#gaps tbody tr")).to_contain_text(["<img gapdriver"])
+    assert page.evaluate("document.documentElement.scrollWidth") == 390
+    kill(programs.pop("driver"))
+
+
 def test_a_killed_publisher_is_in_the_headline(opened: OpenPage, programs: Programs) -> None:
     kill(programs.pop("sensor"))
     expect(opened.page.locator("#sentences")).to_contain_text("Dead publisher: sensor", timeout=SHOWN_MS_MAX)
@@ -98,3 +124,16 @@ def test_the_page_finds_the_bus_again_after_all_programs_have_ended(opened: Open
     programs["settings"] = start("settings.py", "settings")
     expect(headline).to_have_text("All is well: one program runs.", timeout=SHOWN_MS_MAX)
     assert opened.errors == []
+
+
+@pytest.mark.parametrize("names", [(), ("settings",)])
+def test_the_command_waits_for_a_program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, names: tuple[str]) -> None:
+    tmp_path.chmod(0o700)
+    monkeypatch.setenv("ZMQCLUSTER_RUN_DIR", str(tmp_path))
+    command = [sys.executable, "-m", "zmqcluster", "dashboard", *names, "--port", "0"]
+    with ExitStack() as processes:
+        dashboard = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+        processes.callback(kill, dashboard)
+        assert first_line(dashboard).startswith("waiting for")
+        processes.callback(kill, start("settings.py", "settings"))
+        assert any(line.startswith("http://") for line in dashboard.stdout or ())

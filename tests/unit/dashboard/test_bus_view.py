@@ -9,7 +9,8 @@ from tests.unit.dashboard.test_cluster_history import report, summary
 from zmqcluster.dashboard.bus_history import FLOWS_SHOWN, TOPICS_SHOWN
 from zmqcluster.dashboard.cluster_history import ClusterHistory
 from zmqcluster.dashboard.view import SAMPLES_MAX
-from zmqcluster.monitoring.traffic.report import Count, LinkState, NodeTraffic, ScopeTraffic, Snapshot, Subscribed
+from zmqcluster.monitoring.traffic.report import Count, LinkState, NodeTraffic, ScopeTraffic, Subscribed
+from zmqcluster.monitoring.traffic.snapshot import Snapshot
 
 OVEN = "oven-client-11-00000a@10.0.0.1"
 KILN = "kiln-client-12-00000b@10.0.0.1"

@@ -22,8 +22,11 @@ from zmqcluster.monitoring import inspect
 from zmqcluster.monitoring.prometheus import exposition
 from zmqcluster.monitoring.traffic.collect import measure
 from zmqcluster.monitoring.traffic.findings import findings
-from zmqcluster.monitoring.traffic.report import Count, NodeTraffic, ScopeTraffic, Snapshot, Subscribed
-from zmqcluster.monitoring.traffic.summary import Summary, program_names, summarize
+from zmqcluster.monitoring.traffic.program_names import program_names
+from zmqcluster.monitoring.traffic.report import Count, NodeTraffic, ScopeTraffic, Subscribed
+from zmqcluster.monitoring.traffic.rows import Summary
+from zmqcluster.monitoring.traffic.snapshot import Snapshot
+from zmqcluster.monitoring.traffic.summary import summarize
 from zmqcluster.testing import Simulation
 
 pubsub = zc.PubSub("plant")
@@ -62,7 +65,7 @@ async def publish(topic: str, value: object = 1, every_s: float = 0.1, scope: st
             await asyncio.sleep(every_s)
 
 
-async def read(topic: str, *kind: Any, pause_s: float = 0, **options: Any) -> None:
+async def read(topic: str | list[str], *kind: Any, pause_s: float = 0, **options: Any) -> None:
     async with zc.AsyncBus("plant") as bus, bus.subscribe(topic, *kind, **options) as messages:
         async for _ in messages:
             await asyncio.sleep(pause_s)
@@ -86,6 +89,7 @@ def exported(cluster: Simulation, node: str, name: str, label: str = "topic") ->
 def test_links_show_the_share_of_each_member_of_a_queue(cluster: Simulation) -> None:
     for name in "bc":
         cluster.spawn(name, lambda: read("jobs.>", queue="pool"))
+    cluster.run_ms(100)  # or they may miss the first message, and have a gap
     cluster.spawn("a", publish, "jobs.new", bytes(1000))
     summary = look(cluster)
     assert findings(summary) == []
@@ -155,7 +159,8 @@ def test_dead_publisher_is_named_until_it_is_replaced(cluster: Simulation) -> No
     cluster.run_ms(20_000)
     assert problems(look(cluster)) == {"dead_publisher"}
     cluster.spawn("c", publish, "heat")
-    assert findings(look(cluster)) == []
+    [note] = findings(look(cluster))
+    assert (note.kind, note.is_problem) == ("gaps", False) and note.text.endswith("because a crashed")
 
 
 @pytest.mark.parametrize(

@@ -1,9 +1,9 @@
-// The part of the page about Buses and PubSubs: the picture, the busiest topics, and the findings.
+// The part of the page about Buses and PubSubs: the picture, the busiest topics, the services, the gaps, and the findings.
 
 import { byId, element } from "./shared/element.js"
 import { showNode } from "./details.js"
 import { drawFlows } from "./flows.js"
-import { rate, sentence, size } from "./parts.js"
+import { duration, rate, sentence, size } from "./parts.js"
 import { table, trend } from "./table.js"
 
 const FINDINGS_SHOWN = 4 // the others are collapsed
@@ -16,10 +16,16 @@ export function showBus({ bus, names, sentences }) {
   byId("flows-left-out").textContent = bus.flows_left_out ? `${atLeast}${bus.flows_left_out.toLocaleString("en")} more not drawn` : bus.is_partial ? "only the busiest topics" : ""
   byId("topics-left-out").textContent = bus.topics_count > bus.topics.length ? `of ${atLeast}${bus.topics_count.toLocaleString("en")}` : ""
 
+  const named = ({ name, scope }) => element("span", { title: name }, name, hasScopes && element("small", {}, ` in ${scope}`))
   table(byId("topics"), ["topic", "last two minutes", "#msg/s", "#bytes/s"], bus.topics.map(topic => [
-    element("span", { title: topic.name }, topic.name, hasScopes && element("small", {}, ` in ${topic.scope}`)),
-    trend(topic.per_s_then), rate(topic.per_s), topic.bytes_per_s ? size(Math.round(topic.bytes_per_s)) : "–",
+    named(topic), trend(topic.per_s_then), rate(topic.per_s), topic.bytes_per_s ? size(Math.round(topic.bytes_per_s)) : "–",
   ]), "Nothing was published.")
+  showTable("services", bus.services_count, ["service", "#mean", "-p99", "#running", "-waiting", "-failed", "#timeouts"], bus.services.map(each => [
+    named(each), each.mean || "–", each.p99 || "–", marked(each.running ?? "–", each.is_hung), each.backlog, each.failed, marked(each.timeouts),
+  ]))
+  showTable("gaps", bus.gaps_count, ["subscription", "program", "#lost", "-gaps", "#the last"], bus.gaps.map(each => [
+    named(each), names[each.node] ?? each.node, lost(each), each.gaps_count, `${duration(each.age_s * 1000)} ago, ${each.cause}`,
+  ]))
 
   const problems = bus.problems.filter(each => !sentences.some(said => said.more === each.more))
   const findings = [...problems, ...bus.notes.map(each => ({ ...each, level: "faint" }))].map(sentence)
@@ -30,3 +36,14 @@ export function showBus({ bus, names, sentences }) {
   more.querySelector("summary").textContent = `${findings.length - FINDINGS_SHOWN} more`
   more.querySelector("ul").replaceChildren(...findings.slice(FINDINGS_SHOWN))
 }
+
+// The section `id`, with the first rows of `count`. It is hidden without any.
+function showTable(id, count, heads, rows) {
+  const section = byId(id)
+  section.hidden = !rows.length
+  section.querySelector("h2 small").textContent = count > rows.length ? `${rows.length} of ${count.toLocaleString("en")}` : ""
+  table(section.querySelector("table"), heads, rows, "")
+}
+
+const marked = (value, isMarked = value > 0) => element("span", { class: isMarked ? "look" : null }, value.toLocaleString("en"))
+const lost = ({ lost, unknown_count }) => !unknown_count ? lost : lost ? `${lost.toLocaleString("en")} + unknown` : "unknown"

@@ -8,9 +8,13 @@ from collections.abc import Iterable
 from zmqcluster.errors import CallTimeout, ClusterError, ConnectionFailed, NoConnectionError, NoProcessError
 from zmqcluster.monitoring import inspect
 from zmqcluster.monitoring.hidden_node import connect_to
-from zmqcluster.monitoring.traffic.report import HAS_LEFT, NO_INSPECTOR, NodeTraffic, Snapshot
-from zmqcluster.monitoring.traffic.summary import Summary, summarize
+from zmqcluster.monitoring.traffic.details import Details
+from zmqcluster.monitoring.traffic.report import HAS_LEFT, NO_INSPECTOR, NodeTraffic
+from zmqcluster.monitoring.traffic.rows import Summary
+from zmqcluster.monitoring.traffic.snapshot import Snapshot
+from zmqcluster.monitoring.traffic.summary import summarize
 from zmqcluster.otp.gen_server import call
+from zmqcluster.protocol.session.handshake import STAMPS
 from zmqcluster.runtime.current_node import node as own_node
 from zmqcluster.runtime.node_identity import is_client_name
 
@@ -20,10 +24,14 @@ INTERVAL_S = 1.0
 TIMEOUT_S = 3.0
 
 
-async def traffic_at(name: str, timeout_s: float = TIMEOUT_S) -> NodeTraffic:
-    """Return the report of one node. Raises as a call."""
-    report: NodeTraffic = await call((inspect.NAME, name), ("traffic",), timeout_s=timeout_s)
-    return report
+async def traffic_at(name: str, timeout_s: float = TIMEOUT_S) -> tuple[NodeTraffic, Details]:
+    """Return the report of one node, and its details. Raises as a call."""
+    terms = own_node().terms(name)
+    has_details = name == own_node().name or (terms is not None and STAMPS in terms.capabilities)  # not in 0.5
+    if not has_details:
+        return await call((inspect.NAME, name), ("traffic",), timeout_s=timeout_s), {}
+    report, scopes = await call((inspect.NAME, name), ("detailed traffic",), timeout_s=timeout_s)
+    return report, {each.scope: each for each in scopes}
 
 
 async def collect(seeds: Iterable[str], timeout_s: float = TIMEOUT_S) -> Snapshot:
@@ -66,7 +74,7 @@ async def _add_report(snapshot: Snapshot, name: str, known_to: str | None, timeo
     try:
         if name != own_node().name and name not in own_node().nodes("connected"):
             await connect_to(name, timeout_s, known_to=known_to)
-        snapshot.reports[name] = await traffic_at(name, timeout_s)
+        snapshot.reports[name], snapshot.details[name] = await traffic_at(name, timeout_s)
         return [link.node for link in snapshot.reports[name].links]
     except NoProcessError:
         snapshot.silent[name] = NO_INSPECTOR

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 import time
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from zmqcluster.cluster.pubsub.subscription import text_of
@@ -32,7 +32,7 @@ from zmqcluster.runtime.subscribers import Pattern
 from zmqcluster.secret_text import masked_text
 from zmqcluster.shown_text import encodable
 
-__all__ = ["ScopeCounts", "node_traffic", "scopes_of"]
+__all__ = ["ROWS_MAX", "ScopeCounts", "brief", "node_traffic", "scopes_of"]
 
 ROWS_MAX = 500  # of each kind in a report; the scopes share them
 SCOPES_MAX = 100
@@ -86,16 +86,16 @@ class ScopeCounts:
         self.topics = topics
         self.is_partial = False
         self._node = node
-        self._rows_max = rows_max
+        self.rows_max = rows_max
         # The BusScope of bus/endpoint.py, which lies in a higher layer; None without a Bus.
-        self._bus: Any = node.scheduler.node_local[ADDRESSING].addressees.get(topics.scope)
+        self.bus: Any = node.scheduler.node_local[ADDRESSING].addressees.get(topics.scope)
 
     def report(self) -> ScopeTraffic:
         """Unlike the other methods, this is only for the node's loop."""
-        for services in () if self._bus is None else self._bus.services():
+        for services in () if self.bus is None else self.bus.services():
             services.caller.count_searches()
         published = self.published()
-        retained = tuple(each.name for each in published if self._bus is not None and each.name in self._bus.retained)
+        retained = tuple(each.name for each in published if self.bus is not None and each.name in self.bus.retained)
         lists = (published, self.received(), self.requested(), self.subscribed(), self.served())
         return ScopeTraffic(self.name, *lists, retained, self.is_partial)
 
@@ -106,59 +106,79 @@ class ScopeCounts:
         return self._busiest(self.topics.received)
 
     def requested(self) -> tuple[Count, ...]:
-        if self._bus is None:
+        return self._of_callers(lambda caller: caller.requests)
+
+    def timeouts(self) -> tuple[Count, ...]:
+        return self._of_callers(lambda caller: caller.timeouts)
+
+    def _of_callers(self, tallies_of: Callable[[Any], Tallies]) -> tuple[Count, ...]:
+        if self.bus is None:
             return ()
         merged: dict[tuple[str, str], Count] = {}
-        for services in self._bus.services():
-            for each in self._busiest(services.caller.requests):
+        for services in self.bus.services():
+            for each in self._busiest(tallies_of(services.caller)):
                 merged[each.name, each.node] = _sum(each, merged.get((each.name, each.node)))
         self._note_length(len(merged))
-        return tuple(merged.values())[: self._rows_max]
+        return tuple(merged.values())[: self.rows_max]
 
     def served(self) -> tuple[Served, ...]:
-        if self._bus is None:
-            return ()
-        members = [(each.name, each.member()) for services in self._bus.services() for each in services.servers()]
-        servers = [(name, len(member.queue), member.failed_count) for name, member in members if member is not None]
+        return tuple(Served(name, len(member.queue), member.failed_count) for name, member in self.members())
+
+    def members(self) -> list[tuple[str, Any]]:
+        """Return the service and the ServiceMember of each server."""
+        if self.bus is None:
+            return []
+        servers = [each for services in self.bus.services() for each in services.servers()]
         self._note_length(len(servers))
-        return tuple(Served(_brief(name), backlog, failed) for name, backlog, failed in servers[: self._rows_max])
+        members = [(brief(each.name), each.member()) for each in servers[: self.rows_max]]
+        return [(name, member) for name, member in members if member is not None]
+
+    def backlogs(self) -> list[tuple[int, Any, tuple[tuple[str, bool], ...]]]:
+        """Return the number, the Backlog and the filters after the first of each subscription of a Bus."""
+        if self.bus is None:
+            return []
+        backlogs = list(self.bus.backlogs().items())
+        self._note_length(sum(len(backlog.filters) for _, backlog in backlogs))
+        backlogs.sort(key=lambda item: -item[1].put_count)
+        backlogs.sort(key=lambda item: -(len(item[1]) + item[1].dropped_count + item[1].rejected_count))
+        found = []
+        room = self.rows_max  # for the further filters of all
+        for number, backlog in backlogs[: self.rows_max]:
+            further = tuple((brief(text), is_pattern) for text, is_pattern in backlog.filters[1 : 1 + room])
+            room -= len(further)
+            found.append((number, backlog, further))
+        return found
 
     def subscribed(self) -> tuple[Subscribed, ...]:
         """Return the subscriptions. Of too many, it prefers those with losses or a backlog, then the busiest."""
         found = [*self._of_buses(), *self._of_processes()]
         self._note_length(len(found))
         found.sort(key=lambda each: -(each.backlog + each.dropped + each.rejected))
-        return tuple(found[: self._rows_max])
+        return tuple(found[: self.rows_max])
 
     def _note_length(self, length: int) -> None:
-        if length > self._rows_max:
+        if length > self.rows_max:
             self.is_partial = True
 
     def _busiest(self, tallies: Tallies) -> tuple[Count, ...]:
         self._note_length(len(tallies))
-        busiest = tallies.busiest(self._rows_max)
+        busiest = tallies.busiest(self.rows_max)
         now_s = tallies.now_s()
         return tuple(
-            Count(_brief(each.name), each.node, each.count, each.size_bytes, now_s - each.first_s, now_s - each.last_s)
+            Count(brief(each.name), each.node, each.count, each.size_bytes, now_s - each.first_s, now_s - each.last_s)
             for each in busiest
         )
 
     def _of_buses(self) -> Iterable[Subscribed]:
-        if self._bus is None:
-            return
-        backlogs = list(self._bus.backlogs().items())
-        self._note_length(len(backlogs))
-        backlogs.sort(key=lambda item: -item[1].put_count)
-        backlogs.sort(key=lambda item: -(len(item[1]) + item[1].dropped_count + item[1].rejected_count))
-        for number, backlog in backlogs[: self._rows_max]:
+        for number, backlog, _ in self.backlogs():
             yield Subscribed(
-                _brief(backlog.topic),
+                brief(backlog.topic),
                 backlog.is_pattern,
                 backlog=len(backlog),
                 backlog_bytes=backlog.size_bytes,
                 dropped=backlog.dropped_count,
                 number=number,
-                queue=backlog.queue and _brief(backlog.queue),
+                queue=backlog.queue and brief(backlog.queue),
                 latest=backlog.latest,
                 received=backlog.put_count,
                 missed=backlog.missed_count,
@@ -172,7 +192,7 @@ class ScopeCounts:
         topic, publisher, problem, time_s = fields
         if not self._node.inspect_values:
             problem = VALIDATOR_TEXT.sub(r"\1", problem)
-        return Rejection(_brief(topic), publisher, _brief(masked_text(problem)), time.monotonic() - time_s)
+        return Rejection(brief(topic), publisher, brief(masked_text(problem)), time.monotonic() - time_s)
 
     def _of_processes(self) -> Iterable[Subscribed]:
         index = self.topics.subscribers
@@ -181,7 +201,7 @@ class ScopeCounts:
         scheduler = self._node.scheduler
         self._note_length(index.topics_count())
         pids: dict[tuple[str, bool], list[Pid]] = {}
-        for subscription, subscribers in index.oldest(self._rows_max):
+        for subscription, subscribers in index.oldest(self.rows_max):
             pids.setdefault((text_of(subscription.topic), subscription.is_pattern), []).extend(subscribers)
         dropped: Counter[tuple[str, bool]] = Counter()
         for pid, gap in scheduler.lagging.copy().items():
@@ -192,7 +212,7 @@ class ScopeCounts:
         for (text, is_pattern), subscribers in pids.items():
             slowest = max(subscribers, key=scheduler.mailbox_length)
             backlog = (scheduler.mailbox_length(slowest), scheduler.mailbox_bytes(slowest))
-            yield Subscribed(_brief(text), is_pattern, *backlog, dropped[text, is_pattern])
+            yield Subscribed(brief(text), is_pattern, *backlog, dropped[text, is_pattern])
 
 
 def _filter_of(topic: str | Pattern) -> tuple[str, bool]:
@@ -208,7 +228,8 @@ def _sum(first: Count, second: Count | None) -> Count:
     return Count(first.name, first.node, *totals, max(first.age_s, second.age_s), min(first.idle_s, second.idle_s))
 
 
-def _brief(text: str) -> str:
+def brief(text: str) -> str:
+    """Return a text of users as a report has it."""
     if len(text) > TEXT_LENGTH_MAX:
         text = text[:TEXT_LENGTH_MAX] + "..."
     return encodable(text)

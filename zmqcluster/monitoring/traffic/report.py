@@ -14,7 +14,6 @@ __all__ = [
     "Rejection",
     "ScopeTraffic",
     "Served",
-    "Snapshot",
     "Subscribed",
 ]
 
@@ -125,11 +124,3 @@ class NodeTraffic:
     scopes: tuple[ScopeTraffic, ...]
     links: tuple[LinkState, ...]
     is_partial: bool = False
-
-
-@frozen
-class Snapshot:
-    """The reports of a cluster by node, and why each other node has not answered."""
-
-    reports: dict[str, NodeTraffic]
-    silent: dict[str, str]

@@ -8,12 +8,19 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
+from operator import add
+from typing import Any
 
-from zmqcluster.monitoring.traffic.node_counts import ScopeCounts, scopes_of
+from zmqcluster.monitoring.traffic.hangs import LONG
+from zmqcluster.monitoring.traffic.node_counts import ScopeCounts, brief, scopes_of
+from zmqcluster.monitoring.traffic.node_details import DetailCounts
 from zmqcluster.monitoring.traffic.report import Count
 from zmqcluster.runtime.node import Node
 
-__all__ = ["Reader", "of_names", "of_scope", "of_servers", "of_subscriptions", "series"]
+__all__ = [
+    "Reader", "durations", "failures_of_handlers", "gaps", "hung_functions", "of_names", "of_scope", "of_servers",
+    "of_subscriptions", "running_requests", "sums", "timeouts",
+]
 
 SERIES_MAX = 100
 COUNT_MIN = 100
@@ -22,13 +29,13 @@ Values = Iterator[tuple[tuple[str, ...], int]]  # the labels after the scope, an
 Reader = Callable[[ScopeCounts], Values]
 
 
-def series(node: Node, read: Reader) -> dict[tuple[str, ...], int]:
+def sums(node: Node, read: Reader) -> dict[tuple[str, ...], int]:
     """Return the values of all scopes by their labels. Those with equal labels are added up."""
-    sums: Counter[tuple[str, ...]] = Counter()
+    totals: Counter[tuple[str, ...]] = Counter()
     for scope in scopes_of(node, SERIES_MAX):
         for labels, value in read(scope):
-            sums[scope.name, *labels] += value
-    return sums
+            totals[scope.name, *labels] += value
+    return totals
 
 
 def of_scope(field: str) -> Reader:
@@ -64,3 +71,51 @@ def of_servers(field: str) -> Reader:
             yield (each.name,), getattr(each, field)
 
     return read
+
+
+def running_requests(scope: ScopeCounts) -> Values:
+    for each in DetailCounts(scope).servers():
+        yield (each.name,), each.running
+
+
+def durations(node: Node) -> dict[tuple[str, ...], tuple[tuple[int, ...], float]]:
+    """Return the buckets of each service and the sum of their seconds, by the labels."""
+    totals: dict[tuple[str, ...], tuple[tuple[int, ...], float]] = {}
+    for scope in scopes_of(node, SERIES_MAX):
+        for each in DetailCounts(scope).servers():
+            buckets, total_s = totals.get((scope.name, each.name), ((0,) * len(each.buckets), 0.0))
+            totals[scope.name, each.name] = (tuple(map(add, buckets, each.buckets)), total_s + each.total_s)
+    return totals
+
+
+def timeouts(scope: ScopeCounts) -> Values:
+    """Of the services whose requests are exported, from 0 on."""
+    counts = {labels: 0 for labels, _ in of_names(ScopeCounts.requested, "count")(scope)}
+    for each in scope.timeouts():
+        if (each.name,) in counts:
+            counts[each.name,] += each.count
+    yield from counts.items()
+
+
+def gaps(scope: ScopeCounts) -> Values:
+    for _, backlog, _ in scope.backlogs():
+        of_causes = backlog.gaps.by_cause.copy().values()
+        unknown_count = sum(each.unknown_count for each in of_causes)
+        yield (*_labels_of(backlog), "known"), sum(each.count for each in of_causes) - unknown_count
+        yield (*_labels_of(backlog), "unknown"), unknown_count
+
+
+def failures_of_handlers(scope: ScopeCounts) -> Values:
+    for _, backlog, _ in scope.backlogs():
+        if backlog.callback is not None:
+            yield _labels_of(backlog), backlog.callback.failed_count
+
+
+def _labels_of(backlog: Any) -> tuple[str, str]:
+    return brief(backlog.topic), brief(backlog.queue or "")
+
+
+def hung_functions(scope: ScopeCounts) -> Values:
+    for each in DetailCounts(scope).hangs():
+        if each.evidence != LONG:
+            yield ("service" if each.subscription is None else "handler", each.name), 1

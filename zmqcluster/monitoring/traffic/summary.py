@@ -1,166 +1,32 @@
-"""The traffic of a cluster between two snapshots, as rows with rates. No I/O and no clock.
+"""Turns two snapshots into the rows of rows.py. No I/O and no clock.
 
-Rows name nodes by their full names, and ``Summary.programs`` has the names for people.
 A link is counted where its messages arrive, because a queue or ``latest=True`` gets only a part of a topic.
 """
 
 from __future__ import annotations
 
-import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, field
-from math import inf
+from dataclasses import dataclass
 
-from zmqcluster.monitoring.traffic.report import Count, NodeTraffic, ScopeTraffic, Snapshot, Subscribed
+from zmqcluster.monitoring.traffic.details import Details, ScopeDetails, SubscriptionDetails
+from zmqcluster.monitoring.traffic.durations import Durations
+from zmqcluster.monitoring.traffic.program_names import label_of, program_names
+from zmqcluster.monitoring.traffic.report import Count, NodeTraffic, ScopeTraffic
+from zmqcluster.monitoring.traffic.rows import (
+    FilterRow,
+    Flow,
+    HangRow,
+    LinkRow,
+    ServiceRow,
+    SubscriptionRow,
+    Summary,
+    TopicRow,
+)
+from zmqcluster.monitoring.traffic.snapshot import Snapshot
 from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
 
-__all__ = [
-    "Flow",
-    "LinkRow",
-    "ServiceRow",
-    "SubscriptionRow",
-    "Summary",
-    "TopicRow",
-    "label_of",
-    "program_names",
-    "summarize",
-]
-
-CLIENT_NAME = re.compile(r"(?:([^@]+)-)?client-(\d+)-[0-9a-f]{6}@")
-
-
-@dataclass(slots=True)
-class Flow:
-    """The messages of one topic, or the requests to one service."""
-
-    scope: str
-    name: str
-    count: int = 0
-    size_bytes: int = 0
-    per_s: float = 0.0
-    bytes_per_s: float = 0.0
-
-    def add(self, other: Flow) -> None:
-        self.count += other.count
-        self.size_bytes += other.size_bytes
-        self.per_s += other.per_s
-        self.bytes_per_s += other.bytes_per_s
-
-
-@dataclass(slots=True)
-class SharedFlow(Flow):
-    """A flow with the rate of each node. A node counts a topic as received only if it comes from another node."""
-
-    sent_per_s: dict[str, float] = field(default_factory=dict)
-    received_per_s: dict[str, float] = field(default_factory=dict)
-
-
-@dataclass(slots=True)
-class TopicRow(SharedFlow):
-    """``gone`` are the former publishers that its subscribers remember, the latest first.
-
-    Attributes:
-        gone_span_s: the longest time from the first to the last message of one of these.
-        successor: a running program with the name of the latest, whose traffic has all begun after that one's end.
-    """
-
-    publishers: list[str] = field(default_factory=list)
-    subscribers: list[str] = field(default_factory=list)
-    gone: list[str] = field(default_factory=list)
-    is_retained: bool = False
-    idle_s: float = inf
-    gone_span_s: float = 0.0
-    successor: str | None = None
-
-
-@dataclass(slots=True)
-class ServiceRow(SharedFlow):
-    """``idle_s`` is None if no running program has made a request. ``newly_failed`` is of the interval."""
-
-    servers: list[str] = field(default_factory=list)
-    callers: list[str] = field(default_factory=list)
-    backlog: int = 0
-    failed: int = 0
-    newly_failed: int = 0
-    idle_s: float | None = None
-
-
-@dataclass(slots=True)
-class SubscriptionRow:
-    """A subscription, as it is ``now`` and as it was ``before``. ``topics`` are the known ones that it matches."""
-
-    scope: str
-    node: str
-    now: Subscribed
-    before: Subscribed | None
-    per_s: float | None
-    topics: list[str] = field(default_factory=list)
-
-
-@dataclass(slots=True)
-class LinkRow:
-    """What one node sends to another. ``flows`` has the most bytes first.
-
-    Attributes:
-        standing_bytes: the smaller backlog of the two snapshots.
-        heaviest: while there is a backlog, the topic of which the sender offers it the most bytes.
-    """
-
-    sender: str
-    receiver: str
-    per_s: float = 0.0
-    bytes_per_s: float = 0.0
-    backlog_bytes: int = 0
-    standing_bytes: int = 0
-    dropped: int = 0
-    flows: list[Flow] = field(default_factory=list)
-    heaviest: Flow | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class Summary:
-    """Topics and links have the most bytes first.
-
-    Attributes:
-        scopes: the nodes that have each scope.
-        partial_scopes: those of which a node has reported only the busiest parts.
-        peers: of each node that has answered, in either snapshot.
-        silent: why each other node has not answered.
-    """
-
-    programs: dict[str, str]
-    scopes: dict[str, list[str]]
-    partial_scopes: list[str]
-    topics: list[TopicRow]
-    subscriptions: list[SubscriptionRow]
-    services: list[ServiceRow]
-    links: list[LinkRow]
-    peers: dict[str, list[str]]
-    silent: dict[str, str]
-
-
-def label_of(node: str) -> str | None:
-    """Return the name that a client has given to its Bus."""
-    client = CLIENT_NAME.match(node)
-    if client is None:
-        return None
-    return client[1]
-
-
-def program_names(nodes: Iterable[str]) -> dict[str, str]:
-    """Return the shortest unique name of each node: ``camera``, ``grader[4711]`` with its pid, or the full name."""
-    choices = {}
-    for node in sorted(set(nodes)):
-        client = CLIENT_NAME.match(node)
-        if client is None:
-            choices[node] = [node.partition("@")[0]]
-        elif client[1] is None:
-            choices[node] = [f"client[{client[2]}]"]
-        else:
-            choices[node] = [client[1], f"{client[1]}[{client[2]}]"]
-    uses = Counter(name for names in choices.values() for name in names)
-    return {node: next((name for name in names if uses[name] == 1), node) for node, names in choices.items()}
+__all__ = ["summarize"]
 
 
 def summarize(before: Snapshot | None, after: Snapshot) -> Summary:
@@ -168,9 +34,11 @@ def summarize(before: Snapshot | None, after: Snapshot) -> Summary:
     rows = Rows(after)
     for node, report in sorted(after.reports.items()):
         earlier = NodeTraffic(node, report.incarnation, report.clock_s, (), ())
+        earlier_details: Details = {}
         if before is not None and node in before.reports and before.reports[node].incarnation == report.incarnation:
             earlier = before.reports[node]
-        rows.add_node(earlier, report)
+            earlier_details = before.details.get(node, {})
+        rows.add_node(earlier, report, earlier_details)
     return rows.summary()
 
 
@@ -182,6 +50,8 @@ class Interval:
     before: ScopeTraffic
     now: ScopeTraffic
     length_s: float
+    details_before: ScopeDetails
+    details: ScopeDetails
 
     def flows(self, before: Iterable[Count], now: Iterable[Count]) -> Iterator[tuple[Count, Flow]]:
         earlier = {(each.name, each.node): each for each in before}
@@ -213,14 +83,18 @@ class Rows:
         self._services: dict[tuple[str, str], ServiceRow] = {}
         self._links: dict[tuple[str, str], LinkRow] = {}
         self._subscriptions: list[SubscriptionRow] = []
+        self._durations: dict[tuple[str, str], Durations] = defaultdict(Durations)  # by scope and service
+        self._hangs: list[HangRow] = []
         self._published: dict[tuple[str, str, str], Flow] = {}  # by publisher, scope and topic
         self._received: dict[tuple[str, str, str], tuple[Count, Flow]] = {}  # the same, at the node that got the most
 
-    def add_node(self, before: NodeTraffic, now: NodeTraffic) -> None:
+    def add_node(self, before: NodeTraffic, now: NodeTraffic, details_before: Details) -> None:
+        details_now = self._snapshot.details.get(now.node, {})
         earlier = {each.scope: each for each in before.scopes}
         for scope in now.scopes:
             old = earlier.get(scope.scope, ScopeTraffic(scope.scope))
-            interval = Interval(now.node, old, scope, now.clock_s - before.clock_s)
+            details = [each.get(scope.scope, ScopeDetails(scope.scope)) for each in (details_before, details_now)]
+            interval = Interval(now.node, old, scope, now.clock_s - before.clock_s, *details)
             self._scopes.setdefault(scope.scope, []).append(now.node)
             if scope.is_partial:
                 self._partial_scopes.add(scope.scope)
@@ -229,14 +103,19 @@ class Rows:
             self._add_topics(interval)
             self._add_subscriptions(interval)
             self._add_services(interval)
+            self._add_service_details(interval)
+            self._hangs += [HangRow(scope.scope, now.node, each) for each in interval.details.hangs]
         self._peers[now.node] = sorted({link.node for link in (*before.links, *now.links)})
         self._add_backlogs(before, now)
 
     def _add_topics(self, interval: Interval) -> None:
+        silences = {each.name: each for each in interval.details.silences}
         for count, flow in interval.flows(interval.before.published, interval.now.published):
             self._published[interval.node, flow.scope, flow.name] = flow
             topic = self._add_publisher(count, flow)
             topic.is_retained |= flow.name in interval.now.retained
+            if flow.name in silences:
+                topic.silences[interval.node] = silences[flow.name]
         for count, flow in interval.flows(interval.before.received, interval.now.received):
             self._add_to_link(count.node, interval.node, flow)
             topic = self._topics.setdefault((flow.scope, flow.name), TopicRow(flow.scope, flow.name))
@@ -266,12 +145,18 @@ class Rows:
 
     def _add_subscriptions(self, interval: Interval) -> None:
         earlier = {(each.number, each.topic, each.is_pattern): each for each in interval.before.subscribed}
+        details = {each.number: each for each in interval.details.subscriptions}
+        failed_before = {each.number: each.failed for each in interval.details_before.subscriptions}
         for each in interval.now.subscribed:
             old = earlier.get((each.number, each.topic, each.is_pattern))
             per_s = None
             if old is not None and old.received is not None and each.received is not None and interval.length_s > 0:
                 per_s = max(0, each.received - old.received) / interval.length_s
-            self._subscriptions.append(SubscriptionRow(interval.now.scope, interval.node, each, old, per_s))
+            filters = [FilterRow(each.topic, each.is_pattern)]
+            row = SubscriptionRow(interval.now.scope, interval.node, each, old, per_s, filters)
+            if each.received is not None and each.number in details:
+                _add_details(row, details[each.number], failed_before.get(each.number))
+            self._subscriptions.append(row)
 
     def _add_services(self, interval: Interval) -> None:
         scope = interval.now.scope
@@ -295,6 +180,21 @@ class Rows:
                 _add_rate(service.sent_per_s, interval.node, flow)
                 _add_rate(service.received_per_s, count.node, flow)
                 self._add_to_link(interval.node, count.node, flow)
+
+    def _add_service_details(self, interval: Interval) -> None:
+        scope = interval.now.scope
+        for server in interval.details.servers:
+            service = self._services.setdefault((scope, server.name), ServiceRow(scope, server.name))
+            service.running = (service.running or 0) + server.running
+            self._durations[scope, server.name].add(server)
+        for server in interval.details_before.servers:
+            self._durations[scope, server.name].add_earlier(server)
+        for count in interval.details.timeouts:
+            service = self._services.setdefault((scope, count.name), ServiceRow(scope, count.name))
+            _include(service.callers, interval.node)
+            service.timeouts[interval.node] = service.timeouts.get(interval.node, 0) + count.count
+            if service.timeout_age_s is None or count.idle_s < service.timeout_age_s:
+                service.timeout_age_s = count.idle_s
 
     def _add_to_link(self, sender: str, receiver: str, flow: Flow) -> None:
         if sender != receiver and sender in self._running and receiver in self._running:
@@ -323,6 +223,8 @@ class Rows:
             if topic.gone:
                 topic.successor = self._successor(topic)
         _match(topics, self._subscriptions)
+        for key, service in self._services.items():
+            service.mean_s, service.p99_s = self._durations[key].mean_and_p99_s()
         for link in self._links.values():
             link.flows.sort(key=_heaviest_first)
         if any(report.is_partial for report in self._snapshot.reports.values()):
@@ -334,6 +236,7 @@ class Rows:
             topics,
             sorted(self._subscriptions, key=lambda each: (-each.now.backlog, each.scope, each.now.topic)),
             sorted(self._services.values(), key=_heaviest_first),
+            sorted(self._hangs, key=lambda each: -each.hang.age_s),
             sorted(self._links.values(), key=lambda each: (-each.standing_bytes, -each.bytes_per_s)),
             self._peers,
             dict(sorted(self._snapshot.silent.items())),
@@ -343,23 +246,36 @@ class Rows:
         """A program that has restarted keeps its short name."""
         former = [node for topic in self._topics.values() for node in topic.gone]
         former += [each.now.rejection.publisher for each in self._subscriptions if each.now.rejection is not None]
+        former += [gaps.publisher for each in self._subscriptions for gaps in each.gaps or () if gaps.publisher]
         return program_names([*former, *self._running]) | program_names(self._running)
+
+
+def _add_details(row: SubscriptionRow, details: SubscriptionDetails, failed_before: int | None) -> None:
+    row.filters += [FilterRow(*each) for each in details.further_filters]
+    row.gaps = details.gaps
+    row.unread_s = details.unread_s
+    row.failed = details.failed
+    if details.failed is not None and failed_before is not None:
+        row.newly_failed = details.failed - failed_before
 
 
 def _match(topics: list[TopicRow], subscriptions: list[SubscriptionRow]) -> None:
     patterns: dict[str, PatternIndex] = defaultdict(PatternIndex)
-    by_filter: dict[tuple[str, str, bool], list[SubscriptionRow]] = defaultdict(list)
-    for each in subscriptions:
-        by_filter[each.scope, each.now.topic, each.now.is_pattern].append(each)
-        if each.now.is_pattern:
-            patterns[each.scope].add(each.now.topic)
+    by_filter: dict[tuple[str, str, bool], list[tuple[SubscriptionRow, FilterRow]]] = defaultdict(list)
+    for row in subscriptions:
+        for wanted in row.filters:
+            by_filter[row.scope, wanted.topic, wanted.is_pattern].append((row, wanted))
+            if wanted.is_pattern:
+                patterns[row.scope].add(wanted.topic)
     for topic in topics:
         matching = list(by_filter[topic.scope, topic.name, False])
         for pattern in patterns[topic.scope].matching(topic.name):
             matching += by_filter[topic.scope, pattern, True]
-        topic.subscribers = sorted({each.node for each in matching})
-        for each in matching:
-            each.topics.append(topic.name)
+        topic.subscribers = sorted({row.node for row, _ in matching})
+        for row, wanted in matching:
+            wanted.topics.append(topic.name)
+            if row.topics[-1:] != [topic.name]:  # two of its filters may match
+                row.topics.append(topic.name)
 
 
 def _failures(scope: ScopeTraffic) -> Counter[str]:
