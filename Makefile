@@ -206,6 +206,7 @@ lint: $(venv)/.built $(venv)/.lint  ## mypy --strict, pyright, ruff, cython-lint
 	$(python) -m mypy || failed=1; \
 	(cd examples && $(CURDIR)/$(python) -m mypy --strict *.py agent/*.py bank/*.py bus/*.py factory/*.py finance/*.py seed/*.py shop/*.py) || failed=1; \
 	(cd examples/recorder && $(CURDIR)/$(python) -m mypy --strict *.py) || failed=1; \
+	(cd examples/laboratory && $(CURDIR)/$(python) -m mypy --strict *.py) || failed=1; \
 	$(python) -m pyright --pythonpath $(python) || failed=1; \
 	$(python) -m pytest --timeout 0 -k pyright tests/typing || failed=1; \
 	$(python) -m ruff check . || failed=1; \
