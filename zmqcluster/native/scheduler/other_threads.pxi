@@ -48,6 +48,7 @@ cdef bint is_loop_elsewhere(object loop) except -1:
 
 cdef object wrong_thread(str subject):
     return UsageError(f"{subject} runs in another thread than the loop's: "
+                      "with a Bus, use its own methods, or call this in a served async function; "
                       "with zc.Background write background.run(function, 1), not run(function(1)); else "
                       "loop.call_soon_threadsafe(function, 1), or run_coroutine_threadsafe of an async function")
 
