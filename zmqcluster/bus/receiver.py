@@ -39,8 +39,8 @@ class Receiver(BacklogSink):
         self._addressing = addressing_of(self._scheduler)
         self._topics = topics
         self._budget = _budget_of(self._scheduler)
-        super().__init__(backlog, self._budget)
-        self.filters = tuple((text, is_pattern, backlog.latest) for text, is_pattern in backlog.filters)
+        filters = tuple((text, is_pattern, backlog.latest) for text, is_pattern in backlog.filters)
+        super().__init__(backlog, self._budget, filters)
         self.number = next(self._addressing.subscription_numbers)
         self.scope = topics.scope
         self.replay_s = backlog.replay_s

@@ -22,8 +22,8 @@ class TapBacklog(Sink):
     """While it is full, further broadcasts are counted in one Loss."""
 
     def __init__(self, scope: str, pattern: str) -> None:
-        super().__init__((pattern, True, False))
-        self.filters = ((pattern, True, False),)
+        everything_matching = (pattern, True, False)
+        super().__init__((everything_matching,))
         self.scope = scope
         self.has_items = asyncio.Event()
         self._pattern = pattern

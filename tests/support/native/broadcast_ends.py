@@ -18,7 +18,7 @@ def link_over(connection: PeerConnection, *, reads_stamps: bool) -> BroadcastLin
 
 class RecordingSink(Sink):
     def __init__(self) -> None:
-        super().__init__((">", True, True))
+        super().__init__(((">", True, True),))
         self.deliveries: list[Delivery] = []
 
     def put(self, delivery: Delivery) -> None:

@@ -9,17 +9,17 @@ cdef class Sink:
     """A subclass defines ``put`` and ``report_gap``.
 
     Attributes:
-        filter: the text of its topic, whether that is a pattern, and whether it wants only the latest.
+        filters: for each of its topics the text, whether that is a pattern, and whether it wants only the latest.
         is_member: a member of a queue is sent its share by the publishers, so it does not ask for the topic.
     """
-    cdef readonly tuple filter
+    cdef readonly tuple filters
     cdef readonly bint is_member
     cdef bint is_latest
 
-    def __init__(self, tuple wanted not None, bint is_member=False):
-        self.filter = wanted
+    def __init__(self, tuple filters not None, bint is_member=False):
+        self.filters = filters
         self.is_member = is_member
-        self.is_latest = wanted[2]
+        self.is_latest = filters[0][2]
 
     def report_gap(self, gap):
         raise NotImplementedError
@@ -53,8 +53,8 @@ cdef class BacklogSink(Sink):
     cdef set publishers                 # from which it has had a message
     cdef str last_publisher             # one of those, or None
 
-    def __init__(self, BaseBacklog backlog not None, BaseBudget budget not None):
-        super().__init__((backlog.topic, backlog.is_pattern, backlog.latest), backlog.queue is not None)
+    def __init__(self, BaseBacklog backlog not None, BaseBudget budget not None, tuple filters not None):
+        super().__init__(filters, backlog.queue is not None)
         self.backlog = backlog
         self.budget = budget
         self.is_in_effect = self.is_member
