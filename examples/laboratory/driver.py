@@ -3,7 +3,6 @@
 from collections.abc import Iterator
 from contextlib import suppress
 
-from messages import ScanPoint
 from oven import Oven
 
 import zmqcluster as zc
@@ -13,12 +12,12 @@ def serve_oven(bus: zc.Bus, oven: Oven) -> None:
     def switch_heater(is_on: bool) -> None:
         oven.is_heating = is_on
 
-    def scan(count: int) -> Iterator[ScanPoint]:
+    def scan(count: int) -> Iterator[tuple[int, float]]:
         oven.is_lamp_on = True
         try:
             for index in range(count):
                 wavelength_nm = 400 + 10 * index
-                yield ScanPoint(index + 1, wavelength_nm, oven.read_absorbance(wavelength_nm))
+                yield wavelength_nm, oven.read_absorbance(wavelength_nm)
         finally:  # also when the caller leaves its block, or is killed
             oven.is_lamp_on = False
             print("the lamp is off", flush=True)

@@ -3,8 +3,6 @@
 import argparse
 from contextlib import suppress
 
-from messages import ScanPoint
-
 import zmqcluster as zc
 
 
@@ -14,10 +12,9 @@ def set_target(bus: zc.Bus, celsius: float) -> None:
 
 
 def scan(bus: zc.Bus, count: int) -> None:
-    point: ScanPoint
     with bus.stream("scan", count) as points:
-        for point in points:
-            print(f"{point.number}/{count}: {point.absorbance:.3f} at {point.wavelength_nm} nm", flush=True)
+        for number, (wavelength_nm, absorbance) in enumerate(points, 1):
+            print(f"{number}/{count}: {absorbance:.3f} at {wavelength_nm} nm", flush=True)
 
 
 def main() -> None:

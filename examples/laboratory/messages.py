@@ -1,8 +1,0 @@
-from dataclasses import dataclass
-
-
-@dataclass
-class ScanPoint:
-    number: int
-    wavelength_nm: int
-    absorbance: float
