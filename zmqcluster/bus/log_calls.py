@@ -1,7 +1,7 @@
 """Finds out whether a caller of ``publish`` is a handler of logging. Such a caller must never wait for the node.
 
 A handler holds its lock while it publishes. If the node's thread logs meanwhile, it waits for that lock. So a handler
-that waited for the node would freeze the program. The stack is only read where ``publish`` would otherwise wait.
+that waited for the node would freeze the program. The stack is only read where ``publish`` would wait or trace.
 """
 
 from __future__ import annotations

@@ -36,6 +36,10 @@ class Publisher(BasePublisher):
         check_flag(retain, "retain")
         return checked_topic(topic)
 
+    def may_trace(self) -> bool:
+        """A record of the log gets no span, because the export of that span may log the next record."""
+        return current_log_call() is None
+
     def publish_with_care(self, message: Delivery) -> None:
         """The Bus is not open, or its outbox is full, or the value is retained."""
         session = self._lifetime.current

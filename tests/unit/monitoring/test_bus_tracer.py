@@ -1,6 +1,7 @@
 """Spans of the requests and messages of a Bus, recorded by the SDK of OpenTelemetry."""
 
 import asyncio
+import logging
 
 import pytest
 from opentelemetry import baggage, context, propagate, trace
@@ -304,3 +305,21 @@ def test_trace_continues_into_a_generator(world, traces, name, is_async):
     in_span(world, traces, "click", read)
     assert traces.paths() == ["click > scan > scan > first", "click > scan > scan > second"]
     assert (traces.error_of(SpanKind.CLIENT), traces.error_of(SpanKind.SERVER)) == ("RemoteError", "KeyError")
+
+
+def test_record_of_the_log_has_no_span_whose_export_could_log_the_next(node):
+    class BusHandler(logging.Handler):
+        def emit(self, record):
+            bus.publish("logs", record.getMessage())
+
+    recording = Recording()
+    logger = logging.Logger("exporter")
+    logger.addHandler(BusHandler())
+    zc.trace_calls(recording.provider)
+    try:
+        with zc.Bus("plant") as bus, bus.subscribe("logs") as records:
+            logger.warning("exported")
+            assert records.get().value == "exported"
+    finally:
+        zc.trace_calls(enabled=False)
+    assert recording.paths() == []

@@ -12,7 +12,7 @@ cdef object last_valid_topic = object()         # only with the GIL
 cdef class BasePublisher:
     """Publishes for one Bus, in any thread.
 
-    A subclass defines ``checked``, ``checked_headers``, ``encode_headers``, ``publish_with_care``,
+    A subclass defines ``checked``, ``checked_headers``, ``encode_headers``, ``may_trace``, ``publish_with_care``,
     ``await_with_care`` and ``on_published_after_exit``.
 
     Args:
@@ -75,7 +75,7 @@ cdef tuple encode_with_headers(BasePublisher publisher, object topic, object val
     topic = valid_topic(publisher, topic, retain)
     headers = publisher.checked_headers(headers)
     current = tracer
-    span = None if current is None else current.start_publish(topic, headers)
+    span = None if current is None or not publisher.may_trace() else current.start_publish(topic, headers)
     try:
         prefix = publisher.encode_headers(headers, None if span is None else span.carrier)
         return encode_message(publisher, topic, value, retain, prefix), span
