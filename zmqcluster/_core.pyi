@@ -1216,7 +1216,9 @@ class BacklogSink(Sink):
     is_telling: bool
     is_in_effect: bool
     holds: dict[str, Any]
-    def __init__(self, backlog: BaseBacklog, budget: BaseBudget, filters: tuple[tuple[str, bool, bool], ...]) -> None: ...
+    def __init__(
+        self, backlog: BaseBacklog, budget: BaseBudget, filters: tuple[tuple[str, bool, bool], ...]
+    ) -> None: ...
     def put(self, delivery: Delivery) -> None: ...
     def add(self, delivery: Delivery) -> None: ...
     def forget_publisher(self, publisher: str) -> bool: ...
@@ -1226,6 +1228,7 @@ class BaseBacklog:
     queue: str | None
     error: Exception | None
     has_in_hand: bool
+    has_waiting_reader: bool
     unread_since_s: float | None
     is_pattern: bool
     latest: bool

@@ -5,7 +5,7 @@
     headers.py       checks and encodes the headers of a message
     subscriptions.py the block of a subscription; subscription_block.py handles its gaps and errors
     subscription_plan.py  the checked arguments of a subscription
-    message_handler.py  ``on``; handlers.py has its handle, and callbacks.py calls its function
+    message_handler.py  ``on``; handlers.py has its handle, background_calls.py its stop, and callbacks.py its calls
     program_watch.py ``watch_programs``; subscribers.py has ``subscribers``
     checks.py        errors for bad arguments; awaits.py has those for a missing or surplus ``await``
     lifetime.py      when a Bus starts and closes

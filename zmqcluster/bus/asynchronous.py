@@ -301,7 +301,7 @@ class AsyncBus:
         return self._wait()
 
     async def _wait(self) -> None:
-        if self._lifetime.has_closed_in_block:
+        if self._lifetime.has_closed:
             return
         waiter = TaskWaiter()
         with calling_at_signal(waiter.wake_soon):

@@ -343,7 +343,7 @@ class Bus:
             NoConnectionError: the bus has lost its node.
         """
         refuse_await("bus.wait()")
-        if self._lifetime.has_closed_in_block:
+        if self._lifetime.has_closed:
             return
         waiter = ThreadWaiter()
         with calling_at_signal(waiter.wake):

@@ -13,23 +13,27 @@ import inspect
 import logging
 import threading
 import time
+import traceback
 from collections.abc import Callable
 from contextvars import Context, ContextVar
 from functools import partial
 from typing import Any, NamedTuple
 
+from zmqcluster.bus.failure_log import FailureLimit
 from zmqcluster.bus.portal import Portal
 from zmqcluster.core import THREAD_POOL, current_scheduler
 from zmqcluster.daemon_threads import DaemonThreads, wait_in_virtual_time
-from zmqcluster.node_log import RateLimit
+from zmqcluster.secret_text import masked_text
 
 __all__ = ["Callback", "Running"]
 
 log = logging.getLogger("zmqcluster.bus")
 
-TRACEBACKS_MAX = 10  # in a minute. The first failure of each class is logged beyond that
+REPEATS_MAX = 5  # the tracebacks of one kind and line that are logged in a minute
+FAILED = "%s has raised an exception, and continues"
+FAILED_WITH_TRACE = f"{FAILED}\n%s"
 
-RUNNING_CALLBACK: ContextVar[Callback | None] = ContextVar("zmqcluster.callback", default=None)
+RUNNING_CALL: ContextVar[Running | None] = ContextVar("zmqcluster.callback", default=None)
 
 
 class Running(NamedTuple):
@@ -44,7 +48,6 @@ class Callback:
 
     Attributes:
         loop: where async functions run; by default the node's.
-        context: the variables with which each call begins.
         running: None between two calls.
         longest_s: of the calls that have ended; None before the first.
     """
@@ -53,26 +56,24 @@ class Callback:
         self._scheduler = current_scheduler()
         self.name = name
         self.loop = loop or self._scheduler.loop
-        self.context = self._scheduler.context.copy()
-        self.context.run(RUNNING_CALLBACK.set, self)
+        self._context = self._scheduler.context.copy()
         self.threads = DaemonThreads(1, "zmqcluster-handler")
         self.clock = self._scheduler.loop.time if self._scheduler.virtual else time.monotonic  # for any thread
         self.running: Running | None = None
         self.longest_s: float | None = None
         self.failed_count = 0
         self._portal = portal
-        self._logged = RateLimit(keys_max=TRACEBACKS_MAX)
-        self._logged_classes = RateLimit(keys_max=TRACEBACKS_MAX)
-        self._unlogged_count = 0
+        self._failures = FailureLimit(name, REPEATS_MAX, self._scheduler.loop)
 
     def is_calling(self) -> bool:
-        """In any thread: return whether the caller runs within one of its functions."""
-        return RUNNING_CALLBACK.get() is self
+        """In any thread: return whether the caller is part of the running call, as a task of an earlier one is not."""
+        call = RUNNING_CALL.get()
+        return call is not None and call is self.running
 
     def close(self) -> None:
-        """Let the thread end after its work."""
+        """On the node's loop: let the thread end after its work."""
         self.threads.shutdown()
-        self._log_unlogged()
+        self._failures.report_left_out()
 
     async def run(self, function: Callable[..., object], *arguments: object) -> None:
         """On any loop: call ``function`` where it belongs, and wait for its end."""
@@ -91,10 +92,12 @@ class Callback:
 
     def call_in_thread(self, function: Callable[..., object], *arguments: object) -> None:
         """In one of ``threads``: call ``function``, and wait for the awaitable that it may return."""
-        work = partial(self.context.copy().run, function, *arguments)
+        context = self._context.copy()
+        work = partial(context.run, function, *arguments)
         pool = self._scheduler.node_local.get(THREAD_POOL)
         began_s = self.clock()
         self.running = Running(began_s, threading.get_ident())
+        context.run(RUNNING_CALL.set, self.running)
         try:
             result = work() if pool is None else pool.call_through(work)  # that manages Django's connections
             if result is not None and inspect.isawaitable(result):
@@ -109,6 +112,7 @@ class Callback:
         task = asyncio.current_task()
         began_s = self.clock()
         self.running = Running(began_s, task)
+        token = RUNNING_CALL.set(self.running)
         try:
             result = function(*arguments)
             if inspect.isawaitable(result):
@@ -121,6 +125,7 @@ class Callback:
             self._log_failure(error)
         finally:
             self._on_call_ended(began_s)
+        RUNNING_CALL.reset(token)  # an exception that is passed on ends the task, and so its variables
 
     def start_on_loop(self, function: Callable[[], object]) -> concurrent.futures.Future[None]:
         """In any thread: start a task for ``await_call``."""
@@ -128,11 +133,7 @@ class Callback:
 
     def task_context(self) -> Context:
         """Return the variables for a task on ``loop``. The node's are only for its own loop and threads."""
-        if self.loop is self._scheduler.loop:
-            return self.context.copy()
-        context = Context()
-        context.run(RUNNING_CALLBACK.set, self)
-        return context
+        return self._context.copy() if self.loop is self._scheduler.loop else Context()
 
     def _on_call_ended(self, began_s: float) -> None:
         self.running = None
@@ -142,16 +143,12 @@ class Callback:
 
     def _log_failure(self, error: BaseException) -> None:
         self.failed_count += 1
-        now_ms = int(time.monotonic() * 1000)
-        is_new_class = self._logged_classes.allows(type(error).__qualname__, now_ms)
-        if self._logged.allows(self.failed_count, now_ms) or is_new_class:
-            self._log_unlogged()
-            log.error("%s has raised an exception, and continues", self.name, exc_info=error)
+        *_, (frame, line) = traceback.walk_tb(error.__traceback__)
+        if not self._failures.allows((type(error), frame.f_code.co_filename, line)):
+            return
+        trace = "".join(traceback.format_exception(error)).rstrip()
+        masked = masked_text(trace)
+        if masked == trace:  # then tools such as Sentry may have the exception itself
+            log.error(FAILED, self.name, exc_info=error)
         else:
-            self._unlogged_count += 1
-
-    def _log_unlogged(self) -> None:
-        count = self._unlogged_count
-        self._unlogged_count = 0
-        if count:
-            log.error("%s has raised %d more exceptions, which were not logged", self.name, count)
+            log.error(FAILED_WITH_TRACE, self.name, masked)

@@ -220,14 +220,18 @@ class Endpoint:
             await replace_earlier(server, origin)
         return server
 
-    def start_handlers(self) -> Handlers:
+    def start_handlers(self, flush_outbox: Callable[[], object]) -> Handlers:
         """Return its handlers, for one more. Raises UsageError once they were stopped."""
         if self._are_handlers_closed:
             raise UsageError(f"the Bus {self.scope!r} is closed, so it cannot start a handler")
         if self.handlers is None:
             from zmqcluster.bus.handlers import Handlers  # see late_imports.py
 
-            self.handlers = Handlers()
+            def last_published() -> int:
+                flush_outbox()
+                return self.topics.history.newest_number
+
+            self.handlers = Handlers(last_published)
         self.has_state = True
         return self.handlers
 
@@ -287,7 +291,10 @@ class Endpoint:
     def stop_handlers(self, limit_s: float) -> list[asyncio.Task[None]]:
         """Drain and stop its handlers, and refuse later ones."""
         self._are_handlers_closed = True
-        return [] if self.handlers is None else self.handlers.stop(limit_s)
+        if self.handlers is None:
+            return []
+        scheduler = current_scheduler()
+        return [scheduler.loop.create_task(self.handlers.stop(limit_s), context=scheduler.context.copy())]
 
     async def close_services(self, limit_s: float) -> None:
         """Drain and stop its servers, and refuse later requests."""

@@ -1,18 +1,21 @@
-"""The log of a server's failed requests. Its rate is bounded, because any caller can make requests fail.
+"""The log of failed requests and callbacks. Its rate is bounded, because any peer can make them fail.
 
-A failure is logged with its traceback, unless one of the same kind and line was logged in the last minute. Those that
-are left out are counted in one further line.
+A failure is logged with its traceback, unless too many of its kind and line, or of all kinds, were logged in the last
+minute. Those that are left out are counted in one further line.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import threading
+from collections.abc import Hashable
+from contextlib import suppress
 
 from zmqcluster.errors import RemoteError
 from zmqcluster.node_log import RateLimit
 
-__all__ = ["FailureLog"]
+__all__ = ["FailureLimit", "FailureLog"]
 
 log = logging.getLogger("zmqcluster.bus")
 
@@ -23,22 +26,64 @@ FAILED = "service %r: a request failed with %s: %.200r"
 FAILED_WITH_TRACE = f"{FAILED}\n%s"
 
 
-class FailureLog:
-    """That of one member of the service ``name``. It is used only on the node's loop."""
+class FailureLimit:
+    """Chooses the failures to log, and logs how many it has left out.
 
-    def __init__(self, name: str, loop: asyncio.AbstractEventLoop) -> None:
-        self._name = name
+    Args:
+        subject: whose failures these are, as in "service 'price'".
+        repeats_max: so many of one kind and line are logged in an interval.
+        loop: that of the node.
+    """
+
+    def __init__(self, subject: str, repeats_max: int, loop: asyncio.AbstractEventLoop) -> None:
+        self._subject = subject
+        self._repeats_max = repeats_max
         self._loop = loop
+        self._lock = threading.Lock()
         self._limit = RateLimit(INTERVAL_S * 1000, FAILURES_LOGGED_MAX)
         self._left_out_count = 0
         self._timer: asyncio.TimerHandle | None = None
 
+    def allows(self, kind_and_line: Hashable) -> bool:
+        """In any thread: return whether to log a failure. If not, it is counted."""
+        now_ms = int(self._loop.time() * 1000)
+        with self._lock:
+            if any(self._limit.allows((kind_and_line, repeat), now_ms) for repeat in range(self._repeats_max)):
+                return True
+            self._left_out_count += 1
+            is_first = self._left_out_count == 1
+        if is_first:
+            with suppress(RuntimeError):  # the loop is closed, and the node gone
+                self._loop.call_soon_threadsafe(self._start_timer)
+        return False
+
+    def _start_timer(self) -> None:
+        if self._left_out_count and self._timer is None:
+            self._timer = self._loop.call_later(INTERVAL_S, self.report_left_out)
+
+    def report_left_out(self) -> None:
+        """On the loop."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        with self._lock:
+            count = self._left_out_count
+            self._left_out_count = 0
+        if count:
+            log.warning("%s: %d more failures were not logged", self._subject, count)
+
+
+class FailureLog(FailureLimit):
+    """That of one member of the service ``name``. One traceback of a kind is enough, because the callers get theirs."""
+
+    def __init__(self, name: str, loop: asyncio.AbstractEventLoop) -> None:
+        super().__init__(f"service {name!r}", 1, loop)
+        self._name = name
+
     def add(self, failure: RemoteError) -> None:
         _, has_frames, last_frame = failure.trace.rpartition(FRAME_START)
         line = last_frame.partition("\n")[0] if has_frames else ""
-        if not self._limit.allows((failure.kind, line), int(self._loop.time() * 1000)):
-            self._left_out_count += 1
-            self._timer = self._timer or self._loop.call_later(INTERVAL_S, self.report_left_out)
+        if not self.allows((failure.kind, line)):
             return
         from zmqcluster.secret_text import masked_text  # slow to import
 
@@ -47,10 +92,3 @@ class FailureLog:
             log.warning(FAILED_WITH_TRACE, *summary, masked_text(failure.trace.rstrip()))
         else:
             log.warning(FAILED, *summary)
-
-    def report_left_out(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-            log.warning("service %r: %d more failed requests were not logged", self._name, self._left_out_count)
-            self._left_out_count = 0

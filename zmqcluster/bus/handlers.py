@@ -5,37 +5,27 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
-from typing import Any, Protocol, Self
+from functools import partial
+from typing import Any
 
 from zmqcluster.bus.awaits import mark_async, refuse_await, require_await
+from zmqcluster.bus.background_calls import BackgroundCalls
 from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.reruns import Origin, replace_earlier
+from zmqcluster.runtime.fairness import wait_until
 
-__all__ = ["AsyncHandler", "BackgroundCalls", "Handler", "Handlers"]
-
-
-class BackgroundCalls(Protocol):
-    """Calls a function of the program until it is stopped. message_handler.py describes the methods."""
-
-    name: str
-
-    async def begin(self) -> None: ...
-
-    def call_when_stopped(self, callback: Callable[[Self], object]) -> None: ...
-
-    def is_calling(self) -> bool: ...
-
-    def stop_calling(self) -> None: ...
-
-    def start_stopping(self, limit_s: float | None = None) -> asyncio.Task[None]: ...
-
-    async def stop(self) -> None: ...
+__all__ = ["AsyncHandler", "Handler", "Handlers"]
 
 
 class Handlers:
-    """Its methods are for the node's loop, unless they say otherwise."""
+    """Its methods are for the node's loop, unless they say otherwise.
 
-    def __init__(self) -> None:
+    Args:
+        last_published: routes what its Bus has published until now, and returns the number of the last message.
+    """
+
+    def __init__(self, last_published: Callable[[], int]) -> None:
+        self._last_published = last_published
         self._running: dict[BackgroundCalls, None] = {}
 
     async def start(self, calls: BackgroundCalls, origin: Origin | None) -> None:
@@ -58,8 +48,32 @@ class Handlers:
         """In any thread: return the one whose function is the caller, if any."""
         return [each for each in list(self._running) if each.is_calling()]
 
-    def stop(self, limit_s: float) -> list[asyncio.Task[None]]:
-        return [each.start_stopping(limit_s) for each in self._running]
+    async def stop(self, limit_s: float) -> None:
+        loop = asyncio.get_running_loop()
+        until_s = loop.time() + limit_s
+        for each in list(self._running):
+            if each.is_shared:
+                each.start_stopping(limit_s)
+        await self._finish_chains(until_s - limit_s / 2)
+        await asyncio.gather(*[each.start_stopping(max(0.0, until_s - loop.time())) for each in self._running])
+
+    async def _finish_chains(self, until_s: float) -> None:
+        """A handler may publish to another one, which must stay for that. Each round empties one stage of a chain."""
+        loop = asyncio.get_running_loop()
+        for _ in range(len(self._running) - 1):
+            before = self._last_published()
+            checks = [each.backlog_check() for each in self._running]
+            await wait_until(partial(_all_hold, checks), until_s - loop.time())
+            if self._last_published() == before:
+                return
+
+    def cut_off(self) -> None:
+        for each in list(self._running):
+            each.cut_off()
+
+
+def _all_hold(checks: list[Callable[[], bool]]) -> bool:
+    return all(check() for check in checks)
 
 
 class BaseHandler:

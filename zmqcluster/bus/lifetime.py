@@ -76,10 +76,10 @@ class Lifetime:
         return session
 
     @property
-    def has_closed_in_block(self) -> bool:
-        """Whether ``close`` has ended it before its block has, as a handler may."""
+    def has_closed(self) -> bool:
+        """Whether it is closed, and that has finished."""
         session = self.current
-        return self._is_closed and self.blocks_count > 0 and (session is None or session.has_ended)
+        return self._is_closed and self._test is current_test() and (session is None or session.has_ended)
 
     def running(self) -> Session | None:
         """Return the session that is open or starting, if any."""

@@ -1,10 +1,7 @@
 """``MessageHandler``: the subscription of ``bus.on``, with the thread or task that reads it.
 
-    reads ──stop──> takes no further messages ──> has handled what had arrived ──> ended
-                                              └─> its time is over: it logs what it leaves ──┘
-
-A member of a queue first offers its unread messages to the other members: see queue_member.py.
-Rule: a handler that stops itself gets no further message, like a loop after ``break``.
+It stops as background_calls.py describes. A member of a queue first offers its unread messages to the other members:
+see queue_member.py.
 """
 
 from __future__ import annotations
@@ -18,7 +15,7 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any
 
-from zmqcluster.bus.callbacks import Callback
+from zmqcluster.bus.background_calls import BackgroundCalls
 from zmqcluster.bus.checks import check_callback
 from zmqcluster.bus.holders import InHand
 from zmqcluster.bus.message import Message
@@ -26,14 +23,14 @@ from zmqcluster.bus.reruns import origin_of
 from zmqcluster.bus.session import Session
 from zmqcluster.bus.subscription_block import SubscriptionBlock
 from zmqcluster.bus.subscription_plan import SubscriptionOptions, SubscriptionPlan
-from zmqcluster.core import Reader, TaskReader, ThreadReader, current_scheduler, current_tracer
+from zmqcluster.core import Reader, TaskReader, ThreadReader, current_tracer
 from zmqcluster.runtime.fairness import wait_until
 
 __all__ = ["prepare_handler"]
 
 log = logging.getLogger("zmqcluster.bus")
 
-CUT_OFF = "%s is cut off during a message, because its share of shutdown_s is over. %d more were not handled"
+CUT_OFF = "%s is cut off during a message, because the time for its stop is over. %d more were not handled"
 NO_READER = "%s has ended, because its event loop has: it gets no further messages"
 
 
@@ -43,18 +40,19 @@ def prepare_handler(
     """Check the arguments of ``bus.on``, in its caller. The result starts the handler, on the node's loop."""
     plan = SubscriptionPlan(scope, topic, kind, **options)
     check_callback(function, "on", ("message",))
-    origin = origin_of(scope, f"on {plan.topic}", function)
+    origin = origin_of(scope, ("on", plan.filters, plan.queue), function, warns_of_doubt=True)
 
     async def start(session: Session, loop: asyncio.AbstractEventLoop | None) -> MessageHandler:
+        handlers = session.endpoint.start_handlers(session.outbox.flush)
         handler = MessageHandler(session, plan, function, loop)
-        await session.endpoint.start_handlers().start(handler, origin)
+        await handlers.start(handler, origin)
         return handler
 
     return start
 
 
-class MessageHandler:
-    """Calls ``function`` with each message. Its methods are for the node's loop, unless they say otherwise."""
+class MessageHandler(BackgroundCalls):
+    """Calls ``function`` with each message."""
 
     def __init__(
         self,
@@ -63,21 +61,18 @@ class MessageHandler:
         function: Callable[[Message[Any]], Any],
         loop: asyncio.AbstractEventLoop | None,
     ) -> None:
-        self.name = f"the handler of {plan.topic!r}"
-        self._scheduler = current_scheduler()
+        name = f"the handler of {plan.topic!r}"
+        super().__init__(session.scope, name, session.portal, loop, session.endpoint.stop_s)
         self._session = session
         self._plan = plan
         self._function = function
-        self._callback = Callback(f"Bus({session.scope!r}): {self.name}", session.portal, loop)
         self._backlog = plan.new_backlog()
         self._backlog.callback = self._callback
         self._reader: Reader | None = None
         self._reading: Future[None] | None = None
-        self._stopping: asyncio.Task[None] | None = None
-        self._on_stopped: list[Callable[[MessageHandler], object]] = []
+        self._is_cut_off = False
 
     async def begin(self) -> None:
-        """Return when its subscription is in effect."""
         callback = self._callback
         if inspect.iscoroutinefunction(self._function) or self._scheduler.virtual:
             self._reading = callback.task_context().run(asyncio.run_coroutine_threadsafe, self._read(), callback.loop)
@@ -138,60 +133,61 @@ class MessageHandler:
             error = None if self._reading.cancelled() else self._reading.exception()
             log.warning(NO_READER, self._callback.name, exc_info=error)
         self._backlog.close()
-        if not self._session.has_ended:
+        if self._session.has_ended:
+            self._callback.close()
+        else:
             self._session.endpoint.end_subscription(self._backlog, InHand.FAILED)
             self.start_stopping()
-        self._callback.close()
 
     # --- stopping
 
-    def call_when_stopped(self, callback: Callable[[MessageHandler], object]) -> None:
-        self._on_stopped.append(callback)
+    @property
+    def is_shared(self) -> bool:
+        if self._plan.queue is None:
+            return False
+        topics = self._session.endpoint.topics
+        members = topics.addressing.table.members_of(topics.scope, self._plan.queue)
+        return sum(each.notice.topic == self._plan.topic for each in members) > 1
 
-    def is_calling(self) -> bool:
-        """In any thread: return whether the caller is its function, which cannot wait for its own end."""
-        return self._callback.is_calling()
+    def backlog_check(self) -> Callable[[], bool]:
+        backlog = self._backlog
+        arrived_count = backlog.put_count
+
+        def has_handled() -> bool:
+            with backlog.lock:
+                has_taken_later = self._stopping is None and backlog.put_count - len(backlog) > arrived_count
+                return has_taken_later or backlog.has_waiting_reader or self._has_ended()
+
+        return has_handled
 
     def stop_calling(self) -> None:
-        """In any thread: begin no further call."""
         if self._reader is not None:
             self._reader.end()
         self._backlog.close()
 
-    async def stop(self) -> None:
-        """A cancellation ends only the wait for ``start_stopping``."""
-        await asyncio.shield(self.start_stopping())
-
-    def start_stopping(self, limit_s: float | None = None) -> asyncio.Task[None]:
-        """Take no further messages, and handle those that have arrived."""
-        if self._stopping is None:
-            draining = self._drain(self._session.endpoint.stop_s if limit_s is None else limit_s)
-            self._stopping = self._scheduler.loop.create_task(draining, context=self._scheduler.context.copy())
-        return self._stopping
-
     async def _drain(self, limit_s: float) -> None:
         loop = self._scheduler.loop
         until_s = loop.time() + limit_s
-        try:
-            await self._session.endpoint.unsubscribe(self._backlog, InHand.BUSY, limit_s)
-            self._backlog.close()
-            await wait_until(self._has_ended, max(0.0, until_s - loop.time()))
-        finally:
-            self._cut_off()
-            for callback in self._on_stopped:
-                callback(self)
+        await self._session.endpoint.unsubscribe(self._backlog, InHand.BUSY, limit_s)
+        self._backlog.close()
+        await wait_until(self._has_ended, until_s - loop.time())
 
     def _has_ended(self) -> bool:
-        is_in_task = not isinstance(self._reader, ThreadReader)
-        return self._reading is None or self._reading.done() or (is_in_task and self._callback.loop.is_closed())
+        if self._is_cut_off or self._reading is None or self._reading.done():
+            return True
+        return not isinstance(self._reader, ThreadReader) and self._callback.loop.is_closed()
 
-    def _cut_off(self) -> None:
+    def cut_off(self) -> None:
         self.stop_calling()
-        if self._reading is not None and not self._reading.done():
-            if self._callback.running is not None or len(self._backlog):
-                log.warning(CUT_OFF, self._callback.name, len(self._backlog))
-            if not self._callback.loop.is_closed():
-                self._reading.cancel()
+        if self._is_cut_off or self._reading is None or self._reading.done():
+            return
+        self._is_cut_off = True
+        if self._callback.running is not None or len(self._backlog):
+            log.warning(CUT_OFF, self._callback.name, len(self._backlog))
+        if not self._session.has_ended:
+            self._session.endpoint.end_subscription(self._backlog, InHand.FAILED)
+        if not self._callback.loop.is_closed():
+            self._reading.cancel()
 
 
 def _variables() -> list[tuple[object, int]]:

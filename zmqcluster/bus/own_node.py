@@ -21,13 +21,7 @@ from zmqcluster.runtime.node_options import OPTIONS, NodeOptions
 from zmqcluster.transport.run_directory import is_of_this_host
 
 __all__ = [
-    "BusOptions",
-    "check_options",
-    "comparable",
-    "dial_round_s",
-    "has_addresses",
-    "own_node",
-    "unreached_addresses",
+    "BusOptions", "check_options", "comparable", "dial_round_s", "has_addresses", "own_node", "unreached_addresses",
 ]
 
 LABEL = re.compile(r"[A-Za-z0-9_.-]{1,40}")

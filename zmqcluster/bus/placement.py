@@ -1,7 +1,7 @@
 """Which node a Bus uses, and in which thread that runs. In each row the first that applies is taken.
 
-node    the test's ── the caller's, without arguments ── that of a Bus with equal arguments ── a new one
-loop    the one that has the nodes of this OS process ── that of an AsyncBus ── the host's thread
+    node    the test's ── the caller's, without arguments ── that of a Bus with equal arguments ── a new one
+    loop    the one that has the nodes of this OS process ── that of an AsyncBus ── the host's thread
 """
 
 from __future__ import annotations

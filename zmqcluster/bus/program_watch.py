@@ -14,11 +14,10 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from zmqcluster.bus.callbacks import Callback
+from zmqcluster.bus.background_calls import BackgroundCalls
 from zmqcluster.bus.checks import check_callback
 from zmqcluster.bus.reruns import origin_of
 from zmqcluster.bus.session import Session
-from zmqcluster.core import current_scheduler
 from zmqcluster.runtime.broadcasts.attendance import Question
 
 __all__ = ["Changes", "prepare_watch"]
@@ -26,7 +25,7 @@ __all__ = ["Changes", "prepare_watch"]
 log = logging.getLogger("zmqcluster.bus")
 
 CHANGES_MAX = 1_000
-CUT_OFF = "%s is cut off during a call, because its share of shutdown_s is over"
+CUT_OFF = "%s is cut off during a call, because the time for its stop is over"
 NO_LOOP = "%s has ended, because its event loop has: it gets no further calls"
 
 
@@ -35,10 +34,10 @@ def prepare_watch(
 ) -> Callable[[Session, asyncio.AbstractEventLoop | None], Coroutine[Any, Any, ProgramWatch]]:
     """Check the argument of ``bus.watch_programs``, in its caller."""
     check_callback(function, "watch_programs", ("name", "is_running"))
-    origin = origin_of(scope, "watch_programs", function)
+    origin = origin_of(scope, "watch_programs", function, warns_of_doubt=True)
 
     async def start(session: Session, loop: asyncio.AbstractEventLoop | None) -> ProgramWatch:
-        handlers = session.endpoint.start_handlers()
+        handlers = session.endpoint.start_handlers(session.outbox.flush)
         watch = ProgramWatch(session, function, loop)
         await handlers.start(watch, origin)
         return watch
@@ -72,25 +71,19 @@ class Changes:
         self.waiting.reverse()
 
 
-class ProgramWatch:
-    """It is one of the ``BackgroundCalls`` of handlers.py."""
-
+class ProgramWatch(BackgroundCalls):
     def __init__(
         self, session: Session, function: Callable[[str, bool], object], loop: asyncio.AbstractEventLoop | None
     ) -> None:
-        self.name = "the function of watch_programs"
-        self._scheduler = current_scheduler()
-        self._stop_s = session.endpoint.stop_s
+        name = "the function of watch_programs"
+        super().__init__(session.scope, name, session.portal, loop, session.endpoint.stop_s)
         self._function = function
         self._inquiries = session.endpoint.topics.addressing.start_inquiries()
         self._question = Question(session.endpoint.topics.scope, None)
         self._inquiries.follow(self._question, self._on_change)
-        self._callback = Callback(f"Bus({session.scope!r}): {self.name}", session.portal, loop)
         self._changes = Changes()
         self._may_call = True
         self._calling: asyncio.Task[None] | None = None  # while changes wait
-        self._stopping: asyncio.Task[None] | None = None
-        self._on_stopped: list[Callable[[ProgramWatch], object]] = []
 
     async def begin(self) -> None:
         """Return when the programs of all connected nodes are known."""
@@ -113,33 +106,19 @@ class ProgramWatch:
 
     # --- stopping
 
-    def call_when_stopped(self, callback: Callable[[ProgramWatch], object]) -> None:
-        self._on_stopped.append(callback)
-
-    def is_calling(self) -> bool:
-        return self._callback.is_calling()
+    def backlog_check(self) -> Callable[[], bool]:
+        calling = self._calling
+        return lambda: calling is None or calling.done()
 
     def stop_calling(self) -> None:
         self._may_call = False
 
-    async def stop(self) -> None:
-        await asyncio.shield(self.start_stopping())
-
-    def start_stopping(self, limit_s: float | None = None) -> asyncio.Task[None]:
-        """Take no further changes, and tell of those that wait."""
-        if self._stopping is None:
-            self._inquiries.unfollow(self._question, self._on_change)
-            draining = self._drain(self._stop_s if limit_s is None else limit_s)
-            self._stopping = self._scheduler.loop.create_task(draining, context=self._scheduler.context.copy())
-        return self._stopping
-
     async def _drain(self, limit_s: float) -> None:
-        try:
-            if self._calling is not None:
-                await asyncio.wait([self._calling], timeout=limit_s)
-        finally:
-            if self._calling is not None and self._calling.cancel():
-                log.warning(CUT_OFF, self._callback.name)
-            self._callback.close()
-            for callback in self._on_stopped:
-                callback(self)
+        self._inquiries.unfollow(self._question, self._on_change)
+        if self._calling is not None:
+            await asyncio.wait([self._calling], timeout=limit_s)
+
+    def cut_off(self) -> None:
+        self.stop_calling()
+        if self._calling is not None and not self._calling.cancelling() and self._calling.cancel():
+            log.warning(CUT_OFF, self._callback.name)

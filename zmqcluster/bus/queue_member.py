@@ -190,18 +190,23 @@ class QueueReceiver(Receiver):
                     self._read.put_gap(item)
                 self._unread.popleft()
                 continue
+            if not self._read.is_closed and not self._has_other_member(item.topic):
+                self._give_back(item)
+                self._unread.popleft()
+                continue
             try:
                 is_taken = self._addressing.hand_over(self._topics.scope, self.queue, item)
             except LinkBusy:
                 return False
             if is_taken:
                 self._handled[item.publisher] += 1
-            elif not self._read.is_closed:
-                self._give_back(item)
             else:  # it stays outstanding, because its publisher may know a member that this node has not met
                 self._lost_count += 1
             self._unread.popleft()
         return True
+
+    def _has_other_member(self, topic: str) -> bool:
+        return self.queue in self._addressing.table.queues_of(self._topics.scope, topic)
 
     def _give_back(self, message: Delivery) -> None:
         dropped = self._read.put(message)

@@ -294,9 +294,14 @@ class Session:
         if portal.is_virtual:
             portal.wait_for(self.closed)
             return
-        for wait_s in waits_for_stop(lambda: portal.loop, self.shutdown_s):
-            if portal.wait_for(self.closed, wait_s):
-                return
+        try:
+            for wait_s in waits_for_stop(lambda: portal.loop, self.shutdown_s):
+                if portal.wait_for(self.closed, wait_s):
+                    return
+        except KeyboardInterrupt:  # or the program's exit would go on waiting for them
+            if self.is_open and self.endpoint.handlers is not None:
+                portal.call_soon(self.endpoint.handlers.cut_off)
+            raise
         self._abandon()
 
     async def until_closed(self) -> None:

@@ -45,8 +45,8 @@ class SubscriptionPlan:
         replay_s: float = REPLAY_S,
         past_s: float = 0.0,
     ) -> None:
-        self._filters = checked_filters(topic)
-        self.topic, self._is_pattern = self._filters[0]
+        self.filters = checked_filters(topic)
+        self.topic, self._is_pattern = self.filters[0]
         check_flag(latest, "latest")
         if queue is not None:
             queue = checked_name(queue, "the name of a queue")
@@ -60,7 +60,7 @@ class SubscriptionPlan:
         self.on_lagged = on_lagged
         self._scope = scope
         self._latest = latest
-        self._queue = queue
+        self.queue = queue
         self._backlog_max = backlog_max
 
     def new_backlog(self) -> Backlog:
@@ -68,18 +68,18 @@ class SubscriptionPlan:
             self._scope,
             self.topic,
             is_pattern=self._is_pattern,
-            further_filters=self._filters[1:],
+            further_filters=self.filters[1:],
             latest=self._latest,
-            queue=self._queue,
+            queue=self.queue,
             backlog_max=self._backlog_max,
             replay_s=self._replay_s,
             past_s=self._past_s,
         )
 
     def _check_queue(self, queue: str, *, latest: bool, wants_replay: bool) -> None:
-        if len(self._filters) > 1:
+        if len(self.filters) > 1:
             raise ConfigError(
-                f"a member of the queue {queue!r} has one topic or pattern, not {len(self._filters)}: "
+                f"a member of the queue {queue!r} has one topic or pattern, not {len(self.filters)}: "
                 "use a pattern that matches all of them, or subscribe once for each"
             )
         if latest:

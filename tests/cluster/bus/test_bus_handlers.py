@@ -105,3 +105,32 @@ def test_cell_that_runs_again_replaces_its_handler(start):
         bus.publish("t", None)
     """
     assert output(start(source)) == "2"
+
+
+def test_other_queue_is_no_rerun_and_a_replaced_lambda_is_logged(start):
+    source = """
+        bus = zc.Bus("f")
+        for text, queue in [("old", "a"), ("new", "a"), ("other", "b")]:
+            exec(f"bus.on('t', lambda message: os.write(1, b'{text} '), queue='{queue}')")
+        bus.publish("t", None)
+    """
+    printed, logged = start(source).communicate()
+    assert sorted(printed.split()) == ["new", "other"]
+    assert logged.count("<lambda> replaces the function of that name") == 1
+
+
+@pytest.mark.parametrize("queue", [None, "q"])
+def test_ctrl_c_during_the_close_cuts_a_hung_handler_off(start, queue):
+    """Its alarm would end it before the deadline."""
+    source = f"""
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        with zc.Bus("f") as bus:
+            bus.on("t", lambda message: time.sleep(600), queue={queue!r})
+            bus.publish("t", 1)
+            bus.publish("t", 2)
+    """
+    program = start(source)
+    assert "waiting for the handler of 't'" in program.stderr.readline()
+    program.send_signal(signal.SIGINT)
+    assert "is cut off during a message" in program.stderr.read()
+    assert program.wait() != -signal.SIGALRM

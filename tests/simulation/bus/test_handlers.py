@@ -72,10 +72,19 @@ def test_tracebacks_are_bounded_and_the_others_counted(trio, caplog):
     trio.publish(*range(101), 0)
     trio.cluster.run_ms(500)
     trio.run("b", handler.stop)
-    assert [each.exc_info[0] for each in caplog.records if each.exc_info] == [KeyError] * 10 + [OSError]
-    assert [each.split(": ")[1] for each in texts(caplog) if "more" in each] == [
-        f"the handler of 't' has raised {count} more exceptions, which were not logged" for count in (90, 1)
-    ]
+    assert [each.exc_info[0] for each in caplog.records if each.exc_info] == [KeyError] * 5 + [OSError]
+    assert texts(caplog)[-1] == "Bus('plant'): the handler of 't': 96 more failures were not logged"
+
+
+def test_logged_traceback_has_no_secret(trio, caplog):
+    async def connect(message):
+        raise OSError(message.value)
+
+    on(trio, connect)
+    trio.publish("postgres://ada:hunter2@db")
+    trio.cluster.run_ms(500)
+    assert "in connect" in caplog.text
+    assert "hunter2" not in caplog.text
 
 
 def test_gap_is_told_in_order_and_on_lagged_may_raise(trio):
@@ -189,6 +198,59 @@ def test_handler_that_ends_itself_gets_no_further_message(trio, end):
     trio.cluster.run_ms(5_000)
     assert len(handled) == 1
     assert sorted(handled + other) == list(range(6))
+
+
+def test_task_of_an_earlier_call_stops_its_handler_gracefully(trio):
+    handled, tasks = [], []
+
+    async def stop_later():
+        await asyncio.sleep(0.25)
+        await handler.stop()
+        handled.append("stopped")
+
+    async def handle(message):
+        if message.value == 0:
+            tasks.append(asyncio.create_task(stop_later()))
+        await taking(0.1, handled)(message)
+
+    handler = on(trio, handle)
+    trio.publish(*range(10))
+    trio.cluster.run_ms(3_000)
+    assert handled == [*range(10), "stopped"]
+
+
+@pytest.mark.parametrize("queue", [None, "q"])
+def test_close_finishes_a_chain_of_handlers_even_beside_one_that_feeds_itself(trio, queue):
+    bus = trio.buses["b"]
+    stored = []
+
+    def passing_to(topic):
+        async def handle(message):
+            await asyncio.sleep(0.01)
+            await bus.publish(topic, message.value)
+
+        return handle
+
+    trio.run("b", bus.on, "packed", taking(0.01, stored), queue=queue)
+    trio.run("b", bus.on, "checked", passing_to("packed"), queue=queue)
+    trio.run("b", bus.on, "tick", passing_to("tick"))
+    on(trio, passing_to("checked"), queue=queue)
+    trio.publish(0, topic="tick")
+    trio.publish(*range(50))
+    trio.cluster.run_ms(20)
+    trio.run("b", bus.close)
+    assert stored == list(range(50))
+
+
+def test_next_member_gets_no_gap_for_what_the_last_one_has_handled_at_its_stop(trio):
+    seen = []
+    handler = on(trio, taking(0.1, seen), queue="q")
+    trio.publish(0, 1, 2)
+    trio.cluster.run_ms(20)
+    trio.run("b", handler.stop)
+    on(trio, taking(0, seen), name="c", queue="q", on_lagged=seen.append)
+    trio.cluster.run_ms(3_000)
+    assert seen == [0, 1, 2]
 
 
 def test_handler_may_use_the_services_of_its_bus_during_the_close(trio):

@@ -75,6 +75,11 @@ cdef class BaseBacklog:
         with self.lock:
             return self.unread_s if self.arrivals_count >= UNREAD_COUNT else None
 
+    @property
+    def has_waiting_reader(self):
+        """Whether a reader has found it empty, and nothing has arrived since."""
+        return len(self.wakes) > 0
+
     # --- for readers
 
     def take(self, wake=None):

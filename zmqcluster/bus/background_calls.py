@@ -1,0 +1,93 @@
+"""``BackgroundCalls``: what the functions of ``on`` and ``watch_programs`` have in common, and how they stop.
+
+    begin ──> calls its function ──start_stopping──> takes nothing further ──> has handled what had arrived ──> stopped
+                                                                           └─> its time is over: it is cut off ──┘
+
+Rule: a function that stops its own calls is not called again, like a loop after ``break``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from typing import Self
+
+from zmqcluster.bus.callbacks import Callback
+from zmqcluster.bus.portal import Portal
+from zmqcluster.core import current_scheduler
+
+__all__ = ["BackgroundCalls"]
+
+
+class BackgroundCalls(ABC):
+    """Its methods are for the node's loop, unless they say otherwise.
+
+    Args:
+        name: for the log, as in "the handler of 'orders'".
+        loop: where an async function runs; by default the node's.
+        stop_s: the time that it gets at ``stop``.
+    """
+
+    def __init__(
+        self, scope: str, name: str, portal: Portal, loop: asyncio.AbstractEventLoop | None, stop_s: float
+    ) -> None:
+        self.name = name
+        self._scheduler = current_scheduler()
+        self._callback = Callback(f"Bus({scope!r}): {name}", portal, loop)
+        self._stop_s = stop_s
+        self._stopping: asyncio.Task[None] | None = None
+        self._on_stopped: list[Callable[[Self], object]] = []
+
+    @abstractmethod
+    async def begin(self) -> None:
+        """Return when it is in effect."""
+
+    @abstractmethod
+    def stop_calling(self) -> None:
+        """In any thread: begin no further call."""
+
+    @abstractmethod
+    def cut_off(self) -> None:
+        """Let ``_drain`` return without waiting for the function, and log what is left undone."""
+
+    @abstractmethod
+    def backlog_check(self) -> Callable[[], bool]:
+        """Return a function that tells whether it has handled all that has arrived until now."""
+
+    @abstractmethod
+    async def _drain(self, limit_s: float) -> None:
+        """Take nothing further, and wait until the function has handled what has arrived."""
+
+    @property
+    def is_shared(self) -> bool:
+        """Whether others take over its work when it stops."""
+        return False
+
+    def is_calling(self) -> bool:
+        """In any thread: return whether the caller is its function, which cannot wait for its own end."""
+        return self._callback.is_calling()
+
+    def call_when_stopped(self, callback: Callable[[Self], object]) -> None:
+        self._on_stopped.append(callback)
+
+    async def stop(self) -> None:
+        """A cancellation ends only the wait for ``start_stopping``."""
+        await asyncio.shield(self.start_stopping())
+
+    def start_stopping(self, limit_s: float | None = None) -> asyncio.Task[None]:
+        """Only the first call's limit counts."""
+        if self._stopping is None:
+            stopping = self._stop(self._stop_s if limit_s is None else limit_s)
+            self._stopping = self._scheduler.loop.create_task(stopping, context=self._scheduler.context.copy())
+        return self._stopping
+
+    async def _stop(self, limit_s: float) -> None:
+        try:
+            await self._drain(limit_s)
+        finally:
+            if not self._scheduler.loop.is_closed():
+                self.cut_off()
+                self._callback.close()
+                for callback in self._on_stopped:
+                    callback(self)
