@@ -12,7 +12,7 @@ from zmqcluster.runtime.fairness import wait_until
 
 __all__ = ["wait_for_subscribers"]
 
-JOINING_S_MAX = 3.0  # a suspended program, or a host that is down, delays each call of a starting node this long
+JOINING_S_MAX = 3.0  # after a node's start, a suspended program or a host that is down delays the calls until then
 NAMES_SHOWN_MAX = 20
 
 
@@ -49,7 +49,8 @@ async def _meet_peers(topics: Topics, limit_s: float, *, awaits_dials: bool) -> 
     until_s = topics.now_s() + limit_s
     if awaits_dials:
         await wait_until(lambda: not stopping.is_in_first_round(), limit_s)
-    await wait_until(lambda: not stopping.is_joining(), min(JOINING_S_MAX, until_s - topics.now_s()))
+    until_s = min(until_s, topics.driver.publishing.ledger.started_s + JOINING_S_MAX)
+    await wait_until(lambda: not stopping.is_joining(), until_s - topics.now_s())
 
 
 def _too_few(topic: str, min_count: int, timeout_s: float, found: Counter[str]) -> str:
