@@ -60,9 +60,13 @@ class BackgroundCalls(ABC):
         """Take nothing further, and wait until the function has handled what has arrived."""
 
     @property
-    def is_shared(self) -> bool:
-        """Whether others take over its work when it stops."""
-        return False
+    def arrived_count(self) -> int:
+        """It rises when a message arrives that another handler may have published."""
+        return 0
+
+    async def refuse_other_nodes(self, limit_s: float) -> None:
+        """The Bus closes. By default it stops now, because it needs nothing of the other handlers."""
+        self.start_stopping(limit_s)
 
     def is_calling(self) -> bool:
         """In any thread: return whether the caller is its function, which cannot wait for its own end."""

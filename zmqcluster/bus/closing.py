@@ -37,7 +37,8 @@ async def _wait_for(finished: asyncio.Future[Any], endpoint: Endpoint, limit_s: 
     """The work keeps ``limit_s`` itself. It is needed here for the log."""
     until_s = asyncio.get_running_loop().time() + limit_s
     while not (await asyncio.wait([finished], timeout=REPORT_S))[0]:
-        log_waiting(endpoint.unfinished_work(), max(0.0, until_s - asyncio.get_running_loop().time()))
+        if unfinished := endpoint.unfinished_work():
+            log_waiting(unfinished, max(0.0, until_s - asyncio.get_running_loop().time()))
     await finished
 
 

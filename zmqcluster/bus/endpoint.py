@@ -227,11 +227,7 @@ class Endpoint:
         if self.handlers is None:
             from zmqcluster.bus.handlers import Handlers  # see late_imports.py
 
-            def last_published() -> int:
-                flush_outbox()
-                return self.topics.history.newest_number
-
-            self.handlers = Handlers(last_published)
+            self.handlers = Handlers(self.scope, flush_outbox)
         self.has_state = True
         return self.handlers
 
@@ -266,6 +262,15 @@ class Endpoint:
         self.end_subscription(backlog, in_hand, limit_s)
         if backlog in self._drains:
             await asyncio.wait([self._drains[backlog]])
+
+    async def refuse_other_nodes(self, backlog: Backlog) -> bool:
+        """Let a subscription get only the messages of this node. Return False if it had better end at once."""
+        receiver = self._receivers.get(backlog)
+        if receiver is None or (isinstance(receiver, QueueReceiver) and receiver.has_member_elsewhere()):
+            return False
+        receiver.count_as(None)
+        await receiver.refuse_other_nodes()
+        return True
 
     async def may_lack_messages(self, backlogs: Iterable[Backlog]) -> bool:
         """Return whether a replay, or the gap of an absent publisher, is still due for one of these subscriptions."""
@@ -312,7 +317,7 @@ class Endpoint:
         """Return the handlers, services and queues that have yet to stop, for the log."""
         servers = [] if self.services is None else self.services.servers()
         services = [f"the service {server.name!r}" for server in servers]
-        handlers = [] if self.handlers is None else self.handlers.names()
+        handlers = [] if self.handlers is None else self.handlers.busy_names()
         return handlers + services + [f"the queue {backlog.queue!r}" for backlog in self._drains]
 
     def close_backlogs(self, failure: Exception | None) -> None:

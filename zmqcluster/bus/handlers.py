@@ -1,8 +1,13 @@
-"""``Handler`` and ``AsyncHandler``: what ``bus.on`` returns. ``Handlers`` are those of one Bus, on its node."""
+"""``Handler`` and ``AsyncHandler``: what ``bus.on`` returns. ``Handlers`` are those of one Bus, on its node.
+
+A handler may publish to another one. So at the end of their Bus, they first take only the messages of their own node,
+and stop when none of them has anything left to do.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from functools import partial
@@ -16,16 +21,22 @@ from zmqcluster.runtime.fairness import wait_until
 
 __all__ = ["AsyncHandler", "Handler", "Handlers"]
 
+log = logging.getLogger("zmqcluster.bus")
+
+STAGES_MAX = 10  # of a chain of handlers that is finished at a close. A longer one is taken for a loop
+ENDLESS = "Bus(%r) closes while this program keeps publishing to %s, which gets no further messages"
+
 
 class Handlers:
     """Its methods are for the node's loop, unless they say otherwise.
 
     Args:
-        last_published: routes what its Bus has published until now, and returns the number of the last message.
+        flush_outbox: routes what its Bus has published until now.
     """
 
-    def __init__(self, last_published: Callable[[], int]) -> None:
-        self._last_published = last_published
+    def __init__(self, scope: str, flush_outbox: Callable[[], object]) -> None:
+        self._scope = scope
+        self._flush_outbox = flush_outbox
         self._running: dict[BackgroundCalls, None] = {}
 
     async def start(self, calls: BackgroundCalls, origin: Origin | None) -> None:
@@ -41,8 +52,8 @@ class Handlers:
                 calls.start_stopping()
             raise
 
-    def names(self) -> list[str]:
-        return [each.name for each in self._running]
+    def busy_names(self) -> list[str]:
+        return [each.name for each in self._running if not each.backlog_check()()]
 
     def calling(self) -> list[BackgroundCalls]:
         """In any thread: return the one whose function is the caller, if any."""
@@ -51,21 +62,22 @@ class Handlers:
     async def stop(self, limit_s: float) -> None:
         loop = asyncio.get_running_loop()
         until_s = loop.time() + limit_s
-        for each in list(self._running):
-            if each.is_shared:
-                each.start_stopping(limit_s)
-        await self._finish_chains(until_s - limit_s / 2)
+        await asyncio.gather(*[each.refuse_other_nodes(limit_s) for each in self._running])
+        await self._finish_chains(until_s)
         await asyncio.gather(*[each.start_stopping(max(0.0, until_s - loop.time())) for each in self._running])
 
     async def _finish_chains(self, until_s: float) -> None:
-        """A handler may publish to another one, which must stay for that. Each round empties one stage of a chain."""
+        """Each round empties one stage of every chain."""
         loop = asyncio.get_running_loop()
-        for _ in range(len(self._running) - 1):
-            before = self._last_published()
-            checks = [each.backlog_check() for each in self._running]
-            await wait_until(partial(_all_hold, checks), until_s - loop.time())
-            if self._last_published() == before:
+        self._flush_outbox()
+        for _ in range(STAGES_MAX):
+            before = {each: each.arrived_count for each in self._running}
+            await wait_until(partial(_all_hold, [each.backlog_check() for each in before]), until_s - loop.time())
+            self._flush_outbox()
+            fed = [each.name for each, count in before.items() if each.arrived_count > count]
+            if not fed:
                 return
+        log.warning(ENDLESS, self._scope, ", ".join(fed))
 
     def cut_off(self) -> None:
         for each in list(self._running):

@@ -142,12 +142,12 @@ class MessageHandler(BackgroundCalls):
     # --- stopping
 
     @property
-    def is_shared(self) -> bool:
-        if self._plan.queue is None:
-            return False
-        topics = self._session.endpoint.topics
-        members = topics.addressing.table.members_of(topics.scope, self._plan.queue)
-        return sum(each.notice.topic == self._plan.topic for each in members) > 1
+    def arrived_count(self) -> int:
+        return self._backlog.put_count if self._stopping is None else 0
+
+    async def refuse_other_nodes(self, limit_s: float) -> None:
+        if self._stopping is None and not await self._session.endpoint.refuse_other_nodes(self._backlog):
+            self.start_stopping(limit_s)
 
     def backlog_check(self) -> Callable[[], bool]:
         backlog = self._backlog

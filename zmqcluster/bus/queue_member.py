@@ -117,6 +117,18 @@ class QueueReceiver(Receiver):
 
     # --- leaving
 
+    def has_member_elsewhere(self) -> bool:
+        """Return whether another node has a member of its queue with the same topic or pattern."""
+        members = self._addressing.table.members_of(self._topics.scope, self.queue)
+        return any(each.node != self._scheduler.node and each.notice.topic == self._notice.topic for each in members)
+
+    async def refuse_other_nodes(self) -> None:
+        """Stay a member only for this node. Return when the messages that were on their way have arrived."""
+        self._addressing.tell_all(replace(self._notice, state=LEAVING))
+        marks = {link.node: self._mark(link, behind_queues=True) for link in self._possible_publishers()}
+        with Barrier({node: asyncio.shield(mark) for node, mark in marks.items()}) as barrier:
+            await barrier.wait(CONFIRMATION_S_MAX)
+
     def stop_reading(self) -> None:
         """Take the unread messages from the readers, and collect all further ones in a backlog without a reader."""
         self._addressing.announce(replace(self._notice, state=LEAVING))

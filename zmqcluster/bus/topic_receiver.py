@@ -35,6 +35,7 @@ class TopicReceiver(Receiver):
     def __init__(self, topics: Topics, backlog: Backlog, own: RetainedValues) -> None:
         super().__init__(topics, backlog)
         self._own = own
+        self._takes_only_own = False
         self._asked_s = -inf
         self._known: WeakSet[Account] = WeakSet()  # the publishers that it has ever asked
         # These are guarded by the lock of the backlog.
@@ -45,7 +46,7 @@ class TopicReceiver(Receiver):
 
     async def begin(self) -> None:
         await self._topics.take_effect(*self.filters)
-        if self.backlog.is_closed:
+        if self.backlog.is_closed or self._takes_only_own:
             return
         self.is_in_effect = True
         if self._own.is_used:
@@ -54,6 +55,10 @@ class TopicReceiver(Receiver):
             replay_own_past(self, self._topics.history, self._scheduler.node, self._topics.now_s())
         self._begin_recovery()
         self._ask_all()
+
+    async def refuse_other_nodes(self) -> None:
+        self._takes_only_own = True
+        self.is_in_effect = False
 
     def detach(self) -> None:
         super().detach()
@@ -70,7 +75,10 @@ class TopicReceiver(Receiver):
         self._hold_or_pass_on(gap)
 
     def _hold_or_pass_on(self, item: Delivery | Gap) -> None:
-        if item.publisher in self.holds:
+        if self._takes_only_own:
+            if item.publisher == self._scheduler.node:
+                self.pass_on(item)
+        elif item.publisher in self.holds:
             self.holds[item.publisher].hold(self, item)
         elif self.is_in_effect:
             self.pass_on(item)

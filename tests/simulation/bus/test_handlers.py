@@ -8,6 +8,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.bus.bus_world import world as world
+from zmqcluster.bus.handlers import ENDLESS
 
 
 @pytest.fixture
@@ -220,7 +221,7 @@ def test_task_of_an_earlier_call_stops_its_handler_gracefully(trio):
 
 
 @pytest.mark.parametrize("queue", [None, "q"])
-def test_close_finishes_a_chain_of_handlers_even_beside_one_that_feeds_itself(trio, queue):
+def test_close_finishes_a_chain_of_handlers_even_beside_one_that_feeds_itself(trio, caplog, queue):
     bus = trio.buses["b"]
     stored = []
 
@@ -240,6 +241,41 @@ def test_close_finishes_a_chain_of_handlers_even_beside_one_that_feeds_itself(tr
     trio.cluster.run_ms(20)
     trio.run("b", bus.close)
     assert stored == list(range(50))
+    assert texts(caplog) == [ENDLESS % ("plant", "the handler of 'tick'")]
+
+
+@pytest.mark.parametrize("form", ["two handlers", "one handler", "queues"])
+def test_close_under_traffic_takes_no_new_work_and_finishes_the_chain(trio, caplog, form):
+    bus = trio.buses["b"]
+    checked, stored = [], []
+
+    async def handle(message):
+        await asyncio.sleep(0.02)
+        if message.topic == "t":
+            checked.append(message.value)
+            await bus.publish("checked", message.value)
+        else:
+            stored.append(message.value)
+
+    subscriptions = {
+        "two handlers": [("t", None), ("checked", None)],
+        "one handler": [(["t", "checked"], None)],
+        "queues": [("t", "q"), ("checked", "r"), ("checked", "r")],
+    }
+    for topic, queue in subscriptions[form]:
+        trio.run("b", bus.on, topic, handle, queue=queue)
+
+    async def publish():
+        for number in range(600):
+            await trio.buses["a"].publish("t", number)
+            await asyncio.sleep(0.01)
+
+    trio.cluster.spawn("a", publish)
+    trio.cluster.run_ms(1_000)
+    trio.run("b", bus.close)
+    assert 95 <= len(checked) <= 110
+    assert sorted(stored) == checked
+    assert texts(caplog) == []
 
 
 def test_next_member_gets_no_gap_for_what_the_last_one_has_handled_at_its_stop(trio):
