@@ -8,27 +8,30 @@ Rule: a step raises nothing. It returns None after the last item, and ``error`` 
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import AsyncGenerator, Callable, Iterator
 from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
+from queue import SimpleQueue
 from typing import Any, TypeVar
 
 from zmqcluster.bus.service_function import result_of_thread
 from zmqcluster.bus.values import encode_value
 from zmqcluster.constants import MESSAGE_BYTES_MAX
 from zmqcluster.core import THREAD_POOL, current_scheduler
-from zmqcluster.daemon_threads import DaemonThreads
+from zmqcluster.daemon_threads import perform
 from zmqcluster.errors import FrameTooLarge
 from zmqcluster.otp.streams.source import BUFFERED_BYTES_MAX
-from zmqcluster.program.host.futures import SharedFuture
+from zmqcluster.program.host.futures import SharedFuture, settle
 
 __all__ = ["StreamThread", "TaskSteps", "ThreadSteps"]
 
 T = TypeVar("T")
 
 ITEM_BYTES_MAX = MESSAGE_BYTES_MAX - 2 * BUFFERED_BYTES_MAX  # it shares a message with the items before it
+STEP_GRACE_S = 1.0  # for an async generator that has run ahead of its reader, perhaps into its ``finally``
 END = object()
 
 
@@ -40,25 +43,38 @@ def _encoded(item: object) -> bytes:
 
 
 class StreamThread:
-    """The thread of one stream. It calls the function, and runs the generator if that is plain."""
+    """The thread of one stream. It makes ``call``, and then runs the generator if that is plain.
 
-    def __init__(self, context: Context) -> None:
+    All of its work is one function for the node's thread pool, so it keeps the same connections of Django throughout.
+
+    Attributes:
+        called: the outcome of ``call``.
+        ended: done after ``end``, when the work is finished and the connections are returned.
+    """
+
+    def __init__(self, call: Callable[[], Any], context: Context) -> None:
         self.context = context
-        self._thread = DaemonThreads(1, "zmqcluster-service")
-        self._pool = current_scheduler().node_local.get(THREAD_POOL)
+        self._work: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        self.called = self.submit(call)
+        self.ended: Future[None] = Future()
+        self.ended.add_done_callback(lambda ended: settle(self.called, error=ended.exception()))  # if it never began
+        run: Callable[[], None] = partial(context.run, self._run)
+        if (pool := current_scheduler().node_local.get(THREAD_POOL)) is not None:
+            run = partial(pool.call_through, run)
+        threading.Thread(target=perform, args=(self.ended, run), name="zmqcluster-stream", daemon=True).start()
 
     def submit(self, function: Callable[[], T]) -> Future[T]:
-        return self._thread.submit(self.context.run, function)
-
-    def submit_managed(self, function: Callable[[], T]) -> Future[T]:
-        """``submit`` for the first and the last work, around which Django's connections are managed."""
-        if self._pool is None:
-            return self.submit(function)
-        return self._thread.submit(self._pool.call_through, partial(self.context.run, function))
+        future: Future[T] = Future()
+        self._work.put(partial(perform, future, function))
+        return future
 
     def end(self) -> None:
         """Let it end after its work."""
-        self._thread.shutdown()
+        self._work.put(None)
+
+    def _run(self) -> None:
+        while (work := self._work.get()) is not None:
+            work()
 
 
 class ThreadSteps:
@@ -68,17 +84,16 @@ class ThreadSteps:
         self.error: BaseException | None = None
         self._generator = generator
         self._thread = thread
-        self._closing: Future[None] | None = None
 
     async def step(self) -> bytes | None:
         return await result_of_thread(self._thread.submit(self._step))
 
-    def close(self) -> None:
-        self._closing = self._thread.submit_managed(self._close)
+    def close(self, is_step_awaited: bool) -> None:
+        self._thread.submit(self._close)
+        self._thread.end()
 
     async def until_closed(self) -> None:
-        assert self._closing is not None
-        await result_of_thread(self._closing)
+        await result_of_thread(self._thread.ended)
 
     def _step(self) -> bytes | None:
         try:
@@ -97,7 +112,11 @@ class ThreadSteps:
 
 
 class TaskSteps:
-    """The steps of an async generator, on ``loop``. The close cancels the one that runs."""
+    """The steps of an async generator, on ``loop``.
+
+    The close cancels the step that runs: at once if the reader was waiting for it, and otherwise after a grace period.
+    Nothing tells whether that step awaits the next item or is already in the generator's ``finally``.
+    """
 
     def __init__(self, generator: AsyncGenerator[Any, None], loop: asyncio.AbstractEventLoop, context: Context) -> None:
         self.error: BaseException | None = None
@@ -119,17 +138,23 @@ class TaskSteps:
             return wanted.result()
         return self._ended.result()  # raises if the task was cancelled before it began
 
-    def close(self) -> None:
+    def close(self, is_step_awaited: bool) -> None:
         with suppress(RuntimeError):  # the loop is closed
-            self._loop.call_soon_threadsafe(self._interrupt)
+            self._loop.call_soon_threadsafe(self._begin_close, is_step_awaited)
 
     async def until_closed(self) -> None:
         if not self._loop.is_closed():
             await asyncio.shield(self._ended)
 
-    def _interrupt(self) -> None:
+    def _begin_close(self, is_step_awaited: bool) -> None:
         self._is_closing = True
         self._wanted.put_nowait(None)
+        if is_step_awaited:
+            self._cancel_step()
+        elif self._stepping is not None:
+            self._loop.call_later(STEP_GRACE_S, self._cancel_step)
+
+    def _cancel_step(self) -> None:
         if self._stepping is not None:
             self._stepping.cancel()
 

@@ -138,6 +138,9 @@ class ServiceFunction:
             error = self._errors.explained(error, len(arguments))
         return remote_error(self._scheduler.node, self.name, error)
 
+    def end_streams(self) -> None:
+        """Give the readers ``ServerExited``, and close the generators. Only a generator function has any."""
+
     def close(self) -> None:
         """Let the threads end after their work."""
         self._is_closed = True

@@ -31,6 +31,7 @@ from zmqcluster.otp.streams.source import Source
 __all__ = ["ServiceGenerator"]
 
 ENDED = encode_value(None)
+STOPPED = Shutdown("the service was stopped")
 
 Items = Iterator[Any] | AsyncGenerator[Any, None]
 Steps = ThreadSteps | TaskSteps
@@ -53,6 +54,13 @@ class ServiceGenerator(ServiceFunction):
         self.takes_requests = not is_generator(function)
         self._run_request = self.run
         self.run = self._run
+        self._sources: dict[Pid, None] = {}
+        self._are_streams_ended = False
+
+    def end_streams(self) -> None:
+        self._are_streams_ended = True
+        for source in list(self._sources):
+            self._scheduler.exit(source, source, STOPPED)
 
     def _run(self, request: QueuedRequest, begun: Awaitable[Any] | None) -> Awaitable[Outcome]:
         return self._run_stream(request) if request.is_stream else self._run_request(request, begun)
@@ -68,17 +76,18 @@ class ServiceGenerator(ServiceFunction):
 
     async def _run_generator(self, request: QueuedRequest) -> BaseException | None:
         """Return what it has raised, once it is closed."""
-        thread = StreamThread(self.context.copy())
+        thread = StreamThread(partial(self._call, request), self.context.copy())
         try:
-            generator = await result_of_thread(thread.submit_managed(partial(self._call, request)))
+            generator = await result_of_thread(thread.called)
             if isinstance(generator, BaseException):
                 return generator
             steps = self._steps_of(generator, thread, request)
+            source = Source(f"the stream {self.name!r}")
             try:
-                await self._run_source(steps, request)
+                await self._run_source(source, steps, request)
             finally:
                 request.begin_close()
-                steps.close()
+                steps.close(is_step_awaited=source.was_reader_waiting)
         finally:
             thread.end()
         await steps.until_closed()
@@ -104,7 +113,7 @@ class ServiceGenerator(ServiceFunction):
             self.runners[asyncio.current_task()] = request.thread
             return ThreadSteps(generator, thread)
         thread.end()
-        context = thread.context
+        context = thread.context.copy()  # the thread may still be in it
         if self._loop is not self._scheduler.loop:
             context = Context()
             context.run(RUNNING_FUNCTION.set, self)
@@ -114,20 +123,23 @@ class ServiceGenerator(ServiceFunction):
         self.runners[asyncio.current_task()] = steps.coroutine
         return steps
 
-    async def _run_source(self, steps: Steps, request: QueuedRequest) -> None:
-        """Return when the reader has all items, or has gone."""
+    async def _run_source(self, source: Source, steps: Steps, request: QueuedRequest) -> None:
+        """Return when the reader has all items or has gone, or after ``end_streams``."""
         scheduler = self._scheduler
         stand_in = cast(Pid, request.arguments[0])
         request.end_step()
-        source = scheduler.spawn(Source(f"the stream {self.name!r}").run(self._items(steps, request), stand_in))
+        pid = scheduler.spawn(source.run(self._items(steps, request), stand_in))
         has_ended = asyncio.Event()
-        if not at_end(source, "stream", lambda _: has_ended.set()):
+        if not at_end(pid, "stream", lambda _: has_ended.set()):
             return
+        self._sources[pid] = None
         try:
-            scheduler.deliver_internal(source, stand_in, source)
-            await has_ended.wait()
+            scheduler.deliver_internal(pid, stand_in, pid)
+            if not self._are_streams_ended:
+                await has_ended.wait()
         finally:
-            scheduler.exit(source, source, Shutdown("the service was stopped"))
+            del self._sources[pid]
+            scheduler.exit(pid, pid, STOPPED)
 
     async def _items(self, steps: Steps, request: QueuedRequest) -> AsyncGenerator[bytes, None]:
         while True:

@@ -123,6 +123,14 @@ class ServiceMember(SystemServer):
         for caller in self._queue.clear():
             caller.fail(NoProcessError(self._function.name))
 
+    def end_streams(self) -> bool:
+        """End the streams, and return whether there are any. Each request stays open until its generator is closed."""
+        has_streams = any(work.request is not None and work.request.is_stream for work in self._tasks.values())
+        if has_streams:
+            self.refuse_waiting()  # or they would begin in place of these
+        self._function.end_streams()
+        return has_streams
+
     def _on_end(self, _: Pid) -> None:
         self._has_ended = True
         self._queue.clear()

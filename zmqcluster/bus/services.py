@@ -14,6 +14,7 @@ from zmqcluster.bus.service_caller import ServiceCaller
 from zmqcluster.cluster.groups.handle import KIND as GROUPS
 from zmqcluster.cluster.groups.handle import Groups, drain_member, start_for_node
 from zmqcluster.cluster.pubsub.topics import KIND as PUBSUB
+from zmqcluster.constants import CLEANUP_S_MAX
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import UsageError
 from zmqcluster.exits import Shutdown
@@ -34,6 +35,10 @@ log = logging.getLogger("zmqcluster.bus")
 CUT_OFF = (
     "Bus(%r): the service %r stops before it has answered all requests, because its share of shutdown_s is over. "
     "The callers of those that run get ServerExited"
+)
+STREAMS_CUT_OFF = (
+    "Bus(%r): the service %r closes its generators, because its share of shutdown_s is nearly over. "
+    "Their readers get ServerExited"
 )
 
 
@@ -82,8 +87,13 @@ class Server:
     async def _drain_and_exit(self, limit_s: float) -> None:
         scheduler = self._scheduler
         name = self._function.name
-        if not await drain_member(self._groups, name, self._member, self._possible_callers(), limit_s):
-            log.warning(CUT_OFF, self._scope, name)
+        cleanup_s = min(CLEANUP_S_MAX, limit_s / 2)  # for the ``finally`` of generators
+        end_of_streams = scheduler.loop.call_later(limit_s - cleanup_s, self._end_streams)
+        try:
+            if not await drain_member(self._groups, name, self._member, self._possible_callers(), limit_s):
+                log.warning(CUT_OFF, self._scope, name)
+        finally:
+            end_of_streams.cancel()
         server = scheduler.server_of(self._member)
         if server is not None:
             server.refuse_waiting()
@@ -91,6 +101,11 @@ class Server:
             await wait_until(lambda: scheduler.describe(self._member) is None, None)
         for callback in self._on_stopped:
             callback(self)
+
+    def _end_streams(self) -> None:
+        member = self.member()
+        if member is not None and member.end_streams():
+            log.warning(STREAMS_CUT_OFF, self._scope, self.name)
 
     def _possible_callers(self) -> list[str]:
         """Return the peers that run this Bus's scope. Those of another scope must not delay the stop."""

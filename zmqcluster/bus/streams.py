@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Iterator
 from concurrent.futures import Future
 from contextlib import ExitStack, contextmanager
+from copy import copy
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, ClassVar, Self
@@ -53,6 +54,8 @@ class StreamBlock:
     @contextmanager
     def waiting(self) -> Iterator[Future[Any]]:
         """Yield the future to wait for, and then take its items. After an error, each further wait raises it again."""
+        if self.portal.error is not None:  # first, because in a forked child no lock is released and no future ends
+            raise copy(self.portal.error)
         if not self._reader.acquire(blocking=False):
             raise UsageError(f"the stream {self._request.name!r} has another reader: give each reader its own")
         try:
@@ -90,6 +93,10 @@ class StreamBlock:
             self._request.span.end(self._error)
         if self.pending is not None:
             self.pending.cancel()
+        self.close_soon()
+
+    def close_soon(self) -> None:
+        """Let the server close its generator. It takes no lock, so a finalizer may call it in any thread."""
         if self.portal.error is None:  # otherwise it has ended with the Bus, or is that of this process's parent
             self._reading.close_soon()
 
@@ -104,6 +111,10 @@ class BaseServiceStream:
         self._request = request
         self._block: StreamBlock | None = None
         self._was_opened = False
+
+    def __del__(self) -> None:
+        if self._block is not None:  # it was entered, and never left
+            self._block.close_soon()
 
     def __repr__(self) -> str:
         return f"<stream {self._request.name!r}>"

@@ -109,6 +109,86 @@ def test_a_stop_finishes_the_streams_that_are_open(start):
     assert output(server).count("closed") == 2
 
 
+def test_a_program_that_stops_waits_for_the_cleanup_of_an_endless_generator(start):
+    program = start("""
+        def endless():
+            try:
+                while True:
+                    yield
+            finally:
+                time.sleep(0.1)
+                print("parked")
+
+        bus = zc.Bus("lab", shutdown_s=4)
+        bus.serve("scan", endless)
+        items = zc.Bus("lab").stream("scan", timeout_s=30).__enter__()
+        next(items)
+        bus.close()
+        os._exit(0)
+    """)
+    assert output(program) == "parked"
+
+
+def test_a_forked_child_can_neither_read_nor_close_its_parents_stream(start):
+    program = start("""
+        def scan():
+            yield from range(1_000)
+
+        with zc.Bus("lab") as bus:
+            bus.serve("scan", scan)
+            items = bus.stream("scan", timeout_s=None).__enter__()
+            if os.fork() == 0:
+                signal.alarm(10)
+                try:
+                    next(items)
+                except zc.UsageError as error:
+                    print(error)
+                del items
+                os._exit(0)
+            os.wait()
+            assert list(items) == list(range(1_000))
+    """)
+    assert "fork" in output(program)
+
+
+def test_a_plain_generator_keeps_one_connection_of_django(start):
+    pytest.importorskip("django")
+    program = start("""
+        import django
+        from django.conf import settings
+        from django.db import connection, connections, transaction
+
+        database = {"ENGINE": "django.db.backends.sqlite3", "NAME": os.environ["HOME"] + "/db", "CONN_MAX_AGE": 60}
+        settings.configure(DATABASES={"default": database})
+        django.setup()
+        used = set()
+
+        def execute(sql):
+            used.add(connections["default"])
+            return connection.cursor().execute(sql).fetchall()
+
+        def scan(outcome):
+            with transaction.atomic():
+                execute(f"insert into scans values ('{outcome}')")
+                try:
+                    while True:
+                        yield
+                except GeneratorExit:
+                    if outcome == "rolled back":
+                        raise
+
+        with zc.Bus("lab") as bus:
+            bus.serve("execute", execute)
+            bus.serve("scan", scan)
+            bus.request("execute", "create table scans (outcome)", timeout_s=30)
+            for outcome in ("rolled back", "committed"):
+                with bus.stream("scan", outcome, timeout_s=30) as items:
+                    next(items)
+            print(*bus.request("execute", "select * from scans", timeout_s=30)[0], len(used))
+    """)
+    assert output(program) == "committed 1"
+
+
 CANCELLABLE = """
 async def work(label):
     print(label, "begins")

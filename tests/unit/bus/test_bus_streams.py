@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import gc
 import threading
 import types
 from contextvars import ContextVar
@@ -238,7 +239,7 @@ async def test_a_reader_that_is_cancelled_at_any_stage_frees_the_server(node, tu
             await asyncio.sleep(0)
         reading.cancel()
         await asyncio.wait([reading])
-        assert await asyncio.wait_for(first(), 2) == 0
+        assert await asyncio.wait_for(first(), 2 + 2 * generator_steps.STEP_GRACE_S) == 0
         assert set(node.scheduler.pids()) == processes
     assert not caplog.text
 
@@ -256,6 +257,81 @@ async def test_the_close_of_the_readers_bus_is_an_error_and_closes_the_generator
                 await waiting
             await asyncio.sleep(1)
             assert events == ["closed"]
+
+
+@pytest.mark.parametrize("read_count", [1, 3])
+async def test_leaving_lets_a_cleanup_finish_into_which_the_generator_has_run_ahead(node, read_count):
+    events = []
+
+    async def scan():
+        try:
+            for number in range(3):
+                yield number
+        finally:
+            await asyncio.sleep(0.9)
+            events.append("parked")
+
+    async with zc.AsyncBus("lab") as bus:
+        await bus.serve("scan", scan)
+        async with bus.stream("scan") as items:
+            for _ in range(read_count):
+                await anext(items)
+            await asyncio.sleep(0.1)
+        assert events == ["parked"]
+
+
+@pytest.mark.parametrize(("is_awaited", "grace_s"), [(True, 0), (False, 1)])
+async def test_only_a_step_that_the_reader_has_not_asked_for_gets_a_grace(node, is_awaited, grace_s):
+    events = []
+    clock = asyncio.get_running_loop().time
+    async with zc.AsyncBus("lab") as bus:
+        await bus.serve("scan", functools.partial(ticks, events))
+        async with bus.stream("scan", 1_000) as items:
+            await anext(items)
+            if is_awaited:
+                with pytest.raises(TimeoutError):
+                    await asyncio.wait_for(anext(items), 0.1)
+            left_s = clock()
+        assert events == ["closed"]
+        assert clock() - left_s == pytest.approx(grace_s + 0.5, abs=0.1)
+
+
+async def test_a_stop_ends_endless_streams_in_time_for_their_cleanup(node, caplog):
+    events = []
+
+    async def read_all():
+        async with bus.stream("scan", 1_000, timeout_s=None) as items:
+            return [item async for item in items]
+
+    async with zc.AsyncBus("lab") as bus:
+        service = await bus.serve("scan", functools.partial(ticks, events))
+        reading = asyncio.create_task(read_all())
+        await asyncio.sleep(0.1)
+        waiting = asyncio.create_task(read_all())
+        await asyncio.sleep(0.1)
+        await service.stop()
+        assert events == ["closed"]
+        with pytest.raises(zc.ServerExited, match="the service was stopped"):
+            await reading
+        await bus.serve("scan", count)
+        assert await waiting == list(range(1_000))
+    [record] = caplog.records
+    assert "'scan' closes its generators" in record.message
+
+
+async def test_a_block_that_is_collected_in_any_thread_closes_its_generator(node):
+    events = []
+    async with zc.AsyncBus("lab") as bus:
+        await bus.serve("scan", functools.partial(ticks, events))
+        cycle = [await bus.stream("scan", 1_000).__aenter__()]
+        await anext(cycle[0])
+        cycle.append(cycle)
+        del cycle
+        collector = threading.Thread(target=gc.collect)
+        collector.start()
+        collector.join()
+        await asyncio.sleep(2)
+        assert events == ["closed"]
 
 
 async def test_mistakes_of_habit_say_what_to_write(node):

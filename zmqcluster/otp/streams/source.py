@@ -39,6 +39,9 @@ class Source:
     Args:
         raises: the errors that the generator declares.
         server: the GenServer that links to the source, if any. A durable one has a ``state``.
+
+    Attributes:
+        was_reader_waiting: whether the reader was waiting for an item when the stream ended.
     """
 
     def __init__(
@@ -48,6 +51,7 @@ class Source:
         server: Pid | None = None,
         state: StreamState | None = None,
     ) -> None:
+        self.was_reader_waiting = False
         self._scheduler = current_scheduler()
         self._server = server
         self._name = name
@@ -71,7 +75,9 @@ class Source:
         trap_exits()
         monitor(stand_in)
         try:
-            self._cut_off(self._name, await self._serve(items))
+            reason = await self._serve(items)
+            self.was_reader_waiting = self._request is not None
+            self._cut_off(self._name, reason)
             await self._stop_generator()
         finally:
             if self._server is not None:
