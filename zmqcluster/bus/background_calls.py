@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import Self
+from typing import Any, Self
 
 from zmqcluster.bus.callbacks import Callback
 from zmqcluster.bus.portal import Portal
@@ -37,7 +37,7 @@ class BackgroundCalls(ABC):
         self._callback = Callback(f"Bus({scope!r}): {name}", portal, loop)
         self._stop_s = stop_s
         self._stopping: asyncio.Task[None] | None = None
-        self._on_stopped: list[Callable[[Self], object]] = []
+        self._on_stopped: list[Callable[[Any], object]] = []
 
     @abstractmethod
     async def begin(self) -> None:

@@ -144,7 +144,7 @@ class Callback:
     def _log_failure(self, error: BaseException) -> None:
         self.failed_count += 1
         *_, (frame, line) = traceback.walk_tb(error.__traceback__)
-        if not self._failures.allows((type(error), frame.f_code.co_filename, line)):
+        if not self._failures.allows((type(error).__qualname__, frame.f_code.co_filename, line)):
             return
         trace = "".join(traceback.format_exception(error)).rstrip()
         masked = masked_text(trace)

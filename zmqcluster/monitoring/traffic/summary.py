@@ -223,8 +223,8 @@ class Rows:
             if topic.gone:
                 topic.successor = self._successor(topic)
         _match(topics, self._subscriptions)
-        for key, service in self._services.items():
-            service.mean_s, service.p99_s = self._durations[key].mean_and_p99_s()
+        for scope_and_name, service in self._services.items():
+            service.mean_s, service.p99_s = self._durations[scope_and_name].mean_and_p99_s()
         for link in self._links.values():
             link.flows.sort(key=_heaviest_first)
         if any(report.is_partial for report in self._snapshot.reports.values()):
