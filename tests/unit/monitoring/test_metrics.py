@@ -253,7 +253,7 @@ def test_extra_is_missing_then_config_error_names_it(monkeypatch: pytest.MonkeyP
         with pytest.raises(zc.ConfigError, match=r"zmqcluster\[opentelemetry\]"):
             zc.trace_calls()
 
-    for module in ("prometheus", "opentelemetry"):
+    for module in ("prometheus", "bus_tracer"):  # imported directly: what they import may be loaded already
         monkeypatch.setitem(sys.modules, f"zmqcluster.monitoring.{module}", None)
     run(main)
 
