@@ -2,9 +2,7 @@ import zmqcluster as zc
 
 
 def grade(celsius: float) -> str:
-    if celsius > 210:
-        return "too hot"
-    return "fine"
+    return "too hot" if celsius > 210 else "fine"
 
 
 with zc.Bus("factory", name="grader") as bus:
