@@ -17,7 +17,7 @@ from typing import Any
 
 from zmqcluster.commands.command import Command, Options, add_security, print_remark, print_text, security_of
 from zmqcluster.commands.running_scopes import nodes_of_this_host
-from zmqcluster.errors import ConnectionFailed, NoProcessError
+from zmqcluster.errors import CallTimeout, ConnectionFailed, NoProcessError
 from zmqcluster.ids import NodeName
 from zmqcluster.monitoring import inspect
 from zmqcluster.monitoring.hidden_node import connect_to, full_name_of, nodes_called, run_hidden_node
@@ -48,21 +48,38 @@ def _perform(options: Options) -> None:
         return run_hidden_node(main, *arguments, peer=target, purpose="dashboard", **security)
 
     has_waited = False
-    while (target := _target(options.node)) is None or (members := run(target, _members, target)) is None:
+    while (found := _first_answer(_targets(options.node), lambda each: run(each, _members, each))) is None:
         if not has_waited:
             has_waited = True
             print_remark(_waiting_text(options.node))
         time.sleep(LOOK_AGAIN_S)
+    target, members = found
     server.serve(application.dashboard_app(members), partial(run, target), port=options.port, on_start=print_text)
 
 
-def _target(name: str | None) -> NodeName | None:
-    """Return the node with this name, by default any of this host. None: it does not run yet."""
+def _targets(name: str | None) -> list[NodeName]:
+    """Return the node with this name if it runs, by default all of this host."""
     if name is None:
-        name = next((each for each in nodes_of_this_host() if not is_command_name(each)), None)
-    if name is None or ("@" not in name and not nodes_called(name)):
-        return None
-    return full_name_of(name)
+        return [NodeName.parse(each) for each in nodes_of_this_host() if not is_command_name(each)]
+    return [full_name_of(name)] if "@" in name or nodes_called(name) else []
+
+
+def _first_answer(
+    targets: list[NodeName], members_of: Callable[[NodeName], list[str] | None]
+) -> tuple[NodeName, list[str]] | None:
+    """Return the first target that answers, and its members. None: none runs. If all fail, raise the first error."""
+    errors = []
+    for target in targets:
+        try:
+            members = members_of(target)
+        except (ConnectionFailed, CallTimeout) as error:
+            errors.append(error)
+        else:
+            if members is not None:
+                return target, members
+    if errors:
+        raise errors[0]
+    return None
 
 
 def _waiting_text(name: str | None) -> str:

@@ -82,7 +82,7 @@ def sentences(
     client_states = ["up", "stalled"]
     if not has_workers:  # a bus can consist of clients alone
         needed += clients
-        client_states += ["suspect", "silent"]
+        client_states += ["suspect", "silent", "unreachable"]
     if all(node.state == "down" for node in needed):
         return [
             Sentence(

@@ -94,6 +94,13 @@ def test_a_node_that_does_not_count_is_named_but_is_no_problem() -> None:
     assert "kiln" in history.view().bus.notes[0].more
 
 
+def test_a_program_that_only_the_others_reach_is_not_well() -> None:
+    history = ClusterHistory()
+    for clock_ms in (1_000, 2_000):
+        history.add(clock_ms, {OVEN: replace(report(OVEN, [OVEN, KILN], workers=0), children={})}, {OVEN: "up"})
+    assert summary(history) == ["kiln is unreachable: the dashboard cannot connect, but other nodes can."]
+
+
 def test_a_restarted_program_keeps_its_name() -> None:
     history = ClusterHistory()
     poll(history, 1, {OVEN: ScopeTraffic("plant")})
