@@ -123,7 +123,8 @@ class ClusterHistory:
 
     def add_traffic(self, snapshot: Snapshot) -> None:
         """Add the traffic of the last poll. A silent node that the others have lost counts as gone."""
-        silent = {name: why for name, why in snapshot.silent.items() if self._nodes[name].state != "down"}
+        running = {name for name, node in self._nodes.items() if node.state != "down"}
+        silent = {name: why for name, why in snapshot.silent.items() if name in running}
         self.bus.add(Snapshot(snapshot.reports, silent, snapshot.details))
 
     def add_stores(self, answers: Mapping[str, Mapping[str, Any]]) -> None:

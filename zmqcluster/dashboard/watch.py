@@ -22,6 +22,7 @@ from zmqcluster.errors import ClusterError
 from zmqcluster.monitoring import inspect
 from zmqcluster.monitoring.inspect import NodeReport
 from zmqcluster.monitoring.peer_endpoints import endpoints_of
+from zmqcluster.monitoring.traffic.blocked_loop import explain_silence
 from zmqcluster.monitoring.traffic.collect import traffic_at
 from zmqcluster.monitoring.traffic.snapshot import Snapshot
 from zmqcluster.runtime.node import Node
@@ -133,6 +134,7 @@ class Watch:
         states = {name: self.node.state(name) for name in names}
         self._history.add(time.time_ns() // 1_000_000, dict(zip(names, reports, strict=True)), states, clients)
         if is_traffic_due:
+            self._add_blocked_loops(traffic)
             self._history.add_traffic(traffic)
         else:
             self._history.bus.skip()
@@ -177,6 +179,13 @@ class Watch:
             traffic.reports[name], traffic.details[name] = await traffic_at(name, ANSWER_S_MAX)
         except ClusterError:
             traffic.silent[name] = "it is frozen, busy, or without an inspector"
+
+    def _add_blocked_loops(self, traffic: Snapshot) -> None:
+        """A program of this host tells where its loop is blocked, also if it is not connected."""
+        if self.node.run_directories():
+            for name in {*self._history.peers(), *traffic.silent} - traffic.reports.keys():
+                if reason := explain_silence(name, without_file=None):
+                    traffic.silent[name] = reason
 
     async def _report(self, name: str) -> NodeReport | None:
         try:

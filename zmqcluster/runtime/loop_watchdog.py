@@ -1,6 +1,6 @@
 """Watchdog thread for the event loop: it logs a block of the loop, with its cause if there is evidence for one.
 
-    while the block lasts, the thread looks at the loop's stack, and calls ``while_blocked``
+    while the block lasts, the thread looks at the loop's stack, keeps a ``BlockFile``, and calls ``while_blocked``
         two looks find the same code of the user, and the thread was on time ──> that code blocks the loop
         it has lasted for 4 × limit since the first look ──────────────────────> unknown, with the stack
     otherwise, when the loop turns again, it compares the CPU time that was used with the lag
@@ -22,14 +22,18 @@ and computing code keeps it for 5 ms each time. A late turn waits until a stack 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import gc
+import json
 import logging
+import os
 import sys
 import threading
 import time
 import traceback
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Sequence
 from itertools import takewhile
+from pathlib import Path
 from types import FrameType
 
 from zmqcluster import telemetry
@@ -70,9 +74,13 @@ class Watchdog:
         name: the name of the node.
         limit_ms: a loop that misses its ticks for longer counts as blocked.
         while_blocked: called in the watchdog thread, at least every ``limit_ms`` while the loop is blocked.
+        paths: of its ``BlockFile``.
     """
 
-    def __init__(self, name: str, limit_ms: int, while_blocked: Callable[[], object] = lambda: None) -> None:
+    def __init__(
+        self, name: str, limit_ms: int, while_blocked: Callable[[], object] = lambda: None, paths: Sequence[Path] = ()
+    ) -> None:
+        self._file = BlockFile(paths)
         self._name = name
         self._limit_s = limit_ms / 1000
         self._while_blocked = while_blocked
@@ -165,12 +173,18 @@ class Watchdog:
             due_s = max(time.monotonic(), self._turned_s) + sleep_s
             self._wakeup.acquire(timeout=max(0.0, due_s - time.monotonic()))
             if self._is_stopping:
+                self._file.remove()
                 return
             late_s = max(0.0, time.monotonic() - due_s)
             with self._reading:
                 sleep_s = self._look(late_s)
+                block = self._block
             if time.monotonic() - self._turned_s > self._limit_s:
                 self._while_blocked()
+            if block.since_s == self._turned_s and block.lasting.has_user_code:
+                self._file.write(block.since_s, block.last_of_user)
+            else:
+                self._file.remove()
 
     def _look(self, late_s: float) -> float:
         """Look at the loop if its tick is overdue, and return the seconds until the next look."""
@@ -200,6 +214,33 @@ class Watchdog:
         block.shown = stack
         key = block.lasting.functions if block.lasting.has_user_code else ()
         self._log(block, lag_s, cause, key, is_serious=True)
+
+
+class BlockFile:
+    """Tells the tools of this host where the user's code blocks the loop, because the node cannot answer them.
+
+    It is JSON: the ``pid``, ``since_s`` by the monotonic clock, and ``calls``, each a file, a line and a function.
+    monitoring/traffic/blocked_loop.py reads it. If it cannot be written, the log still has the same.
+    """
+
+    def __init__(self, paths: Sequence[Path]) -> None:
+        self._paths = paths
+        self._text = ""  # as it was written
+
+    def write(self, since_s: float, stack: Stack) -> None:
+        text = json.dumps({"pid": os.getpid(), "since_s": since_s, "calls": [call[:3] for call in stack.calls]})
+        if text != self._text:
+            self._text = text
+            for path in self._paths:
+                with contextlib.suppress(OSError):
+                    path.write_text(text, encoding="ascii")
+
+    def remove(self) -> None:
+        if self._text:
+            self._text = ""
+            for path in self._paths:
+                with contextlib.suppress(OSError):
+                    path.unlink()
 
 
 class Block:

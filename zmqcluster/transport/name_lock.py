@@ -22,7 +22,7 @@ from pathlib import Path
 from zmqcluster.errors import ConfigError, NameInUse
 from zmqcluster.transport.addresses import tcp_address
 from zmqcluster.transport.fork_cleanup import fork_lock, on_fork
-from zmqcluster.transport.run_directory import FRAMES_SUFFIX, GOSSIP_SUFFIX, LOCK_SUFFIX, socket_path
+from zmqcluster.transport.run_directory import BLOCKED_SUFFIX, FRAMES_SUFFIX, GOSSIP_SUFFIX, LOCK_SUFFIX, socket_path
 
 __all__ = [
     "NameLock",
@@ -152,11 +152,11 @@ def is_name_held(run_dir: Path, node: str) -> bool:
 
 
 def remove_stale_sockets(run_dir: Path, node: str) -> None:
-    """Remove the socket files of a killed node; do nothing if the node runs again."""
+    """Remove the socket files of a killed node, and that of its watchdog; do nothing if the node runs again."""
     lock = NameLock(run_dir, node)
     with contextlib.suppress(NameInUse):
         lock.acquire()
-        for suffix in (FRAMES_SUFFIX, GOSSIP_SUFFIX):
+        for suffix in (FRAMES_SUFFIX, GOSSIP_SUFFIX, BLOCKED_SUFFIX):
             socket_path(run_dir, node, suffix).unlink(missing_ok=True)
         lock.release()
 

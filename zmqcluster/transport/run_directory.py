@@ -7,6 +7,7 @@
         4c1f…9a.lock           locked by the process that runs the node; see ``name_lock``
         4c1f…9a.ipc            receives frames
         4c1f…9a-gossip.ipc     publishes gossip
+        4c1f…9a.blocked        exists while the node's event loop is blocked; see ``loop_watchdog``
         nodes/                 the entries; see ``discovery.local``
 
 4c1f…9a is a hash of the node's full name, because the path of a socket has at most 100 bytes.
@@ -33,6 +34,7 @@ from zmqcluster.ids import NodeName
 from zmqcluster.transport.addresses import IPC_PATH_BYTES_MAX
 
 __all__ = [
+    "BLOCKED_SUFFIX",
     "FRAMES_SUFFIX",
     "GOSSIP_SUFFIX",
     "LOCK_SUFFIX",
@@ -48,6 +50,7 @@ __all__ = [
 ]
 
 FRAMES_SUFFIX, GOSSIP_SUFFIX, LOCK_SUFFIX = ".ipc", "-gossip.ipc", ".lock"
+BLOCKED_SUFFIX = ".blocked"
 LOOPBACK_NAMES = ("localhost", "::1")
 LOGIN_DIRECTORY = "/run/user"  # Source: systemd, pam_systemd(8)
 TEMPORARY_DIRECTORY = Path("/tmp")

@@ -152,7 +152,7 @@ def test_factory_is_healthy_until_seven_mistakes_are_made(start: Start) -> None:
         "no_server": ["nobody serves 'grade'", "one"],
         "wrong_type": ["confused", "from camera to 'camera.belt'", "Reading"],
         "full_link": ["'camera.belt' in 'factory' fills the link from camera"],
-        "not_answering": ["client["],
+        "not_answering": ["client[", "its event loop has been blocked for", "<string>:6 in main"],
     }
     problems = look_until(set(expected), "--timeout", "2")
     for kind, parts in expected.items():

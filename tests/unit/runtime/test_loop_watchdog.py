@@ -8,6 +8,7 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -230,6 +231,17 @@ def test_blocked_loop_then_while_blocked_is_called_repeatedly() -> None:
     watchdog = Watchdog(NAME, LIMIT_MS, lambda: done.append(None))
     compute(lambda: len(done) > 2)
     watchdog.stop()
+
+
+def test_blocked_loop_then_its_file_exists_until_it_turns(tmp_path: Path) -> None:
+    path = tmp_path / "a.blocked"
+    watchdog = Watchdog(NAME, LIMIT_MS, paths=[path])
+    compute(lambda: path.exists() and '"compute"' in path.read_text(encoding="ascii"))
+    while path.exists():
+        watchdog.turned()
+    compute(path.exists)
+    watchdog.stop()
+    assert not path.exists()
 
 
 def test_loop_that_turns_then_no_log_and_no_telemetry(

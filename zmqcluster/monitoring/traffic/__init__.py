@@ -1,18 +1,19 @@
 """The traffic of Buses and PubSubs: who sends how much to whom, and what is wrong with it.
 
-    report.py         what one node reports: totals
-    details.py        and beside them: durations, timeouts, gaps, hangs and silences
-    node_counts.py    reads the report from the node's counters, which are in native/scheduler/tallies.pxi
-    node_details.py   reads the details
-    hangs.py          tells a call that hangs from a slow one, and a silence from a pause
-    user_line.py      finds the line at which a call hangs
-    series.py         the same counts, for Prometheus
+report.py         what one node reports: totals
+details.py        and beside them: durations, timeouts, gaps, hangs and silences
+node_counts.py    reads the report from the node's counters, which are in native/scheduler/tallies.pxi
+node_details.py   reads the details
+hangs.py          tells a call that hangs from a slow one, and a silence from a pause
+user_line.py      finds the line at which a call hangs
+series.py         the same counts, for Prometheus
 
-    collect.py        asks all nodes and clients of a cluster for them, without subscribing to anything
-    snapshot.py       their answers
-    summary.py        turns two snapshots into the topics, subscriptions, services and links of rows.py
-    durations.py      how long the requests of a service take
-    program_names.py  the short names of nodes
-    findings.py       names the likely mistakes in a summary
-    checks/           finds each kind of them
+collect.py        asks all nodes and clients of a cluster for them, without subscribing to anything
+blocked_loop.py   explains why a program of this host does not answer
+snapshot.py       their answers
+summary.py        turns two snapshots into the topics, subscriptions, services and links of rows.py
+durations.py      how long the requests of a service take
+program_names.py  the short names of nodes
+findings.py       names the likely mistakes in a summary
+checks/           finds each kind of them
 """

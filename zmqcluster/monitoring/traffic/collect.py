@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from zmqcluster.errors import CallTimeout, ClusterError, ConnectionFailed, NoConnectionError, NoProcessError
 from zmqcluster.monitoring import inspect
 from zmqcluster.monitoring.hidden_node import connect_to
+from zmqcluster.monitoring.traffic.blocked_loop import explain_silence
 from zmqcluster.monitoring.traffic.details import Details
 from zmqcluster.monitoring.traffic.report import HAS_LEFT, NO_INSPECTOR, NodeTraffic
 from zmqcluster.monitoring.traffic.rows import Summary
@@ -79,13 +80,20 @@ async def _add_report(snapshot: Snapshot, name: str, known_to: str | None, timeo
     except NoProcessError:
         snapshot.silent[name] = NO_INSPECTOR
     except CallTimeout:
-        snapshot.silent[name] = f"it is blocked or stopped: no answer within {timeout_s:g} s"
+        snapshot.silent[name] = _local_reason(name) or f"it is blocked or stopped: no answer within {timeout_s:g} s"
     except NoConnectionError:
         snapshot.silent[name] = HAS_LEFT
     except ConnectionFailed as error:
         snapshot.silent[name] = str(error)
-        if is_client_name(name) and own_node().last_problem(name) == "nobody listens there":
+        problem = own_node().last_problem(name)
+        if problem is None:  # only the time is over
+            snapshot.silent[name] = _local_reason(name) or str(error)
+        elif is_client_name(name) and problem == "nobody listens there":
             snapshot.silent[name] = HAS_LEFT
     except ClusterError as error:
         snapshot.silent[name] = str(error)
     return []
+
+
+def _local_reason(name: str) -> str | None:
+    return explain_silence(name) if own_node().run_directories() else None

@@ -46,7 +46,13 @@ from zmqcluster.runtime.loop_watchdog import Watchdog
 from zmqcluster.transport.addresses import free_ports, is_loopback, resolve, tcp_endpoint
 from zmqcluster.transport.interface import Endpoints, Transport
 from zmqcluster.transport.name_lock import tcp_endpoint_of
-from zmqcluster.transport.run_directory import RunDirectories, is_of_this_host, local_endpoint
+from zmqcluster.transport.run_directory import (
+    BLOCKED_SUFFIX,
+    RunDirectories,
+    is_of_this_host,
+    local_endpoint,
+    socket_path,
+)
 
 __all__ = ["Network", "dial_endpoints"]
 
@@ -166,7 +172,8 @@ class Network:
             self.gossip.publishers.append(self.connections.relay.tunnels.publish)
         self._is_open = True
         if self._run_dirs is not None:
-            self._watchdog = Watchdog(name, self._timing.stalled_ms, self._transport.answer_udp_probes)
+            paths = [socket_path(each, name, BLOCKED_SUFFIX) for each in self._run_dirs.paths]
+            self._watchdog = Watchdog(name, self._timing.stalled_ms, self._transport.answer_udp_probes, paths)
         self.on_gossip.open(self.detector, self.gossip)
         self._start_ticks()
 
