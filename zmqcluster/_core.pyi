@@ -377,6 +377,7 @@ class Tally:
     first_s: float
     last_s: float
     longest_pause_s: float
+    second_pause_s: float
 
 @final
 class Tallies:
@@ -445,6 +446,7 @@ class QueuedRequest:
     began_s: float
     busy_since_s: float
     thread: int | None
+    def has_caller(self) -> bool: ...
     def begin_step(self) -> None: ...
     def end_step(self) -> None: ...
     def begin_close(self) -> None: ...

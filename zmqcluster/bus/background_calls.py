@@ -10,8 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Callable
-from typing import Any, Self
+from collections.abc import Callable, Sized
 
 from zmqcluster.bus.callbacks import Callback
 from zmqcluster.bus.portal import Portal
@@ -63,6 +62,14 @@ class BackgroundCalls(ABC):
     def arrived_count(self) -> int:
         """It rises when a message arrives that another handler may have published."""
         return 0
+
+    @abstractmethod
+    def workload(self) -> tuple[str, Sized]:
+        """In any thread, for monitoring/traffic: return what its function is called for, and what waits for it."""
+
+    @property
+    def callback(self) -> Callback:
+        return self._callback
 
     async def refuse_other_nodes(self, limit_s: float) -> None:
         """The Bus closes. By default it stops now, because it needs nothing of the other handlers."""

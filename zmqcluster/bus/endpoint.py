@@ -99,6 +99,9 @@ class BusScope:
     def backlogs(self) -> dict[int, Backlog]:
         return {number: receiver.backlog for number, receiver in self.receivers.copy().items()}
 
+    def handlers(self) -> list[Handlers]:
+        return [each.handlers for each in self._endpoints.copy() if each.handlers is not None]
+
     def services(self) -> list[Services]:
         return [each.services for each in self._endpoints.copy() if each.services is not None]
 

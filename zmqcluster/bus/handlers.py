@@ -55,9 +55,13 @@ class Handlers:
     def busy_names(self) -> list[str]:
         return [each.name for each in self._running if not each.backlog_check()()]
 
+    def running(self) -> list[BackgroundCalls]:
+        """In any thread: return all that have not stopped yet."""
+        return list(self._running)
+
     def calling(self) -> list[BackgroundCalls]:
         """In any thread: return the one whose function is the caller, if any."""
-        return [each for each in list(self._running) if each.is_calling()]
+        return [each for each in self.running() if each.is_calling()]
 
     async def stop(self, limit_s: float) -> None:
         loop = asyncio.get_running_loop()

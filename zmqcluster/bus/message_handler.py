@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sized
 from concurrent.futures import Future
 from contextvars import copy_context
 from functools import partial
@@ -80,6 +80,9 @@ class MessageHandler(BackgroundCalls):
             self._reading = callback.threads.submit(self._read_in_thread)
         self._reading.add_done_callback(lambda _: self._session.portal.call_soon(self._on_reading_ended))
         await self._session.endpoint.subscribe(self._backlog)
+
+    def workload(self) -> tuple[str, Sized]:
+        return self._backlog.topic, self._backlog
 
     # --- reading
 

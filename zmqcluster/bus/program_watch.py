@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sized
 from typing import Any
 
 from zmqcluster.bus.background_calls import BackgroundCalls
@@ -89,6 +89,9 @@ class ProgramWatch(BackgroundCalls):
         """Return when the programs of all connected nodes are known."""
         self._on_change()
         await self._inquiries.refresh(self._question)
+
+    def workload(self) -> tuple[str, Sized]:
+        return "watch_programs", self._changes.waiting
 
     def _on_change(self) -> None:
         self._changes.update(set(self._inquiries.attendees(self._question)))

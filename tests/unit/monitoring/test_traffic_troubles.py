@@ -119,6 +119,9 @@ def test_slow_function_is_no_hang(
         pytest.param([FOREVER_S, 0], 10, [("long_call", False)], id="the first call"),
         pytest.param([FOREVER_S, 0], 60, [("hung_handler", True)], id="the first call blocks another"),
         pytest.param([20, 30], 40, [], id="as slow as always"),
+        pytest.param([8, FOREVER_S, 0, 0, 0, 0], 35, [("hung_handler", True)], id="after a slow first call"),
+        pytest.param([0.1, 25], 13, [("long_call", False)], id="unusual, but nothing waits"),
+        pytest.param([0.1, FOREVER_S], 60, [("hung_handler", True)], id="nothing waits, but it never ends"),
     ],
 )
 def test_handler_that_hangs_is_no_slow_reader(
@@ -139,6 +142,44 @@ def test_handler_that_hangs_is_no_slow_reader(
     summary = look(cluster)
     assert told(summary) == expected
     assert all("the handler of 'move'" in each.text and MOTOR_LINE in each.text for each in findings(summary))
+
+
+def test_handler_that_is_being_stopped_and_a_watch_are_named(cluster: Simulation) -> None:
+    async def hang(*_: object) -> None:
+        await move(FOREVER_S)
+
+    async def handle() -> None:
+        async with zc.AsyncBus("plant", name="driver") as bus:
+            await bus.watch_programs(hang)
+            handler = await bus.on("move", hang)
+            await bus.publish("move", 1)
+            await asyncio.sleep(12)
+            await handler.stop()
+
+    cluster.spawn("a", handle)
+    cluster.spawn("b", serve)
+    cluster.run_ms(12_100)
+    hangs = {each.hang.name: each.hang.line for each in look(cluster).hangs}
+    assert hangs == {"move": MOTOR_LINE, "watch_programs": MOTOR_LINE}
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_request_whose_caller_has_gone_hangs_before_its_timeout(cluster: Simulation, is_killed: bool) -> None:
+    async def ask_briefly() -> None:
+        async with zc.AsyncBus("plant") as bus:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(None if is_killed else 2):
+                    await bus.request("move", FOREVER_S, timeout_s=3_600)
+            await zc.forever()
+
+    cluster.spawn("a", serve)
+    cluster.spawn("b", ask_briefly)
+    cluster.run_ms(3_000)
+    if is_killed:
+        cluster.crash("b")
+    cluster.run_ms(20_000)
+    _, details = cluster.run_on("c", lambda: traffic_at(cluster.full_name("a")))
+    assert [(each.evidence, each.line) for each in details["plant"].hangs] == [("abandoned", MOTOR_LINE)]
 
 
 @pytest.mark.parametrize(
@@ -214,6 +255,7 @@ def test_durations_are_those_of_the_interval_and_prometheus_has_all(cluster: Sim
     ("pauses_s", "closes", "is_silent"),
     [
         pytest.param([0.05] * 100, False, True, id="steady"),
+        pytest.param([0, 600, *[0.05] * 100], False, True, id="steady after a pause"),
         pytest.param([0.05] * 100, True, False, id="closed"),
         pytest.param([0.001] * 100, False, False, id="one burst"),
         pytest.param([4, *[0.001] * 20] * 2, False, False, id="two bursts"),
@@ -251,6 +293,16 @@ def test_gap_of_a_long_cut_is_a_problem_and_later_a_note(cluster: Simulation) ->
     assert any("of unknown size" in line for line in Tables(summary).lines())
     cluster.run_ms(300_000)
     assert told(look(cluster)) == [("gaps", False)]
+
+
+def test_gap_after_the_loss_of_a_member_names_the_queue(cluster: Simulation) -> None:
+    for node in "ab":
+        cluster.spawn(node, lambda: read("heat", queue="workers"))
+    cluster.run_ms(2_000)
+    cluster.crash("a")
+    cluster.run_ms(20_000)
+    [text] = [each.text for each in findings(look(cluster)) if each.kind == "gaps"]
+    assert "because another member of the queue 'workers', or a publisher, was lost" in text
 
 
 def test_reader_that_has_caught_up_has_had_one_gap(cluster: Simulation) -> None:

@@ -6,7 +6,11 @@ from zmqcluster.core import message
 from zmqcluster.frozen import frozen
 from zmqcluster.monitoring.traffic.report import Count
 
-__all__ = ["Details", "Gaps", "Hang", "ScopeDetails", "ServerDetails", "Silence", "SubscriptionDetails"]
+__all__ = [
+    "NO_SUBSCRIPTION", "Details", "Gaps", "Hang", "ScopeDetails", "ServerDetails", "Silence", "SubscriptionDetails",
+]  # fmt: skip
+
+NO_SUBSCRIPTION = -1  # the number for a handler that is stopping, and for the function of ``watch_programs``
 
 
 @message(tag="traffic.server_details")
@@ -70,7 +74,7 @@ class Hang:
     """The oldest call that hangs in one server, or in the handler of the subscription with the number ``subscription``.
 
     Attributes:
-        name: the service, or the subscription's first topic.
+        name: the service, the subscription's first topic, or "watch_programs".
         evidence: see hangs.py.
         longest_s: of the calls that have ended; None if none has.
         waiting: the requests or messages behind it.

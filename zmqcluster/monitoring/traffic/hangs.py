@@ -2,10 +2,10 @@
 
 A function may take as long as its caller is willing to wait, and as long as it usually does. So the *evidence* is:
 
-    abandoned   the caller's timeout has passed, and the call is several times as old as recent ones
+    abandoned   its caller has timed out, withdrawn or gone, and the call is several times as old as recent ones
     unusual     it is far older than the longest call that has ended, and its caller, if any, has no timeout
     blocking    no call has ended yet, and others have long been waiting behind this one
-    long        none of these, but it is the first call and has no timeout, or is unusual within its timeout
+    long        none of these, but it is the first call and has no timeout, or is unusual and delays nobody unduly
 
 Only ``long`` is no proof: a healthy program causes it too.
 """
@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from math import inf
 
-__all__ = ["LONG", "evidence_of_hang", "evidence_of_stream", "has_fallen_silent"]
+__all__ = ["LONG", "evidence_of_handler", "evidence_of_hang", "evidence_of_stream", "has_fallen_silent"]
 
 LONG = "long"
 
@@ -22,6 +22,7 @@ ABANDONED_S = 3.0
 ABANDONED_FACTOR = 4  # of the recent mean
 UNUSUAL_S = 10.0
 UNUSUAL_FACTOR = 10  # of the longest call
+BLOCKING_FACTOR = 3  # of the longest call, if messages wait behind it
 PATIENT_S = 60.0  # where there is little evidence
 
 STEADY_COUNT = 20  # fewer messages say nothing about a rate
@@ -50,6 +51,14 @@ def evidence_of_hang(
     if age_s >= PATIENT_S and waiting_count > 0:
         return "blocking"
     return LONG if age_s >= UNUSUAL_S else None
+
+
+def evidence_of_handler(age_s: float, longest_s: float | None, waiting_count: int) -> str | None:
+    """The same for a handler. It has no caller, so what counts is whether messages wait behind it."""
+    if waiting_count > 0 and longest_s is not None:
+        return "unusual" if age_s >= max(UNUSUAL_S, BLOCKING_FACTOR * longest_s) else None
+    evidence = evidence_of_hang(age_s, longest_s=longest_s, waiting_count=waiting_count)
+    return LONG if evidence is not None and age_s < PATIENT_S else evidence
 
 
 def evidence_of_stream(step_s: float, left_s: float) -> str | None:

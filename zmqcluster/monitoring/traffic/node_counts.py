@@ -133,6 +133,12 @@ class ScopeCounts:
         members = [(brief(each.name), each.member()) for each in servers[: self.rows_max]]
         return [(name, member) for name, member in members if member is not None]
 
+    def background_calls(self) -> list[Any]:
+        """Return the BackgroundCalls of each function of ``on`` and ``watch_programs``, also while it is stopping."""
+        if self.bus is None:
+            return []
+        return [each for handlers in self.bus.handlers() for each in handlers.running()]
+
     def backlogs(self) -> list[tuple[int, Any, tuple[tuple[str, bool], ...]]]:
         """Return the number, the Backlog and the filters after the first of each subscription of a Bus."""
         if self.bus is None:

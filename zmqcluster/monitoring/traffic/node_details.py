@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any
 
 from zmqcluster.monitoring.traffic.details import (
+    NO_SUBSCRIPTION,
     Gaps,
     Hang,
     ScopeDetails,
@@ -18,7 +19,13 @@ from zmqcluster.monitoring.traffic.details import (
     Silence,
     SubscriptionDetails,
 )
-from zmqcluster.monitoring.traffic.hangs import LONG, evidence_of_hang, evidence_of_stream, has_fallen_silent
+from zmqcluster.monitoring.traffic.hangs import (
+    LONG,
+    evidence_of_handler,
+    evidence_of_hang,
+    evidence_of_stream,
+    has_fallen_silent,
+)
 from zmqcluster.monitoring.traffic.node_counts import ROWS_MAX, ScopeCounts, brief, node_traffic, scopes_of
 from zmqcluster.monitoring.traffic.report import NodeTraffic
 from zmqcluster.monitoring.traffic.user_line import user_line
@@ -81,10 +88,10 @@ class DetailCounts:
         if bus is None:
             return
         for each in self._counts.topics.published.busiest(self._counts.rows_max):
-            span_s = each.last_s - each.first_s
+            span_s = each.last_s - each.first_s - each.longest_pause_s  # a single pause says nothing about its habits
             idle_s = self._now_s - each.last_s
-            if each.last_s > bus.changed_s and has_fallen_silent(each.count, span_s, each.longest_pause_s, idle_s):
-                yield Silence(brief(each.name), (each.count - 1) / span_s, idle_s)
+            if each.last_s > bus.changed_s and has_fallen_silent(each.count, span_s, each.second_pause_s, idle_s):
+                yield Silence(brief(each.name), (each.count - 2) / span_s, idle_s)
 
     # --- hangs
 
@@ -112,6 +119,7 @@ class DetailCounts:
             if request.is_stream:
                 evidence = evidence_of_stream(age_s, left_s)
             else:
+                left_s = left_s if request.has_caller() else 0.0
                 evidence = evidence_of_hang(
                     age_s, longest_s=longest_s, waiting_count=len(queue), left_s=left_s, mean_s=queue.mean_s
                 )
@@ -119,17 +127,19 @@ class DetailCounts:
                 yield Hang(name, None, age_s, evidence, longest_s, len(queue), None), partial(member.runner_of, request)
 
     def _hung_handlers(self) -> Iterator[tuple[Hang, FindRunner]]:
-        for number, backlog, _ in self._counts.backlogs():
-            running = None if backlog.callback is None else backlog.callback.running
+        numbers = {backlog.callback: number for number, backlog, _ in self._counts.backlogs()}
+        for calls in self._counts.background_calls():
+            callback = calls.callback
+            running = callback.running
             if running is None:
                 continue
-            began_s, runner = running
-            age_s = backlog.callback.clock() - began_s
-            longest_s = backlog.callback.longest_s
-            evidence = evidence_of_hang(age_s, longest_s=longest_s, waiting_count=len(backlog))
+            name, waiting = calls.workload()
+            age_s = callback.clock() - running.began_s
+            evidence = evidence_of_handler(age_s, callback.longest_s, len(waiting))
             if evidence is not None:
-                hang = Hang(brief(backlog.topic), number, age_s, evidence, longest_s, len(backlog), None)
-                yield hang, partial(_runner_of_handler, runner)
+                number = numbers.get(callback, NO_SUBSCRIPTION)
+                hang = Hang(brief(name), number, age_s, evidence, callback.longest_s, len(waiting), None)
+                yield hang, partial(_runner_of_handler, running.runner)
 
 
 def _runner_of_handler(thread_or_task: Any) -> object:

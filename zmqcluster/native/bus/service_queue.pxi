@@ -24,6 +24,7 @@ cdef class QueuedRequest:
     cdef readonly tuple arguments
     cdef readonly bint is_stream
     cdef readonly bint is_abandoned     # as far as a sweep has found
+    cdef bint is_withdrawn              # the same, also if its function is not cancelled for that
     cdef readonly object span           # of its function, if the program traces
     cdef uint64_t number
     cdef Py_ssize_t size_bytes
@@ -32,6 +33,10 @@ cdef class QueuedRequest:
     cdef readonly double began_s
     cdef public object thread           # the ident of the one that calls a plain function, for monitoring/traffic
     cdef readonly double busy_since_s   # for the same: ``began_s``, or when the current step of a stream began
+
+    def has_caller(self):
+        """In any thread: return whether its caller has neither withdrawn it nor been lost."""
+        return not (self.is_withdrawn or is_cancelled_or_lost(self.caller))
 
     def begin_step(self):
         self.busy_since_s = clock_s(self.caller.scheduler)
@@ -253,6 +258,9 @@ cdef class ServiceQueue(Runnable):
         cdef QueuedRequest request
         for caller in self.remove_due(now_s):
             self.time_out(caller)
+        if self.withdrawn:
+            for request in self.running_requests():
+                request.is_withdrawn |= (request.caller.connection, request.caller.number) in self.withdrawn
         if self.on_abandoned is not None:
             with self.lock:
                 running = [request for request in self.running if not (request.is_abandoned or request.is_stream)]

@@ -23,6 +23,7 @@ cdef class Tally:
     cdef readonly uint64_t count, size_bytes
     cdef readonly double first_s, last_s
     cdef readonly double longest_pause_s    # between two messages
+    cdef readonly double second_pause_s     # the second longest
     cdef bint is_evicted
 
 
@@ -76,9 +77,12 @@ cdef class Tallies:
 
 
 cdef inline void add_to_tally(Tally tally, size_t size_bytes, double now_s) noexcept:
+    cdef double pause_s = now_s - tally.last_s
     tally.count += 1
     tally.size_bytes += size_bytes
-    tally.longest_pause_s = max(tally.longest_pause_s, now_s - tally.last_s)
+    if pause_s > tally.second_pause_s:
+        tally.second_pause_s = min(tally.longest_pause_s, pause_s)
+        tally.longest_pause_s = max(tally.longest_pause_s, pause_s)
     tally.last_s = now_s
 
 

@@ -25,6 +25,7 @@ CAUSES = {
     "unreachable": "{} was unreachable",
     "crashed": "{} crashed",
 }
+MEMBER_CAUSES = ("lost", "unreachable")  # the loss of a queue's member has these too, and names no publisher
 
 
 def wrong_types(summary: Summary) -> Iterator[Finding]:
@@ -152,7 +153,7 @@ def _explain_gaps(summary: Summary, group: list[tuple[SubscriptionRow, Gaps]]) -
     text += f" in {topics_of(rows)} in {row.scope!r}"
     if lost:
         text += f", and has lost at least {lost:,} {'message' if lost == 1 else 'messages'}"
-    reasons = list(dict.fromkeys(_reason(summary, each) for _, each in group))
+    reasons = list(dict.fromkeys(_reason(summary, *each) for each in group))
     text += f". {'That' if count == 1 else 'The last'} was {duration(last.age_s)} ago, because {reasons[0]}"
     if len(reasons) > 1:
         text += f". Before that, {listed(reasons[1:], NAMES_MAX)}"
@@ -160,7 +161,9 @@ def _explain_gaps(summary: Summary, group: list[tuple[SubscriptionRow, Gaps]]) -
     return Finding("gaps", is_problem, row.scope, row.now.topic, (row.node,), text)
 
 
-def _reason(summary: Summary, gaps: Gaps) -> str:
+def _reason(summary: Summary, row: SubscriptionRow, gaps: Gaps) -> str:
+    if row.now.queue is not None and gaps.publisher is None and gaps.cause in MEMBER_CAUSES:
+        return f"another member of the queue {row.now.queue!r}, or a publisher, was lost and may have held messages"
     publisher = "a publisher" if gaps.publisher is None else summary.programs[gaps.publisher]
     return CAUSES.get(gaps.cause, "messages of {} were lost").format(publisher)  # a later release may have more causes
 
