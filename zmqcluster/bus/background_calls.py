@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sized
+from typing import Any, Self
 
 from zmqcluster.bus.callbacks import Callback
 from zmqcluster.bus.portal import Portal
