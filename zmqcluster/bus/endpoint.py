@@ -77,6 +77,7 @@ class BusScope:
     def _drain(self, limit_s: float) -> asyncio.Future[Any]:
         drains = [drain for each in self._endpoints for drain in each.leave_queues(limit_s)]
         drains += [drain for each in self._endpoints for drain in each.stop_handlers(limit_s)]
+        drains += [drain for each in self._endpoints for drain in each.drain_services(limit_s)]
         if drains:
             return asyncio.gather(*drains)
         drained = self._scheduler.loop.create_future()
@@ -303,6 +304,13 @@ class Endpoint:
             return []
         scheduler = current_scheduler()
         return [scheduler.loop.create_task(self.handlers.stop(limit_s), context=scheduler.context.copy())]
+
+    def drain_services(self, limit_s: float) -> list[asyncio.Task[None]]:
+        """The node stops. Its servers get time for the requests that have begun."""
+        if self.services is None or not self.services.servers():
+            return []
+        scheduler = current_scheduler()
+        return [scheduler.loop.create_task(self.services.drain_for_node(limit_s), context=scheduler.context.copy())]
 
     async def close_services(self, limit_s: float) -> None:
         """Drain and stop its servers, and refuse later requests."""

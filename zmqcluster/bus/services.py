@@ -1,6 +1,6 @@
 """The services of a Bus: a service is a group, and each ``serve`` adds a member to it.
 
-Invariant: a member that stops gracefully answers each request that was sent to it.
+Invariant: a member that stops gracefully answers each request that was sent to it, and finishes each that has begun.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from zmqcluster.bus.service_caller import ServiceCaller
 from zmqcluster.cluster.groups.handle import KIND as GROUPS
-from zmqcluster.cluster.groups.handle import Groups, drain_member, start_for_node
+from zmqcluster.cluster.groups.handle import Groups, drain_member, drain_members, start_for_node
 from zmqcluster.cluster.pubsub.topics import KIND as PUBSUB
 from zmqcluster.constants import CLEANUP_S_MAX
 from zmqcluster.core import current_scheduler
@@ -87,10 +87,12 @@ class Server:
     async def _drain_and_exit(self, limit_s: float) -> None:
         scheduler = self._scheduler
         name = self._function.name
+        until_s = scheduler.loop.time() + limit_s
         cleanup_s = min(CLEANUP_S_MAX, limit_s / 2)  # for the ``finally`` of generators
         end_of_streams = scheduler.loop.call_later(limit_s - cleanup_s, self._end_streams)
         try:
-            if not await drain_member(self._groups, name, self._member, self._possible_callers(), limit_s):
+            is_drained = await drain_member(self._groups, name, self._member, self._possible_callers(), limit_s)
+            if not (is_drained and await self._finish_running(until_s)):
                 log.warning(CUT_OFF, self._scope, name)
         finally:
             end_of_streams.cancel()
@@ -106,6 +108,26 @@ class Server:
         member = self.member()
         if member is not None and member.end_streams():
             log.warning(STREAMS_CUT_OFF, self._scope, self.name)
+
+    async def _finish_running(self, until_s: float) -> bool:
+        """Return whether the requests that run now end in time. A drain ignores one whose local caller has given up."""
+        member = self.member()
+        if member is None:
+            return True
+        running = set(member.queue.running_requests())
+
+        def have_ended() -> bool:
+            return self.member() is None or running.isdisjoint(member.queue.running_requests())
+
+        await wait_until(have_ended, until_s - self._scheduler.loop.time())
+        return have_ended()
+
+    async def finish_after_node_drain(self, until_s: float) -> None:
+        """Wait for what the node's drain of groups has left out, which includes a member that was stopping already."""
+        if self._stopping is None:
+            await self._finish_running(until_s)
+        else:
+            await asyncio.wait([self._stopping], timeout=max(0.0, until_s - self._scheduler.loop.time()))
 
     def _possible_callers(self) -> list[str]:
         """Return the peers that run this Bus's scope. Those of another scope must not delay the stop."""
@@ -159,6 +181,13 @@ class Services:
     def servers(self) -> list[Server]:
         """In any thread: return those that have not stopped."""
         return list(self._servers)
+
+    async def drain_for_node(self, limit_s: float) -> None:
+        """The node stops while the Bus is open. The servers stay, because their callers may have no others."""
+        until_s = asyncio.get_running_loop().time() + limit_s
+        await drain_members(self._groups, limit_s)
+        for server in self.servers():
+            await server.finish_after_node_drain(until_s)
 
     async def close(self, limit_s: float | None = None) -> None:
         """Drain and stop the servers, whose functions may still make requests meanwhile."""

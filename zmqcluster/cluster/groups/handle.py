@@ -48,7 +48,15 @@ from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import alias, is_alive, receive, unalias
 from zmqcluster.runtime.subscribers import Lagged, publish_locally
 
-__all__ = ["Groups", "GroupsServer", "cached_candidates", "drain_member", "pickable_members", "start_for_node"]
+__all__ = [
+    "Groups",
+    "GroupsServer",
+    "cached_candidates",
+    "drain_member",
+    "drain_members",
+    "pickable_members",
+    "start_for_node",
+]
 
 log = logging.getLogger("zmqcluster.cluster")
 
@@ -384,6 +392,13 @@ async def drain_member(groups: Groups, group: Any, member: Pid, peers: Iterable[
     if isinstance(replica, GroupsServer) and groups.leave(group, member):
         return await replica.finish_member(encode_key(group), member, peers, limit_s)
     return True
+
+
+async def drain_members(groups: Groups, limit_s: float) -> None:
+    """The node stops: return when the drain of its members has ended."""
+    begin = current_scheduler().node_local.get(DRAINS, {}).get(groups._name)
+    if begin is not None:
+        await asyncio.shield(begin(limit_s))
 
 
 def _check_hashable(group: Any) -> None:
