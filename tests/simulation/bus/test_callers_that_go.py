@@ -110,6 +110,16 @@ def test_a_request_that_has_not_begun_is_withdrawn(lab, name, way):
     assert lab.texts() == ["first begins", "local begins", "remote begins"]
 
 
+def test_a_request_that_times_out_while_its_server_is_blocked_does_not_run(lab):
+    lab.serve("a", lab.work)
+    lab.call("b", request, "first", 0)
+    lab.cluster.block("a")
+    lab.call_and_go("b", "timeout", request, "gone", 0)
+    lab.cluster.resume("a")
+    lab.cluster.run_ms(1_000)
+    assert lab.events == ["first begins", zc.CallTimeout]
+
+
 @pytest.mark.parametrize("cancellable", [False, True])
 @pytest.mark.parametrize(("name", "way"), WAYS_TO_GO)
 def test_only_a_cancellable_function_is_cancelled(lab, name, way, cancellable):

@@ -220,6 +220,8 @@ cdef class PendingRequest(Runnable):
             return 0
         try:
             failure = call.value if call.state == REPLIED else call.failure()
+            if isinstance(failure, CallTimeout):    # a blocked server counts the timeout only from when it reads again
+                self.balancer.caller.withdraw(self.member.pid, call.number)
             self.balancer.caller.on_failure(self, self.member.pid, failure)
         except Exception as error:                  # the reply is not that of a service
             self.finish(error)
