@@ -3,8 +3,9 @@
     host b: left, right ──> host a: hub <── host c: far, old
 
 Only the hub listens, so it relays between the hosts b and c. The programs of one host meet over ipc. ``old`` runs 0.5,
-and with each third seed the hub does too. tests/support/bus/delivery_checks.py describes the checks. They judge by the
-sessions and the stalls that the programs have seen, so a busy machine only makes them more lenient.
+and with each third seed the hub does too. The checks are in tests/support/bus: delivery_checks.py, service_checks.py
+and presence_checks.py. They judge by the sessions, stalls and delays that the programs have seen, so a busy machine
+only makes them more lenient.
 
 Before each fault all programs rest, so that ``left`` and ``right`` stop watching each other. No session may end in a
 rest, and no warning be logged. The long rests of the soak test outlast every silence that a node tolerates.
@@ -19,11 +20,13 @@ import random
 import signal
 import subprocess
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from dataclasses import replace
+from functools import cache, partial
 from itertools import pairwise
+from math import inf
 from pathlib import Path
 from typing import Any
 
@@ -31,8 +34,11 @@ import pytest
 
 from tests.support.bus.campaign_program import CALLERS
 from tests.support.bus.delivery_checks import Checks
-from tests.support.bus.delivery_record import Arrival, Gap, Life, Published, Session, Span, Subscription
+from tests.support.bus.delivery_record import Arrival, Gap, Life, Pair, Published, Session, Span, Subscription
 from tests.support.bus.journal import JournalReader
+from tests.support.bus.presence_checks import check_presence
+from tests.support.bus.service_checks import check_services
+from tests.support.bus.service_load import is_planned
 from tests.support.cookie import COOKIE
 from tests.support.netlab import Lab
 from tests.support.node_process import ROOT
@@ -47,6 +53,7 @@ STYLES = {"left": "blocking", "right": "async"}  # the seed draws the others
 HISTORIES_BYTES = (8 * 2**20, 8 * 2**20, 8 * 2**20, 2_000)
 CALM_S = 1.0
 STALL_S = 0.5  # a program that runs writes to its journal more often
+DELAY_S = CALM_S / 4  # with a slower message, several round trips would not fit into CALM_S
 WITHIN_S = 60.0
 SHORT_REST_S = 3.5  # a peer that is watched would be down by then
 LONG_REST_S = 35.0
@@ -118,6 +125,7 @@ class Campaign:
         hub = self.lab[HOSTS["hub"]].node_name
         is_released = member == "old" or (member == "hub" and self.seed % 3 == 0)
         life = Life(label, time.monotonic(), self.chance.choice(HISTORIES_BYTES), is_released=is_released)
+        life.program = hub.partition("@")[0] if member == "hub" else label
         style = STYLES.get(member) or self.chance.choice(("blocking", "async"))
         arguments = (label, self.seed, style, life.history_bytes, hub if member == "hub" else label, hub)
         python = OLD if is_released else NEW
@@ -158,7 +166,8 @@ class Campaign:
             program.tell(f"rest {until_s}")
         time.sleep(self.rest_s)
         for member, program in self.running.items():
-            assert program.journal.troubles(since_s) == [], f"trouble of {member} in a rest"
+            troubles = [each for each in program.journal.troubles(since_s) if not is_planned(each[2])]
+            assert troubles == [], f"trouble of {member} in a rest"
 
     def settle(self) -> None:
         for program in self.running.values():
@@ -216,6 +225,7 @@ class Campaign:
             program.process.communicate(timeout=WITHIN_S)
         assert program.process.returncode == 0
         program.read_journal()
+        program.life.closing_s = program.journal.find("closing")[0][0]
         program.life.ended_s = program.journal.events[-1][0]
         self.start(member)
 
@@ -228,7 +238,10 @@ class Campaign:
             record.add_fault([member for member in HOSTS if HOSTS[member] == host], span)
         checks = Checks(record.lives, record.subscriptions, time.monotonic(), CALM_S, BUFFER_BYTES_MAX // 2)
         checks.run()
+        check_presence(checks)
+        outcomes = Counter(each.outcome for each in check_services(checks))
         print(f"{checks.replayed_count()} messages were replayed to {len(record.subscriptions)} subscriptions")
+        print(f"requests and streams have ended with {dict(outcomes)}")
 
 
 class Record:
@@ -239,11 +252,13 @@ class Record:
         self.subscriptions: list[Subscription] = []
         self._messages: dict[tuple[str, str, int], Published] = {}
         for life, program in zip(self.lives, programs, strict=True):
+            life.events = program.journal.events
             self._read_publisher(life, program.journal.events)
             self._find_stalls(life, program.journal.events)
         for life, program in zip(self.lives, programs, strict=True):
             self._read_sessions(life, program.journal.events)
             self._read_subscriptions(life, program.journal.events)
+        self._find_delays()
 
     def add_fault(self, members: Sequence[str], span: Span) -> None:
         """A fault of the relay concerns all."""
@@ -254,8 +269,9 @@ class Record:
     def _read_publisher(self, life: Life, events: list[list[Any]]) -> None:
         for time_s, *event in events:
             match event:
-                case ["began", caller, serial, topic, padding_bytes, is_retained]:
+                case ["began", caller, serial, topic, padding_bytes, is_retained, headers]:
                     message = Published(life, caller, serial, topic, padding_bytes, time_s, is_retained=is_retained)
+                    message.headers = headers
                     self._messages[life.label, caller, serial] = message
                     life.published.append(message)
                 case ["done", caller, serial]:
@@ -267,6 +283,21 @@ class Record:
         for from_s, to_s in pairwise(times_s):
             if to_s - from_s > STALL_S:
                 self.add_fault([life.label.rstrip("0123456789")], Span(from_s, to_s))
+
+    def _find_delays(self) -> None:
+        """A busy machine may delay the thread of a node, while its program writes to the journal in time."""
+        pair_of = cache(partial(Pair, calm_s=CALM_S))
+        delays: dict[Life, list[Span]] = defaultdict(list)
+        for subscription in self.subscriptions:
+            is_held = subscription.is_handler and subscription.left_s < inf
+            for read_s, message, is_retained, *_ in [] if is_held else subscription.arrivals:
+                is_live = not is_retained and message.began_s > subscription.entered_s
+                if is_live and read_s - message.began_s > DELAY_S:
+                    delay = Span(message.began_s, read_s)
+                    if not pair_of(message.life, subscription.life).has_trouble(*delay):
+                        delays[subscription.life].append(delay)
+        for life, spans in delays.items():
+            life.faults += spans
 
     def _read_sessions(self, life: Life, events: list[list[Any]]) -> None:
         sessions: dict[str, Session] = {}
@@ -285,13 +316,17 @@ class Record:
         by_key: dict[int, Subscription] = {}
         for time_s, *event in events:
             match event:
-                case ["asked", key, topic, option, replay_s, past_s]:
-                    by_key[key] = Subscription(life, topic, option, replay_s, past_s, time_s)
+                case ["asked", key, topics, option, replay_s, past_s, is_handler]:
+                    by_key[key] = Subscription(life, topics, option, replay_s, past_s, time_s, is_handler=is_handler)
                 case ["entered", key]:
                     by_key[key].entered_s = time_s
                     self.subscriptions.append(by_key[key])
                 case ["left", key]:
                     by_key[key].left_s = time_s
+                case ["returned", key]:
+                    by_key[key].returned_s.append(time_s)
+                case ["stopped", key]:
+                    by_key[key].stopped_s = time_s
                 case ["got", key, label, caller, serial, *attributes]:
                     by_key[key].got.append(Arrival(time_s, self._messages[label, caller, serial], *attributes))
                 case ["lagged", key, *attributes]:

@@ -9,7 +9,8 @@ also shared by a queue, which has lasting members on two nodes, and changing one
     rough     also kills, slow links, long cuts, small histories, and long or invalid messages
 
 The subscriptions of the Buses have the checks of tests/support/bus/delivery_checks.py, and the listeners of the PubSubs
-those of broadcast_faults.py. No request may run twice.
+those of broadcast_faults.py. No request may run twice. bus_features.py adds several topics, headers, handlers, streams,
+cancelled requests and watchers to this load.
 
 With each third seed the programs are *quiet*: most of them are Buses of one host, and all rest for minutes before each
 fault, so that they no longer watch each other. In a rest no session may end, and no warning be logged.
@@ -24,7 +25,7 @@ import asyncio
 import logging
 import random
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
@@ -48,16 +49,18 @@ from tests.simulation.bus.broadcast_faults import (
     Subscriber,
 )
 from tests.simulation.bus.broadcast_faults import bus as pubsub
+from tests.simulation.bus.bus_features import Features, draw_features
 from tests.simulation.durable.campaigns import run_command
 from tests.support.bus.broadcast_checks import Stream
 from tests.support.bus.delivery_checks import Checks
 from tests.support.bus.delivery_record import Arrival, Gap, Life, Published, Session, Span, Subscription
 from tests.support.bus.quiet_simulation import QuietSimulation, let_clients_use_ipc
+from tests.support.bus.service_load import is_planned
 from tests.support.nodes.slow_links import SlowLinks
 from zmqcluster.runtime.lifecycle.phase import phase_of
 from zmqcluster.testing import Simulation
 
-__all__ = ["run_seed", "run_seeds"]
+__all__ = ["run_seed", "run_seeds", "with_features"]
 
 KINDS = ("rough", "brief", "rough", "rolling", "rough", "brief", "rough")
 NEWS = "news"
@@ -91,6 +94,8 @@ def is_stopping() -> bool:
 
 
 class BusCampaign(Campaign):
+    draw_features = staticmethod(draw_features)
+
     def __init__(self, cluster: Simulation, links: SlowLinks, seed: int) -> None:
         super().__init__(cluster, links, seed)
         choice = self.chance.choice
@@ -115,6 +120,7 @@ class BusCampaign(Campaign):
         self.reader_errors: list[Exception] = []
         self.has_load = asyncio.Event()  # cleared in a rest
         self.has_load.set()
+        self.features = Features(self, self.draw_features(seed), seed)
         self._now_s = 0.0
 
     def now_s(self) -> float:
@@ -125,12 +131,19 @@ class BusCampaign(Campaign):
     def life_of(self, node: zc.Node) -> Life:
         return self.lives[node.name, node.incarnation]
 
+    def note(self, life: Life, *event: object) -> None:
+        life.events.append([self.now_s(), *event])
+
+    def is_closing(self) -> bool:
+        return self.life_of(zc.node()).closing_s < inf
+
     # --- the program of each node
 
     def on_start(self, node: zc.Node) -> None:
-        label = f"{node.name.partition('@')[0]}{node.incarnation}"
+        program = node.name.partition("@")[0]
+        label = f"{program}{node.incarnation}"
         history_bytes = self.chance.choice(self.histories_bytes)
-        self.lives[node.name, node.incarnation] = Life(label, self.now_s(), history_bytes, node.name)
+        self.lives[node.name, node.incarnation] = Life(label, self.now_s(), history_bytes, node.name, program)
         self.started_s[node] = self.cluster.loop.time()
         node.watch(partial(self.on_node_event, node))
 
@@ -155,7 +168,8 @@ class BusCampaign(Campaign):
                 zc.spawn_link(self.keep_publishing, life, None)
         async with zc.AsyncBus(pubsub.scope, history_bytes=life.history_bytes) as bus:
             await self.publish_one(life, FIXED, bus)
-            if life.name.startswith(("a@", "b@")):
+            serves = life.name.startswith(("a@", "b@"))
+            if serves:
                 await bus.serve("work", self.work, concurrency=2)
                 zc.spawn(self.read_bus, bus, "queue", None)
             zc.spawn(self.read_bus, bus, self.chance.choice(self.options), None)
@@ -163,6 +177,7 @@ class BusCampaign(Campaign):
                 zc.spawn(self.change_readers, bus)
             zc.spawn_link(self.keep_publishing, life, bus)
             zc.spawn_link(self.keep_requesting, bus)
+            self.features.start(life, bus, serves=serves)
             await zc.forever()
 
     async def sleep(self, duration_s: float) -> None:
@@ -174,6 +189,7 @@ class BusCampaign(Campaign):
         topic = self.chance.choice(TOPICS)
         with suppress(zc.ServerExited):  # the node stops
             async with pubsub.listen(topic) as messages:
+                self.note(self.life_of(zc.node()), "listening", topic)
                 await self.read(Subscriber(name, zc.node(), topic, messages.pid), messages.__anext__, None)
 
     async def change_readers(self, bus: zc.AsyncBus) -> None:
@@ -184,38 +200,52 @@ class BusCampaign(Campaign):
     async def read_bus(self, bus: zc.AsyncBus, option: str, duration_s: float | None) -> None:
         choice = self.chance.choice
         if option == "queue":
-            topic, replay_s, past_s = NEWS, 10, 0
+            topics, replay_s, past_s = [NEWS], 10, 0
             arguments = OPTIONS[option]
         else:
-            topic, replay_s, past_s = choice((*TOPICS, PATTERN, PATTERN)), choice(self.replays_s), choice((0, 0, 3, 60))
+            topics = self.features.draw_topics(choice((*TOPICS, PATTERN, PATTERN)))
+            replay_s, past_s = choice(self.replays_s), choice((0, 0, 3, 60))
             arguments = {**OPTIONS[option], "replay_s": replay_s, "past_s": past_s}
-        subscription = Subscription(self.life_of(zc.node()), topic, option, replay_s, past_s, self.now_s())
+        subscription = Subscription(self.life_of(zc.node()), topics, option, replay_s, past_s, self.now_s())
 
         def on_lagged(gap: zc.Lagged) -> None:
             subscription.got.append(Gap(self.now_s(), gap.count, gap.publisher, gap.cause))
 
+        read = self.features.handle if self.features.draws_handler() else self.read_in_loop
+        await self.until_closed(partial(read, bus, subscription, {**arguments, "on_lagged": on_lagged}, duration_s))
+
+    async def until_closed(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Record any error other than that of a Bus that has closed."""
         try:
-            async with bus.subscribe(topic, on_lagged=on_lagged, **arguments) as messages:
-                subscription.entered_s = self.now_s()
-                self.subscriptions.append(subscription)
-                if option == "queue" and duration_s is None:
-                    self.lasting_members.append(subscription)
-                await self.read_messages(subscription, messages, duration_s)
-                subscription.left_s = self.now_s()
+            await work()
         except Exception as error:
             if not (is_stopping() and isinstance(error, zc.UsageError | zc.NoConnectionError)):
                 self.reader_errors.append(error)
 
-    async def read_messages(self, subscription: Subscription, messages: Any, duration_s: float | None) -> None:
-        work_s = {"queue": 0.03, "short": 0.03, "latest": 0.1}.get(subscription.option, 0)
+    async def read_in_loop(
+        self, bus: zc.AsyncBus, subscription: Subscription, options: dict[str, Any], duration_s: float | None
+    ) -> None:
         until_s = subscription.asked_s + (duration_s or inf)
-        while self.now_s() < until_s or not self.is_changing:
-            with suppress(TimeoutError):
-                message = await messages.get(duration_s if self.is_changing else None)
-                stream, number, _ = message.value
-                attributes = (message.retained, message.publisher, message.number, message.time_s)
-                subscription.got.append(Arrival(self.now_s(), self.published[stream][number], *attributes))
-                await asyncio.sleep(work_s)
+        async with bus.subscribe(subscription.topics, **options) as messages:
+            self.on_entered(subscription, duration_s)
+            while self.now_s() < until_s or not self.is_changing:
+                with suppress(TimeoutError):
+                    message = await messages.get(duration_s if self.is_changing else None)
+                    await asyncio.sleep(self.on_message(subscription, message))
+            subscription.left_s = self.now_s()
+
+    def on_entered(self, subscription: Subscription, duration_s: float | None) -> None:
+        subscription.entered_s = self.now_s()
+        self.subscriptions.append(subscription)
+        if subscription.option == "queue" and duration_s is None:
+            self.lasting_members.append(subscription)
+
+    def on_message(self, subscription: Subscription, message: zc.Message[Any]) -> float:
+        """Return how long its reader works on it."""
+        stream, number, _ = message.value
+        attributes = (message.retained, message.publisher, message.number, message.time_s, message.headers)
+        subscription.got.append(Arrival(self.now_s(), self.published[stream][number], *attributes))
+        return {"queue": 0.03, "short": 0.03, "latest": 0.1}.get(subscription.option, 0)
 
     async def keep_publishing(self, life: Life, bus: zc.AsyncBus | None) -> None:
         while True:
@@ -231,6 +261,9 @@ class BusCampaign(Campaign):
         padding = self.chance.choice(self.paddings)
         message = Published(life, caller, next(self.numbers), topic, len(padding), self.now_s())
         message.is_of_pubsub = bus is None
+        if bus is not None:
+            message.headers = self.features.draw_headers(message.serial)
+            message.padding_bytes += sum(len(f"{name}{text}".encode()) for name, text in message.headers.items())
         message.is_retained = bus is not None and topic != NEWS
         message.is_valid = self.chance.random() >= self.invalid_share
         value = (stream, number, padding if message.is_valid else [padding])
@@ -245,7 +278,7 @@ class BusCampaign(Campaign):
         self.published[stream].append(message)
         life.published.append(message)
         if bus is not None:
-            await bus.publish(topic, value, retain=message.is_retained)
+            await bus.publish(topic, value, retain=message.is_retained, headers=message.headers or None)
         message.done_s = self.now_s()
         for listener in listeners:
             listener.owed[stream].append(number)
@@ -390,8 +423,13 @@ class BusCampaign(Campaign):
 
     def restart(self, name: str) -> None:
         life = self.life_of(self.cluster.node(name))
+        life.closing_s = self.now_s()
         self.cluster.stop(name)
         life.ended_s = self.now_s()
+        for each in self.subscriptions:
+            if each.life is life and each.is_handler:
+                each.left_s = min(each.left_s, life.closing_s)
+                each.stopped_s = min(each.stopped_s, life.ended_s)
         self.cluster.restart(name)
 
     # --- checks
@@ -412,6 +450,7 @@ class BusCampaign(Campaign):
         assert not self.reader_errors, f"failed reader: {self.reader_errors[0]!r}"
         checks = Checks(list(self.lives.values()), self.subscriptions, self.now_s(), CALM_S, PUBLISHER_BYTES_MAX // 2)
         checks.run()
+        self.features.check(checks)
         assert set(self.runs.values()) == {1}, "a request has run twice"
         if self.kind != "rough":
             checks.check_no_gaps("plain", "typed", "latest")
@@ -422,13 +461,26 @@ class BusCampaign(Campaign):
             assert not self.errors, f"failed request: {self.errors[0]!r}"
 
 
+def layout_of(seed: int) -> tuple[tuple[str, ...], ...]:
+    return random.Random(f"layout {seed}").choice(QUIET_LAYOUTS)
+
+
 class QuietCampaign(BusCampaign):
     @classmethod
     def simulation(cls, seed: int, patch: pytest.MonkeyPatch) -> Simulation:
-        host, of_buses, clients = random.Random(f"layout {seed}").choice(QUIET_LAYOUTS)
+        host, of_buses, clients = layout_of(seed)
         nodes = [each for each in ALL if each not in clients]
         let_clients_use_ipc(patch)
         return QuietSimulation(seed, nodes, clients=clients, hosts=[host], of_buses=of_buses, timing=zc.Timing.lan())
+
+    def drain(self) -> None:
+        """A slow link to a node also delays what it relays between clients."""
+        super().drain()
+        _, _, clients = layout_of(self.cluster.seed)
+        relays_slow_since_s = [from_s for name, from_s in self.slow_since_s.items() if name not in clients]
+        if len(clients) > 1 and relays_slow_since_s:
+            for name in clients:
+                self.record_fault(name, Span(min(relays_slow_since_s), self.now_s()))
 
     def choose_faults(self) -> list[Callable[[str], None]]:
         return [partial(self.rest_before, fault) for fault in super().choose_faults()]
@@ -461,6 +513,7 @@ def logged_warnings() -> Iterator[list[logging.LogRecord]]:
     """Yield the list that gets them, although a campaign switches logging off."""
     handler = BufferingHandler(capacity=1_000_000)
     handler.setLevel(logging.WARNING)
+    handler.addFilter(lambda record: not is_planned(handler.format(record)))
     disabled_level = logging.root.manager.disable
     logging.disable(logging.INFO)
     logging.root.addHandler(handler)
@@ -469,6 +522,11 @@ def logged_warnings() -> Iterator[list[logging.LogRecord]]:
     finally:
         logging.root.removeHandler(handler)
         logging.disable(disabled_level)
+
+
+def with_features(kind: type[BusCampaign], *names: str) -> type[BusCampaign]:
+    """Return a campaign that has just these of bus_features.py with each seed."""
+    return type(kind.__name__, (kind,), {"draw_features": staticmethod(lambda _: names)})
 
 
 def run_seed(seed: int, *, prints: bool = False) -> None:

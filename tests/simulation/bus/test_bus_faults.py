@@ -8,7 +8,7 @@ from math import inf
 import pytest
 
 from tests.simulation.bus.broadcast_faults import run_seed
-from tests.simulation.bus.bus_faults import BusCampaign, QuietCampaign, run_seeds
+from tests.simulation.bus.bus_faults import BusCampaign, QuietCampaign, run_seeds, with_features
 from tests.simulation.durable.campaigns import every
 from zmqcluster.bus.queue_member import QueueReceiver
 from zmqcluster.bus.topic_receiver import TopicReceiver
@@ -100,7 +100,7 @@ def test_planted_bug_is_found_by_one_of_a_few_seeds(owner, method, bug, problem,
     monkeypatch.setattr(owner, method, bug)
     with pytest.raises(AssertionError, match=problem):
         for seed in range(SEEDS_PER_BUG):
-            run_seed(seed, kind=BusCampaign)
+            run_seed(seed, kind=with_features(BusCampaign))
 
 
 def test_planted_bug_that_takes_a_rest_for_silence_is_found(monkeypatch):
@@ -111,4 +111,4 @@ def test_planted_bug_that_takes_a_rest_for_silence_is_found(monkeypatch):
 
     monkeypatch.setattr(QuietPeers, "_inspect_due", inspect)
     with pytest.raises(AssertionError, match=r"(lost|warning) in a rest"):
-        run_seed(5, kind=QuietCampaign)
+        run_seed(5, kind=with_features(QuietCampaign))

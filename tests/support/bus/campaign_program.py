@@ -3,11 +3,13 @@
     python -m tests.support.bus.campaign_program LABEL SEED blocking|async HISTORY_BYTES NAME HUB
 
 Several callers publish from its first instant: threads with a Bus, and tasks with an AsyncBus. Some subscriptions last,
-and others keep changing. It writes all that it sends and gets to the journal LABEL. The end of input stops it. The
-commands are lines of input:
+and others keep changing. With this release, messages have headers, and some subscriptions have several topics or are
+handlers. Beside that runs the load of service_load.py and presence_load.py.
 
-    rest UNTIL_S   it neither publishes nor changes its subscriptions until this monotonic time
-    settle         the callers end, and the subscriptions stay
+It writes all that it sends and gets to the journal LABEL. The end of input stops it. The commands are lines of input:
+
+    rest UNTIL_S   it neither publishes, asks nor changes its subscriptions until this monotonic time
+    settle         the callers end, and the subscriptions and watchers stay
 """
 
 from __future__ import annotations
@@ -19,14 +21,16 @@ import random
 import sys
 import threading
 import time
-from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from inspect import signature
 from math import inf
 from typing import Any
 
 import zmqcluster as zc
 from tests.support.bus.journal import Journal
+from tests.support.bus.presence_load import Observer
+from tests.support.bus.service_load import Call, PlannedError, Server, calls
 
 SCOPE = "market"
 NEWS = "news"  # also shared by a queue; all other topics are retained
@@ -39,7 +43,9 @@ CHANGING_COUNT = 2
 POLL_S = 0.2
 EPOCH_S = time.time() - time.monotonic()
 OPTIONS: dict[str, dict[str, Any]] = {"plain": {}, "latest": {"latest": True}, "queue": {"queue": "editors"}}
-HAS_REPLAY = "replay_s" in signature(zc.Bus.subscribe).parameters
+IS_RELEASED = "replay_s" not in signature(zc.Bus.subscribe).parameters
+SERVERS = ("hub", "far", "old")  # a request that outlasts the start of a rest would keep the others from being quiet
+HELD_S = 1.5  # for so long before its stop, a handler lets its messages wait
 
 
 class Member:
@@ -48,15 +54,21 @@ class Member:
     def __init__(self, label: str, seed: str) -> None:
         self.label = label
         self.chance = random.Random(f"{label} {seed}")
+        self.features = random.Random(f"features {label} {seed}")  # so they take no draw from ``chance``
         self.is_settled = False
         self.is_stopping = False
         self.rests_until_s = 0.0
         self.note = Journal(label).note
+        self.observer = Observer((*TOPICS, FRAMES), self.features, self.note, time.monotonic)
         self._keys = itertools.count()
 
     @property
     def is_resting(self) -> bool:
         return time.monotonic() < self.rests_until_s
+
+    def continues(self, until_s: float) -> bool:
+        """Return whether a subscription or a watcher that was to end then goes on."""
+        return not self.is_stopping and (self.is_settled or self.is_resting or time.monotonic() < until_s)
 
     def messages(self, caller: str) -> Iterator[tuple[dict[str, Any] | None, float]]:
         """Yield the arguments of each ``publish``, or None during a rest, and the pause after it."""
@@ -71,8 +83,11 @@ class Member:
             is_long = topic == FRAMES and self.chance.random() < 0.03
             padding = bytes(200_000 if is_long else self.chance.choice((0, 0, 500)))
             retain = topic.startswith("prices")
-            self.note("began", caller, serial, topic, len(padding), retain)  # first, or it could arrive unrecorded
             arguments = {"topic": topic, "value": (self.label, caller, serial, padding), "retain": retain}
+            headers = {}
+            if not IS_RELEASED and self.features.random() < 0.7:
+                headers = arguments["headers"] = {"caller": caller, "número": str(serial)}
+            self.note("began", caller, serial, topic, len(padding), retain, headers)  # or it could arrive unrecorded
             yield arguments, self.chance.choice((0, 0.2, 0.4))
 
     def on_published(self, arguments: dict[str, Any]) -> None:
@@ -89,9 +104,31 @@ class Member:
             key = next(self._keys)
             yield Reader(self, key, option, topic, choice((0, 10, 300)), choice((0, 0, 3)), choice((0.01, 2, 8)))
 
+    def services(self, *, has_threads: bool) -> list[dict[str, Any]]:
+        return Server(self.note).services(has_threads=has_threads) if self.label.startswith(SERVERS) else []
+
+    def calls(self, caller: str) -> Iterator[tuple[Call | None, float]]:
+        """Yield each call, or None during a rest, and the pause after it."""
+        for call in calls(f"{self.label}.{caller}", self.features, self.note):
+            while self.is_resting:
+                yield None, POLL_S
+            if self.is_settled:
+                return
+            yield call, self.features.uniform(0, 1)
+
+    def watches(self) -> Iterator[float]:
+        """Yield the time at which each watcher is to end."""
+        while not (IS_RELEASED or self.is_stopping):
+            yield time.monotonic() + self.features.choice((2, 8, inf))
+
+    def counts(self) -> Iterator[tuple[bool, float]]:
+        """Yield whether to count the subscribers now, and the pause after that."""
+        while not (IS_RELEASED or self.is_stopping):
+            yield not self.is_resting, self.features.uniform(POLL_S, 1)
+
 
 class Reader:
-    """One subscription."""
+    """One subscription, which a loop reads, or a handler."""
 
     def __init__(
         self, member: Member, key: int, option: str, topic: str, replay_s: float, past_s: float, duration_s: float
@@ -99,27 +136,57 @@ class Reader:
         self._member = member
         self._key = key
         self._option = option
-        self._topic = topic
-        self._ages = {"replay_s": replay_s, "past_s": past_s} if HAS_REPLAY and option != "queue" else {}
+        self._topics = [topic]
+        self._ages = {}
+        if not IS_RELEASED and option != "queue":
+            self._topics += member.features.sample((*TOPICS, PATTERN), member.features.choice((0, 1, 2)))
+            self._ages = {"replay_s": replay_s, "past_s": past_s}
         self._until_s = time.monotonic() + duration_s
+        self._held_until_s = 0.0
+        self.is_handler = not IS_RELEASED and member.features.random() < 0.5
 
     def note(self, event: str, *fields: object) -> None:
         self._member.note(event, self._key, *fields)
 
-    def subscribe(self, bus: zc.Bus | zc.AsyncBus) -> Any:
-        self.note("asked", self._topic, self._option, self._ages.get("replay_s", 10), self._ages.get("past_s", 0))
-        return bus.subscribe(self._topic, on_lagged=self._on_lagged, **OPTIONS[self._option], **self._ages)
+    def begin(self, method: Callable[..., Any], *function: Callable[..., object]) -> Any:
+        """Call ``bus.subscribe``, or ``bus.on`` with a function."""
+        ages = (self._ages.get("replay_s", 10), self._ages.get("past_s", 0))
+        self.note("asked", self._topics, self._option, *ages, self.is_handler)
+        topic = self._topics if len(self._topics) > 1 else self._topics[0]
+        return method(topic, *function, on_lagged=self._on_lagged, **OPTIONS[self._option], **self._ages)
 
     @property
     def continues(self) -> bool:
-        member = self._member
-        return not member.is_stopping and (member.is_settled or member.is_resting or time.monotonic() < self._until_s)
+        return self._member.continues(self._until_s)
+
+    def hold(self) -> float:
+        """Give the handler a backlog for its stop, and return the wait for that. With ``latest`` it would skip."""
+        held_s = 0 if self._option == "latest" else HELD_S
+        self._held_until_s = time.monotonic() + held_s
+        return held_s
+
+    def handle_in_thread(self, message: zc.Message[Any]) -> None:
+        with self._handling(message) as work_s:
+            time.sleep(work_s)
+
+    async def handle_in_task(self, message: zc.Message[Any]) -> None:
+        with self._handling(message) as work_s:
+            await asyncio.sleep(work_s)
+
+    @contextmanager
+    def _handling(self, message: zc.Message[Any]) -> Iterator[float]:
+        self.on_message(message)
+        yield max(self._member.features.choice((0, 0, 0.005)), self._held_until_s - time.monotonic())
+        self.note("returned")
+        if self._member.features.random() < 0.02:
+            raise PlannedError
 
     def on_message(self, message: zc.Message[Any]) -> None:
         wall_s = getattr(message, "time_s", None)
         time_s = None if wall_s is None else wall_s - EPOCH_S
         number = getattr(message, "number", None)
-        self.note("got", *message.value[:3], message.retained, message.publisher, number, time_s)
+        headers = getattr(message, "headers", {})
+        self.note("got", *message.value[:3], message.retained, message.publisher, number, time_s, headers)
 
     def _on_lagged(self, gap: zc.Lagged) -> None:
         self.note("lagged", gap.count, getattr(gap, "publisher", None), getattr(gap, "cause", None))
@@ -132,6 +199,7 @@ def obey_input(member: Member) -> None:
                 member.rests_until_s = float(until_s)
             case ["settle"]:
                 member.is_settled = True
+    member.note("closing")
     member.is_settled = member.is_stopping = True
 
 
@@ -145,17 +213,54 @@ def run_blocking(member: Member, options: dict[str, Any]) -> None:
 
     def read(readers: Iterable[Reader]) -> None:
         for reader in readers:
-            with reader.subscribe(bus) as messages:
-                reader.note("entered")
-                while reader.continues:
-                    with suppress(TimeoutError):
-                        reader.on_message(messages.get(POLL_S))
-                reader.note("left")
+            (handle if reader.is_handler else read_in_loop)(reader)
+
+    def read_in_loop(reader: Reader) -> None:
+        with reader.begin(bus.subscribe) as messages:
+            reader.note("entered")
+            while reader.continues:
+                with suppress(TimeoutError):
+                    reader.on_message(messages.get(POLL_S))
+            reader.note("left")
+
+    def handle(reader: Reader) -> None:
+        handler = reader.begin(bus.on, reader.handle_in_thread)
+        reader.note("entered")
+        while reader.continues:
+            time.sleep(POLL_S)
+        time.sleep(reader.hold())
+        reader.note("left")
+        handler.stop()
+        reader.note("stopped")
+
+    def serve() -> None:
+        for service in member.services(has_threads=True):
+            bus.serve(**service)
+
+    def ask(caller: str) -> None:
+        for call, pause_s in member.calls(caller):
+            if call is not None:
+                call.make_blocking(bus)
+            time.sleep(pause_s)
+
+    def watch() -> None:
+        for until_s in member.watches():
+            with member.observer.watching_blocking(bus):
+                while member.continues(until_s):
+                    time.sleep(POLL_S)
+
+    def count() -> None:
+        for is_due, pause_s in member.counts():
+            if is_due:
+                member.observer.count_blocking(bus)
+            time.sleep(pause_s)
 
     with zc.Bus(SCOPE, **options) as bus:
         threads = [threading.Thread(target=publish, args=(each,)) for each in CALLERS]
         threads += [threading.Thread(target=read, args=([each],)) for each in member.lasting_readers()]
         threads += [threading.Thread(target=read, args=(member.changing_readers(),)) for _ in range(CHANGING_COUNT)]
+        threads += [threading.Thread(target=ask, args=(each,)) for each in CALLERS[:2]]
+        threads += [threading.Thread(target=each) for each in (serve, watch, count)]
         for thread in threads:
             thread.start()
         obey_input(member)
@@ -173,18 +278,57 @@ async def run_async(member: Member, options: dict[str, Any]) -> None:
 
     async def read(readers: Iterable[Reader]) -> None:
         for reader in readers:
-            async with reader.subscribe(bus) as messages:
-                reader.note("entered")
-                while reader.continues:
-                    with suppress(TimeoutError):
-                        reader.on_message(await messages.get(POLL_S))
-                reader.note("left")
+            await (handle if reader.is_handler else read_in_loop)(reader)
+
+    async def read_in_loop(reader: Reader) -> None:
+        async with reader.begin(bus.subscribe) as messages:
+            reader.note("entered")
+            while reader.continues:
+                with suppress(TimeoutError):
+                    reader.on_message(await messages.get(POLL_S))
+            reader.note("left")
+
+    async def handle(reader: Reader) -> None:
+        handler = await reader.begin(bus.on, reader.handle_in_task)
+        reader.note("entered")
+        while reader.continues:
+            await asyncio.sleep(POLL_S)
+        await asyncio.sleep(reader.hold())
+        reader.note("left")
+        await handler.stop()
+        reader.note("stopped")
+
+    async def serve() -> None:
+        for service in member.services(has_threads=False):
+            await bus.serve(**service)
+
+    async def ask(caller: str) -> None:
+        for call, pause_s in member.calls(caller):
+            if call is not None:
+                await call.make(bus)
+            await asyncio.sleep(pause_s)
+
+    async def watch() -> None:
+        for until_s in member.watches():
+            async with member.observer.watching(bus):
+                while member.continues(until_s):
+                    await asyncio.sleep(POLL_S)
+
+    async def count() -> None:
+        for is_due, pause_s in member.counts():
+            if is_due:
+                await member.observer.count(bus)
+            await asyncio.sleep(pause_s)
 
     async with zc.AsyncBus(SCOPE, **options) as bus:
         await asyncio.gather(
             *map(publish, CALLERS),
             *(read([each]) for each in member.lasting_readers()),
             *(read(member.changing_readers()) for _ in range(CHANGING_COUNT)),
+            *map(ask, CALLERS[:2]),
+            serve(),
+            watch(),
+            count(),
             asyncio.to_thread(obey_input, member),
         )
 
@@ -199,7 +343,7 @@ def main(label: str, seed: str, style: str, history_bytes: str, name: str, hub: 
     options: dict[str, Any] = {"name": name}
     if name != hub:
         options["topologies"] = [zc.Static([hub])]
-    if HAS_REPLAY:
+    if not IS_RELEASED:
         options["history_bytes"] = int(history_bytes)
     member = Member(label, seed)
     with suppress(zc.NoConnectionError):  # a receiver was not reached: the campaign checks that it knows

@@ -4,7 +4,8 @@ A subscription is *owed* each message that a Bus publishes during its block, or 
 of a program is no exception. Each check begins its error with the words on the left:
 
     wrong attribute   a message has its publisher's name and time, and one number, which rises in the publisher's order
-    out of order      the messages of a publisher arrive in its order
+    wrong headers     it has the headers with which it was published; none if a program of 0.5 has had it
+    out of order      the messages of a publisher arrive in its order, also between the topics of one subscription
     repeated          they arrive once; only a retained value comes again, after a gap
     stale             a retained value never follows a newer message; with ``latest``, not that of any publisher
     too old           nothing arrives that is older than ``replay_s`` and ``past_s`` allow
@@ -15,9 +16,14 @@ of a program is no exception. Each check begins its error with the words on the 
     not current       in the end all have the retained values; with ``latest``, the newest message of each topic
     not the latest    with ``latest``, an outage is followed by one message of each topic
     handled twice, silent loss    one member of a queue gets a message, or some member gets a gap
+    overlap           a handler is called for one message at a time
+    late call         and no longer once its stop has returned
+
+A handler is owed the same, although its function raises. Its graceful stop loses nothing that had arrived.
 
 A broadcast of a PubSub, or one from or to a program of 0.5, has the *released* promise: it is not sent again, and the
-start of a subscriber is an exception.
+start of a subscriber is an exception. If its publisher confirms a subscription late, the gap for what it has skipped
+precedes only the next message of the same topic.
 """
 
 from __future__ import annotations
@@ -62,6 +68,10 @@ class Checks:
 
     def run(self) -> None:
         self.check_attributes()
+        for subscription in self.subscriptions:
+            self.check_headers(subscription)
+            if subscription.is_handler:
+                _check_calls(subscription)
         of_topics = [each for each in self.subscriptions if each.option != "queue"]
         for subscription in of_topics:
             _check_order(subscription)
@@ -120,6 +130,18 @@ class Checks:
             return False
         return message.began_s - self.calm_s <= arrival.time_s <= arrival.read_s + self.calm_s
 
+    def check_headers(self, subscription: Subscription) -> None:
+        for arrival in subscription.arrivals:
+            message = arrival.message
+            headers = {} if _is_released(message, subscription) else message.headers
+            is_right = arrival.headers == headers or (not arrival.headers and self.may_be_from_released(arrival))
+            assert is_right, f"wrong headers: {subscription} got {message} with {arrival.headers}"
+
+    def may_be_from_released(self, arrival: Arrival) -> bool:
+        """Return whether a member of 0.5 may have handed this message over."""
+        members = (each for each in self.subscriptions if each.option == "queue" and each.life.is_released)
+        return arrival.number is None and any(each.left_s <= arrival.read_s for each in members)
+
     def check_subscription(self, subscription: Subscription) -> None:
         flows = [Flow(self, life, subscription) for life in self.lives]
         for flow in flows:
@@ -159,6 +181,16 @@ def _check_counts(subscription: Subscription, flows: Sequence[Flow]) -> None:
 
 def _is_released(message: Published, subscription: Subscription) -> bool:
     return message.is_of_pubsub or message.life.is_released or subscription.life.is_released
+
+
+def _check_calls(handler: Subscription) -> None:
+    for returned_s, following in zip(handler.returned_s, handler.arrivals[1:], strict=False):
+        assert returned_s <= following.read_s, f"overlap: {handler} got {following.message} during another call"
+    last_s = max((each.read_s for each in handler.got), default=-inf)
+    assert last_s <= handler.stopped_s, f"late call: {handler} got {handler.got[-1]} after {handler.stopped_s:.3f} s"
+    if handler.has_drained:
+        returned_count = sum(each <= handler.stopped_s for each in handler.returned_s)
+        assert returned_count == len(handler.arrivals), f"late call: {handler} ran on after {handler.stopped_s:.3f} s"
 
 
 def _check_order(subscription: Subscription) -> None:
@@ -295,15 +327,20 @@ class Flow:
             causes.add("slow")
         if subscription.option == "typed" and not message.is_valid:
             causes.add("invalid")
-        trouble = self.pair.trouble_at(due_s)
-        began_in_trouble = trouble is not None and trouble.overlaps(subscription.asked_s, subscription.entered_s)
-        is_unconfirmed = began_in_trouble and self.publisher is not subscription.life
+        is_unconfirmed = self.may_be_unconfirmed(due_s)
         if message.began_s < subscription.entered_s or is_unconfirmed or self.pair.has_break(due_s, settled_s):
             if self.publisher.ended_s < settled_s or not self.is_sent_again(message, settled_s):
                 causes.add("lost")
         elif self.pair.has_break(due_s - self.pair.calm_s, due_s) and _is_released(message, subscription):
             causes.add("lost")
         return causes
+
+    def may_be_unconfirmed(self, time_s: float) -> bool:
+        """Return whether the trouble in which the subscription began still lasts then."""
+        subscription = self.subscription
+        trouble = self.pair.trouble_at(time_s)
+        began_in_trouble = trouble is not None and trouble.overlaps(subscription.asked_s, subscription.entered_s)
+        return began_in_trouble and self.publisher is not subscription.life
 
     def is_sent_again(self, message: Published, until_s: float) -> bool:
         """Return whether the publisher must keep a message, and the subscription take it, until then."""
@@ -424,7 +461,8 @@ class Flow:
             elif item.message.life is self.publisher and not item.retained:
                 caller = item.message.caller
                 while lost[caller] and lost[caller][-1].serial < item.message.serial:
-                    self.check_loss(lost[caller].pop(), gaps[caller], needs_gap=True)
+                    message = lost[caller].pop()
+                    self.check_loss(message, gaps[caller] + self.late_gaps(message), needs_gap=True)
                 gaps[caller].clear()
         if self.subscription.has_survived:
             has_heard = bool(self.arrivals) or (self.pair.met_s < inf and not self.publisher.has_crashed)
@@ -432,6 +470,23 @@ class Flow:
             for caller, messages in lost.items():
                 for message in messages:
                     self.check_loss(message, gaps[caller], needs_gap=needs_gap)
+        elif self.subscription.has_drained:
+            for caller, messages in lost.items():
+                for message in filter(self.was_due_before_stop, messages):
+                    self.check_loss(message, gaps[caller], needs_gap=self.publisher.ended_s > self.subscription.left_s)
+
+    def late_gaps(self, message: Published) -> list[Gap]:
+        """With the released promise, topics that the node had asked for earlier are not held for a confirmation."""
+        if not (_is_released(message, self.subscription) and self.may_be_unconfirmed(message.began_s)):
+            return []
+        of_topic = (each for each in self.arrivals if each.message.topic == message.topic and not each.retained)
+        later = (each for each in of_topic if each.message.caller == message.caller)
+        until_s = min((each.read_s for each in later if each.message.serial > message.serial), default=inf)
+        until_s = min(until_s, self.settled_s(message) + READING_S_MAX)
+        return [each for each in self.subscription.gaps if each.may_be_of(self.publisher) and each.read_s <= until_s]
+
+    def was_due_before_stop(self, message: Published) -> bool:
+        return self.settled_s(message) < self.subscription.left_s
 
     def check_loss(self, message: Published, gaps: Sequence[Gap], *, needs_gap: bool) -> None:
         is_reported = any(each.read_s >= message.began_s for each in gaps)

@@ -1,4 +1,4 @@
-"""What has happened in a campaign of the Bus, simulated or with real processes. delivery_checks.py judges it.
+"""What has happened in a campaign of the Bus, simulated or with real processes. The checks beside it judge it.
 
 All times are of one clock. A *life* is one run of a program. A *trouble* is a time in which two lives had no session,
 or a fault may have delayed what they sent. It lasts until they have been undisturbed for a while.
@@ -9,13 +9,13 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import accumulate
 from math import inf
 from operator import attrgetter
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 __all__ = ["Arrival", "Gap", "Life", "Pair", "Published", "Session", "Span", "Subscription"]
 
@@ -53,6 +53,7 @@ class Published:
     is_retained: bool = False
     is_valid: bool = True  # for a subscription with a type
     is_of_pubsub: bool = False
+    headers: dict[str, str] = field(default_factory=dict)  # long ones count in ``padding_bytes``
 
     def __repr__(self) -> str:
         return f"{self.life}.{self.caller} #{self.serial} ({self.topic}, at {self.began_s:.3f} s)"
@@ -64,15 +65,22 @@ class Life:
     started_s: float
     history_bytes: int
     name: str = ""  # of its node
+    program: str = ""  # the name by which other programs know it
     is_released: bool = False  # it runs 0.5
+    closing_s: float = inf  # when it began to end gracefully
     ended_s: float = inf
     has_crashed: bool = False
     published: list[Published] = field(default_factory=list)  # by ``began_s``
     sessions: dict[Life, list[Session]] = field(default_factory=lambda: defaultdict(list))
     faults: list[Span] = field(default_factory=list)
+    events: list[list[Any]] = field(default_factory=list)  # as in journal.py, of service_load.py and presence_load.py
 
     def __repr__(self) -> str:
         return self.label
+
+    @property
+    def open_until_s(self) -> float:
+        return min(self.closing_s, self.ended_s)
 
     @cached_property
     def has_released_gaps(self) -> bool:
@@ -102,6 +110,7 @@ class Arrival(NamedTuple):
     publisher: str
     number: int | None
     time_s: float | None
+    headers: dict[str, str]
 
 
 class Gap(NamedTuple):
@@ -118,10 +127,13 @@ class Gap(NamedTuple):
 
 @dataclass(eq=False, repr=False)
 class Subscription:
-    """``option`` is "plain", "typed", "short" (a backlog that overflows), "latest" or "queue"."""
+    """``option`` is "plain", "typed", "short" (a backlog that overflows), "latest" or "queue".
+
+    A handler of ``bus.on`` has *left* when its stop, or the close of its Bus, begins.
+    """
 
     life: Life
-    topic: str
+    topics: Sequence[str]  # and patterns
     option: str
     replay_s: float
     past_s: float
@@ -129,13 +141,26 @@ class Subscription:
     entered_s: float = inf
     left_s: float = inf
     got: list[Arrival | Gap] = field(default_factory=list)
+    is_handler: bool = False
+    returned_s: list[float] = field(default_factory=list)  # the end of each call of a handler
+    stopped_s: float = inf  # when its stop has returned
+    has_stopped_itself: bool = False
 
     def __repr__(self) -> str:
         options = f"{self.option}, replay_s={self.replay_s}, past_s={self.past_s}"
-        return f"{self.life}'s subscription to {self.topic} ({options}, since {self.entered_s:.3f} s)"
+        kind = "handler of" if self.is_handler else "subscription to"
+        return f"{self.life}'s {kind} {' and '.join(self.topics)} ({options}, since {self.entered_s:.3f} s)"
 
     def matches(self, topic: str) -> bool:
-        return topic == self.topic or (self.topic.endswith("*") and topic.startswith(self.topic[:-1]))
+        return bool(self.filters_for(topic))
+
+    def filters_for(self, topic: str) -> set[str]:
+        return {each for each in self.topics if topic == each or (each.endswith("*") and topic.startswith(each[:-1]))}
+
+    @property
+    def has_drained(self) -> bool:
+        """Whether it must have handled all that had arrived when it left."""
+        return self.stopped_s < inf and not self.has_stopped_itself
 
     @property
     def has_survived(self) -> bool:
@@ -196,6 +221,9 @@ class Pair:
         """Return by when all that was asked or sent at ``time_s`` has arrived, if it ever does."""
         trouble = self.trouble_at(time_s)
         return max(time_s + self.calm_s, trouble.to_s if trouble else -inf)
+
+    def has_trouble(self, from_s: float, to_s: float) -> bool:
+        return any(each.overlaps(from_s, to_s) for each in self._troubles)
 
     def has_break(self, from_s: float, to_s: float) -> bool:
         return any(each.overlaps(from_s, to_s) for each in self.breaks)

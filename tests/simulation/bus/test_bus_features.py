@@ -1,0 +1,89 @@
+"""The checks of each feature in bus_features.py find a planted bug. test_bus_faults.py runs the campaign itself."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+
+import pytest
+
+import zmqcluster as zc
+from tests.simulation.bus import broadcast_faults
+from tests.simulation.bus.bus_faults import BusCampaign, with_features
+from zmqcluster.bus import subscription_plan
+from zmqcluster.bus.callbacks import Callback
+from zmqcluster.bus.generator_steps import TaskSteps
+from zmqcluster.bus.message_handler import MessageHandler
+from zmqcluster.bus.service_caller import ServiceCaller
+from zmqcluster.bus.service_member import ServiceMember
+from zmqcluster.bus.service_reading import ServiceReading
+from zmqcluster.runtime.broadcasts.attendance import Inquiries
+
+SEEDS_PER_BUG = 40  # at most
+
+pytestmark = pytest.mark.usefixtures("quiet")
+
+
+def ignores_the_third_topic(topic, checked_filters=subscription_plan.checked_filters):
+    return checked_filters(topic)[:2]
+
+
+def retains_without_headers(bus, topic, value, *, retain, headers, publish=zc.AsyncBus.publish):
+    return publish(bus, topic, value, retain=retain, headers=None if retain else headers)
+
+
+async def calls_at_once(callback, *arguments, await_call=Callback.await_call):
+    await asyncio.wait([asyncio.create_task(await_call(callback, *arguments))], timeout=1)
+
+
+def ends_at_an_exception(callback, error):
+    raise error
+
+
+async def drops_its_backlog(handler, stop=MessageHandler.stop):
+    handler.stop_calling()
+    await stop(handler)
+
+
+async def does_not_wait(handler):
+    handler.start_stopping()
+
+
+async def takes_an_error_for_the_end(reading, next_batch=ServiceReading.next_batch):
+    try:
+        return await next_batch(reading)
+    except zc.ClusterError:
+        return []
+
+
+def closes_late(steps, close=TaskSteps.close):
+    asyncio.get_running_loop().call_later(2, close, steps)
+
+
+def counts_each_program_once(inquiries, question, own_attendees=Inquiries._own_attendees):
+    return Counter(set(own_attendees(inquiries, question)))
+
+
+@pytest.mark.parametrize(
+    ("feature", "owner", "method", "bug", "problem"),
+    [
+        ("topics", subscription_plan, "checked_filters", ignores_the_third_topic, "silent gap|not current"),
+        ("headers", zc.AsyncBus, "publish", retains_without_headers, "wrong headers"),
+        ("handlers", Callback, "await_call", calls_at_once, "overlap"),
+        ("handlers", Callback, "_log_failure", ends_at_an_exception, "silent gap|not current"),
+        ("handlers", MessageHandler, "stop", drops_its_backlog, "silent gap"),
+        ("handlers", MessageHandler, "stop", does_not_wait, "late call"),
+        ("services", ServiceReading, "next_batch", takes_an_error_for_the_end, "false end"),
+        ("services", TaskSteps, "close", closes_late, "outlived"),
+        ("services", ServiceCaller, "withdraw", lambda *_: None, "not withdrawn|outlived"),
+        ("services", ServiceMember, "_cancel", lambda *_: None, "outlived"),
+        ("presence", Inquiries, "on_down", lambda *_: None, "missed end"),
+        ("presence", Inquiries, "_own_attendees", counts_each_program_once, "wrong subscribers"),
+    ],
+)
+def test_planted_bug_is_found_by_one_of_a_few_seeds(feature, owner, method, bug, problem, monkeypatch):
+    monkeypatch.setattr(owner, method, bug)
+    monkeypatch.setattr(broadcast_faults, "FAULTS_COUNT", 1)  # a short run is enough
+    with pytest.raises(AssertionError, match=problem):
+        for seed in range(SEEDS_PER_BUG):
+            broadcast_faults.run_seed(seed, kind=with_features(BusCampaign, feature))
