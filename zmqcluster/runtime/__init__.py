@@ -25,7 +25,7 @@ The compiled core does what each message needs. This folder owns it, and decides
     overload.py           reports what was refused, dropped or paused
     fairness.py           keeps a loop around an await from blocking the event loop
     loop_lag.py           measures how late the event loop runs
-    loop_watchdog.py      logs a block of it, with its cause
+    loop_watchdog.py      logs a block of it, with its cause; loop_stack.py finds the line
 
     thread_pool.py        the threads for the program's blocking code
     computing.py          notices the functions that compute there

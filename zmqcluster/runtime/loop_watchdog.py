@@ -21,32 +21,23 @@ and computing code keeps it for 5 ms each time. A late turn waits until a stack 
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 import gc
-import json
 import logging
-import os
-import sys
 import threading
 import time
-import traceback
 from collections.abc import Callable, Hashable, Sequence
-from itertools import takewhile
 from pathlib import Path
 from types import FrameType
 
 from zmqcluster import telemetry
 from zmqcluster.node_log import log_fields
-from zmqcluster.runtime.thread_stack import calls_of
+from zmqcluster.runtime.loop_stack import BlockFile, Stack
 
-__all__ = ["Repeats", "Stack", "Watchdog", "is_idle"]
+__all__ = ["Repeats", "Watchdog", "is_idle"]
 
 LOG_AGAIN_FACTOR = 4  # a cause is logged again when its count or its lag has grown by this factor
 LOG_AGAIN_S = 3600.0  # or after this time
 CAUSES_MAX = 32  # further ones are counted as one
-LOOP_FILES = (asyncio.events.__file__, asyncio.base_events.__file__, asyncio.runners.__file__)  # uvloop: only runners
-OWN_PACKAGES = {"zmqcluster", "zmq", "uvloop", *sys.stdlib_module_names}
 
 BLOCKED = "%(node)s: the event loop has been blocked for %(lag_ms)d ms"
 IN_USER_CODE = "; it is at\n%(stack)s\nRun code that blocks in a thread: await asyncio.to_thread(function, *arguments)"
@@ -216,33 +207,6 @@ class Watchdog:
         self._log(block, lag_s, cause, key, is_serious=True)
 
 
-class BlockFile:
-    """Tells the tools of this host where the user's code blocks the loop, because the node cannot answer them.
-
-    It is JSON: the ``pid``, ``since_s`` by the monotonic clock, and ``calls``, each a file, a line and a function.
-    monitoring/traffic/blocked_loop.py reads it. If it cannot be written, the log still has the same.
-    """
-
-    def __init__(self, paths: Sequence[Path]) -> None:
-        self._paths = paths
-        self._text = ""  # as it was written
-
-    def write(self, since_s: float, stack: Stack) -> None:
-        text = json.dumps({"pid": os.getpid(), "since_s": since_s, "calls": [call[:3] for call in stack.calls]})
-        if text != self._text:
-            self._text = text
-            for path in self._paths:
-                with contextlib.suppress(OSError):
-                    path.write_text(text, encoding="ascii")
-
-    def remove(self) -> None:
-        if self._text:
-            self._text = ""
-            for path in self._paths:
-                with contextlib.suppress(OSError):
-                    path.unlink()
-
-
 class Block:
     """What is known of one block, which began with the turn at ``since_s``."""
 
@@ -264,33 +228,6 @@ class Block:
         self._last = stack
         if stack.has_user_code:
             self.last_of_user = stack
-
-
-class Stack:
-    """Calls, the outermost first: file, line, function and top-level package. It keeps no frame alive."""
-
-    def __init__(self, calls: tuple[tuple[str, int, str, str], ...] = ()) -> None:
-        self.calls = calls
-        self.functions = tuple((file, function) for file, _, function, _ in calls)
-        self.has_user_code = any(package not in OWN_PACKAGES for *_, package in calls)
-
-    @classmethod
-    def of_callback(cls, thread: int) -> Stack:
-        """Return the calls inside the callback that the loop of ``thread`` runs."""
-        calls = []
-        for frame, line in takewhile(lambda call: call[0].f_code.co_filename not in LOOP_FILES, calls_of(thread)):
-            package = str(frame.f_globals.get("__name__")).partition(".")[0]
-            calls.append((frame.f_code.co_filename, line, frame.f_code.co_name, package))
-        return cls(tuple(reversed(calls)))
-
-    def shared_with(self, other: Stack) -> Stack:
-        """Return the outer calls that are of the same functions in both."""
-        same = takewhile(lambda pair: pair[0] == pair[1], zip(self.functions, other.functions, strict=False))
-        return Stack(self.calls[: len(list(same))])
-
-    def __str__(self) -> str:
-        lines = traceback.format_list([(file, line, function, None) for file, line, function, _ in self.calls])
-        return "".join(lines).rstrip()
 
 
 class Usage:

@@ -25,7 +25,7 @@ from tests.support.node_process import free_port
 from zmqcluster.core import current_scheduler
 from zmqcluster.monitoring.metrics import METRICS
 from zmqcluster.native.codec import decode, encode
-from zmqcluster.runtime.loop_watchdog import Stack
+from zmqcluster.runtime.loop_stack import Stack
 
 HAS_GIL = getattr(sys, "_is_gil_enabled", lambda: True)()
 PROCESSES_COUNT = 20
