@@ -6,7 +6,7 @@ The Buses of one scope on a node share a ``BusScope``, and with the PubSub of th
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, cast
 
 from zmqcluster.bus.backlog import Backlog
@@ -300,17 +300,12 @@ class Endpoint:
     def stop_handlers(self, limit_s: float) -> list[asyncio.Task[None]]:
         """Drain and stop its handlers, and refuse later ones."""
         self._are_handlers_closed = True
-        if self.handlers is None:
-            return []
-        scheduler = current_scheduler()
-        return [scheduler.loop.create_task(self.handlers.stop(limit_s), context=scheduler.context.copy())]
+        return [] if self.handlers is None else [_start_on_node(self.handlers.stop(limit_s))]
 
     def drain_services(self, limit_s: float) -> list[asyncio.Task[None]]:
         """The node stops. Its servers get time for the requests that have begun."""
-        if self.services is None or not self.services.servers():
-            return []
-        scheduler = current_scheduler()
-        return [scheduler.loop.create_task(self.services.drain_for_node(limit_s), context=scheduler.context.copy())]
+        servers = [] if self.services is None else self.services.servers()
+        return [_start_on_node(server.drain_for_node(limit_s)) for server in servers]
 
     async def close_services(self, limit_s: float) -> None:
         """Drain and stop its servers, and refuse later requests."""
@@ -349,7 +344,8 @@ class Endpoint:
         self._shared.remove(self)
 
     def _queues(self) -> list[Backlog]:
-        return [backlog for backlog in self._receivers if backlog.queue is not None]
+        """Without those of handlers, which leave when their handlers stop."""
+        return [backlog for backlog in self._receivers if backlog.queue is not None and backlog.callback is None]
 
     def end_subscription(self, backlog: Backlog, in_hand: InHand, limit_s: float | None = None) -> None:
         """``unsubscribe`` without the wait. A later call may settle a message in hand that was still busy."""
@@ -366,9 +362,9 @@ class Endpoint:
     def _leave_queue(self, backlog: Backlog, receiver: QueueReceiver, limit_s: float) -> None:
         if backlog not in self._drains:
             receiver.stop_reading()
-            scheduler = current_scheduler()
-            drain = scheduler.loop.create_task(receiver.drain(limit_s), context=scheduler.context.copy())
-            drain.add_done_callback(lambda _: self._remove(backlog, receiver), context=scheduler.context.copy())
+            drain = _start_on_node(receiver.drain(limit_s))
+            context = current_scheduler().context.copy()
+            drain.add_done_callback(lambda _: self._remove(backlog, receiver), context=context)
             self._drains[backlog] = drain
 
     def _remove(self, backlog: Backlog, receiver: TopicReceiver | QueueReceiver) -> None:
@@ -378,3 +374,8 @@ class Endpoint:
         del self._receivers[backlog]
         del self._shared.receivers[receiver.number]
         receiver.detach()
+
+
+def _start_on_node(work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    scheduler = current_scheduler()
+    return scheduler.loop.create_task(work, context=scheduler.context.copy())

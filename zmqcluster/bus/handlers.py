@@ -11,6 +11,7 @@ import logging
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from functools import partial
+from math import inf
 from typing import Any
 
 from zmqcluster.bus.awaits import mark_async, refuse_await, require_await
@@ -71,17 +72,21 @@ class Handlers:
         await asyncio.gather(*[each.start_stopping(max(0.0, until_s - loop.time())) for each in self._running])
 
     async def _finish_chains(self, until_s: float) -> None:
-        """Each round empties one stage of every chain."""
+        """Each round empties one stage of every chain. Work that keeps growing is no chain, but an overload."""
         loop = asyncio.get_running_loop()
         self._flush_outbox()
-        for _ in range(STAGES_MAX):
+        last_count = inf
+        for stage in range(1, STAGES_MAX + 1):
             before = {each: each.arrived_count for each in self._running}
             await wait_until(partial(_all_hold, [each.backlog_check() for each in before]), until_s - loop.time())
             self._flush_outbox()
-            fed = [each.name for each, count in before.items() if each.arrived_count > count]
-            if not fed:
+            arrived = {each: each.arrived_count - count for each, count in before.items() if each.arrived_count > count}
+            if not arrived:
                 return
-        log.warning(ENDLESS, self._scope, ", ".join(fed))
+            if stage >= len(before) and sum(arrived.values()) > last_count:
+                break
+            last_count = sum(arrived.values())
+        log.warning(ENDLESS, self._scope, ", ".join(each.name for each in arrived))
 
     def cut_off(self) -> None:
         for each in list(self._running):

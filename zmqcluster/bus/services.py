@@ -1,13 +1,14 @@
 """The services of a Bus: a service is a group, and each ``serve`` adds a member to it.
 
-Invariant: a member that stops gracefully answers each request that was sent to it, and finishes each that has begun.
+Invariant: a member that stops gracefully answers each request that was sent to it.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from zmqcluster.bus.service_caller import ServiceCaller
@@ -15,7 +16,7 @@ from zmqcluster.cluster.groups.handle import KIND as GROUPS
 from zmqcluster.cluster.groups.handle import Groups, drain_member, drain_members, start_for_node
 from zmqcluster.cluster.pubsub.topics import KIND as PUBSUB
 from zmqcluster.constants import CLEANUP_S_MAX
-from zmqcluster.core import current_scheduler
+from zmqcluster.core import QueuedRequest, current_scheduler
 from zmqcluster.errors import UsageError
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
@@ -33,7 +34,7 @@ __all__ = ["Server", "Services"]
 log = logging.getLogger("zmqcluster.bus")
 
 CUT_OFF = (
-    "Bus(%r): the service %r stops before it has answered all requests, because its share of shutdown_s is over. "
+    "Bus(%r): the service %r stops before it has answered all requests, because the time for its stop is over. "
     "The callers of those that run get ServerExited"
 )
 STREAMS_CUT_OFF = (
@@ -55,6 +56,7 @@ class Server:
         self._on_stopped: list[Callable[[Server], object]] = []
         self._scheduler = current_scheduler()
         self._stopping: asyncio.Task[None] | None = None
+        self._overdue: set[QueuedRequest] = set()  # ``_finish_abandoned`` has waited for these in vain
 
     def call_when_stopped(self, callback: Callable[[Server], object]) -> None:
         self._on_stopped.append(callback)
@@ -88,14 +90,10 @@ class Server:
         scheduler = self._scheduler
         name = self._function.name
         until_s = scheduler.loop.time() + limit_s
-        cleanup_s = min(CLEANUP_S_MAX, limit_s / 2)  # for the ``finally`` of generators
-        end_of_streams = scheduler.loop.call_later(limit_s - cleanup_s, self._end_streams)
-        try:
+        with self._ending_streams(limit_s):
             is_drained = await drain_member(self._groups, name, self._member, self._possible_callers(), limit_s)
-            if not (is_drained and await self._finish_running(until_s)):
+            if not (is_drained and await self._finish_abandoned(until_s - scheduler.loop.time())):
                 log.warning(CUT_OFF, self._scope, name)
-        finally:
-            end_of_streams.cancel()
         server = scheduler.server_of(self._member)
         if server is not None:
             server.refuse_waiting()
@@ -104,30 +102,45 @@ class Server:
         for callback in self._on_stopped:
             callback(self)
 
+    @contextmanager
+    def _ending_streams(self, limit_s: float) -> Iterator[None]:
+        """During the block, end the streams in time for the ``finally`` of their generators."""
+        timer = self._scheduler.loop.call_later(limit_s - min(CLEANUP_S_MAX, limit_s / 2), self._end_streams)
+        try:
+            yield
+        finally:
+            timer.cancel()
+
     def _end_streams(self) -> None:
         member = self.member()
         if member is not None and member.end_streams():
             log.warning(STREAMS_CUT_OFF, self._scope, self.name)
 
-    async def _finish_running(self, until_s: float) -> bool:
-        """Return whether the requests that run now end in time. A drain ignores one whose local caller has given up."""
+    async def _finish_abandoned(self, limit_s: float) -> bool:
+        """Return whether the requests that run now end in time. A drain ignores one whose local caller has given up.
+
+        Such a function often hangs, so it gets only a few seconds, and only once.
+        """
         member = self.member()
         if member is None:
             return True
         running = set(member.queue.running_requests())
+        awaited = running - self._overdue
 
-        def have_ended() -> bool:
-            return self.member() is None or running.isdisjoint(member.queue.running_requests())
+        def still_running() -> set[QueuedRequest]:
+            return set() if self.member() is None else running.intersection(member.queue.running_requests())
 
-        await wait_until(have_ended, until_s - self._scheduler.loop.time())
-        return have_ended()
+        await wait_until(lambda: awaited.isdisjoint(still_running()), min(limit_s, CLEANUP_S_MAX))
+        self._overdue = still_running()
+        return not self._overdue
 
-    async def finish_after_node_drain(self, until_s: float) -> None:
-        """Wait for what the node's drain of groups has left out, which includes a member that was stopping already."""
-        if self._stopping is None:
-            await self._finish_running(until_s)
-        else:
-            await asyncio.wait([self._stopping], timeout=max(0.0, until_s - self._scheduler.loop.time()))
+    async def drain_for_node(self, limit_s: float) -> None:
+        """The node stops while the Bus is open. The member stays, because its callers may have no other."""
+        if self._stopping is not None:  # it has left its group, so the node's drain does not wait for it
+            await asyncio.wait([self._stopping], timeout=limit_s)
+            return
+        with self._ending_streams(limit_s):
+            await asyncio.gather(drain_members(self._groups, limit_s), self._finish_abandoned(limit_s))
 
     def _possible_callers(self) -> list[str]:
         """Return the peers that run this Bus's scope. Those of another scope must not delay the stop."""
@@ -181,13 +194,6 @@ class Services:
     def servers(self) -> list[Server]:
         """In any thread: return those that have not stopped."""
         return list(self._servers)
-
-    async def drain_for_node(self, limit_s: float) -> None:
-        """The node stops while the Bus is open. The servers stay, because their callers may have no others."""
-        until_s = asyncio.get_running_loop().time() + limit_s
-        await drain_members(self._groups, limit_s)
-        for server in self.servers():
-            await server.finish_after_node_drain(until_s)
 
     async def close(self, limit_s: float | None = None) -> None:
         """Drain and stop the servers, whose functions may still make requests meanwhile."""

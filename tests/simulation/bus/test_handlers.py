@@ -3,6 +3,7 @@
 import asyncio
 import contextvars
 import logging
+from contextlib import suppress
 
 import pytest
 
@@ -221,7 +222,8 @@ def test_task_of_an_earlier_call_stops_its_handler_gracefully(trio):
 
 
 @pytest.mark.parametrize("queue", [None, "q"])
-def test_close_finishes_a_chain_of_handlers_even_beside_one_that_feeds_itself(trio, caplog, queue):
+@pytest.mark.parametrize("end", ["close", "node"])
+def test_end_finishes_a_chain_of_handlers_even_beside_one_that_feeds_itself(trio, caplog, end, queue):
     bus = trio.buses["b"]
     stored = []
 
@@ -239,7 +241,10 @@ def test_close_finishes_a_chain_of_handlers_even_beside_one_that_feeds_itself(tr
     trio.publish(0, topic="tick")
     trio.publish(*range(50))
     trio.cluster.run_ms(20)
-    trio.run("b", bus.close)
+    if end == "node":
+        trio.cluster.stop("b")
+    else:
+        trio.run("b", bus.close)
     assert stored == list(range(50))
     assert texts(caplog) == [ENDLESS % ("plant", "the handler of 'tick'")]
 
@@ -276,6 +281,22 @@ def test_close_under_traffic_takes_no_new_work_and_finishes_the_chain(trio, capl
     assert 95 <= len(checked) <= 110
     assert sorted(stored) == checked
     assert texts(caplog) == []
+
+
+def test_own_publisher_that_outruns_its_handler_does_not_hold_the_close_up(trio, caplog):
+    bus = trio.buses["b"]
+
+    async def publish():
+        with suppress(zc.UsageError):
+            while True:
+                await bus.publish("t", 0)
+                await asyncio.sleep(0.01)
+
+    on(trio, taking(0.02, []))
+    trio.cluster.spawn("b", publish)
+    trio.cluster.run_ms(500)
+    trio.run("b", bus.close)
+    assert texts(caplog) == [ENDLESS % ("plant", "the handler of 't'")]
 
 
 def test_next_member_gets_no_gap_for_what_the_last_one_has_handled_at_its_stop(trio):

@@ -1,6 +1,7 @@
 """A graceful stop finishes each request that has begun, whether or not its caller still waits."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
@@ -43,8 +44,8 @@ def test_function_finishes_although_its_caller_has_given_up(pair, caller, what):
 
 
 @pytest.mark.parametrize("what", ["service", "bus", "node"])
-@pytest.mark.parametrize(("cancellable", "stop_s"), [(False, 48), (True, 0)])
-def test_function_that_hangs_delays_the_stop_only_until_its_limit(pair, cancellable, stop_s, what):
+@pytest.mark.parametrize(("cancellable", "stop_s"), [(False, 5), (True, 0)])
+def test_function_that_hangs_delays_the_stop_only_briefly(pair, cancellable, stop_s, what):
     service = serve(pair, [], work_s=1_000, cancellable=cancellable)
     give_up(pair, "a")
     began_s = pair.cluster.loop.time()
@@ -66,3 +67,47 @@ def test_node_waits_for_a_service_that_is_stopping_already(pair):
     pair.cluster.stop("a")
     pair.cluster.run_ms(100)
     assert answers == ["done"]
+
+
+def test_stop_of_a_node_does_not_wait_for_each_service_in_turn(pair):
+    async def work():
+        await asyncio.sleep(2)
+
+    async def keep_asking(name):
+        with suppress(zc.ClusterError):
+            while True:
+                await pair.buses["b"].request(name)
+
+    for name in "wxyz":
+        pair.run("a", pair.buses["a"].serve, name, work)
+        pair.cluster.spawn("b", keep_asking, name)
+        pair.cluster.run_ms(300)
+    began_s = pair.cluster.loop.time()
+    pair.cluster.stop("a")
+    assert pair.cluster.loop.time() - began_s < 4.5
+
+
+def test_stop_of_a_node_leaves_time_for_the_cleanup_of_an_endless_stream(pair):
+    events = []
+
+    async def scan():
+        try:
+            while True:
+                yield await asyncio.sleep(1)
+        finally:
+            await asyncio.sleep(2)
+            events.append("parked")
+
+    async def read():
+        with suppress(zc.ServerExited):
+            async with pair.buses["b"].stream("scan") as steps:
+                async for _ in steps:
+                    pass
+        events.append("ended")
+
+    pair.run("a", pair.buses["a"].serve, "scan", scan)
+    pair.cluster.spawn("b", read)
+    pair.cluster.run_ms(1_500)
+    pair.cluster.stop("a")
+    pair.cluster.run_ms(100)
+    assert sorted(events) == ["ended", "parked"]
