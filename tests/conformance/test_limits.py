@@ -44,7 +44,7 @@ def figures() -> dict[str, list[float]]:
             of("bus.service_member.WAITING_MAX"),
             of("bus.service_member.WAITING_BYTES_MAX") / MIB,
         ],
-        "failed requests that one": [of("bus.failure_log.FAILURES_LOGGED_MAX"), of("bus.failure_log.INTERVAL_S")],
+        "failures that one server": [of("bus.failure_log.FAILURES_LOGGED_MAX"), of("bus.failure_log.INTERVAL_S")],
         "requests of a server of": [round(100 * of("runtime.lifecycle.shutdown.DRAIN_SHARE"))],
         "unread items of a": [
             of("otp.streams.source.BUFFERED_ITEMS_MAX"),
@@ -106,6 +106,7 @@ def figures() -> dict[str, list[float]]:
             of("runtime.broadcasts.protocol.own_interest.FILTER_LENGTH_MAX"),
         ],
         "a topic or pattern of a Bus": [of("bus.checks.TOPIC_LENGTH_MAX")],
+        "topics and patterns of one": [of("bus.checks.FILTERS_MAX")],
         "topics for whose `subscribers`": [of("runtime.broadcasts.attendance.INQUIRIES_MAX")],
         "changes that wait for": [of("bus.program_watch.CHANGES_MAX")],
         "messages of one Bus": [of("bus.outbox.OUTBOX_MAX"), of("bus.outbox.OUTBOX_BYTES_MAX") / MIB],
