@@ -91,7 +91,9 @@ def _on_sigterm(*_: object) -> None:
 
 def _run_callbacks() -> None:
     if _callbacks:
-        signal.signal(signal.SIGTERM, signal.SIG_IGN)  # pools also send it to a child that is ending already
+        # Pools also send it to a child that is ending already. With SIG_IGN, Python would print an error for a signal
+        # that arrives during this call.
+        signal.signal(signal.SIGTERM, lambda *_: None)
     with ExitStack() as stack:
         for callback in _callbacks:
             stack.callback(callback)
