@@ -44,14 +44,24 @@ def test_the_check_finds_two_holders_and_a_token_that_does_not_grow() -> None:
     assert problems_of(first + given_back + held(OTHER, 2.0, 6)) == []
 
 
+SEEN_BY = {
+    "a lookup": [{"step": "located", "pid": "c", "key": "x", "since": 2.0, "at": 2.1, "answer": OTHER}],
+    "a refusal": [
+        {"step": "register", "pid": "c", "key": "x", "at": 2.0},
+        {"step": "registered", "pid": "c", "answer": False, "at": 2.1},
+    ],
+}
+
+
+@pytest.mark.parametrize("seen_by", SEEN_BY)
 @pytest.mark.parametrize("waited", [True, False])
-def test_only_a_waiter_may_be_granted_a_name_after_its_refusal(waited: bool) -> None:
+def test_only_a_waiter_may_be_granted_a_name_after_its_refusal(waited: bool, seen_by: str) -> None:
     lines = [
         *held(PID, 1.0, 5),
         {"step": "register", "pid": OTHER, "key": "x", "at": 1.2},
         {"step": "free", "pid": PID, "since": 1.5, "at": 1.5},
         {"step": "freed", "pid": PID, "at": 1.6},
-        {"step": "located", "pid": "c", "key": "x", "since": 2.0, "at": 2.1, "answer": OTHER},
+        *SEEN_BY[seen_by],
         {"step": "registered", "pid": OTHER, "answer": False, "waited": waited, "at": 3.2},
     ]
     assert (problems_of(lines) == []) == waited

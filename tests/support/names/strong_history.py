@@ -90,11 +90,12 @@ async def harm(kind: str, victim: NodeProcess, nodes: Sequence[NodeProcess], for
 # --- check
 
 
-def operations_of(lines: Sequence[Line]) -> list[Operation]:
+def operations_of(lines: Sequence[Line], suspect: str | None = None) -> list[Operation]:
     """Return the history that the journals tell.
 
     A holder that was stopped had its name at least as long as its own lines say. Other lines of its node prove nothing:
-    after a freeze, the node may write them when the lease has expired.
+    after a freeze, the node may write them when the lease has expired. ``suspect`` is a waiter that may have been
+    granted its name, although no lookup has seen that.
     """
     history: list[Operation] = []
     registered: dict[str, Operation] = {}  # by pid, while it may hold its name
@@ -116,7 +117,7 @@ def operations_of(lines: Sequence[Line]) -> list[Operation]:
                 history.append(Operation(pid, "free", operation.argument, operation.start))
             case "registered":
                 registered[pid].end, registered[pid].answer = at_s, line["answer"]
-                if line.get("waited") and pid in located:
+                if line.get("waited") and (pid in located or pid == suspect):
                     # It was refused, and then asked again until its timeout. If its node was cut off meanwhile, the
                     # voters may have granted a request whose answer never arrived, as for "maybe". Each such pair
                     # doubles the search, so it is added only for a waiter that a lookup has seen.
@@ -137,10 +138,18 @@ def operations_of(lines: Sequence[Line]) -> list[Operation]:
     return history
 
 
+def _violation_of(history: Sequence[Operation]) -> str | None:
+    return find_violation(history, registry_model, key=lambda each: each.argument[0])
+
+
 def problems_of(lines: Sequence[Line]) -> list[str]:
     """Return what is wrong with a history. Raises Undecided."""
     history = operations_of(lines)
-    violation = find_violation(history, registry_model, key=lambda each: each.argument[0])
+    violation = _violation_of(history)
+    if violation:  # only the refusals of others may show such a grant
+        waiters = [line["pid"] for line in lines if line.get("waited") and line["pid"] in violation]
+        if any(not _violation_of(operations_of(lines, waiter)) for waiter in waiters):
+            violation = None
     tokens = {line["pid"]: line["token"] for line in lines if "token" in line}
     held = sorted(
         (each for each in history if each.client in tokens and each.name == "register"), key=lambda each: each.end
