@@ -105,8 +105,9 @@ class ThreadSteps:
 
     def _close(self) -> None:
         try:
-            if hasattr(self._generator, "close"):  # a decorator may have returned a list
-                self._generator.close()
+            close = getattr(self._generator, "close", None)  # a decorator may have returned a list
+            if close is not None:
+                close()
         except BaseException as error:
             self.error = self.error or error
 

@@ -76,6 +76,7 @@ class Handlers:
         loop = asyncio.get_running_loop()
         self._flush_outbox()
         last_count = inf
+        arrived: dict[BackgroundCalls, int] = {}
         for stage in range(1, STAGES_MAX + 1):
             before = {each: each.arrived_count for each in self._running}
             await wait_until(partial(_all_hold, [each.backlog_check() for each in before]), until_s - loop.time())
