@@ -77,7 +77,7 @@ def full_name_of(name: str) -> NodeName:
         return NodeName.parse(name)
     found = nodes_called(name)
     if not found:
-        run_dirs = RunDirectories()
+        run_dirs = ", ".join(map(str, RunDirectories().open()))
         raise ConfigError(f"no node of this host is called {name!r} in {run_dirs}: try ls, or give its full name")
     if len(found) > 1:
         raise ConfigError(f"{len(found)} nodes of this host are called {name!r}: {', '.join(found)}")
