@@ -118,7 +118,7 @@ class AsyncBus:
 
     @mark_async
     def publish(
-        self, topic: str, value: object, headers: Mapping[str, str] | None = None, *, retain: bool = False
+        self, topic: str, value: object, headers: Mapping[str, str] | None = None, retain: bool = False
     ) -> Coroutine[Any, Any, None]:
         """As ``Bus.publish``."""
         return self._publisher.prepare(topic, value, retain, headers)

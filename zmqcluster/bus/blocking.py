@@ -119,7 +119,7 @@ class Bus:
             self._lifetime.finish_close(session, may_raise=may_raise)
 
     def publish(
-        self, topic: str, value: object, headers: Mapping[str, str] | None = None, *, retain: bool = False
+        self, topic: str, value: object, headers: Mapping[str, str] | None = None, retain: bool = False
     ) -> None:
         """Send ``value``, as it is now, to the subscribers of ``topic``, if any. Waits while a connection is full.
 
@@ -133,7 +133,7 @@ class Bus:
         Raises:
             ConfigError, EncodeError, FrameTooLarge: nothing was sent. UsageError: too much is retained.
         """
-        # ``headers`` is not keyword-only, because such a default would add 1.5 % to the cost of each message.
+        # The options are not keyword-only, because each such default would add 1.5 % to the cost of a message.
         self._publisher.publish(topic, value, retain, headers)
 
     def unretain(self, topic: str) -> None:
