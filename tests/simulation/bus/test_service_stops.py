@@ -111,3 +111,21 @@ def test_stop_of_a_node_leaves_time_for_the_cleanup_of_an_endless_stream(pair):
     pair.cluster.stop("a")
     pair.cluster.run_ms(100)
     assert sorted(events) == ["ended", "parked"]
+
+
+def test_close_after_the_drain_of_its_node_does_not_wait_again_for_a_function_that_hangs(world):
+    async def hang():
+        await asyncio.sleep(1_000)
+
+    async def main():
+        async with zc.AsyncBus("plant") as bus:
+            await bus.serve("hang", hang)
+            with suppress(zc.CallTimeout):
+                await bus.request("hang", timeout_s=0.5)
+            await asyncio.sleep(1_000)
+
+    world.cluster.start("a", main)
+    world.meet()
+    began_s = world.cluster.loop.time()
+    world.cluster.stop("a")
+    assert world.cluster.loop.time() - began_s == pytest.approx(5, abs=1)

@@ -3,19 +3,12 @@
 import pytest
 
 import zmqcluster as zc
+from tests.support.bus.bus_world import pair as pair
 from tests.support.bus.bus_world import world as world
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
 TOPICS = ["mode", "driver.*", "*.reading"]  # the last two overlap
-
-
-@pytest.fixture
-def pair(world):
-    world.start("a")
-    world.start("b")
-    world.meet()
-    return world
 
 
 def publish_round(world, first, **options):
@@ -57,6 +50,20 @@ def test_topic_that_a_blocked_publisher_confirms_late_is_not_overtaken(pair):
     expected = publish_round(pair, 0)
     pair.heal()
     assert reader.read() == expected
+
+
+def test_all_topics_are_in_effect_when_the_block_begins(pair):
+    """The publisher knows the first topic already, and no replay repairs a late start."""
+    pair.subscribe("mode")
+    seen = []
+
+    async def read():
+        async with pair.buses["b"].subscribe(TOPICS, replay_s=0, on_lagged=seen.append) as messages:
+            pair.cluster.spawn("a", pair.buses["a"].publish, "driver.state", "first")
+            seen.append((await messages.get(timeout_s=5)).value)
+
+    pair.cluster.run_on("b", read)
+    assert seen == ["first"]
 
 
 @pytest.mark.parametrize("latest", [False, True])
