@@ -106,7 +106,7 @@ class MessageHandler(BackgroundCalls):
             del message  # it may be large, and the next may be far off
 
     async def _read(self) -> None:
-        """A task for each message would cost ten times as much, so one is replaced only when a call has changed it."""
+        """Messages share a task, which is replaced only when a call has cancelled it or changed its variables."""
         call = self._callback.await_call if inspect.iscoroutinefunction(self._function) else self._callback.run
         read_until_changed = partial(self._read_until_changed, self._new_reader(TaskReader, call), call)
         has_more = True

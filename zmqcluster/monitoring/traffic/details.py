@@ -1,4 +1,7 @@
-"""What a node reports beside the totals of report.py. A node of 0.5 has none of it, and its tools do not ask."""
+"""The details of a traffic report: durations, timeouts, gaps, hangs and silences. report.py has its totals.
+
+A node of 0.5 reports no details, and its tools do not ask for them.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whether one name may be a slip for another."""
+"""Similarity of names, by which a finding suggests the one that a typing error has missed."""
 
 from __future__ import annotations
 
