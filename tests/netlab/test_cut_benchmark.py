@@ -6,12 +6,9 @@ import re
 import subprocess
 import sys
 
-import pytest
-
 from tests.support.node_process import ROOT
 
 
-@pytest.mark.timeout(300)  # above the benchmark's own limit, at which it says who has failed
 def test_contenders_that_send_again_lose_nothing_in_a_short_cut() -> None:
     contenders = ["ours_replay", "pyzmq_unbounded", "zenoh_advanced", "nats_jetstream"]
     command = [sys.executable, "-m", "benchmarks.cuts", "--only", *contenders, "--cuts", "0.3", "--rates", "100"]

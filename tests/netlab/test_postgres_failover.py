@@ -24,7 +24,6 @@ from tests.support.stores.patroni_cluster import PatroniCluster, missing_program
 
 pytestmark = [
     pytest.mark.soak,
-    pytest.mark.timeout(300),
     pytest.mark.skipif(missing_program() is not None, reason=f"programs are missing: {missing_program()}"),
 ]
 

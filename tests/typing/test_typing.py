@@ -21,6 +21,8 @@ import pytest
 
 from tests.support.repository.documented_code import write_modules
 
+pytestmark = pytest.mark.timeout(900)  # the first test waits for mypy, which takes a minute of CPU without its cache
+
 ROOT = Path(__file__).parents[2]
 SAMPLES = sorted(Path(__file__).parent.glob("typed_*.py"))
 

@@ -12,7 +12,7 @@ from tests.support.django_apps.django_project import ROOT, tutorial_project
 from tests.support.node_process import free_port
 from tests.support.web.browser import chromium, expect, open_page
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.cluster
 
 MARKUP = "<img src=x onerror=alert(1)>"
 SET_UP = f"""

@@ -21,7 +21,6 @@ pytestmark = pytest.mark.cluster
 SERVE = "from tests.support.durable.journal_node import serve; serve()"
 
 
-@pytest.mark.timeout(300)  # ten starts of Python under load
 def test_no_cast_is_lost_no_call_fails_and_no_handler_is_cut_off(tmp_path: Path) -> None:
     names, store = [free_name(f"shop{number}") for number in range(5)], tmp_path / "state.db"
     web = free_name("web")

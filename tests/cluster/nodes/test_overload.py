@@ -23,7 +23,6 @@ from zmqcluster.testing.fault_proxy import FaultProxy
 pytestmark = [
     pytest.mark.cluster,
     pytest.mark.skipif(sys.platform != "linux", reason="reads the memory of a process from /proc"),
-    pytest.mark.timeout(300),
 ]
 
 MINUTE_S = float(os.environ.get("OVERLOAD_S", "60"))

@@ -23,7 +23,6 @@ from zmqcluster.protocol.session.handshake import RELAYED
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(sys.platform != "linux", reason="reads ports from /proc")]
 
 
-@pytest.mark.timeout(300)
 @pytest.mark.parametrize("others", [pytest.param(NEW, id="this"), pytest.param(OLD, id="last", marks=needs_release)])
 @pytest.mark.parametrize("over_ipc", [True, False], ids=["ipc", "tcp"])
 def test_client_and_command_have_no_port(others: str, over_ipc: bool) -> None:

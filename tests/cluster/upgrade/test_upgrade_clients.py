@@ -10,7 +10,7 @@ from tests.support.bus.chat_site import ChatSite, chat_site
 from tests.support.node_process import free_name
 from tests.support.releases import NEW, OLD, needs_release
 
-pytestmark = [pytest.mark.cluster, needs_release, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.cluster, needs_release]
 
 CLIENTS = {"ada": NEW, "bob": NEW, "old": OLD}
 USERS = sorted(CLIENTS)
