@@ -130,7 +130,7 @@ from cpython.version cimport PY_VERSION_HEX
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free, malloc, realloc
 from libc.string cimport memcmp, memcpy, memset
-from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
+from posix.time cimport clock_gettime, timespec
 
 from zmqcluster.native.codec cimport (
     FREE_THREADED, Buffer, Cursor, RecordReader, decode_value, encode_payload, encode_value, get_text, get_varint,
@@ -145,6 +145,7 @@ from zmqcluster.native.timer_wheel cimport (
     LEVELS, SLOTS, TimerEntry, Wheel, entry_due, wheel_add, wheel_next, wheel_pop, wheel_remove, wheel_reset,
     wheel_take_slot,
 )
+from zmqcluster.system.c_library cimport COARSE_CLOCK, LEASE_CLOCK, MONOTONIC_CLOCK, current_thread, trim_heap
 
 import asyncio
 import collections
@@ -175,16 +176,7 @@ from zmqcluster.errors import (
 )
 from zmqcluster.exits import Crashed, ExitReason, Kill, Killed, NoConnection, NoProcess, Normal, Shutdown, Superseded
 
-cdef extern from "pthread.h":
-    """
-    #if __linux__ && __GNUC__ >= 11 && (__x86_64__ || __aarch64__)
-    #define zc_current_thread() __builtin_thread_pointer()      /* one instruction; each message asks twice */
-    #else
-    #define zc_current_thread() ((void *)pthread_self())
-    #endif
-    """
-    ctypedef void* Thread "void*"
-    Thread current_thread "zc_current_thread"() noexcept nogil
+ctypedef void* Thread                               # as ``current_thread`` returns it
 
 cdef extern from "Python.h":
     ctypedef struct PyTypeObject:

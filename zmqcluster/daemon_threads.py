@@ -19,6 +19,8 @@ from concurrent.futures import Executor, Future, wait
 from functools import partial
 from typing import Any, TypeVar
 
+from zmqcluster.system.threads import Thread
+
 __all__ = ["DaemonThreads", "in_own_thread", "is_late_thread", "perform", "wait_in_virtual_time"]
 
 T = TypeVar("T")
@@ -92,7 +94,7 @@ class DaemonThreads(Executor):
         elif self._threads_count < self._threads_max:
             name = f"{self._name}_{self._threads_count + 1}"
             try:
-                threading.Thread(target=_serve, args=(self._work, self._idle), name=name, daemon=True).start()
+                Thread(target=_serve, args=(self._work, self._idle), name=name, daemon=True).start()
                 self._threads_count += 1
             except RuntimeError as error:
                 if not self._threads_count and not is_late_thread(error):

@@ -8,7 +8,6 @@ Rule: a step raises nothing. It returns None after the last item, and ``error`` 
 from __future__ import annotations
 
 import asyncio
-import threading
 from collections.abc import AsyncGenerator, Callable, Iterator
 from concurrent.futures import Future
 from contextlib import suppress
@@ -25,6 +24,7 @@ from zmqcluster.daemon_threads import perform
 from zmqcluster.errors import FrameTooLarge
 from zmqcluster.otp.streams.source import BUFFERED_BYTES_MAX
 from zmqcluster.program.host.futures import SharedFuture, settle
+from zmqcluster.system.threads import Thread
 
 __all__ = ["StreamThread", "TaskSteps", "ThreadSteps"]
 
@@ -61,7 +61,7 @@ class StreamThread:
         run: Callable[[], None] = partial(context.run, self._run)
         if (pool := current_scheduler().node_local.get(THREAD_POOL)) is not None:
             run = partial(pool.call_through, run)
-        threading.Thread(target=perform, args=(self.ended, run), name="zmqcluster-stream", daemon=True).start()
+        Thread(target=perform, args=(self.ended, run), name="zmqcluster-stream", daemon=True).start()
 
     def submit(self, function: Callable[[], T]) -> Future[T]:
         future: Future[T] = Future()

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import resource
-import sys
 from typing import Any
 
 from zmqcluster.cluster.registry.handle import ClusterRegistry
@@ -15,6 +13,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.monitoring.worker_counts import directories
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import is_alive
+from zmqcluster.system.memory import peak_resident_bytes, resident_bytes
 
 __all__ = ["Snapshot", "records_of", "take_snapshot"]
 
@@ -44,7 +43,7 @@ def take_snapshot() -> Snapshot:
             for key, pid in found.items()
             if pid.node == node().name and not is_alive(pid)
         ],
-        "memory_bytes": _memory_bytes(),
+        "memory_bytes": resident_bytes() or peak_resident_bytes(),
     }
 
 
@@ -69,13 +68,3 @@ def _in_shards(directory: Directory) -> list[str]:
 
 def _names(scope: str) -> dict[str, Pid]:
     return {str(entry.key): entry.pid for entry in ClusterRegistry(scope).select()}
-
-
-def _memory_bytes() -> int:
-    """Return the resident memory; where the kernel does not report it, the peak so far."""
-    try:
-        with open("/proc/self/statm", encoding="ascii") as file:
-            return int(file.read().split()[1]) * resource.getpagesize()
-    except OSError:
-        greatest = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-        return greatest if sys.platform == "darwin" else greatest * 1024

@@ -32,6 +32,7 @@ from zmqcluster.protocol.replication.digest_schedule import DigestSchedule
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import FAILURE
 from zmqcluster.runtime.process import send, send_after
+from zmqcluster.system.clocks import host_suspended_s, real_monotonic_s
 
 __all__ = [
     "SUCCESSOR_S",
@@ -74,13 +75,6 @@ class BatchedCore(Core, Protocol):
     """A core that collects its updates until ``flush``, which is called once per batch of requests."""
 
     def flush(self) -> list[Effect]: ...
-
-
-def host_suspended_s() -> float:
-    """Return for how long this host was suspended since it was booted; 0 on systems that do not report it."""
-    if not hasattr(time, "CLOCK_BOOTTIME"):
-        return 0.0
-    return time.clock_gettime(time.CLOCK_BOOTTIME) - time.clock_gettime(time.CLOCK_MONOTONIC)
 
 
 def replica_core(name: NodeKey[C]) -> C:
@@ -151,7 +145,9 @@ class Replica(CoreDriver, SystemServer):
         self._node = node()
         self._me = current_pid()
         self._loop = scheduler.loop
-        self._epoch_s = 0.0 if scheduler.virtual else time.time() - self._loop.time()
+        # Not the loop's clock, because that of uvloop counts a suspension itself on macOS.
+        self._monotonic_s = self._loop.time if scheduler.virtual else real_monotonic_s
+        self._epoch_s = 0.0 if scheduler.virtual else time.time() - self._monotonic_s()
         self._suspended_s = host_suspended_s()
         self._is_flush_due = False
         self._flushed_s = 0.0
@@ -166,10 +162,10 @@ class Replica(CoreDriver, SystemServer):
 
     def now_ms(self) -> int:
         """Return the wall clock time of the start plus the monotonic time since then."""
-        return int((self._epoch_s + self._loop.time()) * 1000)
+        return int((self._epoch_s + self._monotonic_s()) * 1000)
 
     def _count_suspension(self) -> None:
-        """Add the time for which the host was suspended: the loop's clock stood still, and the core must know."""
+        """Add the time for which the host was suspended: the monotonic clock stood still, and the core must know."""
         suspended_s = host_suspended_s()
         if suspended_s - self._suspended_s >= SUSPENDED_S_MIN:
             self._epoch_s += suspended_s - self._suspended_s

@@ -26,6 +26,7 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import ON_OWN_END
+from zmqcluster.system.processes import usable_cores_count
 
 __all__ = ["Service", "count_of", "names_of", "run_child", "run_processes"]
 
@@ -41,8 +42,7 @@ log = logging.getLogger("zmqcluster.node")
 def count_of(text: str) -> int:
     """Return the number of processes: ``auto`` is the number of cores that this process may use."""
     if text == "auto":
-        affinity = getattr(os, "sched_getaffinity", None)  # not on macOS
-        return len(affinity(0)) if affinity else os.cpu_count() or 1
+        return usable_cores_count()
     if not text.isdecimal() or not 1 <= int(text) <= 1000:
         raise ConfigError(f"--processes is a number from 1 to 1000, or auto, not {text!r}")
     return int(text)

@@ -12,7 +12,6 @@ import logging
 import os
 import signal
 import subprocess
-import threading
 import time
 from collections.abc import Sequence
 from contextlib import suppress
@@ -20,6 +19,7 @@ from importlib.util import cache_from_source
 from pathlib import Path
 
 from zmqcluster.program.settings import FILE, FILE_VARIABLE
+from zmqcluster.system.threads import Thread
 
 __all__ = ["run_with_reload", "watch_reloader"]
 
@@ -48,7 +48,7 @@ def watch_reloader() -> bool:
         os.read(int(descriptor), 1)
         os.kill(os.getpid(), signal.SIGTERM)
 
-    threading.Thread(target=wait, name="zmqcluster-reloader", daemon=True).start()
+    Thread(target=wait, name="zmqcluster-reloader", daemon=True).start()
     return True
 
 

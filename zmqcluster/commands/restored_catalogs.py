@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from zmqcluster.durable.indexes.catalog import Catalog
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.backup_rows import BackupItem, LifeRow
 from zmqcluster.stores.open_store import open_store
+from zmqcluster.system.threads import ThreadExecutor
 
 __all__ = ["present_catalogs", "withdraw_unknown"]
 
@@ -27,7 +27,7 @@ def present_catalogs(store_name: str) -> dict[str, str]:
         finally:
             await store.close()
 
-    with ThreadPoolExecutor(1) as thread:  # the caller may have an event loop
+    with ThreadExecutor(1) as thread:  # the caller may have an event loop
         return thread.submit(asyncio.run, read(open_store(store_name))).result()
 
 

@@ -135,7 +135,7 @@ def _write(text: str) -> None:
 
 def _check_reader() -> None:
     output = select.poll()
-    output.register(sys.stdout, 0)
+    output.register(sys.stdout, select.POLLHUP)  # macOS reports it only if it is asked for
     if any(events & (select.POLLERR | select.POLLHUP) for _, events in output.poll(0)):
         raise BrokenPipeError
 

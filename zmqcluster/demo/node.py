@@ -1,7 +1,7 @@
 """Node of the demo: the finance application in an OS process, which accepts donations from the parent process.
 
 The parent sends JSON lines to stdin: first the settings, then lists of donations, at last the question for the totals.
-The node reports events as JSON lines on stdout, and stops at the end of stdin. Times are of CLOCK_MONOTONIC, which all
+The node reports events as JSON lines on stdout, and stops at the end of stdin. Times are of time.monotonic, which all
 processes of a host share.
 """
 

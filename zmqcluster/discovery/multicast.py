@@ -32,6 +32,7 @@ from zmqcluster.errors import ConfigError, DatagramRefused
 from zmqcluster.frozen import frozen
 from zmqcluster.ids import NodeName
 from zmqcluster.node_log import RateLimit
+from zmqcluster.system.sockets import share_udp_port
 from zmqcluster.transport.security.cookie import GENERATE_ADVICE
 from zmqcluster.transport.security.datagram_crypto import DatagramCrypto
 from zmqcluster.transport.security.keyring import Keyring
@@ -221,9 +222,7 @@ class Multicast(Discovery):
     def _receiving_socket(self) -> socket.socket:
         """Return a socket that hears the group, as any other program of this host can too."""
         with self._new_socket() as sock:
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            if hasattr(socket, "SO_REUSEPORT") and not hasattr(socket, "SO_BINDTODEVICE"):
-                sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)  # BSD and macOS need it, Linux does not
+            share_udp_port(sock)
             sock.bind(("", self._port))
             address, index = self._local_interface()
             if isinstance(self._group, IPv6Address):

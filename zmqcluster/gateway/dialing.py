@@ -9,22 +9,18 @@ import asyncio
 import errno
 import os
 import socket
-import sys
 from contextlib import ExitStack, suppress
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.gateway.addresses import IpcAddress, parse_address
 from zmqcluster.gateway.relay import Relay
 from zmqcluster.host_lookup import look_up
+from zmqcluster.system.sockets import SOCKET_PATH_BYTES_MAX, set_keepalive_times
 
 __all__ = ["Dialer"]
 
 RECONNECT_S = 0.1  # ZeroMQ's default
 CONNECT_S_MAX = 3.0
-IPC_PATH_BYTES_MAX = 107 if sys.platform == "linux" else 103
-# A gateway that only receives would otherwise not notice for hours that the peer's host has restarted. A silent host is
-# given up after 70 s. TCP_KEEPALIVE is the name of TCP_KEEPIDLE on macOS.
-KEEPALIVE = {"TCP_KEEPIDLE": 10, "TCP_KEEPALIVE": 10, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 12}
 
 
 class Dialer:
@@ -33,8 +29,9 @@ class Dialer:
     def __init__(self, endpoint: str, has_curve: bool) -> None:
         self.endpoint = endpoint
         self._address = parse_address(endpoint, has_curve)
-        if isinstance(self._address, IpcAddress) and len(os.fsencode(self._address.path)) > IPC_PATH_BYTES_MAX:
-            raise ConfigError(f"the path of {endpoint} is too long: a socket's has at most {IPC_PATH_BYTES_MAX} bytes")
+        if isinstance(self._address, IpcAddress) and len(os.fsencode(self._address.path)) > SOCKET_PATH_BYTES_MAX:
+            limit = f"a socket's has at most {SOCKET_PATH_BYTES_MAX} bytes"
+            raise ConfigError(f"the path of {endpoint} is too long: {limit}")
 
     async def run(self, relay: Relay, tasks: asyncio.TaskGroup) -> None:
         """Connect again whenever the connection has ended. An outage counts once; each new cause is reported."""
@@ -84,9 +81,8 @@ async def _connect_tcp(address: tuple[str, int]) -> socket.socket:
         outer = stack.enter_context(socket.socket(family))
         outer.setblocking(False)
         outer.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # the peer can bind a port that this has used
-        for name, value in KEEPALIVE.items():
-            if hasattr(socket, name):
-                outer.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+        # A gateway that only receives would otherwise not notice for hours that the peer's host has restarted.
+        set_keepalive_times(outer, idle_s=10, interval_s=5, probes_count=12)
         async with asyncio.timeout(CONNECT_S_MAX):
             await asyncio.get_running_loop().sock_connect(outer, address)
         if outer.getsockname() == outer.getpeername():  # nobody listens, and the kernel chose that port for this end

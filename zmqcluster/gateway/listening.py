@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import errno
 import socket
 from contextlib import ExitStack
 from pathlib import Path
@@ -11,6 +10,7 @@ from pathlib import Path
 from zmqcluster.errors import ConfigError
 from zmqcluster.gateway.addresses import IpcAddress, TcpAddress, parse_address
 from zmqcluster.gateway.relay import Relay
+from zmqcluster.system.sockets import has_no_listener
 
 __all__ = ["Listener"]
 
@@ -63,7 +63,7 @@ def _bind_tcp(address: TcpAddress) -> socket.socket:
 def _bind_ipc(name: str, stack: ExitStack) -> socket.socket:
     path = Path(name)
     if path.is_socket() and _is_stale(name):
-        path.unlink()
+        path.unlink(missing_ok=True)
     listener = stack.enter_context(socket.socket(socket.AF_UNIX))
     listener.bind(name)
     stack.callback(path.unlink, missing_ok=True)
@@ -73,4 +73,4 @@ def _bind_ipc(name: str, stack: ExitStack) -> socket.socket:
 def _is_stale(name: str) -> bool:
     with socket.socket(socket.AF_UNIX) as probe:
         probe.setblocking(False)
-        return probe.connect_ex(name) == errno.ECONNREFUSED
+        return has_no_listener(name, probe.connect_ex(name))

@@ -22,6 +22,7 @@ from zmqcluster.lab.output import collect_output
 from zmqcluster.lab.own_program import load_program
 from zmqcluster.lab.script import Script
 from zmqcluster.lab.simulated_run import START_MS, SimulatedRun, run_script
+from zmqcluster.system.threads import Thread
 
 __all__ = ["CPU_S_MAX", "SECONDS_MAX", "run_watched"]
 
@@ -50,7 +51,7 @@ def _run(run: SimulatedRun, path: str) -> str:
     return ""
 
 
-class RunGuard(threading.Thread):
+class RunGuard(Thread):
     """The watchdog thread. Whoever sends the answer keeps the lock, so that nothing follows it."""
 
     def __init__(self, sender: Connection, path: str, run: SimulatedRun) -> None:

@@ -29,6 +29,7 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.phase import Phase, phase_of
 from zmqcluster.runtime.node import Node
+from zmqcluster.system.threads import Thread, sufficient_stack
 from zmqcluster.transport.addresses import parse_listen_address
 from zmqcluster.transport.fork_cleanup import close_on_fork
 
@@ -94,7 +95,7 @@ class _HealthServer(ThreadingHTTPServer):
         self._hung_s, self._node = hung_s, node
         close_on_fork(self.socket)  # or a child that outlives the node would keep the port from its successor
         self._stop_reader, self._stop_writer = socket.socketpair()
-        self._thread = threading.Thread(target=self._accept, name="zmqcluster-health", daemon=True)
+        self._thread = Thread(target=self._accept, name="zmqcluster-health", daemon=True)
         self._thread.start()
 
     def stop(self) -> None:
@@ -120,7 +121,8 @@ class _HealthServer(ThreadingHTTPServer):
                 with suppress(OSError):  # its client has left
                     oldest.shutdown(socket.SHUT_RDWR)
             self._connections[request] = None
-        super().process_request(request, client_address)
+        with sufficient_stack():
+            super().process_request(request, client_address)
 
     def shutdown_request(self, request: Any) -> None:
         with self._connections_lock:

@@ -11,8 +11,6 @@ Rule: values that the system does not provide are left blank; memory, age and ``
 
 from __future__ import annotations
 
-import os
-import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -20,6 +18,8 @@ from pathlib import Path
 from zmqcluster.discovery.node_entries import NodeEntry, list_entries
 from zmqcluster.monitoring.node_overview import Overview
 from zmqcluster.monitoring.text_table import columns, count, duration, size
+from zmqcluster.system.memory import resident_bytes
+from zmqcluster.system.processes import process_status
 from zmqcluster.transport.name_lock import read_loop_lag_ms, requires_cookie
 from zmqcluster.transport.run_directory import RunDirectories
 
@@ -83,35 +83,11 @@ def nodes_table(nodes: Iterable[HostRow]) -> list[str]:
 def _row_of(entry: NodeEntry, run_dirs: Sequence[Path]) -> HostRow:
     if not entry.is_alive:
         return HostRow(entry.name, entry.pid, "dead", None, None, entry.endpoints)
-    state = "stopped" if _is_stopped(entry.pid) else "up"
+    status = process_status(entry.pid)
+    state = "stopped" if status and status.is_stopped else "up"
     if state == "up" and (read_loop_lag_ms(run_dirs, entry.name) or 0) > STALLED_MS_MIN:
         state = "stalled"
-    figures = _age_s(entry.pid), _memory_bytes(entry.pid)
+    figures = status.age_s if status else None, resident_bytes(entry.pid)
     return HostRow(
         entry.name, entry.pid, state, *figures, entry.endpoints, has_cookie=requires_cookie(run_dirs, entry.name)
     )
-
-
-def _is_stopped(pid: int) -> bool:
-    """Whether the process was stopped by a signal. Source: proc(5), the 3rd field of stat."""
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] in ("T", "t")
-    except (OSError, IndexError):
-        return False
-
-
-def _age_s(pid: int) -> float | None:
-    """Return the age of the OS process. Source: proc(5), the 22nd field of stat is its start in ticks."""
-    try:
-        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-        return time.clock_gettime(time.CLOCK_BOOTTIME) - int(fields[19]) / os.sysconf("SC_CLK_TCK")
-    except (OSError, AttributeError, IndexError, ValueError):
-        return None
-
-
-def _memory_bytes(pid: int) -> int | None:
-    """Return the resident memory of the OS process."""
-    try:
-        return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
-    except (OSError, IndexError, ValueError):
-        return None

@@ -17,7 +17,6 @@ import os
 import select
 import signal
 import sys
-import threading
 from typing import Any, ClassVar
 
 from rich.text import Text
@@ -39,6 +38,7 @@ from zmqcluster.monitoring.top import (
     with_snapshots,
 )
 from zmqcluster.shown_text import printable
+from zmqcluster.system.threads import Thread
 
 __all__ = ["TopScreen", "top_screen"]
 
@@ -51,7 +51,7 @@ def top_screen(name: str, *, every_s: float = 1.0, **security: Any) -> None:
     async def show(take_snapshot: TakeSnapshot) -> None:
         await take_snapshot("queued")  # raises connection errors before the screen opens
         logging.getLogger("zmqcluster").addHandler(logging.NullHandler())  # keeps log lines off the screen
-        threading.Thread(target=_exit_on_hangup, args=(sys.stdin.fileno(),), daemon=True).start()
+        Thread(target=_exit_on_hangup, args=(sys.stdin.fileno(),), daemon=True).start()
         screen = TopScreen(take_snapshot, every_s)
         await screen.run_async()
         if screen.failure is not None:

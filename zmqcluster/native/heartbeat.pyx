@@ -31,7 +31,7 @@ from libc.stdint cimport uint8_t, uint64_t
 from libc.stdlib cimport calloc, free
 from libc.string cimport memcmp, memcpy, strlen
 from posix.signal cimport sigfillset, sigset_t
-from posix.time cimport CLOCK_MONOTONIC, CLOCK_REALTIME, clock_gettime, clockid_t, timespec
+from posix.time cimport CLOCK_REALTIME, clock_gettime, clockid_t, timespec
 from posix.types cimport pid_t
 from posix.unistd cimport _exit, getpid, write
 
@@ -47,13 +47,11 @@ from zmqcluster.native.lease_table cimport (
     unlock,
     unlock_acks,
 )
+from zmqcluster.system.c_library cimport LEASE_CLOCK, MONOTONIC_CLOCK, create_thread, pthread_t
 
 from zmqcluster.errors import AlreadyRunning
 
 cdef extern from "pthread.h" nogil:
-    ctypedef struct pthread_t:
-        pass
-    int pthread_create(pthread_t*, const void*, void* (*)(void*) noexcept nogil, void*)
     int pthread_join(pthread_t, void**)
 
 cdef extern from "signal.h" nogil:
@@ -83,13 +81,7 @@ cdef extern from *:
     """
     #define load_acquire(place) __atomic_load_n((place), __ATOMIC_ACQUIRE)
     #define store_release(place, value) __atomic_store_n((place), (value), __ATOMIC_RELEASE)
-    #ifdef CLOCK_BOOTTIME
-    #define LEASE_CLOCK CLOCK_BOOTTIME
-    #else
-    #define LEASE_CLOCK CLOCK_MONOTONIC
-    #endif
     """
-    clockid_t LEASE_CLOCK  # keeps counting while the host sleeps
     int load_int "load_acquire"(int*) noexcept nogil
     void store_int "store_release"(int*, int) noexcept nogil
     uint64_t load_u64 "load_acquire"(uint64_t*) noexcept nogil
@@ -260,7 +252,7 @@ cdef int create(pthread_t* thread, State* state) except -1:
     cdef sigset_t previous
     sigfillset(&all_signals)
     pthread_sigmask(SIG_SETMASK, &all_signals, &previous)
-    cdef int problem = pthread_create(thread, NULL, run, state)
+    cdef int problem = create_thread(thread, run, state)
     pthread_sigmask(SIG_SETMASK, &previous, NULL)
     if problem:
         raise OSError(problem, "cannot start the heartbeat thread")
@@ -291,7 +283,7 @@ cdef void* run(void* argument) noexcept nogil:
 
 
 cdef uint64_t now_ns() noexcept nogil:
-    return time_ns(CLOCK_MONOTONIC)
+    return time_ns(MONOTONIC_CLOCK)
 
 
 cdef uint64_t time_ns(clockid_t clock) noexcept nogil:

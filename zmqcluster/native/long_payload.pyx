@@ -13,36 +13,10 @@ from posix.mman cimport MAP_FAILED, MAP_SHARED, PROT_NONE, PROT_READ, PROT_WRITE
 from posix.mman cimport madvise, mmap, mprotect, munlock, munmap
 from posix.unistd cimport close, getpid
 
-from zmqcluster.errors import UsageError
+from zmqcluster.system.c_library cimport F_RDLCK, F_UNLCK, F_WRLCK, fallocate, lock_range
+from zmqcluster.system.c_library cimport MADV_DONTDUMP, MADV_DONTFORK, MADV_POPULATE_WRITE, MADV_REMOVE
 
-cdef extern from *:
-    """
-    #include <errno.h>
-    #include <fcntl.h>
-    #include <sys/mman.h>
-    #if defined(__linux__) && defined(F_OFD_SETLK)
-    #define zc_fallocate posix_fallocate
-    /* Sets or tests a lock of the open file description. Returns the resulting type, or -1. */
-    static int zc_lock(int fd, int is_test, short type, int64_t start, int64_t length) {
-        struct flock lock = {.l_type = type, .l_whence = SEEK_SET, .l_start = start, .l_len = length};
-        return fcntl(fd, is_test ? F_OFD_GETLK : F_OFD_SETLK, &lock) < 0 ? -1 : lock.l_type;
-    }
-    #else
-    static int zc_lock(int fd, int is_test, short type, int64_t start, int64_t length) { errno = ENOSYS; return -1; }
-    static int zc_fallocate(int fd, int64_t start, int64_t length) { return ENOSYS; }
-    #endif
-    #ifndef __linux__
-    #define MADV_DONTDUMP -1
-    #define MADV_DONTFORK -1
-    #define MADV_REMOVE -1
-    #endif
-    #ifndef MADV_POPULATE_WRITE
-    #define MADV_POPULATE_WRITE 23
-    #endif
-    """
-    int lock_range "zc_lock"(int fd, bint is_test, short type, int64_t start, int64_t length) noexcept
-    int fallocate "zc_fallocate"(int fd, int64_t start, int64_t length) noexcept
-    enum: F_RDLCK, F_WRLCK, F_UNLCK, MADV_DONTDUMP, MADV_DONTFORK, MADV_REMOVE, MADV_POPULATE_WRITE
+from zmqcluster.errors import UsageError
 
 
 @cython.final

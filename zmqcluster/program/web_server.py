@@ -24,6 +24,7 @@ from functools import cache
 from types import FrameType
 
 from zmqcluster.private_names import changed_in, private_attribute
+from zmqcluster.system.descriptors import PEER_HAS_CLOSED
 
 __all__ = [
     "CHECK_S",
@@ -132,7 +133,7 @@ def check_wsgi_response(shutdown: ServerShutdown) -> None:
     if connection is None:
         raise changed_in("gunicorn", 'environ["gunicorn.socket"]')
     closed = select.poll()
-    closed.register(connection, getattr(select, "POLLRDHUP", select.POLLHUP))
+    closed.register(connection, PEER_HAS_CLOSED)
     if closed.poll(0):
         raise BrokenPipeError(errno.EPIPE, "the reader of this response has closed its connection")
     if shutdown.has_lasted(GRACE_S):

@@ -24,13 +24,13 @@ from contextvars import Context
 
 from zmqcluster.node_log import RateLimit, log_fields
 from zmqcluster.runtime.thread_stack import calls_of
+from zmqcluster.system.clocks import cpu_clock_of
 from zmqcluster.transport.fork_cleanup import on_fork
 
 __all__ = ["ComputeWatch", "NamedWork", "RunningFunction", "adaptive_switch_interval"]
 
 log = logging.getLogger("zmqcluster.node")
 
-HAS_CPU_CLOCKS = hasattr(time, "pthread_getcpuclockid")
 DEFAULT_INTERVAL_US = 5_000  # Python's
 LOW_INTERVAL_US = 250  # calls gain nothing from less, because the waiting threads then use the CPU to wake up
 FUNCTION_CPU_S_MIN = 0.01  # a function that has used less has delayed nobody for long
@@ -60,7 +60,7 @@ class RunningFunction:
         self.thread_name = threading.current_thread().name
         self._context = context
         self._thread = threading.get_ident()
-        self._clock = time.pthread_getcpuclockid(self._thread) if HAS_CPU_CLOCKS else None
+        self._clock = cpu_clock_of(self._thread)
         self._began_cpu_s = self._cpu_s()
         self._read_cpu_s = self._began_cpu_s
 

@@ -11,17 +11,16 @@ from __future__ import annotations
 
 import asyncio
 import os
-import select
 import sys
 import threading
 import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
-from glob import glob
 from typing import NoReturn, TypeVar
 
 from zmqcluster.errors import UsageError
+from zmqcluster.system.descriptors import empty_selectors, inheritable_selectors
 from zmqcluster.transport.fork_cleanup import on_fork
 
 __all__ = ["BACK_IN_LOOP", "call_or_end_child", "end_child_of_loop", "forbid_loop", "new_runner"]
@@ -55,35 +54,19 @@ def new_runner(loop_factory: Callable[[], asyncio.AbstractEventLoop] | None) -> 
     uvloop polls once more before it runs the callback of ``forbid_loop``, and would read what was sent to the parent.
     No loop has a public name for its selector, so that is found among the new descriptors.
     """
-    earlier = _epoll_fds()
+    earlier = inheritable_selectors()
     with asyncio.Runner(loop_factory=loop_factory) as runner:
-        forget = on_fork(partial(_replace_selectors, threading.get_ident(), _epoll_fds() - earlier))
+        forget = on_fork(partial(_replace_selectors, threading.get_ident(), inheritable_selectors() - earlier))
         try:
             yield runner
         finally:
             forget()
 
 
-def _epoll_fds() -> set[int]:
-    """Return none outside of Linux, where a child inherits no selector."""
-    fds = [int(os.path.basename(path)) for path in glob("/proc/self/fd/*")]
-    return set(filter(_is_epoll, fds))
-
-
-def _is_epoll(fd: int) -> bool:
-    try:
-        return os.readlink(f"/proc/self/fd/{fd}") == "anon_inode:[eventpoll]"
-    except OSError:  # it was closed meanwhile
-        return False
-
-
 def _replace_selectors(loop_thread: int, fds: set[int]) -> None:
     """Another thread may have opened one of ``fds``. It may still use it in its child, or have reused the number."""
-    if threading.get_ident() != loop_thread:
-        return
-    for fd in filter(_is_epoll, fds):
-        with select.epoll() as empty:
-            os.dup2(empty.fileno(), fd, inheritable=False)
+    if threading.get_ident() == loop_thread:
+        empty_selectors(fds)
 
 
 def forbid_loop(loop: asyncio.AbstractEventLoop) -> None:

@@ -32,6 +32,7 @@ from types import FrameType
 from zmqcluster import telemetry
 from zmqcluster.node_log import log_fields
 from zmqcluster.runtime.loop_stack import BlockFile, Stack
+from zmqcluster.system.threads import Thread
 
 __all__ = ["Repeats", "Watchdog", "is_idle"]
 
@@ -84,7 +85,7 @@ class Watchdog:
         self._wakeup = threading.Lock()  # released to end a sleep; to wait for it costs half as much as for an Event
         self._wakeup.acquire()
         self._is_stopping = False
-        self._thread = threading.Thread(target=self._run, name="zmqcluster-watchdog", daemon=True)
+        self._thread = Thread(target=self._run, name="zmqcluster-watchdog", daemon=True)
         self._thread.start()
 
     def turned(self) -> None:

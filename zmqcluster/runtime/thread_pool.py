@@ -31,6 +31,7 @@ from zmqcluster.integrations.sentry import scope_of_caller
 from zmqcluster.node_log import RateLimit, log_fields
 from zmqcluster.runtime.computing import ComputeWatch, RunningFunction
 from zmqcluster.runtime.forked_child import call_or_end_child
+from zmqcluster.system.threads import ThreadExecutor
 
 __all__ = ["ThreadPool", "call_wrapped", "make_default", "pool_for_node", "use_daemon_threads"]
 
@@ -68,7 +69,7 @@ def pool_for_node(loop: asyncio.AbstractEventLoop, threads_max: int | None) -> T
         return None
     pool: ThreadPool | None = getattr(loop, DEFAULT_POOL, None)
     if pool is None:
-        pool = ThreadPool(ThreadPoolExecutor(THREADS_MAX, "asyncio"), THREADS_MAX)
+        pool = ThreadPool(ThreadExecutor(THREADS_MAX, "asyncio"), THREADS_MAX)
     if threads_max is not None:
         pool.resize(threads_max)
         make_default(loop, pool)
@@ -161,7 +162,7 @@ class ThreadPool(ThreadPoolExecutor):
             self.executor, self.threads_max = self._new_executor(threads_max, "asyncio"), threads_max
 
     def _new_executor(self, threads_max: int, name: str) -> Executor:
-        kind = DaemonThreads if isinstance(self.executor, DaemonThreads) else ThreadPoolExecutor
+        kind = DaemonThreads if isinstance(self.executor, DaemonThreads) else ThreadExecutor
         return kind(threads_max, name)
 
     def submit(self, function: Callable[..., T], /, *arguments: Any, **keywords: Any) -> Future[T]:

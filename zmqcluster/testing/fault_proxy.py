@@ -12,6 +12,8 @@ import threading
 from contextlib import suppress
 from typing import Literal
 
+from zmqcluster.system.threads import Thread
+
 __all__ = ["FaultProxy", "ServerAddress"]
 
 ServerAddress = tuple[str, int] | str  # host and port, or the path of a Unix socket
@@ -40,8 +42,8 @@ class FaultProxy:
         self._connections: list[_Connection] = []
         self._plan: tuple[Direction, int] | None = None
         self._is_closed = False
-        self._forwarders: list[threading.Thread] = []
-        self._acceptor = threading.Thread(target=self._accept, daemon=True)
+        self._forwarders: list[Thread] = []
+        self._acceptor = Thread(target=self._accept, daemon=True)
         self._acceptor.start()
 
     @property
@@ -99,7 +101,7 @@ class FaultProxy:
             client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             self._connections.append(connection := _Connection(client, server))
             for forward in (self._forward_requests, self._forward_answers):
-                self._forwarders.append(threading.Thread(target=forward, args=(connection,), daemon=True))
+                self._forwarders.append(Thread(target=forward, args=(connection,), daemon=True))
                 self._forwarders[-1].start()
 
     def _forward_requests(self, connection: _Connection) -> None:

@@ -21,6 +21,7 @@ from zmqcluster.constants import DEFAULT_PORT
 from zmqcluster.errors import ConfigError, ConnectionFailed
 from zmqcluster.host_lookup import look_up
 from zmqcluster.ids import NodeName
+from zmqcluster.system.sockets import SOCKET_PATH_BYTES_MAX
 
 __all__ = [
     "check_endpoint",
@@ -44,8 +45,9 @@ FREE_PORT_TRIES_MAX = 100
 GOSSIP_PORT_OFFSET = 10_000  # fixed, so that a firewall rule can name the port. Source: the bus port of Redis Cluster
 PORT_MAX = 65_535
 ADDRESSES_MAX = 4_096  # size of the caches of parsed addresses; in a mesh every peer sends the addresses of all
-IPC_PATH_BYTES_MAX = 100  # sun_path holds 108, 104 on macOS
+IPC_PATH_BYTES_MAX = 100  # peers refuse a longer endpoint, so it is the same on all systems
 
+assert IPC_PATH_BYTES_MAX <= SOCKET_PATH_BYTES_MAX
 assert FREE_PORT_MAX < 32_768  # net.ipv4.ip_local_port_range of Linux begins here
 assert not FREE_PORT_MIN <= DEFAULT_PORT <= FREE_PORT_MAX
 

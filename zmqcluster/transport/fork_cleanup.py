@@ -15,8 +15,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import resource
-import select
 import socket
 import threading
 from collections.abc import Callable, Iterable
@@ -26,10 +24,11 @@ from pathlib import Path
 from typing import Any, Protocol
 from weakref import ref
 
+from zmqcluster.system.descriptors import open_fds
 from zmqcluster.transport.addresses import tcp_address
 from zmqcluster.transport.zeromq.connection_fds import borrowed_socket
 
-__all__ = ["InheritedSockets", "close_on_fork", "fork_lock", "on_fork", "open_fds"]
+__all__ = ["InheritedSockets", "close_on_fork", "fork_lock", "on_fork"]
 
 
 class HasDescriptor(Protocol):
@@ -88,22 +87,6 @@ def _run_callbacks() -> None:
 
 os.register_at_fork(before=fork_lock.acquire, after_in_parent=fork_lock.release, after_in_child=fork_lock.release)
 os.register_at_fork(after_in_child=_run_callbacks)
-
-
-def open_fds() -> list[int]:
-    """Return the descriptors that are open in this process, also where ``/proc`` is not mounted, as in some containers.
-
-    Cost there: 0.3 s if the limit of descriptors is a million.
-    """
-    try:
-        return [int(name) for name in os.listdir("/dev/fd")]
-    except OSError:
-        soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-        poller = select.poll()
-        for fd in range(soft):
-            poller.register(fd, 0)
-        closed = {fd for fd, events in poller.poll(0) if events & select.POLLNVAL}
-        return [fd for fd in range(soft) if fd not in closed]
 
 
 class InheritedSockets:

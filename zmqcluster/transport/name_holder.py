@@ -8,6 +8,7 @@ import os
 from collections.abc import Iterable
 from pathlib import Path
 
+from zmqcluster.system.processes import process_status
 from zmqcluster.transport.name_lock import read_holder
 from zmqcluster.transport.run_directory import LOCK_SUFFIX, socket_path
 
@@ -66,8 +67,9 @@ def _is_unused(pid: int) -> bool:
     """Whether no process has this id, or only a zombie."""
     try:
         os.kill(pid, 0)
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].startswith("Z")
     except ProcessLookupError:
         return True
     except OSError:
         return False
+    status = process_status(pid)
+    return status is not None and status.is_zombie

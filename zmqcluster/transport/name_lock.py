@@ -1,6 +1,6 @@
 """Name locks: a node's name has one holder on this host. The kernel frees it when the process exits.
 
-    4c1f…9a.lock    bytes 0 to 7: when the loop last turned, u64 CLOCK_MONOTONIC in ns; 0: unknown
+    4c1f…9a.lock    bytes 0 to 7: when the loop last turned, u64 of ``time.monotonic_ns``; 0: unknown
                     then text: process id, "open" or "cookie", endpoints
 
 Invariant: at most one process of this host holds a node's name. libzmq removes a socket file that is in its way, so

@@ -31,6 +31,8 @@ from pathlib import Path
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName
+from zmqcluster.system.files import LOGIN_DIRECTORY, SHARED_MEMORY
+from zmqcluster.system.processes import PID_NAMESPACE
 from zmqcluster.transport.addresses import IPC_PATH_BYTES_MAX
 
 __all__ = [
@@ -52,12 +54,10 @@ __all__ = [
 FRAMES_SUFFIX, GOSSIP_SUFFIX, LOCK_SUFFIX = ".ipc", "-gossip.ipc", ".lock"
 BLOCKED_SUFFIX = ".blocked"
 LOOPBACK_NAMES = ("localhost", "::1")
-LOGIN_DIRECTORY = "/run/user"  # Source: systemd, pam_systemd(8)
 TEMPORARY_DIRECTORY = Path("/tmp")
-SHARED_MEMORY = Path("/dev/shm")  # a service with PrivateTmp= has it too, and so has a read-only container
-ABSENT = (errno.EROFS, errno.EACCES, errno.EPERM, errno.ENOENT)  # expected for some candidates, so not reported
+# Expected for some candidates, so not reported. The $TMPDIR of macOS is too long if the user's id has five digits.
+ABSENT = (errno.EROFS, errno.EACCES, errno.EPERM, errno.ENOENT, errno.ENAMETOOLONG)
 SEARCH_S = 10.0  # interval between searches for new directories
-PID_NAMESPACE = Path("/proc/self/ns/pid")  # containers that share /dev/shm still count as separate hosts
 OTHER_USERS = "programs of another user, such as root, are found only by a name with an address, as on another host"
 
 
@@ -186,7 +186,7 @@ def _shared_directory(user: str) -> Path:
     """
     parent = SHARED_MEMORY if SHARED_MEMORY.is_dir() else TEMPORARY_DIRECTORY
     try:
-        path = parent / f"{user}-{PID_NAMESPACE.stat().st_ino}"
+        path = parent / f"{user}-{PID_NAMESPACE.stat().st_ino}"  # containers that share it are separate hosts
     except OSError:  # not Linux
         path = parent / user
     if not os.path.lexists(path) or path.lstat().st_uid == os.getuid():
@@ -212,7 +212,8 @@ def _socket_path(run_dir: Path, node: str, suffix: str) -> Path:
     digest = hashlib.blake2b(node.encode(), digest_size=12).hexdigest()
     path = run_dir / f"{digest}{suffix}"
     if len(os.fsencode(path)) > IPC_PATH_BYTES_MAX:
-        raise ConfigError(f"run directory {run_dir}: its path is too long for sockets, set ZMQCLUSTER_RUN_DIR")
+        problem = f"run directory {run_dir}: its path is too long for sockets, set ZMQCLUSTER_RUN_DIR"
+        raise ConfigError(problem) from OSError(errno.ENAMETOOLONG, os.strerror(errno.ENAMETOOLONG))
     return path
 
 

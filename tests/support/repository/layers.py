@@ -23,7 +23,7 @@ from zmqcluster.lazy_imports import DURABLE_PACKAGE, is_durable
 
 PACKAGE = "zmqcluster"
 ROWS = [
-    ["frozen"],
+    ["frozen", "system"],
     [
         *("errors", "constants", "exits", "telemetry", "lazy_imports"),
         *("text_encoding", "shown_text", "secret_text", "node_local", "node_log", "own_command"),

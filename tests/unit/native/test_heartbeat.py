@@ -22,6 +22,7 @@ from zmqcluster.errors import AlreadyRunning
 from zmqcluster.native.frame_io import load_library
 from zmqcluster.native.heartbeat import HeartbeatThread
 from zmqcluster.native.lease_table import ACK_PREFIX_BYTES
+from zmqcluster.system.clocks import lease_clock_ms
 from zmqcluster.transport.security.zap_handler import key_refusal, zap_reply
 from zmqcluster.transport.zeromq.gossip_sockets import HeartbeatPublisher
 from zmqcluster.transport.zeromq.python_heartbeat import PythonHeartbeatThread, until_heartbeat_ns
@@ -161,7 +162,7 @@ def block(make_thread: Callable[..., Any], renewed: str) -> None:
     thread.start_heartbeats(b"", 10)
     for turn in range(LEASE_MS // 8):  # of 10 ms at least
         if turn == 0 or renewed == "by the loop":
-            leases.put("x", LEASE_MS, 1, [(acks, time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1_000_000)], True)
+            leases.put("x", LEASE_MS, 1, [(acks, lease_clock_ms())], True)
             leases.set_lenders("x", [1])
         time.sleep(0.01)
         number, _ = TRAILER.unpack(sockets.subscriber.recv())

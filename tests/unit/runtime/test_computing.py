@@ -13,9 +13,10 @@ import pytest
 
 import zmqcluster as zc
 from zmqcluster.runtime import computing, thread_pool
+from zmqcluster.system.clocks import HAS_CPU_CLOCKS
 
 pytestmark = pytest.mark.skipif(
-    not computing.HAS_CPU_CLOCKS or not getattr(sys, "_is_gil_enabled", lambda: True)(),
+    not HAS_CPU_CLOCKS or not getattr(sys, "_is_gil_enabled", lambda: True)(),
     reason="needs a GIL, and CPU clocks for threads",
 )
 

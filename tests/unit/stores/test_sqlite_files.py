@@ -92,7 +92,7 @@ def test_a_program_that_zips_its_folder_loses_nothing(
     path: Path, has_lasting_locks: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if not has_lasting_locks:
-        monkeypatch.setattr(sqlite_pin, "F_OFD_SETLK", None)  # as on macOS
+        monkeypatch.setattr(sqlite_pin, "HAS_LASTING_LOCKS", False)  # as on macOS
 
     async def main() -> None:
         store = SqliteStore(path)

@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 
 from tests.support.runtime.forked_child import fork_after_next_call
+from zmqcluster.system.descriptors import open_fds
 from zmqcluster.transport.addresses import tcp_endpoint
-from zmqcluster.transport.fork_cleanup import InheritedSockets, on_fork, open_fds
+from zmqcluster.transport.fork_cleanup import InheritedSockets, on_fork
 from zmqcluster.transport.name_lock import NameLock
 
 

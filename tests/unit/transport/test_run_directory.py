@@ -99,6 +99,9 @@ def test_default_run_directories_cover_every_environment_in_order(
 def test_directory_whose_path_is_too_long_for_sockets_is_left_out(host: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("tempfile.tempdir", str(host / ("x" * 100)))
     assert opened(host) == [LOGIN, TMP, SHM]
+    run_dirs = RunDirectories()
+    run_dirs.open()
+    assert run_dirs.problems == set(), "macOS has such a $TMPDIR, so each start would warn"
 
 
 def test_one_directory_with_two_paths_counts_once(host: Path, monkeypatch: pytest.MonkeyPatch) -> None:

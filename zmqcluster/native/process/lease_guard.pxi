@@ -4,17 +4,6 @@
 # with whatever was ready. A holder therefore reads the clock before each step, each message, and each await that need
 # not wait. From ``leases_due_ms`` on, the guards of the layer above kill the holders whose lease is over.
 
-cdef extern from *:
-    """
-    #include <time.h>
-    #ifdef CLOCK_BOOTTIME                   /* Linux: unlike CLOCK_MONOTONIC it counts while the host sleeps */
-    #define ZC_LEASE_CLOCK CLOCK_BOOTTIME
-    #else
-    #define ZC_LEASE_CLOCK CLOCK_MONOTONIC
-    #endif
-    """
-    int ZC_LEASE_CLOCK
-
 cdef int64_t NO_LEASE_MS = <int64_t>1 << 62
 
 
@@ -22,7 +11,7 @@ cdef int64_t lease_clock_ms(Scheduler scheduler) except? -1:
     cdef timespec now
     if scheduler.virtual:
         return <int64_t>(<double>scheduler.loop.time() * 1000)
-    clock_gettime(ZC_LEASE_CLOCK, &now)
+    clock_gettime(LEASE_CLOCK, &now)
     return <int64_t>now.tv_sec * 1000 + now.tv_nsec // 1000000
 
 

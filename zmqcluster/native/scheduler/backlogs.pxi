@@ -22,17 +22,6 @@
 #
 # A process that takes no message may wait for one that a paused sender has yet to send, so its limit for FULL rises.
 
-cdef extern from *:
-    """
-    #ifdef __GLIBC__
-    #include <malloc.h>
-    #define zc_trim_heap() ((void)malloc_trim(0))
-    #else
-    #define zc_trim_heap() ((void)0)
-    #endif
-    """
-    void zc_trim_heap()
-
 cdef enum Pressure:
     NO_PRESSURE = 0                 # the levels up to FULL are passed on
     IN_CIRCLE = 1
@@ -126,7 +115,7 @@ cdef int trim_when_drained(Backlogs backlogs) except -1:
     if backlogs.total.size_bytes > backlogs.peak_bytes // 8:
         return arm(backlogs, 1)
     backlogs.peak_bytes = 0
-    zc_trim_heap()
+    trim_heap()
     return 0
 
 

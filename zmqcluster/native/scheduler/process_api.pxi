@@ -473,6 +473,12 @@ def at_stop(Pid pid not None, key, function):
         set_end_callback(process, key, function, True)
 
 
+def release_freed_memory():
+    """Return to the system the memory that the C library keeps after it was freed."""
+    with nogil:
+        trim_heap()
+
+
 def hide_from_collector(record):
     """Hide what a process keeps for another one, as long as that runs, or what refers to pids and texts alone.
 

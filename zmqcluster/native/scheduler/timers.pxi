@@ -7,17 +7,6 @@
 # With the GIL the wheel borrows its entries: one that is freed removes itself. Without the GIL that could happen in
 # another thread while the loop fires it, so the wheel owns a reference to each, and reports it to the collector.
 
-cdef extern from *:
-    """
-    #include <time.h>
-    #ifdef CLOCK_MONOTONIC_COARSE           /* Linux */
-    #define ZC_COARSE_CLOCK CLOCK_MONOTONIC_COARSE
-    #else
-    #define ZC_COARSE_CLOCK CLOCK_MONOTONIC
-    #endif
-    """
-    int ZC_COARSE_CLOCK
-
 cdef uint64_t COARSE_CLOCK_LAG_NS_MAX = 10_000_000
 cdef double COARSE_DELAY_S_MIN = 1
 
@@ -25,13 +14,13 @@ cdef double COARSE_DELAY_S_MIN = 1
 cdef inline uint64_t coarse_ns() noexcept:
     """A time on the clock of monotonic_ns, at most COARSE_CLOCK_LAG_NS_MAX ago."""
     cdef timespec now
-    clock_gettime(ZC_COARSE_CLOCK, &now)
+    clock_gettime(COARSE_CLOCK, &now)
     return <uint64_t>now.tv_sec * 1000000000ULL + <uint64_t>now.tv_nsec
 
 
 cdef inline uint64_t monotonic_ns() noexcept:
     cdef timespec now
-    clock_gettime(CLOCK_MONOTONIC, &now)
+    clock_gettime(MONOTONIC_CLOCK, &now)
     return <uint64_t>now.tv_sec * 1000000000ULL + <uint64_t>now.tv_nsec
 
 

@@ -17,16 +17,16 @@ import signal
 import sys
 import threading
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from functools import partial
-from pathlib import Path
 from typing import Any, NoReturn
+
+from zmqcluster.system.processes import process_status
 
 __all__ = ["call_at_child_exit"]
 
 log = logging.getLogger("zmqcluster.node")
 
-FORKED_WITHOUT_EXEC = 0x40  # PF_FORKNOEXEC among the flags of a process on Linux
 IMPORTED_BY = os.getpid()
 NO_HANDLER = (
     "this child of a process pool has started its node outside of its main thread, so casts are lost if the pool is "
@@ -61,9 +61,8 @@ def _is_forked() -> bool:
     """A child may import this module after the fork. Then only Linux, or multiprocessing, knows that it is one."""
     if os.getpid() != IMPORTED_BY:
         return True
-    with suppress(OSError):
-        flags = Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()[6]
-        return bool(int(flags) & FORKED_WITHOUT_EXEC)
+    if status := process_status():
+        return status.is_forked
     module = sys.modules.get("multiprocessing.process")
     return module is not None and module.parent_process() is not None
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import sys
-import threading
 from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context
@@ -21,6 +20,7 @@ from zmqcluster.runtime.lifecycle.run_node import fastest_loop
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, end_tasks_and_threads
 from zmqcluster.runtime.node_loop import release_thread
 from zmqcluster.runtime.thread_pool import use_daemon_threads
+from zmqcluster.system.threads import Thread
 
 __all__ = ["HostThread", "LoopWatcher", "check_threads"]
 
@@ -50,7 +50,7 @@ class HostThread:
         self._has_loop: Future[None] = SharedFuture()
         self._unused = asyncio.Event()
         self._time: ShutdownTime | None = None
-        self.thread = threading.Thread(target=partial(Context().run, self._run), name="zmqcluster", daemon=True)
+        self.thread = Thread(target=partial(Context().run, self._run), name="zmqcluster", daemon=True)
         self.thread.start()
 
     def begin(self, lease: Lease) -> None:

@@ -21,12 +21,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import gc
-import os
 import sys
 import threading
 import time
 from collections.abc import Iterator
 
+from zmqcluster.core import release_freed_memory
+from zmqcluster.system.memory import ResidentMemory, resident_bytes
+from zmqcluster.system.threads import Thread
 from zmqcluster.transport.fork_cleanup import on_fork
 
 __all__ = ["YOUNG_OBJECTS_MAX", "frozen_objects", "paced_collections"]
@@ -39,7 +41,6 @@ BUSY_POLL_S = 0.005  # Python's switch interval
 PERIOD_S = 0.25  # over which the load is measured; also the interval of an idle node's polls
 BUSY_SHARE_MIN = 0.05  # of a core
 DECAY = 0.995  # in a period. A peak is forgotten slowly, so that a load that swings starts no collection at each rise
-MEMORY_FILE = "/proc/self/statm"
 
 
 @contextlib.contextmanager
@@ -60,7 +61,7 @@ def frozen_objects() -> Iterator[None]:
 @contextlib.contextmanager
 def paced_collections(loop: asyncio.AbstractEventLoop) -> Iterator[None]:
     """Pace the collector during the block, unless the program has set a threshold, or the memory cannot be read."""
-    if gc.get_threshold()[0] not in DEFAULT_THRESHOLDS or not os.access(MEMORY_FILE, os.R_OK):
+    if gc.get_threshold()[0] not in DEFAULT_THRESHOLDS or resident_bytes() is None:
         yield
         return
     with contextlib.closing(Pacer(loop)):
@@ -71,13 +72,10 @@ class Pacer:
     """Owns the collector's first threshold until it is closed, or the program sets another one."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        import ctypes  # slow to import
-
         self._loop = loop
         self._default = gc.get_threshold()[0]
         self._threshold: int | None = self._default  # the last one set here; None once the program has set its own
-        self._memory_file = os.open(MEMORY_FILE, os.O_RDONLY)
-        self._trim = getattr(ctypes.CDLL(None), "malloc_trim", None)  # glibc keeps freed memory until it is called
+        self._memory = ResidentMemory()
         self._used_bytes: float = self._resident_bytes()  # after the last full collection, or less since
         self._peak_blocks_count = 0  # when the thread restored Python's threshold, which frees garbage at once
         self._hides_garbage = False  # freed memory is still resident, so new garbage would show no growth
@@ -87,7 +85,7 @@ class Pacer:
         self._running.acquire()
         self._poll()
         self._forget_fork = on_fork(self._stop_in_child)
-        self._thread = threading.Thread(target=self._run, name="zmqcluster-collector", daemon=True)
+        self._thread = Thread(target=self._run, name="zmqcluster-collector", daemon=True)
         self._thread.start()
 
     def close(self) -> None:
@@ -96,14 +94,14 @@ class Pacer:
         self._timer.cancel()
         self._forget_fork()
         self._set_threshold(self._default)
-        os.close(self._memory_file)
+        self._memory.close()
 
     def _stop_in_child(self) -> None:
         self._setting = threading.Lock()  # the parent's thread may have held it
         self._set_threshold(self._default)
 
     def _resident_bytes(self) -> int:
-        return int(os.pread(self._memory_file, 128, 0).split()[1]) * os.sysconf("SC_PAGE_SIZE")
+        return self._memory.read_bytes()
 
     def _has_grown(self) -> bool:
         return self._resident_bytes() > GROWTH_MAX * self._used_bytes
@@ -149,8 +147,7 @@ class Pacer:
 
     def _after_collection(self, generation: int) -> int:
         gc.collect(generation)
-        if self._trim is not None:
-            self._trim(0)
+        release_freed_memory()
         return self._resident_bytes()
 
     # --- in the thread

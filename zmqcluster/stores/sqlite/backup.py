@@ -27,6 +27,7 @@ from zmqcluster.stores.sqlite.schema import (
     read_stage,
 )
 from zmqcluster.stores.store import Key
+from zmqcluster.system.files import flush_to_disk
 
 __all__ = ["read_rows", "restore_rows", "write_backup"]
 
@@ -88,7 +89,7 @@ def write_backup(path: Path, rows: Iterable[BackupItem]) -> None:
         Path(name).unlink(missing_ok=True)
     folder = os.open(path.parent, os.O_RDONLY)
     try:
-        os.fsync(folder)
+        flush_to_disk(folder)
     finally:
         os.close(folder)
 

@@ -18,6 +18,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from zmqcluster.system.files import flush_to_disk
 from zmqcluster.transport.fork_cleanup import close_on_fork, fork_lock
 
 __all__ = ["LOCK_S_MAX", "LockFile", "LogBase", "wait_for_lock"]
@@ -98,4 +99,4 @@ class LockFile:
     def erase_note(self) -> None:
         """Return when the note is gone, even after a power failure."""
         self._file.truncate(0)
-        os.fsync(self._file.fileno())
+        flush_to_disk(self._file.fileno())

@@ -16,20 +16,18 @@ import errno
 import fcntl
 import os
 import struct
-import sys
 import threading
 from pathlib import Path
 from typing import NamedTuple
 
 from zmqcluster.stores.sqlite.lock import wait_for_lock
+from zmqcluster.system.files import HAS_LASTING_LOCKS, flush_to_disk, set_lasting_lock
 
 __all__ = ["FileId", "LogIndex", "Pin", "beside", "file_id", "read_index"]
 
 # Start and length of the locked bytes. Source: https://sqlite.org/walformat.html#locking_matrix, and os_unix.c
 DATABASE_BYTES, INDEX_BYTES = (0x4000_0002, 510), (128, 1)
 INDEX_HEADER = struct.Struct("=16xI12xQ88xI")  # mxFrame, the salt, nBackfillAttempted
-LINUX_LOCK = struct.Struct("hhqqi")
-F_OFD_SETLK = 37 if sys.platform == "linux" else None
 
 FileId = tuple[int, int]
 
@@ -50,7 +48,7 @@ class Pin:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self.is_lasting = F_OFD_SETLK is not None
+        self.is_lasting = HAS_LASTING_LOCKS
         self._database = _borrow(path)
         try:
             self._index = _borrow(beside(path, "-shm"))
@@ -66,7 +64,7 @@ class Pin:
         """Let the last connection clean up when it is closed."""
         if self.is_lasting:
             for descriptor in (self._database, self._index):
-                _set_lock(descriptor, fcntl.F_UNLCK, 0, 0)
+                set_lasting_lock(descriptor, fcntl.F_UNLCK, 0, 0)
 
     def close(self) -> None:
         self.release()
@@ -77,13 +75,13 @@ class Pin:
 
     def synced_status(self) -> os.stat_result:
         """Return the status of the database, which it still has after a power failure."""
-        os.fsync(self._database)
+        flush_to_disk(self._database)
         return os.fstat(self._database)
 
     def _lock(self, descriptor: int, start: int, length: int) -> None:
         if self.is_lasting:
             try:
-                _set_lock(descriptor, fcntl.F_RDLCK, start, length)
+                set_lasting_lock(descriptor, fcntl.F_RDLCK, start, length)
                 return
             except OSError as error:
                 if error.errno != errno.EINVAL:  # a sandbox that imitates Linux may lack these locks
@@ -120,11 +118,6 @@ def read_index(path: Path) -> LogIndex:
 
 def _index_in(descriptor: int) -> LogIndex:
     return LogIndex(*INDEX_HEADER.unpack(os.pread(descriptor, INDEX_HEADER.size, 0).ljust(INDEX_HEADER.size, b"\0")))
-
-
-def _set_lock(descriptor: int, kind: int, start: int, length: int) -> None:
-    assert F_OFD_SETLK is not None
-    fcntl.fcntl(descriptor, F_OFD_SETLK, LINUX_LOCK.pack(kind, os.SEEK_SET, start, length, 0).ljust(32, b"\0"))
 
 
 def _borrow(path: Path) -> int:

@@ -8,6 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from zmqcluster.errors import ConfigError
+from zmqcluster.system.files import file_system
 
 __all__ = ["check_place", "create_privately"]
 
@@ -46,13 +47,3 @@ def create_privately(path: Path, usual_mode: int) -> None:
         mode = 0o666
     with suppress(FileExistsError):
         os.close(os.open(path.resolve(), os.O_CREAT | os.O_EXCL | os.O_WRONLY, mode))
-
-
-def file_system(path: Path, mounts: Path = Path("/proc/self/mountinfo")) -> str:
-    """Return the type of the file system that ``path`` is on, such as "ext4"; "" if it is unknown."""
-    try:
-        lines = mounts.read_text(errors="replace").splitlines()
-    except OSError:
-        return ""
-    found = {line.split()[4]: line.partition(" - ")[2].split()[0] for line in lines}
-    return next((found[str(place)] for place in (path, *path.resolve().parents) if str(place) in found), "")

@@ -20,13 +20,14 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from contextvars import Context, copy_context
 from functools import partial
-from time import CLOCK_MONOTONIC, clock_gettime, sleep
+from time import sleep
 from types import FrameType
 from typing import Any
 from unittest.mock import patch
 
 from zmqcluster.core import Scheduler
 from zmqcluster.private_names import PYTHON, private_attribute
+from zmqcluster.system.clocks import real_monotonic_s
 from zmqcluster.testing.isolation.real_sockets import RealSockets
 from zmqcluster.testing.virtual_loop import VirtualLoop
 
@@ -132,7 +133,7 @@ class ThreadBridge:
             self._waits_count -= 1
 
     def _run_steps(self, wait: Callable[[float], bool], timeout_s: float | None) -> bool:
-        until_s = math.inf if timeout_s is None else _real_now_s() + timeout_s
+        until_s = math.inf if timeout_s is None else real_monotonic_s() + timeout_s
         passed_s = 0.0
         while True:
             loop = None if self._loop is None or self._loop.is_closed() else self._loop
@@ -142,7 +143,7 @@ class ThreadBridge:
             is_real = loop is None or has_sockets or timeout_s is not None or self._has_other_threads()
             if wait(STEP_S if is_real else 0):
                 return True
-            if _real_now_s() >= until_s:
+            if real_monotonic_s() >= until_s:
                 return False
             if passed_s > self._within_s:
                 raise AssertionError(
@@ -156,11 +157,6 @@ class ThreadBridge:
 
     def _has_other_threads(self) -> bool:
         return any(each not in self._unrelated and each not in self.pool_threads for each in threading.enumerate())
-
-
-def _real_now_s() -> float:
-    """Read the monotonic clock. freezegun replaces ``time.monotonic``, also in the modules that have imported it."""
-    return clock_gettime(CLOCK_MONOTONIC)
 
 
 def _run_as_in_thread(loop: VirtualLoop, executor: object, function: Callable[..., Any], *arguments: Any) -> Any:

@@ -15,11 +15,11 @@ from collections.abc import Callable
 
 from zmqcluster.constants import CONTROL_BYTES_MAX, SETUP_MS_MAX, WINDOW_BYTES_MAX
 from zmqcluster.native.frame_io import CallableFrameReceiver
+from zmqcluster.system.sockets import has_no_listener
 from zmqcluster.transport.direct_ipc.connection import StreamConnection, continue_handshake
 from zmqcluster.transport.direct_ipc.frame_stream import StreamFrameSender
 from zmqcluster.transport.direct_ipc.zmtp_handshake import Handshake
 from zmqcluster.transport.interface import DialEvent
-from zmqcluster.transport.zeromq.refusal_check import REFUSALS
 
 __all__ = ["DirectDial"]
 
@@ -92,11 +92,12 @@ class DirectDial:
             self._retry_later()
             return
         connecting.setblocking(False)
-        problem = connecting.connect_ex(self.endpoint.removeprefix("ipc://"))
+        path = self.endpoint.removeprefix("ipc://")
+        problem = connecting.connect_ex(path)
         if problem:
             connecting.close()
             self._retry_later()
-            if problem in REFUSALS:  # else its backlog is full: it is alive, but busy
+            if has_no_listener(path, problem):  # else its backlog is full: it is alive, but busy
                 self._on_event(DialEvent.REFUSED)
             return
         self._socket = connecting

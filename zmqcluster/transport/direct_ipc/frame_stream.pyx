@@ -15,6 +15,7 @@ from libc.string cimport memcpy, memmove, memset
 
 from zmqcluster.native.codec cimport load64, store64
 from zmqcluster.native.frame_io cimport FrameReceiver, FrameSender
+from zmqcluster.system.c_library cimport SEND_FLAGS, forbid_sigpipe
 
 cdef extern from "<sys/uio.h>" nogil:
     struct iovec:
@@ -22,18 +23,12 @@ cdef extern from "<sys/uio.h>" nogil:
         size_t iov_len
 
 cdef extern from "<sys/socket.h>" nogil:
-    """
-    #ifndef MSG_NOSIGNAL  /* macOS */
-    #define MSG_NOSIGNAL 0
-    #endif
-    """
     struct msghdr:
         iovec* msg_iov
         size_t msg_iovlen
     ssize_t sendmsg(int, const msghdr*, int)
     ssize_t send(int, const void*, size_t, int)
     ssize_t recv(int, void*, size_t, int)
-    int MSG_NOSIGNAL
 
 cdef enum:
     COPIED_BYTES_MAX = 4 * 1024     # to copy a short frame behind its head is faster than a list of pieces
@@ -62,6 +57,7 @@ cdef class StreamFrameSender(FrameSender):
 
     def attach(self, int fd, on_full):
         """Use the socket ``fd``. When it is full, ``on_full()`` is called; call ``resume`` when it has room."""
+        forbid_sigpipe(fd)
         self.fd = fd
         self.on_full = on_full
 
@@ -91,7 +87,7 @@ cdef class StreamFrameSender(FrameSender):
             memcpy(short_frame + begin, head, head_bytes)
             if body_bytes:
                 memcpy(short_frame + begin + head_bytes, body, body_bytes)
-            sent_bytes = send(self.fd, short_frame, begin + frame_bytes, MSG_NOSIGNAL)
+            sent_bytes = send(self.fd, short_frame, begin + frame_bytes, SEND_FLAGS)
         else:
             sent_bytes = send_pieces(self.fd, pieces)
         if sent_bytes == <ssize_t>(begin + frame_bytes):
@@ -123,7 +119,7 @@ cdef class StreamFrameSender(FrameSender):
         """Send the rest of the last frame, because the socket has room. Return whether frames can be pushed again."""
         cdef size_t left_bytes = self.rest_bytes - self.rest_sent_bytes
         if self.fd >= 0 and self.rest != NULL:
-            self.rest_sent_bytes += max(send(self.fd, self.rest + self.rest_sent_bytes, left_bytes, MSG_NOSIGNAL), 0)
+            self.rest_sent_bytes += max(send(self.fd, self.rest + self.rest_sent_bytes, left_bytes, SEND_FLAGS), 0)
             if self.rest_sent_bytes == self.rest_bytes:
                 free(self.rest)
                 self.rest = NULL
@@ -136,7 +132,7 @@ cdef inline ssize_t send_pieces(int fd, iovec* pieces) noexcept:
     memset(&message, 0, sizeof(message))
     message.msg_iov = pieces
     message.msg_iovlen = 3
-    return sendmsg(fd, &message, MSG_NOSIGNAL)
+    return sendmsg(fd, &message, SEND_FLAGS)
 
 
 cdef class StreamFrameReader:

@@ -14,12 +14,12 @@ from __future__ import annotations
 import contextlib
 import selectors
 import socket
-import threading
 import time
 from collections.abc import Callable
 from functools import partial
 
 from zmqcluster.constants import SETUP_MS_MAX
+from zmqcluster.system.threads import Thread
 from zmqcluster.transport.direct_ipc.connection import continue_handshake
 from zmqcluster.transport.direct_ipc.zmtp_handshake import Handshake
 from zmqcluster.transport.listener.refusal_reports import RefusalReports
@@ -59,7 +59,7 @@ class HandshakeThread:
         self._new_listeners: list[socket.socket] = []
         self._wake_sender, self._wake_receiver = socket.socketpair()
         self._is_closed = False
-        self._thread: threading.Thread | None = None
+        self._thread: Thread | None = None
 
     def listen(self, listener: socket.socket) -> None:
         """Accept connections of ``listener``, which the thread closes at its end."""
@@ -67,7 +67,7 @@ class HandshakeThread:
         self._new_listeners.append(listener)
         self._wake_sender.send(b"\0")
         if self._thread is None:
-            self._thread = threading.Thread(target=self._run, name="zmqcluster-handshakes", daemon=True)
+            self._thread = Thread(target=self._run, name="zmqcluster-handshakes", daemon=True)
             self._thread.start()
 
     def close(self) -> None:

@@ -16,7 +16,7 @@ import os
 import resource
 
 from zmqcluster.frozen import mutable
-from zmqcluster.transport.fork_cleanup import open_fds
+from zmqcluster.system.descriptors import highest_fd_limit, open_fds
 
 __all__ = ["OPENED_PER_S_MAX", "has_room_for", "raise_fd_limit", "release_fd_limit", "restore_fd_limit", "spare_fds"]
 
@@ -24,7 +24,6 @@ FDS_PER_PEER = 7
 PEERS_SHARE_MAX = 0.75  # of the limit; the rest is for the program, and for the eighth that must be free
 FREE_PART_MIN = 8  # an eighth of the limit must be free
 OPENED_PER_S_MAX = 20_000  # descriptors; it says how long the spare ones last, and so when to count them again
-OPEN_MAX = 10_240  # the highest soft limit of macOS, whose hard limit is infinite. Source: setrlimit(2) there
 
 
 @mutable
@@ -50,7 +49,7 @@ def raise_fd_limit() -> None:
     Source: Go's runtime does the same, the manual of systemd recommends it.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    highest = OPEN_MAX if hard == resource.RLIM_INFINITY else hard
+    highest = highest_fd_limit()
     if soft != resource.RLIM_INFINITY and soft < highest:
         with contextlib.suppress(ValueError, OSError):  # an administrator may have set a lower one for all processes
             resource.setrlimit(resource.RLIMIT_NOFILE, (highest, hard))

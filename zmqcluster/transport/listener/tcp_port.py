@@ -14,18 +14,13 @@ from __future__ import annotations
 
 import contextlib
 import socket
-import struct
-import sys
 
 from zmqcluster.errors import ConfigError
+from zmqcluster.system.sockets import CAN_CHOOSE_LISTENER, choose_listener
 
 __all__ = ["BACKLOG", "TcpPort"]
 
 BACKLOG = 512
-SO_ATTACH_REUSEPORT_CBPF = 51
-BPF_RETURN = 0x06  # BPF_RET | BPF_K. Source: linux/bpf_common.h
-BPF_INSTRUCTION = struct.Struct("=HBBI")  # code, two jumps, constant
-BPF_PROGRAM = struct.Struct("@HP")  # count of instructions, their address
 
 
 class TcpPort:
@@ -49,13 +44,13 @@ class TcpPort:
         Raises:
             ConfigError: this system cannot do it.
         """
-        if sys.platform != "linux":
+        if not CAN_CHOOSE_LISTENER:
             raise ConfigError("only Linux can change the key of an open port: restart the nodes one by one instead")
         try:
             self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
             with contextlib.ExitStack() as undo:
                 renewed = undo.enter_context(self._open_socket(shares_port=True))
-                choose_member(renewed, self._sockets_count)
+                choose_listener(renewed, self._sockets_count)
                 undo.pop_all()
         except OSError as error:
             raise ConfigError(f"the key of port {self._address[1]} cannot be changed: {error.strerror}") from error
@@ -80,12 +75,3 @@ class TcpPort:
             opened.close()
             raise
         return opened
-
-
-def choose_member(member: socket.socket, index: int) -> None:
-    """Give all new connections of ``member``'s SO_REUSEPORT group to the member that joined it as number ``index``."""
-    import ctypes  # slow to import, and a client has no port
-
-    instruction = ctypes.create_string_buffer(BPF_INSTRUCTION.pack(BPF_RETURN, 0, 0, index))
-    program = BPF_PROGRAM.pack(1, ctypes.addressof(instruction))
-    member.setsockopt(socket.SOL_SOCKET, SO_ATTACH_REUSEPORT_CBPF, program)

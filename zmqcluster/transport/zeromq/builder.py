@@ -29,7 +29,6 @@ from zmqcluster.transport.security.zap_handler import TokenZapHandler
 from zmqcluster.transport.zeromq.gossip_sockets import GossipSockets, HeartbeatPublisher
 from zmqcluster.transport.zeromq.gossip_subscriptions import SUBSCRIPTION_EVENTS, GossipSubscriptions
 from zmqcluster.transport.zeromq.heartbeat_acks import HeartbeatAcks
-from zmqcluster.transport.zeromq.python_heartbeat import PythonHeartbeatThread
 from zmqcluster.transport.zeromq.router_socket import RouterSocket
 from zmqcluster.transport.zeromq.sockets import (
     FRAME_BYTES_MAX,
@@ -256,6 +255,8 @@ class TransportBuilder:
         keys = admitted_keys(keyring.keys) if zap_socket and keyring else b""
         if self._is_raw:
             return HeartbeatThread(publisher, frames, zap_socket, keys, wake)
+        from zmqcluster.transport.zeromq.python_heartbeat import PythonHeartbeatThread  # rarely needed
+
         wait = poll_function(filter(None, (frames, publisher, zap_socket)))
         return PythonHeartbeatThread(publisher, frames, zap_socket, keys, wake, wait)
 

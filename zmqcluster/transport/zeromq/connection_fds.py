@@ -18,12 +18,11 @@ from __future__ import annotations
 
 import contextlib
 import socket
-import struct
-import sys
 from collections.abc import Iterator
 from typing import NamedTuple
 
 from zmqcluster.constants import IPC_SEND_BUFFER_BYTES
+from zmqcluster.system.sockets import byte_counts, retransmit_evenly
 
 __all__ = [
     "ConnectionInfo",
@@ -35,13 +34,6 @@ __all__ = [
 ]
 
 LOCAL_HOST = "this host"
-HAS_TCP_INFO = sys.platform == "linux"
-TCP_INFO_BYTES = 136
-ACKNOWLEDGED, RECEIVED = 120, 128  # offsets of tcpi_bytes_acked and tcpi_bytes_received. Source: linux/tcp.h, since 4.1
-COUNT = struct.Struct("=Q")
-TCP_THIN_LINEAR_TIMEOUTS = 16
-TCP_RTO_MAX_MS = 44  # since Linux 6.15
-RTO_MS_MAX = 1_000  # the lowest that the kernel accepts
 
 
 class ConnectionInfo(NamedTuple):
@@ -77,7 +69,7 @@ def connection_info(fd: int) -> ConnectionInfo | None:
             if connection.family == socket.AF_UNIX:
                 return ConnectionInfo(LOCAL_HOST, 0, 0, None)
             host, port = connection.getpeername()[:2]
-            received, acknowledged = _byte_counts(connection)
+            received, acknowledged = byte_counts(connection)
         except (OSError, ValueError):
             return None
         return ConnectionInfo(host.removeprefix("::ffff:"), port, received, acknowledged)
@@ -96,12 +88,9 @@ def shut_down(fd: int, address: str) -> bool:
 
 def set_linear_timeouts(fd: int) -> None:
     """Retransmit at even intervals. Do nothing if the connection is closed or not TCP, or the system is not Linux."""
-    if sys.platform != "linux":
-        return
     with contextlib.suppress(OSError), borrowed_socket(fd) as connection:
         if connection is not None:
-            connection.setsockopt(socket.IPPROTO_TCP, TCP_THIN_LINEAR_TIMEOUTS, 1)
-            connection.setsockopt(socket.IPPROTO_TCP, TCP_RTO_MAX_MS, RTO_MS_MAX)
+            retransmit_evenly(connection)
 
 
 def enlarge_send_buffer(fd: int) -> None:
@@ -109,15 +98,6 @@ def enlarge_send_buffer(fd: int) -> None:
     with contextlib.suppress(OSError), borrowed_socket(fd) as connection:
         if connection is not None and connection.family == socket.AF_UNIX:
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, IPC_SEND_BUFFER_BYTES)
-
-
-def _byte_counts(connection: socket.socket) -> tuple[int, int | None]:
-    if not HAS_TCP_INFO:
-        return 0, None
-    info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, TCP_INFO_BYTES)
-    if len(info) < TCP_INFO_BYTES:
-        return 0, None
-    return COUNT.unpack_from(info, RECEIVED)[0], COUNT.unpack_from(info, ACKNOWLEDGED)[0]
 
 
 @contextlib.contextmanager

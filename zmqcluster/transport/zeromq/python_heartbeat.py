@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import os
 import struct
-import threading
 import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from zmqcluster.errors import AlreadyRunning
 from zmqcluster.native.lease_table import LeaseTable
+from zmqcluster.system.clocks import lease_clock_ms
+from zmqcluster.system.threads import Thread
 from zmqcluster.transport.security.zap_handler import key_refusal, zap_reply
 
 if TYPE_CHECKING:
@@ -27,7 +28,6 @@ TRAILER = struct.Struct(">QI")  # number, lag_ms
 KEY_BYTES = 32
 LAG_MS_MAX = 2**32 - 1
 FORWARD_MAX = 256  # frames forwarded between checks of the clock
-LEASE_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)  # keeps running while the host sleeps
 GRACE_MS = 100  # time for the loop to turn after a freeze of the whole process
 BLOCKED_STATUS = 75  # EX_TEMPFAIL: the process may be started again
 BLOCKED_TEXT = b"zmqcluster: the event loop is blocked, and the lease of its strong names is over: exit 75\n"
@@ -59,7 +59,7 @@ class PythonHeartbeatThread:
         self._heartbeat: tuple[bytes, int] | None = None  # prefix, interval in ns
         self._next_ns = 0
         self._number = 0
-        self._thread: threading.Thread | None = None
+        self._thread: Thread | None = None
         self.leases = LeaseTable()
         self._acks: zmq.Socket[bytes] | None = None
         self._uplink: zmq.Socket[bytes] | None = None
@@ -74,7 +74,7 @@ class PythonHeartbeatThread:
             raise AlreadyRunning("the heartbeat thread")
         self.turned()
         self._is_stopping = False
-        self._thread = threading.Thread(target=self._run, name="zmqcluster-heartbeat", daemon=True)
+        self._thread = Thread(target=self._run, name="zmqcluster-heartbeat", daemon=True)
         self._thread.start()
 
     def start_heartbeats(self, prefix: bytes, interval_ms: int) -> None:
@@ -182,10 +182,6 @@ class PythonHeartbeatThread:
         lag_ms = min(max(0, now_ns - self._turned_ns) // 1_000_000, LAG_MS_MAX)
         self.leases.note_heartbeat(self._number, lease_clock_ms(), lag_ms)
         self._publish(prefix + TRAILER.pack(self._number, lag_ms))
-
-
-def lease_clock_ms() -> int:
-    return time.clock_gettime_ns(LEASE_CLOCK) // 1_000_000
 
 
 def until_heartbeat_ns(interval_ns: int, now_ns: int) -> int:

@@ -15,12 +15,10 @@ import errno
 import socket
 from collections.abc import Callable
 
+from zmqcluster.system.sockets import has_no_listener
 from zmqcluster.transport.addresses import tcp_address
 
 __all__ = ["RefusalCheck"]
-
-# ENOENT: the owner removed the socket file at a graceful shutdown. After a kill the file stays, and refuses.
-REFUSALS = (errno.ECONNREFUSED, errno.ENOENT)
 
 
 class RefusalCheck:
@@ -34,7 +32,7 @@ class RefusalCheck:
         on_accepted: Callable[[], None],
     ) -> None:
         self._loop = loop
-        self._endpoint = endpoint
+        self._address = tcp_address(endpoint) or endpoint.removeprefix("ipc://")
         self._on_refused = on_refused
         self._on_accepted = on_accepted
         self._socket: socket.socket | None = None
@@ -43,14 +41,16 @@ class RefusalCheck:
         """Begin to connect; the callback is called now or from the loop. Do nothing while an attempt is under way."""
         if self._socket is not None:
             return
-        address = tcp_address(self._endpoint)
-        family = socket.AF_UNIX if address is None else socket.AF_INET6 if ":" in address[0] else socket.AF_INET
+        if isinstance(self._address, str):
+            family = socket.AF_UNIX
+        else:
+            family = socket.AF_INET6 if ":" in self._address[0] else socket.AF_INET
         try:
             self._socket = socket.socket(family, socket.SOCK_STREAM)
         except OSError:  # no descriptors left, so nothing is known of the peer
             return
         self._socket.setblocking(False)
-        error_number = self._socket.connect_ex(address or self._endpoint.removeprefix("ipc://"))
+        error_number = self._socket.connect_ex(self._address)
         if error_number == errno.EINPROGRESS:
             self._loop.add_writer(self._socket.fileno(), self._on_writable)
         else:
@@ -62,7 +62,7 @@ class RefusalCheck:
 
     def _finish(self, error_number: int) -> None:
         self.close()
-        if error_number in REFUSALS:
+        if has_no_listener(self._address, error_number):
             self._on_refused()
         elif error_number == 0:
             self._on_accepted()

@@ -19,8 +19,9 @@ from tests.support.node_process import ROOT
 from tests.support.postgres_server import new_database
 from zmqcluster.runtime.lifecycle import collector
 from zmqcluster.runtime.lifecycle.collector import YOUNG_OBJECTS_MAX, Pacer
+from zmqcluster.system.memory import resident_bytes
 
-pytestmark = pytest.mark.skipif(not os.path.exists(collector.MEMORY_FILE), reason="the memory cannot be read")
+pytestmark = pytest.mark.skipif(resident_bytes() is None, reason="the memory cannot be read")
 MB = 2**20
 
 run_paced = partial(zc.run, pace_collector=True)

@@ -8,9 +8,9 @@ from collections.abc import Iterator
 
 import pytest
 
+from zmqcluster.system.descriptors import OPEN_MAX
 from zmqcluster.transport.listener import fd_limit
 from zmqcluster.transport.listener.fd_limit import (
-    OPEN_MAX,
     raise_fd_limit,
     release_fd_limit,
     restore_fd_limit,

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 
 from zmqcluster.etcd.transactions import EtcdRefusal, EtcdUnanswered
 from zmqcluster.native.lease_table import LeaseTable
+from zmqcluster.system.threads import Thread
 from zmqcluster.wire.frames import heartbeat_ack
 
 if TYPE_CHECKING:
@@ -54,7 +55,7 @@ class EtcdRenewalThread:
         self._renew_s = renew_ms / 1000
         self._turned_s = time.monotonic()
         self._stopping = threading.Event()
-        threading.Thread(target=self._run, name="zmqcluster-etcd", daemon=True).start()
+        Thread(target=self._run, name="zmqcluster-etcd", daemon=True).start()
 
     def turned(self) -> None:
         """The loop renews the lease by itself."""

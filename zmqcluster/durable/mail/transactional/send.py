@@ -19,7 +19,6 @@ import logging
 import secrets
 import sys
 from collections.abc import Callable, Coroutine, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -39,6 +38,7 @@ from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.mail_insert import Insert, MailLocation
 from zmqcluster.stores.row_store import InboxRange, Letter
 from zmqcluster.stores.store import Key
+from zmqcluster.system.threads import ThreadExecutor
 
 __all__ = ["OtherDatabase", "Send", "transaction_of"]
 
@@ -108,7 +108,7 @@ class Outbox:
     def table_now(self, timeout_s: float | None) -> MailLocation | None:
         """As ``table``, for a caller that uses a blocking driver on the node's loop."""
         if self._find is not None and self._table is None:
-            with ThreadPoolExecutor(1, "zmqcluster-store") as thread:
+            with ThreadExecutor(1, "zmqcluster-store") as thread:
                 self._table = thread.submit(asyncio.run, asyncio.wait_for(self._find(), timeout_s)).result()
         return self._table
 

@@ -1,0 +1,48 @@
+"""Files: the directories that only some systems have, the types of file systems, lasting locks, and flushes."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import struct
+import sys
+from pathlib import Path
+
+__all__ = ["HAS_LASTING_LOCKS", "LOGIN_DIRECTORY", "SHARED_MEMORY", "file_system", "flush_to_disk", "set_lasting_lock"]
+
+LOGIN_DIRECTORY = "/run/user"  # Source: systemd, pam_systemd(8)
+SHARED_MEMORY = Path("/dev/shm")  # a service with PrivateTmp= has it too, and so has a read-only container
+
+HAS_LASTING_LOCKS = sys.platform == "linux"
+F_OFD_SETLK = 37  # a Python that was built with old headers lacks the name
+LINUX_LOCK = struct.Struct("hhqqi4x")  # struct flock
+
+
+def set_lasting_lock(fd: int, kind: int, start: int, length: int) -> None:
+    """Set a lock of the open file description. Unlike a POSIX lock, it lasts when another descriptor is closed.
+
+    Raises:
+        OSError: another process holds the range; EINVAL in a sandbox that imitates Linux without these locks.
+    """
+    fcntl.fcntl(fd, F_OFD_SETLK, LINUX_LOCK.pack(kind, os.SEEK_SET, start, length, 0))
+
+
+def flush_to_disk(fd: int) -> None:
+    """Make a file survive a power failure. The ``fsync`` of macOS leaves it in the cache of the drive."""
+    full_fsync = getattr(fcntl, "F_FULLFSYNC", None)
+    if full_fsync is not None:
+        with contextlib.suppress(OSError):  # some file systems lack it, and ``fsync`` reports any other error too
+            fcntl.fcntl(fd, full_fsync)
+            return
+    os.fsync(fd)
+
+
+def file_system(path: Path, mounts: Path = Path("/proc/self/mountinfo")) -> str:
+    """Return the type of the file system that ``path`` is on, such as "ext4"; "" if it is unknown."""
+    try:
+        lines = mounts.read_text(errors="replace").splitlines()
+    except OSError:
+        return ""
+    found = {line.split()[4]: line.partition(" - ")[2].split()[0] for line in lines}
+    return next((found[str(place)] for place in (path, *path.resolve().parents) if str(place) in found), "")
