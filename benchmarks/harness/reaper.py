@@ -119,7 +119,9 @@ def main(caller_pid: int, command: list[str]) -> int:
         adopt_orphans()
     if os.getppid() != caller_pid:
         return 1
-    with tempfile.TemporaryDirectory(prefix="", ignore_cleanup_errors=True) as folder:  # short: sockets lie in it
+    # The folder's path must be short, because sockets lie in it. The TMPDIR of macOS has about 50 bytes.
+    parent = "/tmp" if sys.platform == "darwin" else None
+    with tempfile.TemporaryDirectory(prefix="", dir=parent, ignore_cleanup_errors=True) as folder:
         os.chmod(folder, 0o711)  # PostgreSQL runs as another user
         environment = {**os.environ, "TMPDIR": folder}
         try:
