@@ -56,7 +56,7 @@ install = $(python) .ci/requirements $(if $(LOWEST),--lowest) $(1) >$(venv)/requ
 # Without bytecode each of the many processes that tests start compiles the package again, which doubles its start.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help develop demo test test-rest test-all released released-path test-lowest test-kubernetes test-image test-arm64 test-sanitized test-failover test-overload test-upgrade bench bench-all bench-scale bench-cuts bench-core bench-install bench-peers instructions asyncio-suite asyncio-suite-one fuzz docs picture docs-tools lint lint-workflows lint-tools build dist clean
+.PHONY: help develop demo test test-rest test-all released released-path test-lowest test-kubernetes test-image test-arm64 test-macos test-musl test-sanitized test-failover test-overload test-upgrade bench bench-all bench-scale bench-cuts bench-core bench-install bench-peers instructions asyncio-suite asyncio-suite-one fuzz docs picture docs-tools lint lint-workflows lint-tools cross-tools build dist clean
 .DELETE_ON_ERROR:
 
 help:  ## list the targets
@@ -78,8 +78,8 @@ test-all: $(venv)/.built released  ## run the tests of both `make test` and `mak
 # In a copy of this folder, which has its own venv and extension, and on the oldest Python: old releases have wheels for it.
 test-lowest:  ## install the lowest versions that pyproject.toml allows, and run the tests that use them
 	@mkdir -p $(lowest) && find $(lowest) -name '*.py' -not -path '$(lowest)/.venv*' -delete
-	@tar -c --exclude '*.so' --exclude __pycache__ --exclude $(notdir $(development)) \
-		$(filter-out build dist %.egg-info,$(wildcard *)) .ci | tar -x -C $(lowest)
+	@tar -c -f - --exclude '*.so' --exclude __pycache__ --exclude $(notdir $(development)) \
+		$(filter-out build dist %.egg-info,$(wildcard *)) .ci | tar -x -f - -C $(lowest)
 	@$(MAKE) --no-print-directory -C $(lowest) develop PYTHON=python3.11 LOWEST=yes
 	@cd $(lowest) && $(call pytest_of,.venv-python3.11/bin/python) -n auto $(or $(ARGS),$(library_tests))
 	@$(if $(ARGS),,cd $(lowest) && rm .venv-python3.11/.test && python=.venv-python3.11/bin/python \
@@ -95,6 +95,12 @@ test-image: $(venv)/.built  ## build the image with buildah, podman or docker, a
 
 test-arm64: $(venv)/.required  ## cross-compile, and run the core's tests under qemu-user; needs Debian on x86-64
 	@.ci/arm64 $(python) $(or $(ARGS),tests/unit/native)
+
+test-macos: $(venv)/.built $(venv)/.lint $(venv)/.cross  ## cross-compile for macOS, and run programs in an emulation of it; needs Linux: [ARGS=--quick]
+	@exec $(python) -I -S benchmarks/harness/reaper.py --foreground $$PPID .ci/macos $(python) $(ARGS)
+
+test-musl: $(venv)/.compiled $(venv)/.cross  ## cross-compile for musl, the C library of Alpine; needs Linux
+	@echo "cross-compiling every module for x86-64 Linux with musl" && $(python) .ci/ports/cross_compile.py musl
 
 # In a copy of this folder. Python and Cython must return each object to malloc, or the sanitizer misses its later use.
 # libstdc++ is loaded first for the exceptions of libzmq. Python does not free everything at its end, so leaks are ignored.
@@ -138,7 +144,7 @@ no_commit = The release $(1) is not in this folder's git history: run git fetch 
 build/%/$(venv)/.ready: | $(venv)/.test
 	@git cat-file -e $* 2>/dev/null || { echo "$(call no_commit,$*)"; exit 1; }
 	@echo "building a release in build/$*, once" && mkdir -p build/$*
-	@git archive $* | tar -x -C build/$*
+	@git archive $* | tar -x -f - -C build/$*
 	@$(python) -m venv --clear --without-pip build/$*/$(venv)
 	@printf '%s\n' '$(CURDIR)/build/$*' "$(call libraries_of,$(python))" >"$(call libraries_of,build/$*/$(python))/zmqcluster.pth"
 	@cd build/$* && ZMQCLUSTER_BUILD=development $(python) setup.py --quiet egg_info build_ext --inplace >build.log 2>&1 \
@@ -217,15 +223,16 @@ lint: $(venv)/.built $(venv)/.lint  ## mypy --strict, pyright, ruff, cython-lint
 dist: $(venv)/.dist  ## build the sdist and a manylinux wheel into dist/, and test both in new environments
 	@.ci/dist $(python)
 
-lint-workflows: $(venv)/.dist  ## check .github/workflows with actionlint, and list the wheels that a tag builds
+lint-workflows: $(venv)/.dist  ## check .github/workflows with actionlint, and that a tag builds wheels for glibc, musl and macOS
 	@command -v actionlint >/dev/null || { echo "actionlint is not in PATH; conda-forge has it"; exit 1; }
 	@actionlint .github/workflows/*.yml && echo "actionlint: no findings"
-	@$(python) -m cibuildwheel --print-build-identifiers --platform linux --archs x86_64,aarch64
-	@$(python) -m cibuildwheel --print-build-identifiers --platform macos --archs x86_64,arm64
+	@$(python) .ci/release_wheels
 
 lint-tools: $(venv)/.lint
 
 docs-tools: $(venv)/.docs
+
+cross-tools: $(venv)/.cross
 
 build: $(venv)/.built  ## make the venv and compile the extension
 
@@ -265,6 +272,6 @@ $(venv)/.compiled: $(venv)/.required $(sources)
 $(venv)/.built: $(venv)/.test $(venv)/.compiled
 	@touch $@
 
-$(venv)/.test $(venv)/.lint $(venv)/.docs $(venv)/.dist: $(venv)/.%: $(venv)/.required
+$(venv)/.test $(venv)/.lint $(venv)/.docs $(venv)/.dist $(venv)/.cross: $(venv)/.%: $(venv)/.required
 	@$(call install,$*)
 	@touch $@

@@ -1,4 +1,7 @@
-"""Tests of an installed zmqcluster, outside the checkout. ``make dist`` and cibuildwheel run them for each wheel."""
+"""Tests of an installed zmqcluster, outside the checkout. ``make dist`` and cibuildwheel run them for each wheel.
+
+``make test-macos`` runs those with the mark ``program``. The programs find their run directories as a user's do.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,6 @@ import re
 import subprocess
 import sys
 import sysconfig
-import tempfile
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -21,16 +23,14 @@ import zmqcluster
 ROOT = Path(__file__).parents[1]
 PACKAGE = Path(zmqcluster.__file__).parent
 PROGRAMS = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(encoding="utf-8"), re.DOTALL)
-FEED, DESK, _, DONOR = PROGRAMS
+FEED, DESK, PRICER, DONOR = PROGRAMS
 COMMAND = str(Path(sysconfig.get_path("scripts"), "zmqcluster"))
 TIMEOUT_S = 600
 
 
 @pytest.fixture(autouse=True)
-def empty_folder(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    with tempfile.TemporaryDirectory(prefix="zc-", dir="/tmp") as folder, contextlib.chdir(folder):  # for sockets
-        monkeypatch.setenv("ZMQCLUSTER_RUN_DIR", folder)
-        yield
+def empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
 
 
 def output_of(*command: str, exit_code: int = 0) -> str:
@@ -63,6 +63,7 @@ def test_every_module_is_compiled() -> None:
     assert [name for name in names if not str(importlib.import_module(name).__file__).endswith(".so")] == []
 
 
+@pytest.mark.program
 def test_desk_of_the_readme_prints_the_ticks_of_its_feed() -> None:
     Path("feed.py").write_text(FEED, encoding="utf-8")
     Path("desk.py").write_text(DESK, encoding="utf-8")
@@ -71,13 +72,33 @@ def test_desk_of_the_readme_prints_the_ticks_of_its_feed() -> None:
         assert desk.stdout.readline() == "ticks.gold {'price': 2650}\n"
 
 
+def quoted_nodes(pricer: subprocess.Popen[str]) -> Iterator[str]:
+    """Yield the short name of the node in each quote that a pricer prints."""
+    assert pricer.stdout is not None
+    return (found[1] for line in pricer.stdout if (found := re.match(r"2650, says (\w+)@", line)))
+
+
+@pytest.mark.program
+def test_pricer_of_the_readme_survives_the_kill_of_its_node() -> None:
+    Path("pricer.py").write_text(PRICER, encoding="utf-8")
+    with terminal("pricer.py", "a") as a, terminal("pricer.py", "b") as b:
+        terminals = {"a": a, "b": b}
+        host = next(one for one, other in zip(quoted_nodes(a), quoted_nodes(b), strict=True) if one == other)
+        terminals.pop(host).kill()
+        ((name, survivor),) = terminals.items()
+        assert name in quoted_nodes(survivor)
+
+
+@pytest.mark.program
 def test_worker_of_the_readme_keeps_its_total() -> None:
     Path("donor.py").write_text(DONOR, encoding="utf-8")
     assert [output_of(sys.executable, "donor.py") for _ in range(2)] == ["30\n", "60\n"]
 
 
+@pytest.mark.program
 def test_demo_counts_every_donation_once() -> None:
-    assert "donations count once, and the totals are right to the cent" in output_of(COMMAND, "demo")
+    output = output_of(sys.executable, "-m", "zmqcluster", "demo")
+    assert "donations count once, and the totals are right to the cent" in output
 
 
 def test_pages_are_served_with_all_their_files() -> None:

@@ -12,7 +12,7 @@ permissions:
 jobs:
   linux:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 150
     steps:
       - uses: actions/checkout@v5
         with:
@@ -24,6 +24,8 @@ jobs:
             3.15
             3.11
           allow-prereleases: true
+      - name: Allow the user namespaces of make test-macos
+        run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run
 
   core:
@@ -40,11 +42,12 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.13"
+      - run: make demo
       - run: make test ARGS=tests/unit/native
 
   free-threaded:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 150
     steps:
       - uses: actions/checkout@v5
         with:
