@@ -6,6 +6,8 @@ import re
 from importlib import import_module
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[2]
 KIB, MIB = 2**10, 2**20
 
@@ -309,6 +311,7 @@ def test_a_move_has_the_limits_of_its_constants() -> None:
 def test_each_queue_has_the_figures_of_its_constants() -> None:
     text = (ROOT / "docs/reference/limits.md").read_text("utf-8")
     tables = text[text.index("## Queues") : text.index("### What your program bounds")]
+    pytest.importorskip("django")  # which some modules with constants import
     expected, documented = figures(), {}
     for queue, rest in re.findall(r"^\| (?!queue \|)(.+?) \| (.+) \|$", tables, re.MULTILINE):
         row = next((beginning for beginning in expected if queue.startswith(beginning)), queue)

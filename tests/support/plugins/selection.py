@@ -2,6 +2,7 @@
 
 The quick selection has a fixed budget. It takes the files in ALWAYS_QUICK, and then the cheapest files by
 tests/durations.txt until the budget is spent. So a new file displaces others, and does not make the run longer.
+It takes no file that needs more libraries than ``make test`` installs: see quick_libraries.py.
 
 Each file is in exactly one selection. A path on the command line runs completely.
 """
@@ -16,6 +17,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.plugins.ci_part import REAL_PROCESSES, ROOT, UNRECORDED_S, all_files, recorded_durations_s
+from tests.support.plugins.quick_libraries import hide_others, needs_more
 
 __all__ = ["ALWAYS_QUICK", "BUDGET_S", "is_quick_file", "within_budget"]
 
@@ -65,7 +67,7 @@ def is_quick_file(name: str) -> bool:
 
 @cache
 def _quick_files() -> set[str]:
-    names = (path.relative_to(ROOT).as_posix() for path in all_files())
+    names = (path.relative_to(ROOT).as_posix() for path in all_files() if not needs_more(path))
     return within_budget(names, recorded_durations_s())
 
 
@@ -79,6 +81,11 @@ def _selection(config: pytest.Config) -> str:
 def pytest_addoption(parser: pytest.Parser) -> None:
     choices = ("quick", "rest", "all")
     parser.addoption("--selection", choices=choices, default="all", help="see support/plugins/selection.py")
+
+
+def pytest_collection(session: pytest.Session) -> None:
+    if _selection(session.config) == "quick":
+        hide_others()
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
@@ -100,7 +107,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
     folders = Counter(name.split("/")[1] for name in names if not is_quick_file(name))
     counts = ", ".join(f"{folder} {count}" for folder, count in sorted(folders.items()))
     terminalreporter.write_line(
-        f"Left out: {folders.total()} slow files ({counts}).\n"
+        f"Left out: {folders.total()} files that are slow or need more libraries ({counts}).\n"
         "`make test-all` runs everything, `make test-rest` what was left out, and `make test ARGS=path` all of a path.",
         yellow=True,
     )
