@@ -26,12 +26,6 @@ def shards_first(request: pytest.FixtureRequest) -> None:
         request.getfixturevalue("shards")
 
 
-@pytest.fixture
-def tmp_path(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """As pytest's, without the name of the test: with that of a user or a worker, it would be too long for sockets."""
-    return tmp_path_factory.mktemp("t")
-
-
 def pytest_ignore_collect(collection_path: Path) -> bool | None:
     """Leave out the files that the other Python of CI runs."""
     return is_foreign(collection_path) or None
@@ -42,6 +36,7 @@ def pytest_addhooks(pluginmanager: pytest.PytestPluginManager) -> None:
     pluginmanager.import_plugin("tests.support.plugins.durations")
     pluginmanager.import_plugin("tests.support.plugins.rare_collections")
     pluginmanager.import_plugin("tests.support.plugins.selection")
+    pluginmanager.import_plugin("tests.support.plugins.short_paths")
     if pluginmanager.has_plugin("xdist"):
         pluginmanager.import_plugin("tests.support.plugins.parallel")
 

@@ -15,8 +15,9 @@ from typing import NamedTuple
 import pytest
 
 from tests.support.node_process import ROOT, free_name
+from tests.support.platforms import needs_proc
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="threads are counted in /proc")
+pytestmark = needs_proc
 
 ANY = ("an import", "a node or client")
 CLIENT = (*ANY, "a client or `Background`")

@@ -21,6 +21,7 @@ from tests.support.loops import eventually, on_loop
 from tests.support.node_process import free_port
 from tests.support.nodes.socket_cluster import SocketCluster, Traffic
 from tests.support.nodes.socket_cluster import cluster as cluster
+from tests.support.platforms import needs_loopback_network
 from tests.support.transport.zmtp import ZmtpConnection, greeting
 from zmqcluster.core import decode
 from zmqcluster.errors import ConfigError, DatagramRefused, DecodeError
@@ -231,6 +232,7 @@ def test_mutual_authentication_is_fresh_bound_and_shows_no_secret() -> None:
     assert not any(secret in content for secret in secrets)
 
 
+@needs_loopback_network
 @pytest.mark.parametrize("encryption", ["curve", "none"])
 @on_loop
 async def test_connection_from_another_network_is_closed_before_a_byte_is_read(

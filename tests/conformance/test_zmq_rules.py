@@ -8,7 +8,6 @@ import logging
 import os
 import resource
 import socket
-import sys
 import time
 from pathlib import Path
 
@@ -16,6 +15,7 @@ import pytest
 
 from tests.support.loops import on_loop
 from tests.support.node_process import free_port
+from tests.support.platforms import needs_proc
 from tests.support.transport.transport_network import COOKIE, TransportNetwork
 from zmqcluster.errors import AlreadyRunning, ConfigError, FrameTooLarge, NameInUse, UsageError
 from zmqcluster.ids import NodeName
@@ -220,7 +220,7 @@ async def test_transport_that_is_not_open_raises_only_in_dial(network: Transport
     assert not node.transport.reply(b"\x00nobody", b"hello")
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+@needs_proc
 @on_loop
 async def test_queued_frames_take_little_more_memory_than_their_bytes(network: TransportNetwork) -> None:
     a, b = await network.open("a"), await network.open("b")

@@ -1,13 +1,13 @@
 """A real program that waits in a Bus sleeps without a timer, and each event still ends its wait."""
 
-import sys
 from textwrap import dedent
 
 import pytest
 
 from tests.support.bus.scripts import output
+from tests.support.platforms import needs_proc
 
-pytestmark = [pytest.mark.cluster, pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")]
+pytestmark = [pytest.mark.cluster, needs_proc]
 
 # A wait that polls is never asleep, so the alarm ends its program.
 HEAD = """

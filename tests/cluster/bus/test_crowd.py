@@ -11,7 +11,6 @@ from __future__ import annotations
 import os
 import re
 import statistics
-import sys
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable
@@ -20,9 +19,10 @@ from pathlib import Path
 import pytest
 
 from tests.support.bus.journaled_programs import Program, Programs, wait_for
+from tests.support.platforms import needs_proc
 from tests.support.process_usage import cpu_time_s, descriptors_count, memory_bytes, wakeups_count
 
-pytestmark = [pytest.mark.soak, pytest.mark.cluster, pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")]
+pytestmark = [pytest.mark.soak, pytest.mark.cluster, needs_proc]
 
 COUNT = int(os.environ.get("CROWD_COUNT", "128"))
 STARTING_COUNT = int(os.environ.get("CROWD_STARTING", "4"))

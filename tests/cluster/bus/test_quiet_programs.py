@@ -10,7 +10,6 @@ The tests share one quiet stretch, so all programs start together, in three grou
 from __future__ import annotations
 
 import signal
-import sys
 import time
 from collections.abc import Iterator
 from math import inf
@@ -19,10 +18,11 @@ import pytest
 
 from tests.support.bus.journaled_programs import Program, Programs, wait_for
 from tests.support.node_process import free_name
+from tests.support.platforms import needs_proc
 from tests.support.process_usage import wakeups_count
 from tests.support.releases import OLD, needs_release
 
-pytestmark = [pytest.mark.cluster, pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")]
+pytestmark = [pytest.mark.cluster, needs_proc]
 
 QUIET_S = 35.0  # longer than any silence that a node tolerates
 SETTLING_S = 3.0  # all is acknowledged by then, and the programs are quiet again

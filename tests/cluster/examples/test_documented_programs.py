@@ -18,6 +18,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.node_process import free_port
+from tests.support.platforms import needs_loopback_network
 from tests.support.readme import ROOT, blocks, shown_output
 
 pytestmark = pytest.mark.cluster
@@ -95,7 +96,7 @@ def test_greeter_and_greet_programs(tmp_path: Path) -> None:
         assert caller.communicate(timeout=30)[0] == "hello world\n"
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has all addresses of 127.0.0.0/8")
+@needs_loopback_network
 def test_program_for_several_machines_then_all_nodes_are_connected(tmp_path: Path) -> None:
     hosts = f"127.{os.getpid() % 250 + 1}.{os.getpid() // 250 % 250}."
     shop = tmp_path / "shop.py"

@@ -24,11 +24,12 @@ import pytest
 
 from tests.support import postgres_server
 from tests.support.node_process import free_port
+from tests.support.platforms import needs_loopback_network
 from tests.support.readme import ROOT
 
 pytestmark = [
     pytest.mark.cluster,
-    pytest.mark.skipif(sys.platform != "linux", reason="only Linux has all addresses of 127.0.0.0/8"),
+    needs_loopback_network,
     pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed"),
 ]
 

@@ -15,6 +15,7 @@ import zmq
 
 from tests.support.gateway.site import NODE_MODULES, Site, with_and_without_curve
 from tests.support.node_process import ROOT, await_text
+from tests.support.platforms import needs_descriptors
 from zmqcluster.gateway.outbound import PEER_PREFIXES_MAX, PREFIXES_MAX
 from zmqcluster.gateway.requests import PEER_SLOTS_MAX
 
@@ -210,6 +211,7 @@ def test_subscriber_is_warned_of_its_own_limit_and_gets_all_prefixes_without_it(
     assert list(site.stop()["out"]) == ["passed"]
 
 
+@needs_descriptors(512)
 def test_handshakes_of_strangers_give_way(site: Site) -> None:
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     with ExitStack() as stack:

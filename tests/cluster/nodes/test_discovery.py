@@ -13,6 +13,7 @@ from tests.support.cookie import COOKIE
 from tests.support.discovery.discovery_partners import PARTNERS, PartnerFactory
 from tests.support.discovery.name_server import NameServer, needs_dnsmasq, resolver_at
 from tests.support.node_process import NodeProcess, free_name, free_port
+from tests.support.platforms import needs_loopback_network
 from zmqcluster.discovery.dns import DNS, DNSSRV, KubernetesDNSSRV
 
 pytestmark = pytest.mark.cluster
@@ -50,6 +51,7 @@ def test_multicast_then_three_nodes_meet_and_a_stranger_does_not(cookie: str, no
     stranger.expect_peers()
 
 
+@needs_loopback_network
 @pytest.mark.parametrize("partner_in", PARTNERS)
 def test_partner_fails_then_nobody_is_disconnected_and_a_later_node_is_found(
     partner_in: PartnerFactory, tmp_path: Path, nodes: Nodes

@@ -16,6 +16,7 @@ from tests.support.node_process import ROOT, free_name
 from tests.support.nodes.flow_node import GROWN_BYTES_MAX, SENDERS_COUNT
 from tests.support.nodes.socket_cluster import SocketCluster
 from tests.support.nodes.socket_cluster import cluster as cluster
+from tests.support.platforms import needs_proc
 from tests.support.transport.target_node import Counter, TargetNode
 from zmqcluster.errors import NoConnectionError
 
@@ -42,6 +43,7 @@ def report_of(*words: str) -> dict[str, Any]:
     return report
 
 
+@needs_proc
 def test_peer_does_not_read_then_its_senders_pause_and_other_calls_are_answered(tmp_path: Path) -> None:
     """The slow peer resumes only after the calls to the other one have been answered."""
     resume = tmp_path / "resume"
@@ -63,6 +65,7 @@ def test_message_of_a_hundred_megabytes_then_other_calls_overtake_it_and_no_node
     assert report["overtaking_count"] >= 3  # a call waits behind a few windows at most, of 8 MiB each
 
 
+@needs_proc
 @on_loop
 async def test_message_exceeds_memory_then_the_session_ends_and_the_next_one_works(
     cluster: SocketCluster,

@@ -7,7 +7,6 @@ With RELEASED_PYTHON, the interpreter of the last release, mixed pairs run too.
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -17,13 +16,11 @@ import pytest
 
 from tests.support import postgres_server
 from tests.support.nodes.overload_pair import Pair, await_value, running_pair
+from tests.support.platforms import needs_proc
 from tests.support.releases import OLD, needs_release
 from zmqcluster.testing.fault_proxy import FaultProxy
 
-pytestmark = [
-    pytest.mark.cluster,
-    pytest.mark.skipif(sys.platform != "linux", reason="reads the memory of a process from /proc"),
-]
+pytestmark = [pytest.mark.cluster, needs_proc]
 
 MINUTE_S = float(os.environ.get("OVERLOAD_S", "60"))
 DEFAULT_TIMEOUT_S = 5.0

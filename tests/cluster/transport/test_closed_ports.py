@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import sys
 from pathlib import Path
 
 import pytest
@@ -16,11 +15,12 @@ from tests.support.loops import eventually, on_loop
 from tests.support.node_process import free_name, free_port
 from tests.support.nodes.socket_cluster import SocketCluster
 from tests.support.nodes.socket_cluster import cluster as cluster
+from tests.support.platforms import needs_proc
 from tests.support.releases import NEW, OLD, needs_release
 from tests.support.transport.open_ports import open_ports
 from zmqcluster.protocol.session.handshake import RELAYED
 
-pytestmark = [pytest.mark.cluster, pytest.mark.skipif(sys.platform != "linux", reason="reads ports from /proc")]
+pytestmark = [pytest.mark.cluster, needs_proc]
 
 
 @pytest.mark.parametrize("others", [pytest.param(NEW, id="this"), pytest.param(OLD, id="last", marks=needs_release)])

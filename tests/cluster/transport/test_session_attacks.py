@@ -18,6 +18,7 @@ from tests.support.loops import eventually, on_loop
 from tests.support.node_process import free_port
 from tests.support.nodes.socket_cluster import SocketCluster
 from tests.support.nodes.socket_cluster import cluster as cluster
+from tests.support.platforms import needs_proc
 from tests.support.transport.tampering_proxy import Change, TamperingProxy
 from tests.support.transport.target_node import Counter, TargetNode
 from tests.support.transport.zmtp import ZmtpConnection, frame, greeting, ready
@@ -220,6 +221,7 @@ def member_socket(
     return socket
 
 
+@needs_proc
 @each_encryption
 @on_loop
 async def test_garbage_of_a_member_ends_no_other_session(cluster: SocketCluster, encryption: Encryption) -> None:

@@ -17,6 +17,7 @@ from tests.support.loops import eventually, on_loop
 from tests.support.node_process import WITHIN_S
 from tests.support.nodes.socket_cluster import SocketCluster
 from tests.support.nodes.socket_cluster import cluster as cluster
+from tests.support.platforms import needs_proc
 from tests.support.transport.target_node import Counter, TargetNode
 from tests.support.transport.zmtp import Address, ZmtpConnection, command, frame, greeting, header, plain_hello, ready
 from zmqcluster.runtime.node import Node
@@ -24,7 +25,7 @@ from zmqcluster.transport.security.auth_token import TOKEN_USER
 from zmqcluster.transport.security.key_derivation import derive_key
 from zmqcluster.transport.security.plain_login import LOCAL_USER
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, needs_proc]
 
 COOKIE = "the cookie of the target"
 GROWTH_BYTES_MAX = 64 * 1024 * 1024

@@ -16,6 +16,7 @@ import pytest
 
 from tests.support.loops import eventually, on_loop
 from tests.support.node_process import ROOT, free_port
+from tests.support.platforms import needs_descriptors
 from tests.support.transport.transport_network import COOKIE, TransportNetwork
 from zmqcluster.ids import NodeName
 from zmqcluster.transport.interface import DialEvent
@@ -173,6 +174,7 @@ async def test_two_hundred_dials_release_their_descriptors(network: TransportNet
     await eventually(lambda: open_descriptors() <= before, value=open_descriptors)
 
 
+@needs_descriptors(2_048)
 @on_loop
 async def test_client_raises_the_descriptor_limit_only_for_many_peers(network: TransportNetwork) -> None:
     before = _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import subprocess
-import sys
 from collections.abc import Callable
 from pathlib import Path
 
@@ -17,6 +16,7 @@ import zmqcluster as zc
 from tests.support.cookie import COOKIE
 from tests.support.durable.donor_node import DONORS, give
 from tests.support.node_process import ROOT, free_name
+from tests.support.platforms import needs_loopback_network
 from tests.support.releases import NEW, OLD, needs_release
 from tests.support.running import run_real
 from zmqcluster.stores.copies.store import CopiesStore
@@ -33,7 +33,7 @@ runpy.run_path({str(ROOT / "tests/support/durable/donor_node.py")!r}, run_name="
 pytestmark = [
     pytest.mark.cluster,
     needs_release,
-    pytest.mark.skipif(sys.platform != "linux", reason="needs the address 127.0.0.2"),
+    needs_loopback_network,
 ]
 
 

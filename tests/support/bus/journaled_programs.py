@@ -49,7 +49,7 @@ class Program:
         since_s = time.monotonic()
         self.process.send_signal(signal.SIGSTOP)
         try:
-            os.waitid(os.P_PID, self.process.pid, os.WSTOPPED)
+            os.waitpid(self.process.pid, os.WUNTRACED)
             yield since_s
         finally:
             self.process.send_signal(signal.SIGCONT)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import socket
+import stat
 from functools import partial
 from pathlib import Path
 
@@ -17,7 +18,7 @@ from zmqcluster.transport.name_lock import NameLock
 
 
 def is_socket(fd: int) -> bool:
-    return os.readlink(f"/dev/fd/{fd}").startswith("socket:")
+    return stat.S_ISSOCK(os.fstat(fd).st_mode)
 
 
 def test_sockets_of_a_node_are_found_by_their_addresses_and_closed(tmp_path: Path) -> None:

@@ -26,6 +26,13 @@ def limits(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[int, int]]:
     resource.setrlimit(resource.RLIMIT_NOFILE, before)
 
 
+@pytest.fixture
+def raised(limits: tuple[int, int]) -> tuple[int, int]:
+    """The limits while a node runs. macOS has an infinite hard limit, which the soft one cannot reach."""
+    _, hard = limits
+    return OPEN_MAX if hard == resource.RLIM_INFINITY else hard, hard
+
+
 def test_less_than_an_eighth_is_not_free(limits: tuple[int, int]) -> None:
     assert spare_fds() > 0
     opened = os.dup(0)  # the lowest free number: all below it are in use
@@ -36,43 +43,44 @@ def test_less_than_an_eighth_is_not_free(limits: tuple[int, int]) -> None:
     os.close(opened)
 
 
-def test_soft_limit_is_raised_to_the_hard_limit(limits: tuple[int, int]) -> None:
-    resource.setrlimit(resource.RLIMIT_NOFILE, (limits[1] // 2, limits[1]))
+def test_soft_limit_is_raised_to_the_hard_limit(raised: tuple[int, int]) -> None:
+    resource.setrlimit(resource.RLIMIT_NOFILE, (raised[0] // 2, raised[1]))
     raise_fd_limit()
-    assert resource.getrlimit(resource.RLIMIT_NOFILE) == (limits[1], limits[1])
+    assert resource.getrlimit(resource.RLIMIT_NOFILE) == raised
 
 
-def test_restored_limit_is_that_before_the_first_raise(limits: tuple[int, int]) -> None:
-    resource.setrlimit(resource.RLIMIT_NOFILE, (1_024, limits[1]))
+def test_restored_limit_is_that_before_the_first_raise(raised: tuple[int, int]) -> None:
+    own = raised[0] // 2, raised[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, own)
     raise_fd_limit()
     raise_fd_limit()  # of a second node
     restore_fd_limit()
-    assert resource.getrlimit(resource.RLIMIT_NOFILE) == (1_024, limits[1])
+    assert resource.getrlimit(resource.RLIMIT_NOFILE) == own
 
 
-def test_last_node_restores_the_limit_unless_the_program_has_set_one(limits: tuple[int, int]) -> None:
-    own = limits[1] // 2, limits[1]
+def test_last_node_restores_the_limit_unless_the_program_has_set_one(raised: tuple[int, int]) -> None:
+    own = raised[0] // 2, raised[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, own)
     raise_fd_limit()
     raise_fd_limit()
     release_fd_limit()
-    assert resource.getrlimit(resource.RLIMIT_NOFILE) == limits[1:] * 2
+    assert resource.getrlimit(resource.RLIMIT_NOFILE) == raised
     release_fd_limit()
     assert resource.getrlimit(resource.RLIMIT_NOFILE) == own
     raise_fd_limit()
-    later = limits[1] - 1, limits[1]
+    later = raised[0] - 1, raised[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, later)
     release_fd_limit()
     assert resource.getrlimit(resource.RLIMIT_NOFILE) == later
 
 
-def test_limit_is_not_restored_when_the_inherited_descriptors_would_fill_it(limits: tuple[int, int]) -> None:
+def test_limit_is_not_restored_when_the_inherited_descriptors_would_fill_it(raised: tuple[int, int]) -> None:
     lowest = os.dup(0)
     os.close(lowest)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (lowest + 2, limits[1]))
+    resource.setrlimit(resource.RLIMIT_NOFILE, (lowest + 2, raised[1]))
     raise_fd_limit()
     restore_fd_limit()
-    assert resource.getrlimit(resource.RLIMIT_NOFILE) == limits[1:] * 2
+    assert resource.getrlimit(resource.RLIMIT_NOFILE) == raised
 
 
 def test_infinite_hard_limit_then_the_soft_one_is_that_of_macos(monkeypatch: pytest.MonkeyPatch) -> None:
