@@ -29,7 +29,7 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.phase import Phase, phase_of
 from zmqcluster.runtime.node import Node
-from zmqcluster.system.threads import Thread, sufficient_stack
+from zmqcluster.system.threads import Thread
 from zmqcluster.transport.addresses import parse_listen_address
 from zmqcluster.transport.fork_cleanup import close_on_fork
 
@@ -121,8 +121,7 @@ class _HealthServer(ThreadingHTTPServer):
                 with suppress(OSError):  # its client has left
                     oldest.shutdown(socket.SHUT_RDWR)
             self._connections[request] = None
-        with sufficient_stack():
-            super().process_request(request, client_address)
+        super().process_request(request, client_address)
 
     def shutdown_request(self, request: Any) -> None:
         with self._connections_lock:

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from tests.support.node_process import ROOT
-from zmqcluster.system.threads import STACK_BYTES, STACK_BYTES_MIN
+from zmqcluster.system.threads import STACK_BYTES
 
 pytestmark = pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc can show a thread's stack")
 
@@ -63,6 +63,28 @@ with zc.Bus("stacks") as bus:
     sizes |= {each.name: stack_bytes(each.ident) for each in threading.enumerate()[1:]}
 print(json.dumps(sizes))
 """
+INTERRUPTED = """
+import signal
+from zmqcluster.system.threads import Thread
+
+class Interrupted(threading.Thread):
+    def start(self):
+        signal.raise_signal(signal.SIGUSR1)
+        super().start()
+
+class Ours(Thread, Interrupted):
+    pass
+
+def wait_for_node(*_):
+    node = threading.Thread(target=lambda: sizes.append(stack_bytes_in(Thread)))
+    node.start()
+    node.join(30)
+    print(json.dumps(sizes))
+
+sizes = []
+signal.signal(signal.SIGUSR1, wait_for_node)
+Ours().start()
+"""
 HEARTBEAT = """
 from tests.unit.native.test_heartbeat import ThreadSockets, native_thread
 
@@ -88,21 +110,22 @@ def output_of(program: str, folder: Path, stack_limit_bytes: int = 4 * MIB) -> A
     return json.loads(subprocess.check_output(command, cwd=ROOT, env=environment, timeout=60))
 
 
-def test_small_default_is_raised_for_our_threads_only(tmp_path: Path) -> None:
-    assert output_of(AS_MUSL + THREADS, tmp_path) == [128 * KIB, STACK_BYTES, STACK_BYTES, 0]
+def test_small_default_is_raised(tmp_path: Path) -> None:
+    assert output_of(AS_MUSL + THREADS, tmp_path) == [128 * KIB, STACK_BYTES, STACK_BYTES, STACK_BYTES]
 
 
-def test_small_limit_of_glibc_is_a_small_default(tmp_path: Path) -> None:
-    assert output_of(THREADS, tmp_path, stack_limit_bytes=MIB) == [MIB, STACK_BYTES, STACK_BYTES, 0]
+@pytest.mark.parametrize("limit_bytes", [MIB, 4 * MIB])
+def test_default_of_glibc_is_left_alone(limit_bytes: int, tmp_path: Path) -> None:
+    assert output_of(THREADS, tmp_path, limit_bytes) == [limit_bytes, limit_bytes, limit_bytes, 0]
 
 
-def test_sufficient_default_is_left_alone(tmp_path: Path) -> None:
-    assert output_of(THREADS, tmp_path) == [4 * MIB, 4 * MIB, 4 * MIB, 0]
+@pytest.mark.parametrize("chosen", [256 * KIB, 32 * MIB])
+def test_size_that_the_program_has_chosen_stays(chosen: int, tmp_path: Path) -> None:
+    assert output_of(f"{AS_MUSL}threading.stack_size({chosen}){THREADS}", tmp_path) == [chosen] * 4
 
 
-@pytest.mark.parametrize(("chosen", "ours"), [(256 * KIB, STACK_BYTES), (32 * MIB, 32 * MIB)])
-def test_size_that_the_program_has_chosen_stays(chosen: int, ours: int, tmp_path: Path) -> None:
-    assert output_of(f"{AS_MUSL}threading.stack_size({chosen}){THREADS}", tmp_path) == [chosen, ours, ours, chosen]
+def test_signal_handler_that_interrupts_a_start_can_wait_for_another_start(tmp_path: Path) -> None:
+    assert output_of(AS_MUSL + INTERRUPTED, tmp_path) == [STACK_BYTES]
 
 
 def test_every_thread_of_a_bus_has_a_sufficient_stack(tmp_path: Path) -> None:
@@ -114,4 +137,4 @@ def test_every_thread_of_a_bus_has_a_sufficient_stack(tmp_path: Path) -> None:
 @pytest.mark.skipif(not os.path.exists("/proc/self/maps"), reason="the stack is found in /proc")
 def test_native_heartbeat_thread_has_a_sufficient_stack(tmp_path: Path) -> None:
     (size_bytes,) = output_of(AS_MUSL + HEARTBEAT, tmp_path)
-    assert size_bytes >= STACK_BYTES_MIN
+    assert size_bytes >= 2 * MIB
