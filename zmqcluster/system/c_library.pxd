@@ -64,13 +64,13 @@ cdef extern from * nogil:
     }
 
     /* Sockets. Python ignores SIGPIPE, but many scripts restore its default, which ends the process. */
-    #if defined(MSG_NOSIGNAL) && !defined(SO_NOSIGPIPE) && !defined(ZC_PORTABLE)
+    #if defined(MSG_NOSIGNAL) && !defined(ZC_PORTABLE)
     #define ZC_SEND_FLAGS MSG_NOSIGNAL
     #else
     #define ZC_SEND_FLAGS 0
     #endif
     static inline void zc_forbid_sigpipe(int fd) {
-    #ifdef SO_NOSIGPIPE
+    #ifdef SO_NOSIGPIPE                         /* for an old macOS. It fails if the peer has closed already */
         int yes = 1;
         setsockopt(fd, SOL_SOCKET, SO_NOSIGPIPE, &yes, sizeof(yes));
     #endif

@@ -9,6 +9,7 @@ import sys
 
 __all__ = [
     "CAN_CHOOSE_LISTENER",
+    "SEND_FLAGS",
     "SOCKET_PATH_BYTES_MAX",
     "byte_counts",
     "choose_listener",
@@ -20,6 +21,7 @@ __all__ = [
 
 IS_LINUX = sys.platform == "linux"
 SOCKET_PATH_BYTES_MAX = 107 if IS_LINUX else 103  # sun_path, without the zero at its end
+SEND_FLAGS: int = getattr(socket, "MSG_NOSIGNAL", 0)  # many scripts restore the default of SIGPIPE, which ends them
 
 TCP_INFO: int | None = getattr(socket, "TCP_INFO", None) if IS_LINUX else None  # other systems have another layout
 TCP_INFO_BYTES = 136

@@ -9,6 +9,7 @@ from collections.abc import Callable
 
 from zmqcluster.constants import IPC_SEND_BUFFER_BYTES
 from zmqcluster.native.frame_io import FrameReceiver
+from zmqcluster.system.sockets import SEND_FLAGS
 from zmqcluster.transport.direct_ipc.frame_stream import StreamFrameReader, StreamFrameSender
 from zmqcluster.transport.direct_ipc.zmtp_handshake import Handshake
 
@@ -30,7 +31,7 @@ def continue_handshake(connection: socket.socket, handshake: Handshake) -> bool:
             raise ConnectionResetError("the peer closed the connection")
         answer = handshake.receive(received)
         with contextlib.suppress(OSError):  # the peer has closed, and what it sent before may say why
-            connection.sendall(answer)  # shorter than the buffer of any socket
+            connection.sendall(answer, SEND_FLAGS)  # shorter than the buffer of any socket
     return True
 
 

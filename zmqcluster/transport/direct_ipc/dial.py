@@ -15,7 +15,7 @@ from collections.abc import Callable
 
 from zmqcluster.constants import CONTROL_BYTES_MAX, SETUP_MS_MAX, WINDOW_BYTES_MAX
 from zmqcluster.native.frame_io import CallableFrameReceiver
-from zmqcluster.system.sockets import has_no_listener
+from zmqcluster.system.sockets import SEND_FLAGS, has_no_listener
 from zmqcluster.transport.direct_ipc.connection import StreamConnection, continue_handshake
 from zmqcluster.transport.direct_ipc.frame_stream import StreamFrameSender
 from zmqcluster.transport.direct_ipc.zmtp_handshake import Handshake
@@ -111,7 +111,7 @@ class DirectDial:
         handshake = self._new_handshake()
         self._timer = self._loop.call_later(SETUP_MS_MAX / 1000, self._end, DialEvent.HANDSHAKE_FAILED)
         try:
-            connecting.sendall(handshake.to_send)
+            connecting.sendall(handshake.to_send, SEND_FLAGS)
         except OSError:
             self._end(DialEvent.HANDSHAKE_FAILED)
             return

@@ -19,6 +19,7 @@ from collections.abc import Callable
 from functools import partial
 
 from zmqcluster.constants import SETUP_MS_MAX
+from zmqcluster.system.sockets import SEND_FLAGS
 from zmqcluster.system.threads import Thread
 from zmqcluster.transport.direct_ipc.connection import continue_handshake
 from zmqcluster.transport.direct_ipc.zmtp_handshake import Handshake
@@ -118,7 +119,7 @@ class HandshakeThread:
         self._pending[connection] = handshake, time.monotonic() + SETUP_MS_MAX / 1000
         self._selector.register(connection, selectors.EVENT_READ, partial(self._continue, connection, handshake))
         with contextlib.suppress(OSError):  # the end of the connection is readable
-            connection.sendall(handshake.to_send)
+            connection.sendall(handshake.to_send, SEND_FLAGS)
         if len(self._pending) > self._pending_max:
             self._refuse(next(iter(self._pending)), "too many handshakes at once")
 

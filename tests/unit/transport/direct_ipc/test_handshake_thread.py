@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import socket
 import threading
 from pathlib import Path
@@ -46,3 +47,24 @@ def test_peer_whose_place_is_given_away_while_it_sends_does_no_harm(tmp_path: Pa
         thread.close()
         for peer in peers:
             peer.close()
+
+
+def test_peer_that_has_left_raises_no_sigpipe(tmp_path: Path) -> None:
+    """Many scripts restore the default of that signal, which ends the process."""
+    signals: list[int] = []
+    admitted: SimpleQueue[socket.socket] = SimpleQueue()
+    listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    listener.bind(str(tmp_path / "a.ipc"))
+    listener.listen()
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as peer:
+        peer.connect(listener.getsockname())
+        peer.sendall(GREETING + zmtp.command(b"READY"))
+    thread = HandshakeThread(lambda: accept(None), 2, admitted.put, lambda address, problem: None)
+    earlier = signal.signal(signal.SIGPIPE, lambda number, _: signals.append(number))
+    try:
+        thread.listen(listener)
+        admitted.get(timeout=WAIT_S_MAX).close()
+    finally:
+        thread.close()
+        signal.signal(signal.SIGPIPE, earlier)
+    assert signals == []
