@@ -17,8 +17,10 @@ from typing import Any
 import zmqcluster as zc
 from benchmarks.harness.contender import Figures, percentile, scaled, serve_async
 from benchmarks.harness.peer import free_ports, running_peer
+from zmqcluster.core import message_bytes
 
 COOKIE = "of the benchmark alone"
+IDLE_REPLICA = "zmqcluster.registry:idle"
 IDLE_S = 5.0
 PAUSE_S = 0.002  # between two names of which the way to another node is measured
 clock = time.perf_counter  # the same in all processes of a machine
@@ -134,28 +136,35 @@ class Names:
 
     async def idle(self) -> Figures:
         supervisor = await zc.Supervisor.start([idle])
+        sent = count_sent()
         holder = zc.spawn(hold, idle, scaled(10_000), zc.self())
         await zc.receive("registered")
         await asyncio.sleep(2.0)  # repairs of the last changes
-        sent = count_published()
+        assert sent, "no message was counted"  # a digest follows the last change; the next may take minutes
+        sent.clear()
         await asyncio.sleep(IDLE_S)
         sent_bytes = sum(sent)
-        assert sent_bytes, "no message was counted"
         zc.send(holder, "end")
         await zc.stop(supervisor)
         return {"names.idle_bytes": sent_bytes / IDLE_S}
 
 
-def count_published() -> list[int]:
+def count_sent() -> list[int]:
     """Return a list that grows by the size of each message about the idle names, once for each peer that gets it."""
     node: Any = zc.node()
-    sizes: list[int] = []
+    replica = node.scheduler.server_of(zc.whereis(IDLE_REPLICA))
+    send, sizes = replica._send, list[int]()
 
-    def counted(frame: bytes) -> None:
-        if b"zmqcluster.registry:idle" in frame:
+    def count_in_session(peer: str, message: Any) -> None:
+        sizes.append(len(IDLE_REPLICA) + message_bytes(message))
+        send(peer, message)
+
+    def count_in_gossip(frame: bytes) -> None:
+        if IDLE_REPLICA.encode() in frame:
             sizes.append(len(frame) * len(node.nodes()))
 
-    node.gossip.publishers.append(counted)
+    replica._send = count_in_session
+    node.gossip.publishers.append(count_in_gossip)
     return sizes
 
 
