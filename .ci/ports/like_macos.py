@@ -11,6 +11,7 @@ test_like_macos.py shows that each restriction is in effect.
 """
 
 import ctypes
+import errno
 import fcntl
 import os
 import resource
@@ -23,6 +24,7 @@ DESCRIPTORS_MAX = 256  # on a Mac only the soft limit, which a program could rai
 TMPDIR = "/tmp/folders/zz/zyxvpxvq6csfxvn_n0000000000000/T/"  # on a Mac in /var, which links to /private/var
 HOME = "/tmp/home"
 SITE = Path(__file__).resolve().with_name("site")
+FORBIDDEN = (errno.EPERM, errno.EACCES, errno.ENOSPC)  # by seccomp, by AppArmor, and by user.max_user_namespaces=0
 
 # Source: linux/sched.h, linux/mount.h, linux/sockios.h and linux/if.h
 CLONE_NEWNS, CLONE_NEWUSER, CLONE_NEWNET = 0x20000, 0x10000000, 0x40000000
@@ -90,7 +92,9 @@ def main(command: list[str]) -> None:
             mount("tmpfs", folder, MS_RDONLY)
     except OSError as error:
         advice = "On Ubuntu, allow them with: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0"
-        sys.exit(f"The emulation of macOS needs user namespaces, and cannot use them here: {error}\n{advice}")
+        problem = f"The emulation of macOS needs user namespaces, and cannot use them here: {error}"
+        print(problem, advice, sep="\n", file=sys.stderr)
+        sys.exit(os.EX_UNAVAILABLE if error.errno in FORBIDDEN else 1)
     resource.setrlimit(resource.RLIMIT_NOFILE, (DESCRIPTORS_MAX, DESCRIPTORS_MAX))
     os.execvpe(command[0], command, environment())
 
