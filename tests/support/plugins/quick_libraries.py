@@ -28,7 +28,7 @@ EXTRA = "quick-test"
 # ModuleNotFoundError, add a word of its import line here, or add a small library to the extra. A test that needs a
 # library without naming it in an import says so with ``pytest.importorskip``.
 OTHER_LIBRARIES = (
-    "aiohttp|alembic|asgiref|cronsim|django|etcd|fastapi|flask|google|kubernetes|mypy|opentelemetry|pandas|"
+    "aiohttp|alembic|asgiref|browser|cronsim|django|etcd|fastapi|flask|google|kubernetes|mypy|opentelemetry|pandas|"
     "postgres|prometheus|psycopg|pyarrow|pydantic_ai|redis|sentry|sqlalchemy|textual"
 )
 IMPORTS_OTHER = re.compile(rf"^ *(from|import) [\w.]*({OTHER_LIBRARIES})", re.MULTILINE)

@@ -29,6 +29,7 @@ def test_one():
         ("import psycopg", True),
         ("def test():\n    from django.db import models", True),
         ("from tests.support.postgres_server import new_database", True),
+        ("from tests.support.web.browser import expect", True),  # it skips without Playwright
         ("pytest.importorskip('a_new_library')", True),
         ('pytest.importorskip("starlette.testclient")', False),
         ('URL = "postgresql://db/shop"', False),
