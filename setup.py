@@ -13,6 +13,7 @@ import multiprocessing
 import os
 import re
 import subprocess
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor, as_completed
@@ -21,6 +22,12 @@ from pathlib import Path
 
 from setuptools import Extension, setup
 from setuptools.command.build_ext import build_ext
+
+if sys.platform == "win32":
+    raise SystemExit(
+        "zmqcluster does not run on Windows: install it in WSL 2, and connect programs that must run natively "
+        "through its gateway (see docs/guides/gateway.md)."
+    )
 
 # Compiled are each .pyx, and each .py that has a .pxd beside it: Cython's pure Python mode.
 PACKAGE = Path("zmqcluster")
@@ -41,6 +48,8 @@ CYTHON_OPTIONS = {
 # -Wno-all: to look for warnings takes a sixth, and without optimisation a third; -w would only hide them
 # -fno-plt: calls into a shared libpython without a detour, 5 % of a message's time
 FLAGS = ["-g0", "-Wno-all", "-Wno-sign-compare", "-fno-strict-aliasing", "-fno-plt", "-pipe"]
+# For clang, and any other compiler that refuses gcc's flags. On macOS, clang would warn that -fno-plt is unused.
+OTHER_OPTIMISATION = ["-O2", "-Wno-unused-command-line-argument"]
 # -O1 and the cheap passes of -O2 give as few instructions as -O2, in little more than half of its time.
 GCC_OPTIMISATION = [
     *("-O1", "-fno-tree-pta", "-finline-small-functions", "-finline-functions", "-fpartial-inlining", "-fipa-cp"),
@@ -147,8 +156,9 @@ class ParallelBuild(build_ext):
     def optimisation(self) -> list[str]:
         if os.environ.get("ZMQCLUSTER_BUILD") == "development":
             return ["-O0"]
-        macros = subprocess.run([*self.compiler.compiler_so, "-dM", "-E", "-"], input=b"", capture_output=True).stdout
-        return ["-O2"] if b"__clang__" in macros else GCC_OPTIMISATION
+        command = [*self.compiler.compiler_so, *GCC_OPTIMISATION, "-fsyntax-only", "-x", "c", "-"]
+        probe = subprocess.run(command, input=b"int probe;", capture_output=True)
+        return GCC_OPTIMISATION if probe.returncode == 0 else OTHER_OPTIMISATION
 
     def c_file(self, module: Extension) -> Path:
         return Path(self.build_temp, f"{module.name}.c")
