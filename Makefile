@@ -189,7 +189,7 @@ bench-peers: $(venv)/.built  ## install the optional baselines of `make bench`, 
 	@python=$$(.ci/python python3.12) && "$$python" -m venv .venv-casty \
 		&& .venv-casty/bin/python -m pip install --quiet --disable-pip-version-check casty
 
-bench-install: $(venv)/.required  ## time pip and uv installing HEAD and 0.1.0 from source, by turns; a quarter of an hour
+bench-install: $(venv)/.required  ## time pip and uv installing HEAD and 0.5.0 from source, by turns; a quarter of an hour
 	@echo "installing uv" && $(pip) uv
 	@$(python) -m benchmarks.core.install_time $(ARGS)
 

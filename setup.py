@@ -48,14 +48,19 @@ CYTHON_OPTIONS = {
 # -Wno-all: to look for warnings takes a sixth, and without optimisation a third; -w would only hide them
 # -fno-plt: calls into a shared libpython without a detour, 5 % of a message's time
 FLAGS = ["-g0", "-Wno-all", "-Wno-sign-compare", "-fno-strict-aliasing", "-fno-plt", "-pipe"]
+FLAGS += ["-DCYTHON_UNPACK_METHODS=0"]  # long code at each call, for what a bound method does by itself
 # For clang, and any other compiler that refuses gcc's flags. On macOS, clang would warn that -fno-plt is unused.
 OTHER_OPTIMISATION = ["-O2", "-Wno-unused-command-line-argument"]
-# -O1 and the cheap passes of -O2 give as few instructions as -O2, in little more than half of its time.
 GCC_OPTIMISATION = [
-    *("-O1", "-fno-tree-pta", "-finline-small-functions", "-finline-functions", "-fpartial-inlining", "-fipa-cp"),
-    *("-fipa-ra", "-fcaller-saves", "-fpeephole2", "-foptimize-sibling-calls", "-fexpensive-optimizations"),
-    *("-fcse-follow-jumps", "-fstore-merging", "-ftree-switch-conversion", "-freorder-blocks-algorithm=stc"),
-    *("-freorder-functions", "-falign-functions", "-falign-jumps", "-falign-loops"),
+    "-O1",
+    # The cheap passes of -O2
+    *("-finline-small-functions", "-finline-functions", "-fpartial-inlining", "-fipa-cp", "-fipa-ra", "-fcaller-saves"),
+    *("-fpeephole2", "-foptimize-sibling-calls", "-fstore-merging", "-ftree-switch-conversion"),
+    *("-freorder-blocks-algorithm=stc", "-freorder-functions", "-falign-functions", "-falign-jumps", "-falign-loops"),
+    # Without the passes of -O1 for pointers, loops and arithmetic, which find little in code that calls libpython
+    *("-fno-tree-pta", "-fno-tree-sra", "-fno-tree-dse", "-fno-dse", "-fno-tree-sink", "-fno-tree-loop-optimize"),
+    *("-fno-move-loop-invariants", "-fno-tree-reassoc", "-fno-tree-slsr", "-fno-tree-bit-ccp", "-fno-ssa-backprop"),
+    *("-fno-ssa-phiopt", "-fno-if-conversion", "-fno-if-conversion2", "-fno-split-wide-types"),
     "-ftrack-macro-expansion=0",  # it serves only gcc's messages
     # Cython's code for errors makes our inline functions look too long to gcc; 6 % of a message's time
     *("--param=max-inline-insns-single=200", "--param=inline-unit-growth=100"),
@@ -63,10 +68,17 @@ GCC_OPTIMISATION = [
 ]
 COMPILER_BYTES = 1 << 30  # of the compiler of the core, and of Cython
 
+# Cython's helpers that begin with these names are long or rarely used, so inlining them only makes the build slower.
+NEVER_INLINED = (
+    *("PyObject_GetAttrStr", "PyObject_SetAttrStr", "PyObject_Call", "ParseKeywords", "PyObject_Compare"),
+    *("ErrFetch", "ErrRestore", "ExceptionReset", "ExceptionSwap", "PyErr_", "PyObject_Format", "PyUnicode_Concat"),
+    *("PyLong_As", "PyIndex", "PyList_Append", "ListComp_Append", "PyDict_", "dict_iter", "set_iter"),
+)
 SHORT_FORMS = """
 static __attribute__((cold, noinline, unused)) void zc_release(void *object) { Py_XDECREF((PyObject *)object); }
 
-static inline PyObject *zc_call(PyObject *callable, PyObject *const *arguments, size_t count) {
+static __attribute__((noinline, unused))
+PyObject *zc_call(PyObject *callable, PyObject *const *arguments, size_t count) {
     PyTypeObject *type = Py_TYPE(callable);
     vectorcallfunc call = NULL;
     if (type->tp_flags & Py_TPFLAGS_HAVE_VECTORCALL)
@@ -77,7 +89,7 @@ static inline PyObject *zc_call(PyObject *callable, PyObject *const *arguments, 
 
 
 def compact(code: str) -> str:
-    """Return Cython's C code with short forms of the two things that it inlines most: error paths, and calls.
+    """Return Cython's C code with short forms of what it inlines most: error paths, calls, and long helpers.
 
     Where another version of Cython does not match a pattern, its own code stays, and only the build is slower.
     """
@@ -88,6 +100,8 @@ def compact(code: str) -> str:
     code = re.sub(error_path, lambda path: re.sub(r"\w+_XDECREF", "zc_release", path[0]), code)
     code = re.sub(r"\nstatic (?=void __Pyx_(AddTraceback|WriteUnraisable)\()", r"\g<0>__attribute__((cold)) ", code)
     code = code.replace("__Pyx_PyObject_FastCallDict(func, args, (size_t)(nargs), NULL)", "zc_call(func, args, nargs)")
+    long_helper = rf"\nstatic CYTHON_INLINE (?=[^(\n]*__Pyx_+({'|'.join(NEVER_INLINED)}))"
+    code = re.sub(long_helper, "\nstatic __attribute__((noinline, unused)) ", code)
     return head + SHORT_FORMS + code
 
 

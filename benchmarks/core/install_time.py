@@ -1,4 +1,4 @@
-"""Time of an installation from source, against an earlier commit, by turns. ``make bench-install``.
+"""CPU time of an installation from source, against an earlier commit, by turns. ``make bench-install``.
 
 Each installation gets a new environment and a new export of its commit, so nothing compiled is reused. Downloads are
 not measured: the requirements are fetched once, and installed from a folder. Exits with 1 if a ratio misses the goal.
@@ -17,7 +17,7 @@ import time
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
-RATIO_MAX = 0.4
+RATIO_MAX = 0.7  # of the CPU time
 TOOLS = ("pip", "uv", "make")
 
 
@@ -56,7 +56,7 @@ def install(tool: str, commit: str, wheels: Path) -> tuple[float, float]:
 
 def main() -> int:
     options = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    options.add_argument("--against", default="d315de1f", metavar="COMMIT", help="default: d315de1f, release 0.1.0")
+    options.add_argument("--against", default="2c7c1638", metavar="COMMIT", help="default: 2c7c1638, release 0.5.0")
     options.add_argument("--rounds", type=int, default=2, choices=range(1, 10), metavar="N", help="default: 2")
     options.add_argument("--tools", nargs="+", choices=TOOLS, default=TOOLS[:2], help="make is the first `make demo`")
     chosen = options.parse_args()
@@ -67,14 +67,14 @@ def main() -> int:
         run(sys.executable, "-m", "pip", "download", *required, folder=wheels)
         for number in range(chosen.rounds):
             for tool in chosen.tools:
-                took_s = {}
+                used_s = {}
                 for commit in (chosen.against, "HEAD")[:: -1 if number % 2 else 1]:
-                    took_s[commit], used_s = install(tool, commit, wheels)
-                    print(f"{tool:<4} {commit:<10} {took_s[commit]:6.1f} s, {used_s:6.1f} s of CPU", flush=True)
-                ratios[tool].append(took_s["HEAD"] / took_s[chosen.against])
+                    took_s, used_s[commit] = install(tool, commit, wheels)
+                    print(f"{tool:<4} {commit:<10} {took_s:6.1f} s, {used_s[commit]:6.1f} s of CPU", flush=True)
+                ratios[tool].append(used_s["HEAD"] / used_s[chosen.against])
     medians = {tool: statistics.median(each) for tool, each in ratios.items()}
     for tool, ratio in medians.items():
-        print(f"{tool:<4} {ratio:.2f} of the time of {chosen.against}; the goal on two cores is {RATIO_MAX}")
+        print(f"{tool:<4} {ratio:.2f} of the CPU time of {chosen.against}; the goal is {RATIO_MAX}")
     return 0 if max(medians.values()) <= RATIO_MAX else 1
 
 

@@ -1,10 +1,7 @@
-# cython: language_level=3, annotation_typing=False
 """``worker.method.on_commit``: sends a stored message (a *letter*) with the commit of the running handler.
 
 This file checks the send, so that whatever is wrong raises at once, and not after the commit. It then adds the letter
 to the handler's writes. ``enqueue`` shares the checks of keys and delays.
-
-Compiled as a part of the path of a letter: see docs/internals/decisions/compiled-code.md.
 """
 
 from __future__ import annotations
@@ -77,7 +74,7 @@ class OnCommit:
             if is_dry_run():
                 return
             raise UsageError(OUTSIDE.format(name))
-        if is_awaited(sys._getframe()):  # of the caller: compiled code has no frame
+        if is_awaited(sys._getframe(1)):
             raise UsageError(AWAITED.format(name))  # Python's own error for awaiting None names no remedy
         own = waker_of(state.store_key.kind)
         if not own.has_workers:

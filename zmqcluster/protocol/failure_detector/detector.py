@@ -1,4 +1,3 @@
-# cython: language_level=3, annotation_typing=False
 """SWIM failure detector with Lifeguard timeouts.
 
     up ──lag of its loop above stalled_ms──> stalled ──lag small──> up
@@ -21,8 +20,6 @@ Invariants: a session has at most one PeerSilent or PeerHung. PeerStalled and Pe
 and PeerRefuted. Equal inputs give equal effects: peers are checked in the order of their sessions.
 In a large cluster only the peers that ``watch_list`` selects can become suspect.
 Source: SWIM and Lifeguard. Here a helper receives the heartbeats of the peer, so it need not ping it.
-
-Compiled, with ``local_health``: as plain Python, ``simulation.five_idle`` would lose 16 %, not 9 %.
 """
 
 from __future__ import annotations

@@ -1,4 +1,3 @@
-# cython: language_level=3, annotation_typing=False
 """Local health of Lifeguard: a node that was paused itself suspects others later.
 
     a tick late by more than a heartbeat interval:   score + 1 for each silence_ms that it was late, at least 1
@@ -9,8 +8,6 @@ A process that was paused by the system (a stop, swapping, a busy machine) has m
 mistake that for their silence.
 Source: Lifeguard, where failed probes count too. Here only pauses count: heartbeats that the network lost must not make
 every node slower.
-
-Compiled, because ``detector`` calls it at each tick; the figure is there.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 # cython: language_level=3, annotation_typing=False
 """Dispatch of received gossip frames. Nearly all of them are heartbeats.
 
-Compiled: as plain Python, ``simulation.five_idle`` would lose over 15 %, not 9 %.
+Compiled, with ``ticker``, which names the figure.
 """
 
 from __future__ import annotations

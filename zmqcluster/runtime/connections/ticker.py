@@ -5,7 +5,7 @@
 
 A node that rests still ticks, because only a late tick shows that its process was paused or its loop is blocked.
 
-Compiled: as plain Python, ``simulation.five_idle`` would lose 16 %, not 9 %.
+Compiled, with ``gossip_reader``: as plain Python, ``simulation.five_idle`` takes 14 % more instructions.
 """
 
 from __future__ import annotations
