@@ -148,7 +148,7 @@ class ParallelBuild(build_ext):
         for built in (root / PACKAGE).rglob("*.so"):
             name = ".".join([*built.relative_to(root).parent.parts, built.name.partition(".")[0]])
             if name not in MODULES:
-                built.unlink()
+                built.unlink(missing_ok=True)  # another Python may be building here too
 
     def build_extensions(self) -> None:
         flags = [*self.optimisation(), *FLAGS]

@@ -29,7 +29,7 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.phase import Phase, phase_of
 from zmqcluster.runtime.node import Node
-from zmqcluster.system.threads import Thread
+from zmqcluster.system.threads import Thread, ensure_stack_size
 from zmqcluster.transport.addresses import parse_listen_address
 from zmqcluster.transport.fork_cleanup import close_on_fork
 
@@ -121,6 +121,7 @@ class _HealthServer(ThreadingHTTPServer):
                 with suppress(OSError):  # its client has left
                     oldest.shutdown(socket.SHUT_RDWR)
             self._connections[request] = None
+        ensure_stack_size()  # the base class starts a thread
         super().process_request(request, client_address)
 
     def shutdown_request(self, request: Any) -> None:

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import ParamSpec, TypeVar
 
-__all__ = ["Thread", "ThreadExecutor"]
+__all__ = ["Thread", "ThreadExecutor", "ensure_stack_size"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -38,8 +38,10 @@ def _has_small_stacks() -> bool:
 HAS_SMALL_STACKS = _has_small_stacks()
 
 
-def _raise_default_stack() -> None:
+def ensure_stack_size() -> None:
     """Call it before each start, because a program that reads ``threading.stack_size()`` also resets it."""
+    if not HAS_SMALL_STACKS:
+        return
     earlier_bytes = threading.stack_size(STACK_BYTES)
     if earlier_bytes not in (0, STACK_BYTES):  # STACK_BYTES may be from another thread that is between these lines
         threading.stack_size(earlier_bytes)
@@ -47,8 +49,7 @@ def _raise_default_stack() -> None:
 
 class Thread(threading.Thread):
     def start(self) -> None:
-        if HAS_SMALL_STACKS:
-            _raise_default_stack()
+        ensure_stack_size()
         super().start()
 
 
@@ -56,5 +57,5 @@ class ThreadExecutor(ThreadPoolExecutor):
     if HAS_SMALL_STACKS:  # elsewhere a function costs nothing more
 
         def submit(self, function: Callable[P, T], /, *arguments: P.args, **keywords: P.kwargs) -> Future[T]:
-            _raise_default_stack()
+            ensure_stack_size()
             return super().submit(function, *arguments, **keywords)
