@@ -1,4 +1,4 @@
-"""What differs between operating systems and C libraries. A port to another system starts here.
+"""Portability layer: what differs between operating systems and C libraries. A port to another system starts here.
 
 No other folder tests ``sys.platform``, reads ``/proc``, or asks whether the system has a function. The rest of the
 package needs POSIX, ``flock`` and Unix sockets. Each entry says what a file needs, and what happens without it.
