@@ -1,4 +1,4 @@
-"""What differs between systems is in ``zmqcluster/system`` and nowhere else, and each rule bites on a planted line."""
+"""Only ``zmqcluster/system`` holds code for particular systems, and each rule bites on a planted line."""
 
 from __future__ import annotations
 

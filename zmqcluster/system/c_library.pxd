@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""What differs between systems in compiled code. All of it is macros and inline functions, so there is no module.
+"""Portability layer of compiled code. All of it is macros and inline functions, so there is no module.
 
 ``CFLAGS=-DZC_PORTABLE`` selects on Linux the branches of a system that has only POSIX, so that they can be tested.
 """
