@@ -15,6 +15,7 @@ import pytest
 
 from tests.support.command_line.commands import READY_S_MAX, CommandHost
 from tests.support.node_process import ROOT, free_port
+from zmqcluster.transport.run_directory import BLOCKED_SUFFIX
 
 pytestmark = pytest.mark.cluster
 
@@ -67,6 +68,11 @@ def start(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Start]:
         yield start
 
 
+def lasting_files(run_dir: Path) -> set[Path]:
+    """Return all files but that of the watchdog, which comes and goes as the program blocks its loop for a child."""
+    return {path for path in run_dir.rglob("*") if path.suffix != BLOCKED_SUFFIX}
+
+
 def test_signals_end_the_children_and_not_the_node(start: Start) -> None:
     program = start("run")
     expected = {
@@ -96,7 +102,7 @@ def test_beside_running_a_child_keeps_the_handler_of_the_host(start: Start) -> N
 def test_child_that_leaves_the_code_of_the_program_ends_there(start: Start, tmp_path: Path, host: str) -> None:
     program = start(host)
     assert program.ask("handler blocked_signals") == "0"
-    files = set(tmp_path.rglob("*"))
+    files = lasting_files(tmp_path)
     host_places = ("thread",) if host == "running" else ()  # there ``to_thread`` uses the program's own executor
     places = [place for place in (*PLACES, "async_step", "task") if place not in host_places]
     for place in places:
@@ -107,7 +113,7 @@ def test_child_that_leaves_the_code_of_the_program_ends_there(start: Start, tmp_
     assert program.ask("task returns_beside_process") == "0"
     assert program.ask("waiting_handler returns") == "1"
     assert "end the child with sys.exit()" in program.log.read_text()
-    assert set(tmp_path.rglob("*")) == files
+    assert lasting_files(tmp_path) == files
 
 
 def test_child_takes_nothing_from_the_selector_of_the_node(start: Start) -> None:
