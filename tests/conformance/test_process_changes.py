@@ -1,4 +1,4 @@
-"""docs/reference/process.md lists exactly what changes in a process.
+"""docs/reference/process-wide-changes.md lists exactly what changes in a process.
 
 The cases are in tests/support/runtime/process_state.py.
 """
@@ -52,7 +52,7 @@ class Row(NamedTuple):
 
 
 def rows() -> list[Row]:
-    lines = (ROOT / "docs/reference/process.md").read_text("utf-8").splitlines()
+    lines = (ROOT / "docs/reference/process-wide-changes.md").read_text("utf-8").splitlines()
     table = [line.strip("| ").split(" | ") for line in lines if line.startswith("| ")]
     answers = {"yes": True, "no": False}
     return [Row(who, each, answers[undone]) for who, what, _, undone in table[1:] for each in what.split(", ")]

@@ -1,6 +1,7 @@
 """Snapshots of the state that all code of a process shares: ``python -m tests.support.runtime.process_state CASE``.
 
-It prints the names of what differs during the case and after it, as JSON. They are those of docs/reference/process.md.
+It prints the names of what differs during the case and after it, as JSON. They are those of
+docs/reference/process-wide-changes.md.
 """
 
 from __future__ import annotations
