@@ -25,7 +25,7 @@ Maker = Callable[[type[Any]], Any]  # returns one method for a class
 
 
 @dataclass(frozen=True, slots=True)
-class Template:
+class ClassTemplate:
     """Has the attributes that are the same in all such classes."""
 
 
@@ -58,7 +58,7 @@ def frozen(cls: type[T]) -> type[T]:
         TypeError: it inherits from a frozen dataclass, or its fields are not its positional parameters.
     """
     made: Any = _deferred_dataclass(cls, FROZEN_MAKERS, FROZEN_ATTRIBUTES)
-    made.__dataclass_params__ = vars(Template)["__dataclass_params__"]
+    made.__dataclass_params__ = vars(ClassTemplate)["__dataclass_params__"]
     result: type[T] = made
     return result
 
@@ -220,6 +220,6 @@ FROZEN_ATTRIBUTES = {
     "__repr__": _repr,
     "__setattr__": _set_attribute,
     "__delattr__": _delete_attribute,
-    "__getstate__": vars(Template)["__getstate__"],
-    "__setstate__": vars(Template)["__setstate__"],
+    "__getstate__": vars(ClassTemplate)["__getstate__"],
+    "__setstate__": vars(ClassTemplate)["__setstate__"],
 }

@@ -27,7 +27,7 @@ from tests.support.postgres_server import new_database
 from zmqcluster.durable.jobs.record import WHOLE_JOB
 from zmqcluster.durable.limits.backlog import _hash_of
 from zmqcluster.durable.limits.permits import node_limits
-from zmqcluster.durable.limits.protocol import Request
+from zmqcluster.durable.limits.protocol import PermitRequest
 
 JOBS = [(tasks, job) for tasks in (awake, asleep) for job in ("limited_job", "limited_step")]
 EMPTY_COUNT, SLOW_COUNT, STEP_S = 3_000, 400, 0.1
@@ -61,7 +61,7 @@ async def with_backlog(groups: list[str], backlog_count: int) -> tuple[float, in
     await until_waiting(jobs_count)
     for number in range(jobs_count, backlog_count):
         ticket = node_limits().new_ticket(time.time_ns() // 1_000_000, job_id := f"{number:016x}", 0)
-        server.ask(tuple(Request(ticket, 0, KIND, job_id, job_id, WHOLE_JOB, next(tenants), 0, 1)))
+        server.ask(tuple(PermitRequest(ticket, 0, KIND, job_id, job_id, WHOLE_JOB, next(tenants), 0, 1)))
         if not number % BATCH_COUNT:
             await slots.status()
     assert (await slots.status()).backlog == backlog_count

@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from zmqcluster.bus.values import Decoder, encode_value
 from zmqcluster.errors import EncodeError
-from zmqcluster.gateway.counts import Refused
+from zmqcluster.gateway.counts import MessageRefused
 from zmqcluster.gateway.formats import FORMATS
 from zmqcluster.gateway.frames import FRAMINGS, Framing
 from zmqcluster.gateway.meter import Meter
@@ -23,7 +23,7 @@ def check_frames(frames: list[bytes]) -> None:
         _check_framing(framing, frames)
     for frame in frames:
         for kind in FORMATS.values():
-            with suppress(Refused, EncodeError):
+            with suppress(MessageRefused, EncodeError):
                 value = kind(4_096).decode(frame)
                 _check_plain(value)
                 kind(4_096).encode(Decoder().decode(encode_value(value)))
@@ -35,20 +35,20 @@ def _check_framing(framing: Framing, frames: list[bytes]) -> None:
     assert envelope[1:] + request == frames
     for allowed in ALLOWED:
         for frame in frames:
-            with suppress(Refused):
+            with suppress(MessageRefused):
                 pattern = framing.pattern_for(frame, allowed)
                 assert matches(allowed, pattern)
                 if ONE in pattern or REST in pattern:  # otherwise it is a topic, which may have an empty token
                     check_pattern(pattern)
         try:
             name, payload = framing.split(request, allowed)
-        except Refused:
+        except MessageRefused:
             continue
         assert matches(allowed, name)
         assert framing.join(name.encode(), payload) == request
         assert matches(framing.pattern_for(request[0], allowed), name)
         for kind in FORMATS.values():
-            with suppress(Refused):
+            with suppress(MessageRefused):
                 assert type(framing.arguments(payload, kind(4_096))) is list
 
 

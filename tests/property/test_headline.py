@@ -16,7 +16,7 @@ from typing import NamedTuple
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.dashboard.watch import Watch
+from zmqcluster.dashboard.watch import ClusterWatch
 from zmqcluster.monitoring import inspect
 from zmqcluster.monitoring.open_work import survey, waiting_mail
 from zmqcluster.testing import SimulatedStore, Simulation
@@ -182,7 +182,7 @@ async def enqueue(orders, forms):
 
 
 async def first_view():
-    async with aclosing(Watch(zc.node()).views()) as views:
+    async with aclosing(ClusterWatch(zc.node()).views()) as views:
         return await anext(views)
 
 

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from zmqcluster.core import Histories
 from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import FirstBroadcasts
-from zmqcluster.runtime.broadcasts.protocol.ledger import Effect, Ledger, Peer, Report, Tell
+from zmqcluster.runtime.broadcasts.protocol.ledger import Effect, Ledger, PeerIncarnation, ReportGap, Tell
 from zmqcluster.runtime.broadcasts.protocol.notices import Total
 
 SCOPES = ["shop", "bank"]
@@ -33,7 +33,7 @@ class Pair:
             match effect:
                 case Tell(_, Total() as total):
                     self.in_flight.append(total)
-                case Report(_, scope):
+                case ReportGap(_, scope):
                     self.reported_scopes.add(scope)
                 case _:
                     raise AssertionError(effect)
@@ -66,8 +66,8 @@ class Pair:
 
     def connect(self) -> None:
         if not self.publisher.up:
-            self.perform(self.publisher.on_up(Peer("receiver", 1), 0.0, self.now_s))
-            self.perform(self.receiver.on_up(Peer("publisher", 1), 0.0, self.now_s))
+            self.perform(self.publisher.on_up(PeerIncarnation("receiver", 1), 0.0, self.now_s))
+            self.perform(self.receiver.on_up(PeerIncarnation("publisher", 1), 0.0, self.now_s))
 
     def check(self) -> None:
         self.connect()

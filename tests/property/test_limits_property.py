@@ -10,8 +10,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from zmqcluster.durable.limits import backlog as backlog_module
-from zmqcluster.durable.limits.backlog import PRIORITY_MAX, Backlog, CachedTable, _hash_of
-from zmqcluster.durable.limits.protocol import RateWindow, Request
+from zmqcluster.durable.limits.backlog import PRIORITY_MAX, CachedTable, PermitBacklog, _hash_of
+from zmqcluster.durable.limits.protocol import PermitRequest, RateWindow
 from zmqcluster.durable.rows.stored_format import encode_table_key, encode_value
 
 STEPS_COUNT = 200
@@ -39,7 +39,7 @@ class PlainTable(dict):
 
 
 def request(number, group, priority=0):
-    return Request(f"{number:012x}.0", 0, "kind", "key", "job", "", group, priority, 1)
+    return PermitRequest(f"{number:012x}.0", 0, "kind", "key", "job", "", group, priority, 1)
 
 
 @settings(max_examples=50)
@@ -83,7 +83,7 @@ def next_of(waiting, full, turns):
 def test_backlog_serves_by_priority_turn_and_arrival(random, sizes):
     async def run():
         tables, cursors, waiting, full, turns = [PlainTable() for _ in range(3)], {}, [], set(), {}
-        backlog = Backlog(*tables, cursors)
+        backlog = PermitBacklog(*tables, cursors)
         actions = random.choices(["add", "take", "withdraw", "fill", "reopen", "restart"], [6, 4, 1, 1, 2, 1], k=150)
 
         def unless_full(head):
@@ -112,7 +112,7 @@ def test_backlog_serves_by_priority_turn_and_arrival(random, sizes):
                 full.remove(group)
                 backlog.reopen(group)
             elif action == "restart":
-                backlog = Backlog(*tables, cursors)
+                backlog = PermitBacklog(*tables, cursors)
                 for table in tables:
                     table.deleted.clear()
             assert await backlog.oldest_ms() == (int(waiting[0].ticket[:12], 16) if waiting else None)
@@ -126,7 +126,7 @@ def test_backlog_serves_by_priority_turn_and_arrival(random, sizes):
 
 def test_many_groups_share_their_reads():
     async def run():
-        backlog = Backlog(waiting := PlainTable(), PlainTable(), PlainTable(), {})
+        backlog = PermitBacklog(waiting := PlainTable(), PlainTable(), PlainTable(), {})
         for number in range(64 * 20):
             backlog.add(request(number, str(number % 64)))
         for _ in range(64):

@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from zmqcluster.runtime.broadcasts.protocol.notices import JOINED, LEAVING, LEFT, QueueMember
-from zmqcluster.runtime.broadcasts.protocol.queue_table import Member, QueueTable
+from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTable, QueueTableMember
 
 Key = tuple[str, int]  # a node and a subscription
 
@@ -50,7 +50,7 @@ class Model:
         return self.outstanding[key], last_turn
 
 
-def key_of(member: Member) -> Key:
+def key_of(member: QueueTableMember) -> Key:
     return member.node, member.notice.subscription
 
 

@@ -22,9 +22,9 @@ from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.own_node import BusOptions
 from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, REQUESTER
 from zmqcluster.bus.portal import Portal
-from zmqcluster.bus.publisher import Publisher
+from zmqcluster.bus.publisher import BusPublisher
 from zmqcluster.bus.reruns import origin_of
-from zmqcluster.bus.session import Session
+from zmqcluster.bus.session import BusAttachment
 from zmqcluster.bus.signals import calling_at_signal
 from zmqcluster.bus.subscription_block import OnLagged
 from zmqcluster.bus.subscription_plan import SubscriptionOptions, SubscriptionPlan
@@ -76,7 +76,7 @@ class AsyncBus:
         **node: Unpack[BusOptions],
     ) -> None:
         self._lifetime = Lifetime(scope, node, shutdown_s, history_bytes, is_blocking=False)
-        self._publisher = Publisher(self._lifetime)
+        self._publisher = BusPublisher(self._lifetime)
         self.scope = self._lifetime.scope
 
     def __repr__(self) -> str:
@@ -111,7 +111,7 @@ class AsyncBus:
         require_await("bus.close()")
         return self._finish(self._lifetime.begin_close(), may_raise=True)
 
-    async def _finish(self, session: Session | None, *, may_raise: bool) -> None:
+    async def _finish(self, session: BusAttachment | None, *, may_raise: bool) -> None:
         if session is not None and not session.waits_for_caller():
             await session.until_closed()
             self._lifetime.finish_close(session, may_raise=may_raise)
@@ -320,6 +320,6 @@ class AsyncBus:
         __enter__ = __exit__ = _refuse
 
 
-async def session_of(bus: AsyncBus) -> Session:
+async def session_of(bus: AsyncBus) -> BusAttachment:
     """Return the open session of ``bus``, for the gateway."""
     return await bus._lifetime.async_session()

@@ -13,7 +13,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sized
 from typing import Any, Self
 
-from zmqcluster.bus.callbacks import Callback
+from zmqcluster.bus.callbacks import BusCallback
 from zmqcluster.bus.portal import Portal
 from zmqcluster.core import current_scheduler
 
@@ -34,7 +34,7 @@ class BackgroundCalls(ABC):
     ) -> None:
         self.name = name
         self._scheduler = current_scheduler()
-        self._callback = Callback(f"Bus({scope!r}): {name}", portal, loop)
+        self._callback = BusCallback(f"Bus({scope!r}): {name}", portal, loop)
         self._stop_s = stop_s
         self._stopping: asyncio.Task[None] | None = None
         self._on_stopped: list[Callable[[Any], object]] = []
@@ -69,7 +69,7 @@ class BackgroundCalls(ABC):
         """In any thread, for monitoring/traffic: return what its function is called for, and what waits for it."""
 
     @property
-    def callback(self) -> Callback:
+    def callback(self) -> BusCallback:
         return self._callback
 
     async def refuse_other_nodes(self, limit_s: float) -> None:

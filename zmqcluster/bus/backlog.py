@@ -9,7 +9,7 @@ from zmqcluster.bus.gap_counts import GapCounts
 from zmqcluster.core import BaseBacklog, Delivery, ReentrantLock
 
 if TYPE_CHECKING:
-    from zmqcluster.bus.callbacks import Callback
+    from zmqcluster.bus.callbacks import BusCallback
 
 __all__ = ["BACKLOG_MAX", "REPLAY_S", "Backlog"]
 
@@ -43,7 +43,7 @@ class Backlog(BaseBacklog):
         super().__init__(topic, is_pattern, latest, queue, backlog_max, BACKLOG_BYTES_MAX, shared_lock)
         self.scope = scope
         self.filters = ((topic, is_pattern), *further_filters)
-        self.callback: Callback | None = None
+        self.callback: BusCallback | None = None
         self.replay_s = replay_s
         self.past_s = past_s
         self.gaps = GapCounts()

@@ -18,9 +18,9 @@ from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.own_node import BusOptions
 from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, REQUESTER
 from zmqcluster.bus.portal import Portal
-from zmqcluster.bus.publisher import Publisher
+from zmqcluster.bus.publisher import BusPublisher
 from zmqcluster.bus.reruns import origin_of
-from zmqcluster.bus.session import Session
+from zmqcluster.bus.session import BusAttachment
 from zmqcluster.bus.signals import calling_at_signal
 from zmqcluster.bus.subscription_block import OnLagged
 from zmqcluster.core import ThreadWaiter
@@ -83,7 +83,7 @@ class Bus:
     ) -> None:
         refuse_await("with zc.Bus(...) as bus:")
         self._lifetime = Lifetime(scope, node, shutdown_s, history_bytes, is_blocking=True)
-        self._publisher = Publisher(self._lifetime)
+        self._publisher = BusPublisher(self._lifetime)
         self.scope = self._lifetime.scope
 
     def __repr__(self) -> str:
@@ -112,7 +112,7 @@ class Bus:
         refuse_await("bus.close()")
         self._finish(self._lifetime.begin_close(), may_raise=True)
 
-    def _finish(self, session: Session | None, *, may_raise: bool) -> None:
+    def _finish(self, session: BusAttachment | None, *, may_raise: bool) -> None:
         if session is not None and not session.waits_for_caller():
             session.portal.check_may_block()
             session.wait_until_closed()

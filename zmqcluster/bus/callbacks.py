@@ -1,4 +1,4 @@
-"""``Callback``: calls a program's functions in the background, one at a time, as ``serve`` calls its function.
+"""``BusCallback``: calls a program's functions in the background, one at a time, as ``serve`` calls its function.
 
 A plain function runs in a thread, and an async one on an event loop. Each call begins with the same context variables.
 
@@ -25,7 +25,7 @@ from zmqcluster.core import THREAD_POOL, current_scheduler
 from zmqcluster.daemon_threads import DaemonThreads, wait_in_virtual_time
 from zmqcluster.secret_text import masked_text
 
-__all__ = ["Callback", "Running"]
+__all__ = ["BusCallback", "Running"]
 
 log = logging.getLogger("zmqcluster.bus")
 
@@ -39,11 +39,11 @@ RUNNING_CALL: ContextVar[Running | None] = ContextVar("zmqcluster.callback", def
 class Running(NamedTuple):
     """A call that has not returned."""
 
-    began_s: float  # by ``Callback.clock``
+    began_s: float  # by ``BusCallback.clock``
     runner: int | asyncio.Task[Any] | None  # the identifier of its thread, or its task
 
 
-class Callback:
+class BusCallback:
     """It is made on the node's loop. ``name`` is for the log, as in "the handler of 'orders'".
 
     Attributes:

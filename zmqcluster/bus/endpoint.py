@@ -36,7 +36,7 @@ HISTORY_BYTES = 8 * 1024 * 1024  # by default, of the recent messages that the B
 
 
 class BusScope:
-    """The subscriptions and retained values of one scope on one node. It is the ``Addressee`` of that scope."""
+    """The subscriptions and retained values of one scope on one node. It is the ``AddressedScope`` of that scope."""
 
     def __init__(self, scheduler: Scheduler, name: str) -> None:
         self.topics = topics_of(scheduler, name)

@@ -15,8 +15,8 @@ from weakref import WeakSet
 
 from zmqcluster.bus.checks import check_history_bytes, check_scope, checked_timeout
 from zmqcluster.bus.own_node import BusOptions
-from zmqcluster.bus.placement import Placement
-from zmqcluster.bus.session import CLOSED, Session
+from zmqcluster.bus.placement import NodeChoice
+from zmqcluster.bus.session import CLOSED, BusAttachment
 from zmqcluster.errors import NoConnectionError, UsageError
 from zmqcluster.program.host.node_host import HOST
 from zmqcluster.runtime.current_test import current_test
@@ -40,8 +40,8 @@ class Lifetime:
         checked_timeout(shutdown_s, "shutdown_s")
         check_history_bytes(history_bytes)
         self.scope = str.__str__(scope)
-        self.current: Session | None = None
-        self._placement = Placement(self.scope, options, shutdown_s, is_blocking=is_blocking)
+        self.current: BusAttachment | None = None
+        self._placement = NodeChoice(self.scope, options, shutdown_s, is_blocking=is_blocking)
         self._history_bytes = history_bytes
         self._is_tool = False
         self._lock = threading.RLock()
@@ -57,7 +57,7 @@ class Lifetime:
         """Before its start: it is the Bus of a command, which ``watch_programs`` and ``subscribers`` leave out."""
         self._is_tool = True
 
-    def session(self) -> Session:
+    def session(self) -> BusAttachment:
         """Return the open session, after its start if necessary."""
         session = self.started(will_block=True)
         session.portal.check_may_block()
@@ -68,7 +68,7 @@ class Lifetime:
             self._check_start(session)
         return session
 
-    async def async_session(self) -> Session:
+    async def async_session(self) -> BusAttachment:
         session = self.started(will_block=False)
         if not session.is_open:
             await session.portal.until_done(session.opened)
@@ -81,7 +81,7 @@ class Lifetime:
         session = self.current
         return self._is_closed and self._test is current_test() and (session is None or session.has_ended)
 
-    def running(self) -> Session | None:
+    def running(self) -> BusAttachment | None:
         """Return the session that is open or starting, if any."""
         session = self.current
         if session is None:
@@ -89,7 +89,7 @@ class Lifetime:
         session.check()
         return None if session.has_ended else session
 
-    def started(self, *, will_block: bool) -> Session:
+    def started(self, *, will_block: bool) -> BusAttachment:
         """Return the session that is open or starting, after beginning a start if necessary."""
         session = self.current
         if session is not None and session.is_open and not session.portal.has_lost_loop:
@@ -115,11 +115,11 @@ class Lifetime:
             self._warn_of_lost_state(ended)
         return new
 
-    def _warn_of_lost_state(self, ended: Session | None) -> None:
+    def _warn_of_lost_state(self, ended: BusAttachment | None) -> None:
         if ended is not None and ended.was_opened and ended.endpoint.has_state and ended.failure is not None:
             log.warning(REOPENED, self.scope)
 
-    def _check_start(self, session: Session) -> None:
+    def _check_start(self, session: BusAttachment) -> None:
         """Raise what the start has raised. The next use tries again."""
         if not session.was_opened:
             HOST.wait_if_idle(session.shutdown_s)
@@ -138,7 +138,7 @@ class Lifetime:
             self.blocks_count += 1
         self._warn_of_lost_state(lost)
 
-    def end_block(self) -> Session | None:
+    def end_block(self) -> BusAttachment | None:
         """As ``begin_close``, if this was the last block."""
         with self._lock:
             self.blocks_count -= 1
@@ -149,7 +149,7 @@ class Lifetime:
             session.close()
         return session
 
-    def begin_close(self) -> Session | None:
+    def begin_close(self) -> BusAttachment | None:
         """Return the session to wait for. Until its services have drained, it can still be used."""
         with self._lock:
             session = self._mark_closed()
@@ -157,12 +157,12 @@ class Lifetime:
             session.close()
         return session
 
-    def _mark_closed(self) -> Session | None:
+    def _mark_closed(self) -> BusAttachment | None:
         self._is_closed = True
         self._test = current_test()
         return self.current
 
-    def finish_close(self, session: Session, *, may_raise: bool) -> None:
+    def finish_close(self, session: BusAttachment, *, may_raise: bool) -> None:
         with self._lock:
             if self.current is session:
                 self.current = None

@@ -20,7 +20,7 @@ from zmqcluster.bus.checks import check_callback
 from zmqcluster.bus.holders import InHand
 from zmqcluster.bus.message import Message
 from zmqcluster.bus.reruns import origin_of
-from zmqcluster.bus.session import Session
+from zmqcluster.bus.session import BusAttachment
 from zmqcluster.bus.subscription_block import SubscriptionBlock
 from zmqcluster.bus.subscription_plan import SubscriptionOptions, SubscriptionPlan
 from zmqcluster.core import Reader, TaskReader, ThreadReader, current_tracer
@@ -36,13 +36,13 @@ NO_READER = "%s has ended, because its event loop has: it gets no further messag
 
 def prepare_handler(
     scope: str, topic: object, function: Callable[[Message[Any]], object], kind: Any, options: SubscriptionOptions
-) -> Callable[[Session, asyncio.AbstractEventLoop | None], Coroutine[Any, Any, MessageHandler]]:
+) -> Callable[[BusAttachment, asyncio.AbstractEventLoop | None], Coroutine[Any, Any, MessageHandler]]:
     """Check the arguments of ``bus.on``, in its caller. The result starts the handler, on the node's loop."""
     plan = SubscriptionPlan(scope, topic, kind, **options)
     check_callback(function, "on", ("message",))
     origin = origin_of(scope, ("on", plan.filters, plan.queue), function, warns_of_doubt=True)
 
-    async def start(session: Session, loop: asyncio.AbstractEventLoop | None) -> MessageHandler:
+    async def start(session: BusAttachment, loop: asyncio.AbstractEventLoop | None) -> MessageHandler:
         handlers = session.endpoint.start_handlers(session.outbox.flush)
         handler = MessageHandler(session, plan, function, loop)
         await handlers.start(handler, origin)
@@ -56,7 +56,7 @@ class MessageHandler(BackgroundCalls):
 
     def __init__(
         self,
-        session: Session,
+        session: BusAttachment,
         plan: SubscriptionPlan,
         function: Callable[[Message[Any]], Any],
         loop: asyncio.AbstractEventLoop | None,

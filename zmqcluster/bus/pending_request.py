@@ -18,7 +18,7 @@ from zmqcluster.bus.late_imports import REQUESTS
 from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.payloads import PlainDecoder
 from zmqcluster.bus.portal import Portal
-from zmqcluster.bus.session import Session
+from zmqcluster.bus.session import BusAttachment
 from zmqcluster.core import BaseRequester, PendingRequest, TaskWaiter, ThreadWaiter
 
 __all__ = ["GRACE_S", "REQUESTER", "REQUEST_TIMEOUT_S"]
@@ -75,7 +75,7 @@ class Requester(BaseRequester):
 REQUESTER = Requester(PlainDecoder(exact=None, record=None, fields={}), AWAIT_CHECKS)
 
 
-def _put_in_outbox(request: PendingRequest, session: Session, wake: Callable[[], None]) -> Future[None] | None:
+def _put_in_outbox(request: PendingRequest, session: BusAttachment, wake: Callable[[], None]) -> Future[None] | None:
     request.call_when_settled(wake)
     session.portal.requests[request] = None
     return session.portal.outbox.put(session.start_request, (request,))

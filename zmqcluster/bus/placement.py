@@ -14,7 +14,7 @@ from typing import cast
 
 from zmqcluster.bus.own_node import BusOptions, check_options, comparable
 from zmqcluster.bus.portal import OWN_LOOP
-from zmqcluster.bus.session import Session
+from zmqcluster.bus.session import BusAttachment
 from zmqcluster.bus.shared_node import SHARED_NODES, SharedNode
 from zmqcluster.core import Scheduler, current_scheduler
 from zmqcluster.errors import SeveralNodes, UsageError
@@ -25,7 +25,7 @@ from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.current_test import CurrentTest, current_test
 from zmqcluster.runtime.node_loop import loop_of_nodes, nodes_on
 
-__all__ = ["Placement"]
+__all__ = ["NodeChoice"]
 
 log = logging.getLogger("zmqcluster.bus")
 
@@ -35,7 +35,7 @@ NO_NETWORK = (
 )
 
 
-class Placement:
+class NodeChoice:
     """The arguments of one Bus for its node. Raises ConfigError."""
 
     def __init__(self, scope: str, options: BusOptions, shutdown_s: float | None, *, is_blocking: bool) -> None:
@@ -48,11 +48,11 @@ class Placement:
         self._shutdown_s = shutdown_s
         self._is_blocking = is_blocking
 
-    def new_session(self, history_bytes: int, *, is_tool: bool) -> Session:
+    def new_session(self, history_bytes: int, *, is_tool: bool) -> BusAttachment:
         shutdown_s = complete({})[1].shutdown_s if self._shutdown_s is None else self._shutdown_s
-        return Session(self._scope, shutdown_s, history_bytes, self._name, is_tool=is_tool)
+        return BusAttachment(self._scope, shutdown_s, history_bytes, self._name, is_tool=is_tool)
 
-    def place(self, session: Session, *, has_block: bool, will_block: bool) -> None:
+    def place(self, session: BusAttachment, *, has_block: bool, will_block: bool) -> None:
         """Give a new session its node, and begin to open it.
 
         Raises:
@@ -81,7 +81,7 @@ class Placement:
         if BROADCAST_DRIVER not in scheduler.node_local and not scheduler.virtual:
             log.warning(NO_NETWORK, self._scope)
 
-    def _place_on_own_node(self, session: Session, will_block: bool) -> None:
+    def _place_on_own_node(self, session: BusAttachment, will_block: bool) -> None:
         self._given.check_client()
         options = cast(BusOptions, self._given.options)
         if self._choose_loop() is None:
@@ -104,10 +104,10 @@ class Placement:
             return asyncio.get_running_loop()
         return loop
 
-    def _place_in_test(self, session: Session, test: CurrentTest, has_block: bool) -> None:
+    def _place_in_test(self, session: BusAttachment, test: CurrentTest, has_block: bool) -> None:
         scheduler = _scheduler_in_context()
         if scheduler is None or self._is_blocking or not test.is_on_loop():
-            loop = test.loop_with(Placement, partial(test.client, ()))  # from now on, a blocking wait runs the loop
+            loop = test.loop_with(NodeChoice, partial(test.client, ()))  # from now on, a blocking wait runs the loop
             scheduler = scheduler or asyncio.run_coroutine_threadsafe(_current_scheduler(), loop).result()
         session.open_on(scheduler)
 

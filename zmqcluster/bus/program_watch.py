@@ -17,7 +17,7 @@ from typing import Any
 from zmqcluster.bus.background_calls import BackgroundCalls
 from zmqcluster.bus.checks import check_callback
 from zmqcluster.bus.reruns import origin_of
-from zmqcluster.bus.session import Session
+from zmqcluster.bus.session import BusAttachment
 from zmqcluster.runtime.broadcasts.attendance import Question
 
 __all__ = ["Changes", "prepare_watch"]
@@ -31,12 +31,12 @@ NO_LOOP = "%s has ended, because its event loop has: it gets no further calls"
 
 def prepare_watch(
     scope: str, function: Callable[[str, bool], object]
-) -> Callable[[Session, asyncio.AbstractEventLoop | None], Coroutine[Any, Any, ProgramWatch]]:
+) -> Callable[[BusAttachment, asyncio.AbstractEventLoop | None], Coroutine[Any, Any, ProgramWatch]]:
     """Check the argument of ``bus.watch_programs``, in its caller."""
     check_callback(function, "watch_programs", ("name", "is_running"))
     origin = origin_of(scope, "watch_programs", function, warns_of_doubt=True)
 
-    async def start(session: Session, loop: asyncio.AbstractEventLoop | None) -> ProgramWatch:
+    async def start(session: BusAttachment, loop: asyncio.AbstractEventLoop | None) -> ProgramWatch:
         handlers = session.endpoint.start_handlers(session.outbox.flush)
         watch = ProgramWatch(session, function, loop)
         await handlers.start(watch, origin)
@@ -73,7 +73,7 @@ class Changes:
 
 class ProgramWatch(BackgroundCalls):
     def __init__(
-        self, session: Session, function: Callable[[str, bool], object], loop: asyncio.AbstractEventLoop | None
+        self, session: BusAttachment, function: Callable[[str, bool], object], loop: asyncio.AbstractEventLoop | None
     ) -> None:
         name = "the function of watch_programs"
         super().__init__(session.scope, name, session.portal, loop, session.endpoint.stop_s)

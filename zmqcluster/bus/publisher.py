@@ -1,4 +1,4 @@
-"""``Publisher``: the calls of ``bus.publish`` that the core cannot finish by itself. See native/bus/publisher.pxi.
+"""``BusPublisher``: the calls of ``bus.publish`` that the core cannot finish by itself. See native/bus/publisher.pxi.
 
 A blocking ``publish`` waits for the start, and while the outbox is full. Some callers would wait forever: one on the
 node's own loop, a handler of logging, and a signal handler that has interrupted the start. They use the reserve of the
@@ -18,10 +18,10 @@ from zmqcluster.core import BasePublisher, Delivery
 from zmqcluster.errors import ClusterError, NoConnectionError, UsageError
 from zmqcluster.program.host.node_host import HOST
 
-__all__ = ["Publisher"]
+__all__ = ["BusPublisher"]
 
 
-class Publisher(BasePublisher):
+class BusPublisher(BasePublisher):
     """Publishes for one Bus, in any thread. The core calls these methods."""
 
     checked_headers = staticmethod(checked_headers)

@@ -21,7 +21,7 @@ from zmqcluster.runtime.overload import count_missed, report_overload
 
 __all__ = ["Receiver"]
 
-BUDGET: NodeKey[Budget] = NodeKey("bus.budget")
+BUDGET: NodeKey[BacklogBudget] = NodeKey("bus.budget")
 BUDGET_BYTES = 256 * 1024 * 1024
 REFERENCE_BYTES = 8  # what a shared message costs each backlog
 
@@ -29,7 +29,7 @@ REFERENCE_BYTES = 8  # what a shared message costs each backlog
 class Receiver(BacklogSink):
     """Base class: it fills a backlog. ``number`` addresses it among those of its node.
 
-    It is a ``Subscriber`` of runtime/broadcasts/replay/recovery.py.
+    It is a ``ReplayTarget`` of runtime/broadcasts/replay/recovery.py.
     """
 
     backlog: Backlog
@@ -106,7 +106,7 @@ class Receiver(BacklogSink):
             self._scheduler.loop.call_soon_threadsafe(callback, context=self._scheduler.context.copy())
 
 
-class Budget(BaseBudget):
+class BacklogBudget(BaseBudget):
     """The backlogs of one node. They are measured whenever an eighth of the budget has arrived."""
 
     def __init__(self, scheduler: Scheduler) -> None:
@@ -134,7 +134,7 @@ class Budget(BaseBudget):
         return sum(longest_bytes.values()) + REFERENCE_BYTES * references_count
 
 
-def _budget_of(scheduler: Scheduler) -> Budget:
+def _budget_of(scheduler: Scheduler) -> BacklogBudget:
     if BUDGET not in scheduler.node_local:
-        scheduler.node_local[BUDGET] = Budget(scheduler)
+        scheduler.node_local[BUDGET] = BacklogBudget(scheduler)
     return scheduler.node_local[BUDGET]

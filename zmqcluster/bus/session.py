@@ -1,4 +1,4 @@
-"""``Session``: one Bus on one node, from its start to its end. Callers reach that node through its Portal.
+"""``BusAttachment``: one Bus on one node, from its start to its end. Callers reach that node through its Portal.
 
     placed ──> open ──┬── close: see closing.py; then the node stops, if no other Bus uses it ──┬──> ended
                       └── the node or its loop ends ────────────────────────────────────────────┘
@@ -40,7 +40,7 @@ from zmqcluster.runtime.process import forever
 if TYPE_CHECKING:
     from zmqcluster.bus.services import Services
 
-__all__ = ["CLOSED", "Session"]
+__all__ = ["CLOSED", "BusAttachment"]
 
 log = logging.getLogger("zmqcluster.bus")
 
@@ -56,12 +56,12 @@ INHERITED = "this belongs to the parent process: subscribe or serve again after 
 class OwnNode(Protocol):
     """A node that Buses have started: see shared_node.py."""
 
-    def release(self, session: Session, left_s: float, on_released: Callable[[list[str]], None]) -> None: ...
+    def release(self, session: BusAttachment, left_s: float, on_released: Callable[[list[str]], None]) -> None: ...
 
-    def abandon(self, session: Session) -> None: ...
+    def abandon(self, session: BusAttachment) -> None: ...
 
 
-class Session:
+class BusAttachment:
     """Its public methods are for any thread.
 
     Attributes:

@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import cache, partial
 
 from zmqcluster.bus.own_node import BusOptions, dial_round_s, has_addresses, own_node, unreached_addresses
-from zmqcluster.bus.session import Session
+from zmqcluster.bus.session import BusAttachment
 from zmqcluster.core import Scheduler
 from zmqcluster.errors import UsageError
 from zmqcluster.program.client_options import JOIN_S_MAX
@@ -55,7 +55,7 @@ class SharedNode:
         self.node: Node | None = None
         self._lease = Lease(self._run, shutdown_s, is_of_bus=True)
         self._earlier: list[SharedNode] = []
-        self._sessions: list[Session] = []
+        self._sessions: list[BusAttachment] = []
         self._joined: Scheduler | None = None
         self._unreached: list[str] = []
 
@@ -66,7 +66,7 @@ class SharedNode:
     def openings(self) -> list[Future[None]]:
         return [session.opened for session in list(self._sessions)]
 
-    def start(self, session: Session, earlier: list[SharedNode]) -> None:
+    def start(self, session: BusAttachment, earlier: list[SharedNode]) -> None:
         """Start it after the ``earlier`` ones have stopped, which may have its name. The caller holds the lock."""
         _delay_forks()
         self._earlier = earlier
@@ -75,14 +75,14 @@ class SharedNode:
         SHARED_NODES.append(self)
         self._lease.ended.add_done_callback(self._on_ended)
 
-    def add(self, session: Session) -> None:
+    def add(self, session: BusAttachment) -> None:
         """The caller holds the lock."""
         self._sessions.append(session)
         session.use_own_node(self, self.loop_of_program or self._lease.loop)
         if self._joined is not None:
             session.open_on(self._joined)
 
-    def release(self, session: Session, left_s: float, on_released: Callable[[list[str]], None]) -> None:
+    def release(self, session: BusAttachment, left_s: float, on_released: Callable[[list[str]], None]) -> None:
         """On the loop: a session has ended. After the last, stop within ``left_s``, and name who was not reached."""
         with HOST.lock:
             self._sessions.remove(session)
@@ -95,7 +95,7 @@ class SharedNode:
         else:
             on_released([])
 
-    def abandon(self, session: Session) -> None:
+    def abandon(self, session: BusAttachment) -> None:
         """A session has given up on the blocked loop. If it is the only one, the exit need not wait once more."""
         with HOST.lock:
             is_last = self._sessions == [session]

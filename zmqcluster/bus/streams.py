@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Self
 from zmqcluster.bus.late_imports import STREAMS
 from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.pending_request import GRACE_S, REQUESTER
-from zmqcluster.bus.session import Session
+from zmqcluster.bus.session import BusAttachment
 from zmqcluster.constants import CLEANUP_S_MAX
 from zmqcluster.core import PendingRequest
 from zmqcluster.errors import CallTimeout, UsageError
@@ -33,7 +33,7 @@ class StreamBlock:
         pending: the start, or the next batch. It outlasts a wait that is cancelled, so that no item is lost.
     """
 
-    def __init__(self, session: Session, request: PendingRequest) -> None:
+    def __init__(self, session: BusAttachment, request: PendingRequest) -> None:
         from zmqcluster.bus.service_reading import ServiceReading  # see late_imports.py
 
         self.portal = session.portal
@@ -48,7 +48,7 @@ class StreamBlock:
         self._cleanup = ExitStack()
         self._cleanup.enter_context(self.portal.calling_at_end(self._reading.close_soon))
 
-    async def _open(self, session: Session) -> None:
+    async def _open(self, session: BusAttachment) -> None:
         await self._reading.open(session.endpoint.start_services().caller)
 
     @contextmanager
@@ -123,7 +123,7 @@ class BaseServiceStream:
         block = f"{self._PREFIX}with bus.stream({self._request.name!r}, ...) as items:"
         return f"write `{block}`, and in that block `{self._PREFIX}for item in items:`"
 
-    def _begin_block(self, session: Session) -> StreamBlock:
+    def _begin_block(self, session: BusAttachment) -> StreamBlock:
         if self._was_opened:
             raise UsageError(f"a stream has only one block. For another one, {self._usage()}")
         self._was_opened = True

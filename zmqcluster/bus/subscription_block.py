@@ -11,7 +11,7 @@ from collections.abc import Callable
 from copy import copy
 
 from zmqcluster.bus.backlog import Backlog
-from zmqcluster.bus.session import Session
+from zmqcluster.bus.session import BusAttachment
 from zmqcluster.core import Delivery, Gap
 from zmqcluster.errors import DecodeError
 from zmqcluster.node_log import RateLimit
@@ -37,7 +37,7 @@ EXPLANATIONS = {
 class SubscriptionBlock:
     """The core calls these methods, in the reader's thread."""
 
-    def __init__(self, session: Session, backlog: Backlog, on_lagged: OnLagged | None) -> None:
+    def __init__(self, session: BusAttachment, backlog: Backlog, on_lagged: OnLagged | None) -> None:
         self.session = session
         self.portal = session.portal
         self.backlog = backlog

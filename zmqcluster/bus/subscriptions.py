@@ -13,7 +13,7 @@ from zmqcluster.bus.checks import checked_timeout
 from zmqcluster.bus.holders import Holders, InHand, current_holder
 from zmqcluster.bus.lifetime import Lifetime
 from zmqcluster.bus.message import Message
-from zmqcluster.bus.session import Session
+from zmqcluster.bus.session import BusAttachment
 from zmqcluster.bus.subscription_block import SubscriptionBlock
 from zmqcluster.bus.subscription_plan import SubscriptionPlan
 from zmqcluster.core import Reader, TaskReader, ThreadReader
@@ -53,7 +53,7 @@ class BaseSubscription(Generic[R]):
         if self._reader is not None:
             raise UsageError(f"this subscription is open already. For another one, {self._usage()}")
 
-    def _subscribe(self, session: Session, reader_class: type[R]) -> Future[None]:
+    def _subscribe(self, session: BusAttachment, reader_class: type[R]) -> Future[None]:
         plan = self._plan
         backlog = plan.new_backlog()
         self._reader = reader_class(SubscriptionBlock(session, backlog, plan.on_lagged), plan.decoder, Message)

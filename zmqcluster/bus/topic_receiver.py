@@ -20,7 +20,7 @@ from zmqcluster.bus.retained import RETAINED_MAX, RetainedValues
 from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.core import Delivery, Gap
 from zmqcluster.runtime.broadcasts.link import Link
-from zmqcluster.runtime.broadcasts.protocol.ledger import Account
+from zmqcluster.runtime.broadcasts.protocol.ledger import PeerAccount
 from zmqcluster.runtime.broadcasts.protocol.notices import RetainedWanted
 from zmqcluster.runtime.broadcasts.replay.recoveries import replay_own_past
 
@@ -37,9 +37,9 @@ class TopicReceiver(Receiver):
         self._own = own
         self._takes_only_own = False
         self._asked_s = -inf
-        self._known: WeakSet[Account] = WeakSet()  # the publishers that it has ever asked
+        self._known: WeakSet[PeerAccount] = WeakSet()  # the publishers that it has ever asked
         # These are guarded by the lock of the backlog.
-        self._answered: WeakSet[Account] = WeakSet()  # since the last gap
+        self._answered: WeakSet[PeerAccount] = WeakSet()  # since the last gap
         self._gaps_count = 0
         self._invalid: dict[tuple[str, str], int] = {}  # by publisher and topic, the hash of its last invalid payload
         self._is_asking_again = False

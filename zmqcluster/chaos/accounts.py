@@ -26,7 +26,7 @@ sent: Counter[str] = Counter()
 acknowledged: Counter[str] = Counter()  # the last total
 
 
-class Journal(Protocol):
+class AccountJournal(Protocol):
     """See ``NodeJournal``."""
 
     caller: str
@@ -50,7 +50,7 @@ class Accounts(Supervisor):
     children = [ACCOUNTS]
 
 
-async def load(journal: Journal) -> None:
+async def load(journal: AccountJournal) -> None:
     """Add 1 to an account, and check its total."""
     key = f"{journal.caller}-{PROCESS}-{random.randrange(ACCOUNTS_COUNT)}"
     sent[key] += 1

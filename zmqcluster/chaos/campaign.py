@@ -16,12 +16,12 @@ from dataclasses import dataclass, field
 from itertools import chain, takewhile
 
 from zmqcluster.chaos.checks import census, problems
-from zmqcluster.chaos.faults import KILL, UPGRADE, Fault
+from zmqcluster.chaos.faults import KILL, UPGRADE, ChaosFault
 from zmqcluster.chaos.flood import CALLS_PER_S, flood_problems
 from zmqcluster.chaos.node_process import JsonLine, NodeProcess, Unresponsive
 from zmqcluster.chaos.snapshot import Snapshot
 
-__all__ = ["Campaign", "MergedJournal", "Report"]
+__all__ = ["Campaign", "CampaignReport", "MergedJournal"]
 
 SETTLE_S_MAX = 15.0  # time to converge after a repair; with the defaults mostly the failure detector's timeout
 CHECK_S = 0.5  # between two snapshots
@@ -54,7 +54,7 @@ class MergedJournal:
 
 
 @dataclass
-class Report:
+class CampaignReport:
     """Outcome of a campaign."""
 
     faults: Counter[str] = field(default_factory=Counter)
@@ -81,7 +81,7 @@ class Campaign:
         self, nodes: Sequence[NodeProcess], journal: MergedJournal, upgrade_to: str | None, say: Callable[[str], object]
     ) -> None:
         self.nodes = {node.name: node for node in nodes}
-        self.report = Report()
+        self.report = CampaignReport()
         self._journal = journal
         self._upgrade_to = upgrade_to
         self._say = say
@@ -89,7 +89,9 @@ class Campaign:
         self._calls: dict[str, JsonLine] = {}  # the last snapshot of each running process
         self._memory_bytes: dict[str, int] = {}  # of each running process, at its first snapshot
 
-    async def run(self, faults: Iterable[Fault], seconds: float, last: Iterable[Fault] = ()) -> Report:
+    async def run(
+        self, faults: Iterable[ChaosFault], seconds: float, last: Iterable[ChaosFault] = ()
+    ) -> CampaignReport:
         """Start the nodes, inject ``faults`` for ``seconds`` and then ``last``, and stop the nodes.
 
         The first violated guarantee ends the run.
@@ -115,7 +117,7 @@ class Campaign:
 
     # --- faults
 
-    async def _perform(self, fault: Fault) -> None:
+    async def _perform(self, fault: ChaosFault) -> None:
         nodes = [self.nodes[name] for name in fault.nodes]
         match fault.what:
             case "kill" | "drain" | "upgrade":

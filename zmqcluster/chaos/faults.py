@@ -14,7 +14,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from random import Random
 
-__all__ = ["CUT", "DRAIN", "FLOOD", "FREEZE", "KILL", "UPGRADE", "Fault", "faults"]
+__all__ = ["CUT", "DRAIN", "FLOOD", "FREEZE", "KILL", "UPGRADE", "ChaosFault", "faults"]
 
 KILL, FREEZE, CUT, DRAIN, UPGRADE, FLOOD = "kill", "freeze", "cut", "drain", "upgrade", "flood"
 LONGEST_S = 6.0  # three times the default timeout of the failure detector
@@ -23,7 +23,7 @@ SHORTEST_FLOOD_S = 1.0  # a shorter one may fit into the queue
 
 
 @dataclass(frozen=True, slots=True)
-class Fault:
+class ChaosFault:
     """``what`` happens to ``nodes`` and ends after ``seconds``. A cut separates ``nodes`` from all others."""
 
     what: str
@@ -34,7 +34,7 @@ class Fault:
         return f"{self.what} {', '.join(self.nodes)} for {self.seconds:.1f} s"
 
 
-def faults(random: Random, nodes: Sequence[str], kinds: Sequence[str]) -> Iterator[Fault]:
+def faults(random: Random, nodes: Sequence[str], kinds: Sequence[str]) -> Iterator[ChaosFault]:
     """Yield faults endlessly, more short ones than long ones: a blip is a fault too.
 
     One node is killed at a time, because ``ensure`` promises that a worker survives the loss of one.
@@ -43,4 +43,4 @@ def faults(random: Random, nodes: Sequence[str], kinds: Sequence[str]) -> Iterat
         what = random.choice(kinds)
         count = random.randint(1, max(1, len(nodes) // 2)) if what == CUT else 1
         seconds = LONGEST_S * random.random() ** 2 + (SHORTEST_FLOOD_S if what == FLOOD else SHORTEST_S)
-        yield Fault(what, tuple(sorted(random.sample(nodes, count))), seconds)
+        yield ChaosFault(what, tuple(sorted(random.sample(nodes, count))), seconds)

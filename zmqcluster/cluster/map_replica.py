@@ -29,7 +29,12 @@ from zmqcluster.protocol.replication.entries import PID, Entry
 from zmqcluster.protocol.replication.keys import Key
 from zmqcluster.protocol.replication.reader_window import SLOW_BYTES
 from zmqcluster.protocol.replication.replicated_map import ReplicatedMap
-from zmqcluster.protocol.replication.replication_messages import MarkReached, StreamDelta, StreamFetch, StreamSnapshot
+from zmqcluster.protocol.replication.replication_messages import (
+    ReadMarkReached,
+    StreamDelta,
+    StreamFetch,
+    StreamSnapshot,
+)
 from zmqcluster.protocol.replication.undecoded_entries import EntryUndecoded
 from zmqcluster.runtime.barrier import CATCH_UPS
 from zmqcluster.runtime.fairness import wait_until
@@ -133,7 +138,7 @@ class MapReplica(Replica):
             self._readers.count_answer(peer, inner, self.now_ms())
 
     def _take_message(self, peer: str, inner: Any, now_ms: int) -> None:
-        if type(inner) is MarkReached:
+        if type(inner) is ReadMarkReached:
             self._readers.on_mark_reached(peer, inner, now_ms)
         elif type(inner) is StreamFetch:
             after = self._readers.missed_after(peer, inner.after if inner.stream == self._me else -1)

@@ -8,7 +8,7 @@ from typing import Any
 
 from zmqcluster.core import message_bytes
 from zmqcluster.protocol.replication.reader_window import Patience, ReaderWindow
-from zmqcluster.protocol.replication.replication_messages import MarkReached, StreamDelta, StreamSnapshot
+from zmqcluster.protocol.replication.replication_messages import ReadMarkReached, StreamDelta, StreamSnapshot
 
 __all__ = ["ReplicaReaders"]
 
@@ -87,7 +87,7 @@ class ReplicaReaders:
         window.sequence = max(window.sequence, after)
         return window.sequence
 
-    def on_mark_reached(self, peer: str, mark: MarkReached, now_ms: int) -> None:
+    def on_mark_reached(self, peer: str, mark: ReadMarkReached, now_ms: int) -> None:
         """Record the progress of ``peer``."""
         if (window := self._windows.get(peer)) is not None:
             window.on_mark_reached(mark, now_ms)

@@ -60,7 +60,7 @@ def _back_up(options: Options) -> None:
             raise ConfigError(f"{taken} exists, and a backup overwrites nothing: name a new file")
     from zmqcluster.stores.sqlite import backup as sqlite_backup  # slow to import
 
-    contents = Contents()
+    contents = BackupContents()
     with closing(module.read_rows(store)) as rows:
         sqlite_backup.write_backup(file, contents.count(rows))
     print_text(f"{file} has {contents}")
@@ -73,7 +73,7 @@ def _restore(options: Options) -> None:
     _check_backup(file)
     if isinstance(store, Path) and store.exists() and store.samefile(file):
         raise ConfigError(f"{file} is the store itself: name a backup, or another store with --store")
-    contents = Contents()
+    contents = BackupContents()
     with closing(sqlite_backup.read_rows(file)) as rows:
         first = list(islice(rows, 1))  # which checks the file, before a new store is created
         items = contents.count(chain(first, rows))
@@ -141,7 +141,7 @@ def _check_backup(file: Path) -> None:
         )
 
 
-class Contents:
+class BackupContents:
     """Counts what passes: the states of servers by kind, the rows of their Logs and Tables, and the messages."""
 
     def __init__(self) -> None:

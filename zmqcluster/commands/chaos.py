@@ -21,7 +21,7 @@ from random import Random, SystemRandom
 from typing import Any
 
 from zmqcluster.chaos import counters
-from zmqcluster.chaos.campaign import Campaign, MergedJournal, Report
+from zmqcluster.chaos.campaign import Campaign, CampaignReport, MergedJournal
 from zmqcluster.chaos.faults import CUT, DRAIN, FLOOD, FREEZE, KILL, UPGRADE, faults
 from zmqcluster.chaos.flood import ANSWERED, REFUSED, TIMED_OUT
 from zmqcluster.chaos.node_process import NodeProcess
@@ -92,7 +92,7 @@ def _settings(options: Options, folder: Path) -> list[dict[str, Any]]:
     return [{"name": name, "cookie": cookie, **program} for name in names]
 
 
-def _lines(report: Report) -> list[str]:
+def _lines(report: CampaignReport) -> list[str]:
     failures = ", ".join(f"{count:,} {name}" for name, count in report.failures.most_common())
     settled = f"{max(report.settled_s):.1f} s at most" if report.settled_s else "never"
     answered, refused, timed_out = (report.flooded[each] for each in (ANSWERED, REFUSED, TIMED_OUT))

@@ -88,7 +88,7 @@ Part = ExportedState | list[Row] | ExportedLetter
 
 def read_export(file: Path) -> Iterator[Part]:
     """Iterate over the contents of a file; ``-`` is standard input. Raises ConfigError at the first invalid line."""
-    with closing(Parser()) as parser:
+    with closing(ExportParser()) as parser:
         for number, text in _lines(file):
             try:
                 line = json.loads(text, object_pairs_hook=_object_of)
@@ -128,7 +128,7 @@ def _object_of(pairs: list[tuple[str, Any]]) -> Line:
     return found
 
 
-class Parser:
+class ExportParser:
     """Checks that the lines of each server are complete. ``key`` is the server whose end is expected."""
 
     def __init__(self) -> None:

@@ -28,13 +28,13 @@ from zmqcluster.commands.command import (
 from zmqcluster.discovery.static import Static
 from zmqcluster.errors import ConfigError
 from zmqcluster.gateway.addresses import CONNECT
-from zmqcluster.gateway.bridge import Settings
+from zmqcluster.gateway.bridge import GatewaySettings
 from zmqcluster.gateway.curve import load_curve
 from zmqcluster.gateway.dialing import Dialer
 from zmqcluster.gateway.formats import FORMATS
 from zmqcluster.gateway.frames import FRAMINGS
-from zmqcluster.gateway.listening import Listener
-from zmqcluster.gateway.server import Endpoint, Gateway
+from zmqcluster.gateway.listening import GatewayListener
+from zmqcluster.gateway.server import Gateway, GatewayEndpoint
 from zmqcluster.monitoring.hidden_node import full_name_of
 from zmqcluster.runtime.broadcasts.protocol.patterns import check_pattern
 from zmqcluster.shown_text import printable
@@ -81,7 +81,9 @@ def _perform(options: Options) -> None:
         for option in ENDPOINT_OPTIONS:
             for address, pattern in getattr(options, option):
                 _check_pattern(pattern, option, options.frames)
-                endpoints.append(Endpoint(option, _source_of(address, settings.curve is not None, stack), pattern))
+                endpoints.append(
+                    GatewayEndpoint(option, _source_of(address, settings.curve is not None, stack), pattern)
+                )
         if not endpoints:
             raise ConfigError("name an endpoint with --out, --in or --requests, as in --out tcp://127.0.0.1:5556 '>'")
         asyncio.run(Gateway(bus, endpoints, settings, _report).run())
@@ -101,13 +103,13 @@ def _check_pattern(pattern: str, option: str, frames: str) -> None:
         raise ConfigError(f"with --frames spaced a name ends at the first space, so none can match {pattern!r}")
 
 
-def _source_of(endpoint: str, has_curve: bool, stack: ExitStack) -> Listener | Dialer:
+def _source_of(endpoint: str, has_curve: bool, stack: ExitStack) -> GatewayListener | Dialer:
     if endpoint.startswith(CONNECT):
         return Dialer(endpoint, has_curve)
-    return Listener(endpoint, has_curve, stack)
+    return GatewayListener(endpoint, has_curve, stack)
 
 
-def _settings_of(options: Options) -> Settings:
+def _settings_of(options: Options) -> GatewaySettings:
     if not 1 <= options.max_bytes <= PAYLOAD_BYTES_MAX:
         raise ConfigError(f"--max-bytes must be between 1 and {PAYLOAD_BYTES_MAX}")
     if options.timeout == 0:
@@ -121,7 +123,7 @@ def _settings_of(options: Options) -> Settings:
         curve = load_curve(options.curve_key, options.curve_clients)
     payload_format = FORMATS[options.format](options.max_bytes)
     replay_s = checked_seconds(options.replay, "--replay")
-    return Settings(payload_format, FRAMINGS[options.frames], curve, options.sequence, options.timeout, replay_s)
+    return GatewaySettings(payload_format, FRAMINGS[options.frames], curve, options.sequence, options.timeout, replay_s)
 
 
 def _bus_of(options: Options) -> AsyncBus:

@@ -50,7 +50,7 @@ MOVED_ON = "it has started meanwhile, and has ended: list the jobs again"
 UNSURE = "zmqcluster: the command has ended early, and further repairs may be queued: see the command mail"
 
 
-class Repair(NamedTuple):
+class JobRepair(NamedTuple):
     key: Key
     command: str
     job_id: str
@@ -65,8 +65,8 @@ class JobRepairs:
         self._store, self._options = store, options
         self._value = _parsed(options.value)
         self._letters = RepairLetters(store, options.kind)
-        self._unsent: dict[Key, list[Repair]] = {}
-        self._sent: dict[bytes, Repair] = {}  # by the id of the letter
+        self._unsent: dict[Key, list[JobRepair]] = {}
+        self._sent: dict[bytes, JobRepair] = {}  # by the id of the letter
         self._stored: dict[bytes, Letter] = {}  # at the last look
         self._counts = Counter[str]()
         self._seen: set[tuple[Key, str]] = set()
@@ -90,7 +90,7 @@ class JobRepairs:
     async def _cancel_unstarted(self, selection: JobSelection) -> None:
         """Replace the letters of the selected jobs. The reading may meet their cancellations, which are letters too."""
         async for work, job, method in selection.unstarted():
-            repair = Repair(work.key, "cancel", job.id, {})
+            repair = JobRepair(work.key, "cancel", job.id, {})
             if job.status == "cancelled" and (self._options.id is None or self._counts):
                 continue
             if await self._may_interrupt_others(work):
@@ -127,7 +127,7 @@ class JobRepairs:
         else:
             self._unsent.setdefault(job.key, []).append(repair)
 
-    def _repair_of(self, job: SavedJob) -> Repair:
+    def _repair_of(self, job: SavedJob) -> JobRepair:
         options, command = self._options, self._options.repair
         keywords: dict[str, Any] = {} if job.failure is None else {"attempt": job.record.attempt}
         if command == "retry":
@@ -135,7 +135,7 @@ class JobRepairs:
         elif command == "signal":
             wait = job.record.last_wait(options.send)
             keywords.update(name=options.send, value=self._value, wait=wait)
-        return Repair(job.key, "discard" if command == "cancel" and job.failure else command, job.info.id, keywords)
+        return JobRepair(job.key, "discard" if command == "cancel" and job.failure else command, job.info.id, keywords)
 
     async def _deliver(self) -> None:
         now_s = asyncio.get_running_loop().time
@@ -149,7 +149,7 @@ class JobRepairs:
     async def _send(self) -> int:
         """Return how many letters were sent."""
         busy = {repair.key for repair in self._sent.values()}
-        keys, ready = [key for key in self._unsent if key not in busy], list[Repair]()
+        keys, ready = [key for key in self._unsent if key not in busy], list[JobRepair]()
         for first in range(0, len(keys), BATCH_MAX):
             ready += await self._take(keys[first : first + BATCH_MAX])
         for first in range(0, len(ready), BATCH_MAX):
@@ -158,12 +158,12 @@ class JobRepairs:
             self._sent.update((letter.id, repair) for letter, repair in batch.items())
         return len(ready)
 
-    def _letter_of(self, repair: Repair) -> Letter:
+    def _letter_of(self, repair: JobRepair) -> Letter:
         if repair.unstarted_method:  # unlike a repair, this also reaches a start that its worker has put off
             return self._letters.make_call(repair.key, f"{repair.unstarted_method}.cancel", (repair.job_id,), {})
         return self._letters.make(repair.key, repair.command, repair.job_id, repair.keywords)
 
-    async def _take(self, keys: list[Key]) -> list[Repair]:
+    async def _take(self, keys: list[Key]) -> list[JobRepair]:
         """Return the repairs for which these workers have room."""
         if self._options.repair != "retry":
             return [repair for key in keys for repair in self._unsent.pop(key)]
@@ -201,7 +201,7 @@ class JobRepairs:
         successes = {"cancelled", "delivered" if self._options.timeout else "queued"}
         return DONE if self._counts.keys() <= successes else FAILED
 
-    def _report(self, repair: Repair, outcome: str, problem: str = "") -> None:
+    def _report(self, repair: JobRepair, outcome: str, problem: str = "") -> None:
         self._counts[outcome] += 1
         problem = problem.replace(" from_step", " --from-step").replace("with force", "with --force")
         problem = problem.replace("with repeat", "with --repeat")

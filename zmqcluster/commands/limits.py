@@ -29,7 +29,7 @@ from zmqcluster.commands.command import (
 )
 from zmqcluster.commands.readable_jobs import job_lines
 from zmqcluster.commands.repair_letters import POLL_S, WAIT_S, RepairLetters
-from zmqcluster.durable.limits.settings import SHOWN_HOLDERS_MAX, Settings, checked_settings, key_of_limit
+from zmqcluster.durable.limits.settings import SHOWN_HOLDERS_MAX, LimitSettings, checked_settings, key_of_limit
 from zmqcluster.durable.mail.letter import describe
 from zmqcluster.errors import ConfigError
 from zmqcluster.monitoring.open_work.saved_holder import SavedHolder, read_holders, read_reservations
@@ -71,7 +71,8 @@ def _override(options: Options) -> Override | None:
         return None
     if options.name is None:
         raise ConfigError("change which limit? write its name first, such as: limits models --set running=0")
-    resets = () if options.reset is None else checked_settings(dict.fromkeys(options.reset or Settings.__annotations__))
+    all_names = LimitSettings.__annotations__
+    resets = () if options.reset is None else checked_settings(dict.fromkeys(options.reset or all_names))
     return checked_settings(dict(map(_setting, options.set or ()))), [*resets]
 
 

@@ -28,7 +28,7 @@ NO_VALUE = EncodedValue(b"\xfe")  # no value has this tag
 PAGE_HITS = 250
 
 
-class Sample(NamedTuple):
+class ValueSample(NamedTuple):
     """What the states with one value show of it. ``is_known`` is false if they were saved without the attribute."""
 
     value: EncodedValue
@@ -64,17 +64,17 @@ class PrintedValues:
             print_remark(f"zmqcluster: no state has a member named {text:.80}, so the bound is taken as a value")
         return value
 
-    async def _sample_of(self, value: object) -> Sample | None:
+    async def _sample_of(self, value: object) -> ValueSample | None:
         try:
             start = self._matches.start + encode_value(value, self._types)
         except ValueError:  # the query reports it
             return None
         return await self._first(start, start + AFTER_ALL_KEYS)
 
-    async def _members(self) -> list[Sample]:
+    async def _members(self) -> list[ValueSample]:
         """Return a sample of each value; none if the attribute is not an enum."""
         prefix = self._matches.start
-        samples: list[Sample] = []
+        samples: list[ValueSample] = []
         start = prefix + FIRST_AFTER_NONE
         while (sample := await self._first(start, self._matches.end)) is not None:
             if sample.is_known and not sample.has_member:
@@ -84,12 +84,12 @@ class PrintedValues:
         known = [each if each.is_known else await self._first_known(each) for each in samples]
         return [each for each in known if each.has_member]
 
-    async def _first(self, start: bytes, end: bytes) -> Sample | None:
+    async def _first(self, start: bytes, end: bytes) -> ValueSample | None:
         wanted = self._matches._replace(start=start, end=end, count_max=1)
         _, (hits, _) = await self._store.read_index(wanted)
         return self._sample(hits[0]) if hits else None
 
-    async def _first_known(self, default: Sample) -> Sample:
+    async def _first_known(self, default: ValueSample) -> ValueSample:
         """States that are older than the attribute have its default in the index, and do not show its name."""
         start = self._matches.start + default.value
         wanted = self._matches._replace(start=start, end=start + AFTER_ALL_KEYS, count_max=PAGE_HITS)
@@ -100,11 +100,11 @@ class PrintedValues:
                 return known or default
             wanted = wanted._replace(after=(hits[-1].key, hits[-1].name))
 
-    def _sample(self, hit: Hit) -> Sample:
+    def _sample(self, hit: Hit) -> ValueSample:
         value = first_value(hit.key.removeprefix(self._matches.start))
         with suppress(DecodeError):  # the line of such a state says so
             entries = {} if hit.saved.state is None else noted_entries(hit.saved.state)
             content = entries.get(self._attribute, entries.get(MACHINE_STATE) if self._attribute == "state" else None)
             if content is not None:
-                return Sample(value, True, shown(readable_value(content)), has_member(content))
-        return Sample(value)
+                return ValueSample(value, True, shown(readable_value(content)), has_member(content))
+        return ValueSample(value)

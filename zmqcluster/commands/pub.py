@@ -18,7 +18,7 @@ from typing import TextIO
 from zmqcluster.bus.checks import checked_topic
 from zmqcluster.commands.command import Command, Options, print_remark, utf_8_text
 from zmqcluster.commands.command_bus import CommandBus, add_bus_options
-from zmqcluster.commands.recording import Line, read_lines
+from zmqcluster.commands.recording import RecordedLine, read_lines
 from zmqcluster.commands.shell_values import typed_value
 from zmqcluster.errors import ConfigError, FrameTooLarge, UsageError
 from zmqcluster.native.notes import Undecoded
@@ -104,7 +104,7 @@ def _check_file(file: TextIO, *, needs_time: bool) -> None:
     file.seek(start)
 
 
-def _with_remarks(lines: Iterable[Line]) -> Iterator[Line]:
+def _with_remarks(lines: Iterable[RecordedLine]) -> Iterator[RecordedLine]:
     """Yield the lines that have a message, and say where the replay differs from the original."""
     was_exact = True
     for line in lines:
@@ -117,7 +117,7 @@ def _with_remarks(lines: Iterable[Line]) -> Iterator[Line]:
         yield line
 
 
-def _paced(lines: Iterable[Line]) -> Iterator[Line]:
+def _paced(lines: Iterable[RecordedLine]) -> Iterator[RecordedLine]:
     """Yield each line when it is due. Delays do not add up, and a time that goes backwards is no pause."""
     previous = None
     due_s = 0.0
@@ -139,7 +139,7 @@ def _sleep_until(due_s: float) -> None:
         time.sleep(min(left_s, SLEEP_S_MAX))
 
 
-def _publish_lines(bus: CommandBus, lines: Iterable[Line]) -> None:
+def _publish_lines(bus: CommandBus, lines: Iterable[RecordedLine]) -> None:
     count = 0
     checked: set[str] = set()
     try:

@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Any
 
 from zmqcluster.durable.rows.collection import RowReader
-from zmqcluster.durable.rows.stored_format import LOG, ROWS, Head, heads_of
+from zmqcluster.durable.rows.stored_format import LOG, ROWS, CollectionHead, heads_of
 from zmqcluster.durable.state.state_format import entry_of
 from zmqcluster.errors import DecodeError
 from zmqcluster.monitoring.readable_state import readable_value, shown
@@ -23,7 +23,7 @@ class ReadableRows:
     """``attributes`` are the Logs and Tables of ``state`` by name; none if it is damaged."""
 
     def __init__(self, state: bytes) -> None:
-        self.attributes: dict[str, Head] = {}
+        self.attributes: dict[str, CollectionHead] = {}
         with suppress(*DAMAGED):
             self.attributes = heads_of({ROWS: entry_of(state, ROWS) or {}})
         self._collections = {head.collection: (name, head, *head.key_range) for name, head in self.attributes.items()}

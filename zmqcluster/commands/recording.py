@@ -22,7 +22,7 @@ from zmqcluster.monitoring.readable_state import CLASS
 from zmqcluster.native.codec import encode, split_parts
 from zmqcluster.secret_text import MASK
 
-__all__ = ["Line", "read_lines"]
+__all__ = ["RecordedLine", "read_lines"]
 
 LINE_CHARS_MAX = 2 * MESSAGE_BYTES_MAX
 CONTENTS = ("message", "payload", "lost", "unreadable")
@@ -32,7 +32,7 @@ LIST_OF_ONE = b"\x91"
 
 
 @dataclass(frozen=True, slots=True)
-class Line:
+class RecordedLine:
     """One line of a recording.
 
     Attributes:
@@ -48,7 +48,7 @@ class Line:
     is_inexact: bool = False
 
 
-def read_lines(file: TextIO, *, needs_time: bool) -> Iterator[Line]:
+def read_lines(file: TextIO, *, needs_time: bool) -> Iterator[RecordedLine]:
     """Yield the lines that are not empty. Raises ConfigError with the number of the first bad one."""
     for number, text in enumerate(iter(partial(file.readline, LINE_CHARS_MAX), ""), 1):
         if len(text) == LINE_CHARS_MAX:
@@ -78,11 +78,11 @@ def _fields_of(text: str) -> dict[str, Any]:
     return fields
 
 
-def _line_of(number: int, fields: dict[str, Any], needs_time: bool) -> Line:
+def _line_of(number: int, fields: dict[str, Any], needs_time: bool) -> RecordedLine:
     if "topic" not in fields or sum(name in fields for name in CONTENTS) != 1:
         raise ConfigError(f"it needs a 'topic', and either a 'message' or a 'payload', but has {list(fields)!r:.200}")
     if "lost" in fields:
-        return Line(number)
+        return RecordedLine(number)
     if "unreadable" in fields:
         raise ConfigError(f"tap could not show this message: {USE_EXACT}")
     topic = checked_topic(fields["topic"])
@@ -90,8 +90,8 @@ def _line_of(number: int, fields: dict[str, Any], needs_time: bool) -> Line:
     if needs_time:
         time_s = _time_s(fields.get("time"))
     if "payload" in fields:
-        return Line(number, topic, _payload_of(fields["payload"]), time_s)
-    return Line(number, topic, encode(_value_of(fields["message"])), time_s, is_inexact="time" in fields)
+        return RecordedLine(number, topic, _payload_of(fields["payload"]), time_s)
+    return RecordedLine(number, topic, encode(_value_of(fields["message"])), time_s, is_inexact="time" in fields)
 
 
 def _time_s(text: Any) -> float:

@@ -41,7 +41,7 @@ FORMER_LIVES_MAX = 16  # an Undelivered that is in transit through more imports 
 REPEAT = "The import is incomplete: repeat it"
 
 
-class Refused(Exception):
+class ImportRefused(Exception):
     """The store has refused a change of the import."""
 
 
@@ -71,7 +71,7 @@ class Spool:
         self._file.close()
 
 
-class Server(NamedTuple):
+class ImportedServer(NamedTuple):
     """A server to save, with the last of its rows. ``loaded`` is set if the others have been written."""
 
     exported: ExportedState
@@ -108,7 +108,7 @@ async def import_states(store: Store, file: Path, kind: str | None = None, name:
             )
         try:
             await StateImport(store, rows).run(servers, letters, states_count)
-        except Refused as refused:
+        except ImportRefused as refused:
             print_remark(f"zmqcluster: {refused}")
             return FAILED
     return DONE
@@ -131,7 +131,7 @@ class StateImport:
         self._writer = f"import {uuid4()}"
         self._indexes = ImportWithdrawal(rows)
         self._numbers = count(1)
-        self._batch: dict[Key, Server] = {}
+        self._batch: dict[Key, ImportedServer] = {}
         self._rows_count = self._size_bytes = 0  # of the next transaction
 
     async def run(self, servers: Spool, letters: Spool, states_count: int) -> None:
@@ -159,7 +159,7 @@ class StateImport:
             if isinstance(part, tuple):
                 exported = ExportedState._make(part)
                 await self._add(server)
-                server, began_ms = Server(exported, secrets.randbits(63) or 1, [], None), now_ms()
+                server, began_ms = ImportedServer(exported, secrets.randbits(63) or 1, [], None), now_ms()
                 self._size_bytes += len(exported.state)
                 continue
             assert server is not None
@@ -175,19 +175,19 @@ class StateImport:
     def _is_full(self) -> bool:
         return len(self._batch) >= STATES_MAX or self._rows_count >= ROWS_MAX or self._size_bytes >= BYTES_MAX
 
-    async def _add(self, server: Server | None) -> None:
+    async def _add(self, server: ImportedServer | None) -> None:
         if server is not None:
             self._batch[server.exported.key] = server  # a file may repeat a server
             if self._is_full() or server.loaded is not None:
                 await self._flush()
 
-    async def _stage(self, server: Server, began_ms: int) -> Server:
+    async def _stage(self, server: ImportedServer, began_ms: int) -> ImportedServer:
         """Write the rows that ``server`` has so far, and keep the state that it has in the store."""
         key, life = server.exported.key, server.life
         if not server.rows:
             return server
         if now_ms() - began_ms > IMPORT_MS_MAX // 2:
-            raise Refused(f"{key.kind} {key.name!r} has taken so long that its rows may be removed. {REPEAT}")
+            raise ImportRefused(f"{key.kind} {key.name!r} has taken so long that its rows may be removed. {REPEAT}")
         loaded = server.loaded or (await self._store.load([key]))[0]
         state = with_entries(loaded.state or encode({}), {IMPORTING: [life, began_ms]})
         version = server.exported.version if loaded.state is None else loaded.version
@@ -207,7 +207,7 @@ class StateImport:
             if self._rows is not None and names_a_life(saved.state or b""):
                 await remove_ended_lives(self._rows, key, now_ms())
 
-    def _change_of(self, server: Server, loaded: int) -> Change:
+    def _change_of(self, server: ImportedServer, loaded: int) -> Change:
         exported, has_rows = server.exported, bool(server.rows or server.loaded)
         entries: dict[str, object] = {LIFE: server.life} if has_rows else {}
         if (life := entry_of(exported.state, LIFE)) is not None:
@@ -228,7 +228,7 @@ class StateImport:
             await self._indexes.withdraw(kinds)
         if refused := [change for change, is_saved in zip(changes, answers, strict=True) if not is_saved]:
             await self._indexes.finish()
-            raise Refused(f"{len(refused)} states are in use, such as {refused[0].key.name!r}. {REPEAT}")
+            raise ImportRefused(f"{len(refused)} states are in use, such as {refused[0].key.name!r}. {REPEAT}")
 
     # --- mail
 
@@ -249,7 +249,7 @@ class StateImport:
             change = Change(note, self._writer, loaded, 1, encode({"letters": done_count}))
             sent = list({(letter.to, letter.id): letter for letter in batch}.values())
             if not (await self._store.save([RowChange.of(change, RowWrites(next(self._numbers), 1, sent=sent))]))[0]:
-                raise Refused(f"another process imports the same file. {REPEAT}")
+                raise ImportRefused(f"another process imports the same file. {REPEAT}")
 
 
 def _batches(letters: Iterable[Letter]) -> Iterator[list[Letter]]:

@@ -24,7 +24,7 @@ from zmqcluster.cluster.replica_keys import replica_name
 from zmqcluster.commands.command import Command, Options, add_security, print_remark, security_of, utf_8_text
 from zmqcluster.commands.running_scopes import check_scope, nodes_of_this_host, required_nodes_of_this_host
 from zmqcluster.commands.tap_backlog import TapBacklog
-from zmqcluster.commands.tap_lines import Arrival, Loss, exact_line, json_line, text_line
+from zmqcluster.commands.tap_lines import TappedBroadcast, TappedGap, exact_line, json_line, text_line
 from zmqcluster.commands.tapped_nodes import TappedNodes
 from zmqcluster.core import current_scheduler
 from zmqcluster.daemon_threads import DaemonThreads
@@ -55,7 +55,7 @@ def _perform(options: Options) -> None:
     seeds = nodes_of_this_host if peer is None else lambda: [str(peer)]
     if peer is None:
         required_nodes_of_this_host()
-    output = Output(backlog, _form_of(options))
+    output = TapOutput(backlog, _form_of(options))
     try:
         run_hidden_node(_tap, name, backlog, output, seeds, peer=peer, purpose="tap", **security_of(options))
     except KeyboardInterrupt:
@@ -63,7 +63,7 @@ def _perform(options: Options) -> None:
         raise
 
 
-def _form_of(options: Options) -> Callable[[Arrival | Loss], str]:
+def _form_of(options: Options) -> Callable[[TappedBroadcast | TappedGap], str]:
     if options.exact:
         return exact_line
     if sys.stdout.isatty():
@@ -71,7 +71,7 @@ def _form_of(options: Options) -> Callable[[Arrival | Loss], str]:
     return json_line
 
 
-async def _tap(name: str, backlog: TapBacklog, output: Output, seeds: Callable[[], list[str]]) -> None:
+async def _tap(name: str, backlog: TapBacklog, output: TapOutput, seeds: Callable[[], list[str]]) -> None:
     topics = topics_of(current_scheduler(), name)
     topics.set_bus(is_open=True)
     topics.add_sink(backlog)
@@ -85,10 +85,10 @@ async def _tap(name: str, backlog: TapBacklog, output: Output, seeds: Callable[[
         topics.remove_sink(backlog)
 
 
-class Output:
+class TapOutput:
     """Writes a backlog to stdout."""
 
-    def __init__(self, backlog: TapBacklog, line_of: Callable[[Arrival | Loss], str]) -> None:
+    def __init__(self, backlog: TapBacklog, line_of: Callable[[TappedBroadcast | TappedGap], str]) -> None:
         self._backlog = backlog
         self._line_of = line_of
         self._thread = DaemonThreads(1, "zmqcluster-tap")

@@ -6,7 +6,7 @@ import asyncio
 import time
 from collections import deque
 
-from zmqcluster.commands.tap_lines import Arrival, Loss
+from zmqcluster.commands.tap_lines import TappedBroadcast, TappedGap
 from zmqcluster.core import Delivery, Gap, Sink, current_scheduler
 from zmqcluster.runtime.overload import report_overload
 
@@ -19,7 +19,7 @@ BATCH_BYTES_MAX = 64 * 1024
 
 
 class TapBacklog(Sink):
-    """While it is full, further broadcasts are counted in one Loss."""
+    """While it is full, further broadcasts are counted in one TappedGap."""
 
     def __init__(self, scope: str, pattern: str) -> None:
         everything_matching = (pattern, True, False)
@@ -27,7 +27,7 @@ class TapBacklog(Sink):
         self.scope = scope
         self.has_items = asyncio.Event()
         self._pattern = pattern
-        self._items: deque[Arrival | Loss] = deque()
+        self._items: deque[TappedBroadcast | TappedGap] = deque()
         self._size_bytes = 0
 
     def put(self, delivery: Delivery) -> None:
@@ -36,25 +36,25 @@ class TapBacklog(Sink):
             report_overload(current_scheduler(), "subscriber_lagged", self.scope, 1)
             return
         payload = bytes(delivery.encoded_value)
-        self._items.append(Arrival(time.time(), delivery.topic, delivery.publisher, payload))
+        self._items.append(TappedBroadcast(time.time(), delivery.topic, delivery.publisher, payload))
         self._size_bytes += len(payload)
         self.has_items.set()
 
     def report_gap(self, gap: Gap) -> None:
-        if self._items and isinstance(self._items[-1], Loss):
+        if self._items and isinstance(self._items[-1], TappedGap):
             self._items[-1].count += gap.count
         else:
-            self._items.append(Loss(time.time(), self._pattern, gap.count))
+            self._items.append(TappedGap(time.time(), self._pattern, gap.count))
         self.has_items.set()
 
-    def take_batch(self) -> list[Arrival | Loss]:
+    def take_batch(self) -> list[TappedBroadcast | TappedGap]:
         """Remove and return the oldest items."""
-        batch: list[Arrival | Loss] = []
+        batch: list[TappedBroadcast | TappedGap] = []
         batch_bytes = 0
         while self._items and len(batch) < BATCH_MAX and batch_bytes < BATCH_BYTES_MAX:
             item = self._items.popleft()
             batch.append(item)
-            if isinstance(item, Arrival):
+            if isinstance(item, TappedBroadcast):
                 batch_bytes += len(item.payload)
         self._size_bytes -= batch_bytes
         if not self._items:

@@ -23,7 +23,7 @@ from zmqcluster.monitoring.readable_state import CLASS, readable_value, shown
 from zmqcluster.monitoring.shown_values import sendable, written
 from zmqcluster.shown_text import printable
 
-__all__ = ["UNREADABLE", "Arrival", "Loss", "exact_line", "json_line", "readable_message", "text_line"]
+__all__ = ["UNREADABLE", "TappedBroadcast", "TappedGap", "exact_line", "json_line", "readable_message", "text_line"]
 
 LONG_INTEGER = 10**4300  # from here on, Python refuses to write or read the decimal digits
 TEXT_BYTES_MAX = 4_000  # a terminal gets only the size of longer bytes
@@ -31,7 +31,7 @@ UNREADABLE = (DecodeError, TypeError, ValueError, RecursionError)
 
 
 @dataclass(slots=True)
-class Arrival:
+class TappedBroadcast:
     """A broadcast, and when it has reached the command."""
 
     time_s: float
@@ -41,7 +41,7 @@ class Arrival:
 
 
 @dataclass(slots=True)
-class Loss:
+class TappedGap:
     """Missing broadcasts. ``topic`` is the pattern, and ``count`` is 0 if it is unknown."""
 
     time_s: float
@@ -49,8 +49,8 @@ class Loss:
     count: int
 
 
-def text_line(item: Arrival | Loss) -> str:
-    if isinstance(item, Arrival):
+def text_line(item: TappedBroadcast | TappedGap) -> str:
+    if isinstance(item, TappedBroadcast):
         text = f"{_text_of(item.payload)}  from {item.publisher}"
     elif item.count:
         text = f"(lost broadcasts: {item.count:,})"
@@ -60,8 +60,8 @@ def text_line(item: Arrival | Loss) -> str:
     return printable(f"{moment}  {item.topic}  {text}")
 
 
-def json_line(item: Arrival | Loss) -> str:
-    if isinstance(item, Loss):
+def json_line(item: TappedBroadcast | TappedGap) -> str:
+    if isinstance(item, TappedGap):
         return _json_of(item, lost=item.count or None)
     try:
         return _json_of(item, publisher=item.publisher, message=shown(masked(readable_message(item.payload))))
@@ -69,8 +69,8 @@ def json_line(item: Arrival | Loss) -> str:
         return _json_of(item, publisher=item.publisher, unreadable=_problem_of(error))
 
 
-def exact_line(item: Arrival | Loss) -> str:
-    if isinstance(item, Loss):
+def exact_line(item: TappedBroadcast | TappedGap) -> str:
+    if isinstance(item, TappedGap):
         return json_line(item)
     return _json_of(item, publisher=item.publisher, payload=b64encode(item.payload).decode())
 
@@ -105,6 +105,6 @@ def _problem_of(error: Exception) -> str:
     return type(error).__name__  # its text may show a secret
 
 
-def _json_of(item: Arrival | Loss, **fields: object) -> str:
+def _json_of(item: TappedBroadcast | TappedGap, **fields: object) -> str:
     moment = datetime.fromtimestamp(item.time_s, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
     return to_json({"time": moment, "topic": item.topic, **fields})

@@ -26,7 +26,7 @@ from starlette.responses import JSONResponse, Response, StreamingResponse
 from starlette.routing import Route
 
 from zmqcluster.cluster.replica_keys import SUPERVISORS
-from zmqcluster.dashboard.watch import ANSWER_S_MAX, Watch
+from zmqcluster.dashboard.watch import ANSWER_S_MAX, ClusterWatch
 from zmqcluster.dashboard.workers import STORE_S_MAX, saved_keys, worker_page
 from zmqcluster.errors import ClusterError, ConnectionFailed, UsageError
 from zmqcluster.monitoring import inspect
@@ -48,14 +48,14 @@ def dashboard_app(targets: Sequence[str] | None = None) -> Starlette:
     """Return the application. It shows the cluster of the node that is running when a request arrives.
 
     Args:
-        targets: see ``Watch``.
+        targets: see ``ClusterWatch``.
     """
-    watches: list[Watch] = []
+    watches: list[ClusterWatch] = []
 
-    def watch() -> Watch:
+    def watch() -> ClusterWatch:
         node = current_node()
         if not watches or watches[0].node is not node:  # the application may restart its node
-            watches[:] = [Watch(node, watches[0].targets if watches else targets)]
+            watches[:] = [ClusterWatch(node, watches[0].targets if watches else targets)]
         return watches[0]
 
     async def live(_: Request) -> Response:
@@ -78,7 +78,7 @@ def dashboard_app(targets: Sequence[str] | None = None) -> Starlette:
     return page_app(PAGE, [Route(path, endpoint) for path, endpoint in routes.items()])
 
 
-async def _events(watch: Watch) -> AsyncIterator[str]:
+async def _events(watch: ClusterWatch) -> AsyncIterator[str]:
     yield f"retry: {RECONNECT_MS}\n\n"
     async with aclosing(watch.views(STREAM_S)) as views:
         async for view in views:
@@ -97,14 +97,14 @@ async def _answer(asked: Any) -> Response:
         return JSONResponse({"problem": str(error)}, 503)
 
 
-async def _jobs(watch: Watch) -> dict[str, Any]:
+async def _jobs(watch: ClusterWatch) -> dict[str, Any]:
     kinds = await watch.open_work.ask("work lists", STORE_S_MAX) if await watch.reachable_members() else []
     if not kinds:
         return {"problem": "No node that answers runs durable servers, or has a store with any."}
     return {"kinds": kinds, "clock_ms": time.time_ns() // 1_000_000}
 
 
-async def _details(watch: Watch, name: str) -> dict[str, Any]:
+async def _details(watch: ClusterWatch, name: str) -> dict[str, Any]:
     if name not in watch.members():
         raise ConnectionFailed(name, "it is down, or not a node of this cluster")
     inspector = inspect.at(name)
@@ -126,7 +126,7 @@ async def _details(watch: Watch, name: str) -> dict[str, Any]:
     }
 
 
-async def _find(watch: Watch, text: str) -> list[dict[str, str]]:
+async def _find(watch: ClusterWatch, text: str) -> list[dict[str, str]]:
     """Return the workers that ``text`` names in full, also sleeping ones, and then the children that match it.
 
     Raises:
@@ -152,7 +152,7 @@ async def _find(watch: Watch, text: str) -> list[dict[str, str]]:
     return [*named, *(each for each in children if (each["scope"], each["id"]) not in known)][:FOUND_MAX]
 
 
-async def _find_children(watch: Watch, text: str) -> list[dict[str, str]]:
+async def _find_children(watch: ClusterWatch, text: str) -> list[dict[str, str]]:
     """Ask one node after the other: not all have replicas of the cluster supervisors, and some may not answer.
 
     Raises:

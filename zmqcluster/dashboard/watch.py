@@ -29,7 +29,7 @@ from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_identity import is_client_name
 from zmqcluster.transport.run_directory import RunDirectories
 
-__all__ = ["ANSWER_S_MAX", "Watch"]
+__all__ = ["ANSWER_S_MAX", "ClusterWatch"]
 
 log = logging.getLogger("zmqcluster.dashboard")
 
@@ -39,7 +39,7 @@ PAUSE_S = 3.0
 FIRST_TRIES = 7  # a connection to a distant region takes seconds
 
 
-class Watch:
+class ClusterWatch:
     """Polls the cluster through ``node``.
 
     Args:

@@ -45,7 +45,7 @@ class Progress:
         print(f"\r{line}\x1b[K" if self._is_terminal else line, flush=True)
 
 
-class Total(NamedTuple):
+class CurrencyTotal(NamedTuple):
     """The sum of the donations in one currency, and the sum of what the workers have saved."""
 
     currency: str
@@ -57,22 +57,22 @@ class Total(NamedTuple):
         return "equal" if self.saved == self.donated else "DIFFERENT"
 
 
-def totals(run: DemoRun, donations: list[Donation]) -> list[Total]:
+def totals(run: DemoRun, donations: list[Donation]) -> list[CurrencyTotal]:
     """Return the total of each currency."""
     donated: defaultdict[str, Decimal] = defaultdict(Decimal)
     for each in donations:
         donated[each.currency] += each.amount
     currencies = sorted(donated.keys() | run.totals.keys())
-    return [Total(each, donated[each], run.totals.get(each, Decimal(0))) for each in currencies]
+    return [CurrencyTotal(each, donated[each], run.totals.get(each, Decimal(0))) for each in currencies]
 
 
-def fund_totals(run: DemoRun, donations: list[Donation]) -> list[tuple[str, Total]]:
+def fund_totals(run: DemoRun, donations: list[Donation]) -> list[tuple[str, CurrencyTotal]]:
     """Return each region with its total in each currency."""
     donated: defaultdict[tuple[str, str], Decimal] = defaultdict(Decimal)
     for each in donations:
         donated[each.fund, each.currency] += each.amount
     return [
-        (region, Total(currency, donated[region, currency], run.funds.get((region, currency), Decimal(0))))
+        (region, CurrencyTotal(currency, donated[region, currency], run.funds.get((region, currency), Decimal(0))))
         for region, currency in sorted(donated.keys() | run.funds.keys())
     ]
 
@@ -111,13 +111,13 @@ def _times(run: DemoRun) -> Iterator[tuple[str, str]]:
         yield "throughput", f"{count / seconds:,.0f} donations/s over the last {count:,}, as fast as it goes"
 
 
-def total_table(totals: list[Total]) -> list[str]:
+def total_table(totals: list[CurrencyTotal]) -> list[str]:
     """Return the lines of the table: each total from the file and from the workers."""
     lines = [f"{'total':8}{'donated':>22}{'saved by the workers':>24}"]
     return lines + [f"{each.currency:8}{each.donated:>22,}{each.saved:>24,}   {each.verdict}" for each in totals]
 
 
-def fund_table(funds: list[tuple[str, Total]]) -> list[str]:
+def fund_table(funds: list[tuple[str, CurrencyTotal]]) -> list[str]:
     """Return the lines of the table: what each fund should have and has. Differences come first."""
     lines = [f"{'fund':26}{'donated':>22}{'received':>22}"]
     for region, each in sorted(funds, key=lambda fund: fund[1].saved == fund[1].donated)[:FUNDS_SHOWN]:

@@ -51,7 +51,7 @@ class Starts:
         return found
 
 
-class Unfinished:
+class UnansweredDonations:
     """The donations without a reply, by donor.
 
     A retry counts once as long as the worker stores the first reply. A donor therefore gets REPLIES_MAX donations,
@@ -96,7 +96,7 @@ class DemoRun:
         self.on_progress, self.on_note = on_progress, on_note
         self.total = len(donations)
         self.waiting = deque(donations)
-        self.unfinished = Unfinished()
+        self.unfinished = UnansweredDonations()
         self.receipts: dict[str, int] = {}  # their numbers, by donation
         self.starts = Starts()
         self.before: Counter[str] = Counter()  # donations by the node of their worker, until the kill

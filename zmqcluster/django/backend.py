@@ -33,7 +33,7 @@ from zmqcluster.django.framework import (
 from zmqcluster.django.lookup import Found, find_task
 from zmqcluster.django.options import Options
 from zmqcluster.django.records import ID, Record, new_request, now_s, result_of, with_attempt
-from zmqcluster.django.submission import Submission, find_uncommitted
+from zmqcluster.django.submission import TaskSubmission, find_uncommitted
 from zmqcluster.durable.jobs.tries import STEP
 from zmqcluster.durable.mail.transactional.node_lookup import is_on_node
 from zmqcluster.errors import ConfigError, UsageError
@@ -122,17 +122,17 @@ class TaskBackend(BaseTaskBackend):
             return [checks.Error(str(error), obj=f"TASKS[{self.alias!r}]", id="zmqcluster.E001")]
         return []
 
-    def _submission(self, task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Submission:
+    def _submission(self, task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskSubmission:
         self.validate_task(task)
         request = new_request(task, args, kwargs)
-        return Submission(self.parsed_options, request, result_of(self.alias, uuid4().hex, request, {}))
+        return TaskSubmission(self.parsed_options, request, result_of(self.alias, uuid4().hex, request, {}))
 
     def _result(self, result_id: str, found: Found) -> TaskResult[..., Any]:
         if found is None:
             raise TaskResultDoesNotExist(result_id)
         return result_of(self.alias, result_id, *found)
 
-    def _run_in_test(self, submission: Submission) -> TaskResult[Any, Any]:
+    def _run_in_test(self, submission: TaskSubmission) -> TaskResult[Any, Any]:
         result_id, request = submission.result.id, submission.request
         _, progress = _tasks_of_tests.setdefault(result_id, (request, {}))
         signals.task_enqueued.send_robust(type(self), task_result=submission.result)

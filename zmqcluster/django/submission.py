@@ -21,7 +21,7 @@ from zmqcluster.durable.mail.transactional.django_adapter import after_commit, h
 from zmqcluster.durable.mail.transactional.send import OtherDatabase
 from zmqcluster.integrations.django.private_names import has_committed_manually, is_in_atomic, is_manual
 
-__all__ = ["Submission", "find_uncommitted"]
+__all__ = ["TaskSubmission", "find_uncommitted"]
 
 log = logging.getLogger("zmqcluster.durable")
 
@@ -34,7 +34,7 @@ LOST = "a transaction is committed, but its task %s (%s) may be lost: %r"
 
 
 @dataclass(slots=True)
-class Submission:
+class TaskSubmission:
     options: Options
     request: Record
     result: TaskResult[Any, Any]
@@ -119,7 +119,7 @@ def find_uncommitted(result_id: str) -> Found:
     for connection in connections.all(initialized_only=True):
         for callback in waiting_callbacks(connection):
             owner = getattr(callback, "__self__", None)
-            if isinstance(owner, Submission) and owner.result.id == result_id:
+            if isinstance(owner, TaskSubmission) and owner.result.id == result_id:
                 return owner.request, {}
     return None
 

@@ -32,7 +32,7 @@ from zmqcluster.django.records import (
 )
 from zmqcluster.durable.indexes.computed import ComputedIndex
 from zmqcluster.durable.jobs.api import current_steps, end_as_failed, job
-from zmqcluster.durable.jobs.attempt import CALL, Attempt, Failure
+from zmqcluster.durable.jobs.attempt import CALL, Attempt, AttemptFailure
 from zmqcluster.durable.jobs.record import JobRecord, Outcome
 from zmqcluster.durable.jobs.steps import Steps
 from zmqcluster.durable.jobs.tries import STEP, StepFunction, run_in_thread
@@ -175,11 +175,11 @@ class TaskWorker(GenServer):
         self.progress = progress
         handover.begun = Execution(result, self.request, progress)
 
-    def _on_job_ended(self, ending: Outcome | Failure, attempt: Attempt | None) -> None:
+    def _on_job_ended(self, ending: Outcome | AttemptFailure, attempt: Attempt | None) -> None:
         progress = None if attempt is None or ending is not attempt.ending else attempt.handover(Handover).progress
         if progress is not None:
             self.progress = progress
-        elif isinstance(ending, Failure):
+        elif isinstance(ending, AttemptFailure):
             self._fail_with_job("failed", ending.error_type, ending.text)
         else:
             self._fail_with_job(ending.status)

@@ -30,7 +30,7 @@ from zmqcluster.etcd.transactions import (
     EtcdUnanswered,
     KeyValue,
     Step,
-    Transaction,
+    TransactionResult,
     WatchEnded,
     WatchEvent,
     encode_bytes,
@@ -105,7 +105,7 @@ class EtcdClient:
 
     # --- records
 
-    async def transact(self, comparisons: list[Step], then: list[Step], otherwise: list[Step]) -> Transaction:
+    async def transact(self, comparisons: list[Step], then: list[Step], otherwise: list[Step]) -> TransactionResult:
         """Perform ``then`` if all comparisons hold, else ``otherwise``; in one step, linearizable."""
         body = {"compare": comparisons, "success": then, "failure": otherwise}
         async with self._turns:
@@ -267,10 +267,10 @@ def _error_in(answer: dict[str, Any]) -> tuple[str, int] | None:
     return (error["message"], error.get("code") or error["grpc_code"]) if "message" in error else None
 
 
-def _transaction(answer: dict[str, Any]) -> Transaction:
+def _transaction(answer: dict[str, Any]) -> TransactionResult:
     ranges = [each["response_range"] for each in answer.get("responses", ()) if "response_range" in each]
     records = tuple(_record(found) for each in ranges for found in each.get("kvs", ()))
-    return Transaction(bool(answer.get("succeeded")), _revision(answer), records)
+    return TransactionResult(bool(answer.get("succeeded")), _revision(answer), records)
 
 
 def _has_time_left(answer: dict[str, Any]) -> bool:

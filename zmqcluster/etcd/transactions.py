@@ -1,7 +1,7 @@
 """Transactions of etcd v3, what they return, and what can go wrong.
 
     [is_absent("x")] ──all hold?──┬─ yes ─> [put("x", b"1", lease)]
-                                  └─ no ──> [read("x")] ─────────────> Transaction(succeeded, revision, records)
+                                  └─ no ──> [read("x")] ─────────────> TransactionResult(succeeded, revision, records)
 
 This module needs no connection, and works without the extra ``zmqcluster[etcd]``.
 """
@@ -19,7 +19,7 @@ __all__ = [
     "EtcdUnanswered",
     "KeyValue",
     "Step",
-    "Transaction",
+    "TransactionResult",
     "WatchEnded",
     "WatchEvent",
     "delete",
@@ -84,7 +84,7 @@ class WatchEvent:
 
 
 @dataclass(frozen=True, slots=True)
-class Transaction:
+class TransactionResult:
     """What a transaction did: whether all comparisons held, its revision, and the records that it has read."""
 
     succeeded: bool

@@ -12,11 +12,11 @@ from zmqcluster.gateway.formats import Format
 from zmqcluster.gateway.frames import Framing
 from zmqcluster.gateway.relay import Relay
 
-__all__ = ["Bridge", "Settings"]
+__all__ = ["Bridge", "GatewaySettings"]
 
 
 @dataclass(frozen=True, slots=True)
-class Settings:
+class GatewaySettings:
     """What applies to all endpoints."""
 
     format: Format
@@ -30,7 +30,9 @@ class Settings:
 class Bridge:
     """Base class. Only names that match ``pattern`` pass."""
 
-    def __init__(self, bus: AsyncBus, socket: AsyncSocket, relay: Relay, pattern: str, settings: Settings) -> None:
+    def __init__(
+        self, bus: AsyncBus, socket: AsyncSocket, relay: Relay, pattern: str, settings: GatewaySettings
+    ) -> None:
         self._bus = bus
         self._socket = socket
         self._relay = relay

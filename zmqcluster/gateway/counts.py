@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections import Counter
 
-__all__ = ["Counts", "Refused"]
+__all__ = ["Counts", "MessageRefused"]
 
 
-class Refused(Exception):
+class MessageRefused(Exception):
     """A message does not pass. ``reason`` is one of a few fixed words, and ``detail`` a text for people."""
 
     def __init__(self, reason: str, detail: str) -> None:

@@ -12,7 +12,7 @@ from datetime import date, time, timedelta
 from enum import Enum
 from typing import Any
 
-from zmqcluster.gateway.counts import Refused
+from zmqcluster.gateway.counts import MessageRefused
 from zmqcluster.native.json_number import sendable_number
 from zmqcluster.wire.msgpack_codec import pack_plain, unpack_plain
 
@@ -23,7 +23,7 @@ MODULES_OF_TEXTS = ("decimal", "fractions", "uuid", "pathlib", "ipaddress", "zon
 
 
 class Format:
-    """Base class. Its public methods raise only Refused."""
+    """Base class. Its public methods raise only MessageRefused."""
 
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
@@ -34,19 +34,19 @@ class Format:
             return self._decode(payload)
         except CODEC_ERRORS as error:
             problem = f"the payload cannot be decoded: {type(error).__name__}: {error}"
-            raise Refused("malformed", f"{problem}. For plain text or bytes, use --format raw") from None
+            raise MessageRefused("malformed", f"{problem}. For plain text or bytes, use --format raw") from None
 
     def decode_arguments(self, payload: bytes) -> list[Any]:
         arguments = self.decode(payload)
         if type(arguments) is not list:
-            raise Refused("malformed", f"the arguments must be a list, not {type(arguments).__name__}")
+            raise MessageRefused("malformed", f"the arguments must be a list, not {type(arguments).__name__}")
         return arguments
 
     def encode(self, value: object) -> bytes:
         try:
             payload = self._encode(value)
         except CODEC_ERRORS as error:
-            raise Refused("unencodable", str(error)) from None
+            raise MessageRefused("unencodable", str(error)) from None
         self._check_size(len(payload))
         return payload
 
@@ -61,7 +61,9 @@ class Format:
 
     def _check_size(self, size_bytes: int) -> None:
         if size_bytes > self.bytes_max:
-            raise Refused("oversized", f"the payload needs {size_bytes:,} bytes, but --max-bytes is {self.bytes_max:,}")
+            raise MessageRefused(
+                "oversized", f"the payload needs {size_bytes:,} bytes, but --max-bytes is {self.bytes_max:,}"
+            )
 
     def _simplified(self, value: Any) -> Any:
         """Return a substitute for a value whose type the format lacks. Its parts may need substitutes too."""

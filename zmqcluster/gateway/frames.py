@@ -5,7 +5,7 @@
     spaced     [name payload]             [status payload]
     bare       [payload]                  [payload]
 
-The parsers raise only Refused, and return nothing outside ``allowed``, the pattern of the endpoint.
+The parsers raise only MessageRefused, and return nothing outside ``allowed``, the pattern of the endpoint.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Any
 
 from zmqcluster.bus.checks import TOPIC_LENGTH_MAX, checked_topic
 from zmqcluster.errors import ConfigError
-from zmqcluster.gateway.counts import Refused
+from zmqcluster.gateway.counts import MessageRefused
 from zmqcluster.gateway.formats import Format
 from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST, matches
 
@@ -33,7 +33,7 @@ class Framing:
         raise NotImplementedError
 
     def join(self, name: bytes, payload: bytes) -> list[bytes]:
-        """Return the frames for a peer. ``name`` is a topic, or the status of a reply. Raises Refused."""
+        """Return the frames for a peer. ``name`` is a topic, or the status of a reply. Raises MessageRefused."""
         raise NotImplementedError
 
     def pattern_for(self, prefix: bytes, allowed: str) -> str:
@@ -59,7 +59,7 @@ class Two(Framing):
     def split(self, frames: list[bytes], allowed: str) -> tuple[str, bytes]:
         if len(frames) != 2:
             rule = f"a message must have 2 frames, a name and a payload, not {len(frames)}"
-            raise Refused("malformed", f"{rule}. For one frame, add --frames spaced or --frames bare")
+            raise MessageRefused("malformed", f"{rule}. For one frame, add --frames spaced or --frames bare")
         return _checked_name(frames[0], allowed), frames[1]
 
     def join(self, name: bytes, payload: bytes) -> list[bytes]:
@@ -76,12 +76,12 @@ class Spaced(Framing):
     def split(self, frames: list[bytes], allowed: str) -> tuple[str, bytes]:
         name, space, payload = _only_frame(frames).partition(b" ")
         if not space:
-            raise Refused("malformed", "with --frames spaced, a message is a name, a space and a payload")
+            raise MessageRefused("malformed", "with --frames spaced, a message is a name, a space and a payload")
         return _checked_name(name, allowed), payload
 
     def join(self, name: bytes, payload: bytes) -> list[bytes]:
         if b" " in name:
-            raise Refused("unencodable", "with --frames spaced, a topic cannot contain a space")
+            raise MessageRefused("unencodable", "with --frames spaced, a topic cannot contain a space")
         return [name + b" " + payload]
 
     def pattern_for(self, prefix: bytes, allowed: str) -> str:
@@ -109,7 +109,9 @@ FRAMINGS: Mapping[str, Framing] = {"two": Two(), "spaced": Spaced(), "bare": Bar
 
 def _only_frame(frames: list[bytes]) -> bytes:
     if len(frames) != 1:
-        raise Refused("malformed", f"with --frames spaced or bare, a message must have 1 frame, not {len(frames)}")
+        raise MessageRefused(
+            "malformed", f"with --frames spaced or bare, a message must have 1 frame, not {len(frames)}"
+        )
     return frames[0]
 
 
@@ -119,9 +121,9 @@ def _checked_name(frame: bytes, allowed: str) -> str:
         name = checked_topic(frame.decode())
     except (UnicodeDecodeError, ConfigError):
         rule = f"a name is 1 to {TOPIC_LENGTH_MAX} characters in UTF-8, without wildcards"
-        raise Refused("malformed", f"{rule}, not {frame[:60]!r}") from None
+        raise MessageRefused("malformed", f"{rule}, not {frame[:60]!r}") from None
     if not matches(allowed, name):
-        raise Refused("forbidden", f"{name!r} does not match {allowed!r}")
+        raise MessageRefused("forbidden", f"{name!r} does not match {allowed!r}")
     return name
 
 
@@ -133,8 +135,8 @@ def _widened(prefix: bytes, allowed: str) -> str:
     text = prefix.decode(errors="replace")
     if len(text) > TOPIC_LENGTH_MAX or ONE in text or REST in text:
         rule = "a SUB subscribes to the beginning of a topic, such as 'sensor.', without wildcards"
-        raise Refused("malformed", f"{rule}, not to {prefix[:60]!r}")
-    forbidden = Refused("forbidden", f"no topic that begins with {text!r} matches {allowed!r}")
+        raise MessageRefused("malformed", f"{rule}, not to {prefix[:60]!r}")
+    forbidden = MessageRefused("forbidden", f"no topic that begins with {text!r} matches {allowed!r}")
     complete = text.split(".")[:-1]
     tokens = allowed.split(".")
     while tokens[-1] == REST and len(tokens) <= len(complete):

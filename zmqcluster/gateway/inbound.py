@@ -6,7 +6,7 @@ import asyncio
 
 from zmqcluster.errors import EncodeError, FrameTooLarge
 from zmqcluster.gateway.bridge import Bridge
-from zmqcluster.gateway.counts import Refused
+from zmqcluster.gateway.counts import MessageRefused
 
 __all__ = ["Inbound"]
 
@@ -34,7 +34,7 @@ class Inbound(Bridge):
             try:
                 topic, payload = self._framing.split(frames, self._pattern)
                 await self._bus.publish(topic, self._format.decode(payload))
-            except Refused as refusal:
+            except MessageRefused as refusal:
                 self._counts.add(refusal.reason, refusal.detail)
             except (EncodeError, FrameTooLarge) as error:
                 self._counts.add("malformed", str(error))

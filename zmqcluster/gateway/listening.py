@@ -12,12 +12,12 @@ from zmqcluster.gateway.addresses import IpcAddress, TcpAddress, parse_address
 from zmqcluster.gateway.relay import Relay
 from zmqcluster.system.sockets import has_no_listener
 
-__all__ = ["Listener"]
+__all__ = ["GatewayListener"]
 
 ACCEPT_RETRY_S = 0.1
 
 
-class Listener:
+class GatewayListener:
     """Binds ``endpoint`` at once, and ``stack`` closes it. Raises ConfigError."""
 
     def __init__(self, endpoint: str, has_curve: bool, stack: ExitStack) -> None:

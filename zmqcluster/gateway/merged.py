@@ -14,7 +14,7 @@ from itertools import count
 from math import inf
 
 from zmqcluster.bus.backlog import REPLAY_S, Backlog
-from zmqcluster.bus.session import Session
+from zmqcluster.bus.session import BusAttachment
 from zmqcluster.core import Delivery, Gap, TaskWaiter
 from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST, PatternIndex
 
@@ -28,7 +28,7 @@ CACHED_TOPICS_MAX = 4_096
 class MergedSubscription:
     """``receive`` returns each message once, in the order of arrival."""
 
-    def __init__(self, session: Session, scope: str, replay_s: float = REPLAY_S) -> None:
+    def __init__(self, session: BusAttachment, scope: str, replay_s: float = REPLAY_S) -> None:
         self._replay_s = replay_s
         self._session = session
         self._merged = Backlog(scope, REST, is_pattern=True)

@@ -6,7 +6,7 @@ A frame counts as one *unit*, and as one more for each full KiB. Source of the f
 
 from __future__ import annotations
 
-from zmqcluster.gateway.counts import Refused
+from zmqcluster.gateway.counts import MessageRefused
 
 __all__ = ["UNIT_BYTES", "Meter"]
 
@@ -36,7 +36,7 @@ class Meter:
         self._pings_count = 0  # of encrypted frames with the size of a heartbeat
 
     def on_input(self, chunk: bytes) -> None:
-        """Raises Refused for protocols before ZMTP 3, which have other frames."""
+        """Raises MessageRefused for protocols before ZMTP 3, which have other frames."""
         if len(self._greeting) <= VERSION_INDEX:
             self._greeting += chunk[:GREETING_BYTES]
             _check_greeting(self._greeting)
@@ -86,4 +86,4 @@ def _check_greeting(greeting: bytes) -> None:
     if is_valid and len(greeting) > VERSION_INDEX:
         is_valid = greeting[VERSION_INDEX - 1] & 1 == 1 and greeting[VERSION_INDEX] >= 3
     if not is_valid:
-        raise Refused("handshake", "it does not use the protocol of ZeroMQ 4")
+        raise MessageRefused("handshake", "it does not use the protocol of ZeroMQ 4")

@@ -11,9 +11,9 @@ from zmqcluster.bus.values import Decoder
 from zmqcluster.core import Delivery, Gap
 from zmqcluster.errors import DecodeError
 from zmqcluster.gateway.bridge import Bridge
-from zmqcluster.gateway.counts import Refused
+from zmqcluster.gateway.counts import MessageRefused
 from zmqcluster.gateway.merged import MergedSubscription
-from zmqcluster.gateway.relay import Connection
+from zmqcluster.gateway.relay import RelayedConnection
 from zmqcluster.gateway.sequences import Sequences
 
 __all__ = ["Outbound"]
@@ -27,14 +27,14 @@ PEER_PREFIX_BYTES_MAX = 256 * 1024  # libzmq needs a node of its trie for each b
 
 
 @dataclass(slots=True)
-class Subscriber:
+class GatewaySubscriber:
     patterns: dict[bytes, str | None] = field(default_factory=dict)  # by prefix; libzmq also keeps a refused one
     size_bytes: int = 0
 
 
 class Outbound(Bridge):
     async def start(self, tasks: asyncio.TaskGroup) -> None:
-        self._subscribers: dict[Connection, Subscriber] = {}
+        self._subscribers: dict[RelayedConnection, GatewaySubscriber] = {}
         self._patterns: Counter[str] = Counter()
         self._changed = asyncio.Event()
         self._relay.on_closed = self._on_closed
@@ -71,12 +71,12 @@ class Outbound(Bridge):
             if is_narrower:
                 self._sequences.skip_outside(patterns)
 
-    def _on_subscription(self, connection: Connection, frames: list[bytes]) -> None:
+    def _on_subscription(self, connection: RelayedConnection, frames: list[bytes]) -> None:
         action = frames[0][:1]
         prefix = frames[0][1:]
-        subscriber = self._subscribers.setdefault(connection, Subscriber())
+        subscriber = self._subscribers.setdefault(connection, GatewaySubscriber())
         if len(frames) != 1 or action not in (SUBSCRIBE, UNSUBSCRIBE):
-            connection.refuse(Refused("malformed", "this endpoint takes only subscriptions"))
+            connection.refuse(MessageRefused("malformed", "this endpoint takes only subscriptions"))
         elif action == SUBSCRIBE and prefix not in subscriber.patterns:
             subscriber.patterns[prefix] = self._add_pattern(prefix)
             subscriber.size_bytes += len(prefix)
@@ -87,21 +87,21 @@ class Outbound(Bridge):
             subscriber.size_bytes -= len(prefix)
         if len(subscriber.patterns) > PEER_PREFIXES_MAX or subscriber.size_bytes > PEER_PREFIX_BYTES_MAX:
             rule = f"a SUB has at most {PEER_PREFIXES_MAX:,} prefixes, with {PEER_PREFIX_BYTES_MAX:,} bytes in all"
-            connection.refuse(Refused("overloaded", rule))
+            connection.refuse(MessageRefused("overloaded", rule))
 
-    def _warn_of_dropped_prefixes(self, connection: Connection) -> None:
+    def _warn_of_dropped_prefixes(self, connection: RelayedConnection) -> None:
         """The gateway cannot know whether the SUB has dropped any, or which."""
         risk = "ZeroMQ drops further ones in the peer, unless its SUB sets sndhwm to 0 before it connects or binds"
         self._counts.note("warning", f"{connection.name} has subscribed to {DEFAULT_SNDHWM:,} prefixes. {risk}")
 
-    def _on_closed(self, connection: Connection) -> None:
-        for pattern in self._subscribers.pop(connection, Subscriber()).patterns.values():
+    def _on_closed(self, connection: RelayedConnection) -> None:
+        for pattern in self._subscribers.pop(connection, GatewaySubscriber()).patterns.values():
             self._remove_pattern(pattern)
 
     def _add_pattern(self, prefix: bytes) -> str | None:
         try:
             pattern = self._framing.pattern_for(prefix, self._pattern)
-        except Refused as refusal:
+        except MessageRefused as refusal:
             self._counts.add(refusal.reason, refusal.detail)
             return None
         self._patterns[pattern] += 1
@@ -139,7 +139,7 @@ class Outbound(Bridge):
             try:
                 payload = self._format.encode(self._decoder.decode(item.encoded_value))
                 frames = self._framing.join(topic.encode(), payload)
-            except Refused as refusal:
+            except MessageRefused as refusal:
                 self._counts.add(refusal.reason, f"a message to {topic!r}: {refusal.detail}")
             except DecodeError as error:
                 self._counts.add("unencodable", f"a message to {topic!r}: {error}")

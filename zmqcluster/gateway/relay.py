@@ -20,10 +20,10 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 
 from zmqcluster.gateway.async_socket import AsyncSocket
-from zmqcluster.gateway.counts import Counts, Refused
+from zmqcluster.gateway.counts import Counts, MessageRefused
 from zmqcluster.gateway.meter import UNIT_BYTES, Meter
 
-__all__ = ["Connection", "Limits", "Relay"]
+__all__ = ["Relay", "RelayLimits", "RelayedConnection"]
 
 CHUNK_BYTES = 256 * 1024
 UNSENT_BYTES_MAX = 64 * 1024 * 1024  # for all peers of an endpoint
@@ -37,7 +37,7 @@ STALL_CHECKS_MAX = 20
 
 
 @dataclass(frozen=True, slots=True)
-class Limits:
+class RelayLimits:
     connections_max: int
     frame_bytes_max: int
     needs_curve: bool
@@ -47,15 +47,15 @@ class Limits:
 class Relay:
     """``messages`` is the socket that is bound to ``path``. Read it only through the relay."""
 
-    def __init__(self, messages: AsyncSocket, path: str, limits: Limits, counts: Counts) -> None:
+    def __init__(self, messages: AsyncSocket, path: str, limits: RelayLimits, counts: Counts) -> None:
         self.counts = counts
         self.limits = limits
         self.messages = messages
         self.is_closing = False
-        self.on_closed: Callable[[Connection], None] | None = None
+        self.on_closed: Callable[[RelayedConnection], None] | None = None
         self._path = path
-        self._connections: dict[Connection, asyncio.Task[None]] = {}
-        self._by_inner_path: dict[str, Connection] = {}
+        self._connections: dict[RelayedConnection, asyncio.Task[None]] = {}
+        self._by_inner_path: dict[str, RelayedConnection] = {}
         self._accepted_count = 0
         self._unchecked_bytes = 0
 
@@ -82,7 +82,7 @@ class Relay:
             os.unlink(inner_path)
             inner.connect(self._path)
             stack.pop_all()
-        connection = Connection(self, name, outer, inner)
+        connection = RelayedConnection(self, name, outer, inner)
         task = tasks.create_task(connection.run())
         self._connections[connection] = task
         self._by_inner_path[inner_path] = connection
@@ -95,7 +95,7 @@ class Relay:
             return
         by_host = Counter(each.host for each in strangers)
         oldest = max(strangers, key=lambda each: by_host[each.host])
-        oldest.refuse(Refused("overloaded", "the endpoint is full, and its handshake was unfinished"))
+        oldest.refuse(MessageRefused("overloaded", "the endpoint is full, and its handshake was unfinished"))
         await asyncio.wait([self._connections[oldest]])
 
     def _forget(self, inner_path: str) -> None:
@@ -109,7 +109,7 @@ class Relay:
         batch = await self.receive_by_connection()
         return [frames for _, messages in batch for frames in messages]
 
-    async def receive_by_connection(self) -> list[tuple[Connection | None, list[list[bytes]]]]:
+    async def receive_by_connection(self) -> list[tuple[RelayedConnection | None, list[list[bytes]]]]:
         """A connection that has ended is None."""
         batch = []
         by_descriptor = await self.messages.receive_by_descriptor()
@@ -156,7 +156,7 @@ class Relay:
             await asyncio.wait(self._connections.values())
 
 
-class Connection:
+class RelayedConnection:
     """``outer`` leads to the peer, and ``inner`` to libzmq. It ends only after libzmq has closed ``inner``."""
 
     def __init__(self, relay: Relay, name: str, outer: socket.socket, inner: socket.socket) -> None:
@@ -212,7 +212,7 @@ class Connection:
         self._relay.counts.add("slow", f"{self.name} was disconnected, and has lost {len(self.unsent):,} unread bytes")
         self._hang_up()
 
-    def refuse(self, refusal: Refused) -> None:
+    def refuse(self, refusal: MessageRefused) -> None:
         if not self.is_refused:
             self.is_refused = True
             self._relay.counts.add(refusal.reason, f"{self.name} was disconnected: {refusal.detail}")
@@ -241,7 +241,7 @@ class Connection:
                 with suppress(OSError):  # the connection is ending, which is counted elsewhere
                     await self._loop.sock_sendall(self._inner, chunk)
                 await self._wait_for_room()
-            except Refused as refusal:
+            except MessageRefused as refusal:
                 self.refuse(refusal)
         self.end_input()
 
@@ -258,7 +258,7 @@ class Connection:
                 if not self._relay.messages.is_readable():
                     stalls_count += 1
             if stalls_count >= STALL_CHECKS_MAX:
-                raise Refused("oversized", "its message has too many frames or bytes")
+                raise MessageRefused("oversized", "its message has too many frames or bytes")
 
     def _is_full(self) -> bool:
         if not self.meter.is_admitted:

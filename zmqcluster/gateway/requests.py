@@ -10,11 +10,11 @@ from collections import Counter
 
 from zmqcluster.errors import ClusterError, EncodeError, RemoteError
 from zmqcluster.gateway.bridge import Bridge
-from zmqcluster.gateway.counts import Refused
+from zmqcluster.gateway.counts import MessageRefused
 from zmqcluster.secret_text import masked_text
 from zmqcluster.shown_text import encodable
 
-__all__ = ["Requests"]
+__all__ = ["GatewayRequests"]
 
 SLOT_BYTES = 16 * 1024
 FRAME_OVERHEAD_BYTES = 64
@@ -24,7 +24,7 @@ ARGUMENTS_MAX = 255
 ERROR_LENGTH_MAX = 2_000
 
 
-class Requests(Bridge):
+class GatewayRequests(Bridge):
     async def start(self, tasks: asyncio.TaskGroup) -> None:
         self._tasks = tasks
         self._running: set[asyncio.Task[None]] = set()
@@ -48,7 +48,7 @@ class Requests(Bridge):
                 try:
                     name, payload = self._framing.split(request, self._pattern)
                     slots_count = self._take_slots(frames)
-                except Refused as refusal:
+                except MessageRefused as refusal:
                     await self._reply(envelope, self._refuse(refusal))
                     continue
                 task = self._tasks.create_task(self._answer(envelope, name, payload, slots_count))
@@ -58,9 +58,9 @@ class Requests(Bridge):
     def _take_slots(self, frames: list[bytes]) -> int:
         peer = frames[0]
         if self._is_stopping:
-            raise Refused("stopping", "the gateway is stopping; the request did not run")
+            raise MessageRefused("stopping", "the gateway is stopping; the request did not run")
         if self._slots[peer] >= PEER_SLOTS_MAX or self._slots_count >= SLOTS_MAX:
-            raise Refused("overloaded", "too many requests wait for their replies; this one did not run")
+            raise MessageRefused("overloaded", "too many requests wait for their replies; this one did not run")
         count = 1 + (sum(map(len, frames)) + FRAME_OVERHEAD_BYTES * len(frames)) // SLOT_BYTES
         self._slots[peer] += count
         self._slots_count += count
@@ -78,24 +78,24 @@ class Requests(Bridge):
         try:
             arguments = self._framing.arguments(payload, self._format)
             if len(arguments) > ARGUMENTS_MAX:
-                raise Refused("oversized", f"a request has at most {ARGUMENTS_MAX} arguments")
+                raise MessageRefused("oversized", f"a request has at most {ARGUMENTS_MAX} arguments")
             result = await self._bus.request(name, *arguments, timeout_s=self._settings.timeout_s)
-        except Refused as refusal:
+        except MessageRefused as refusal:
             return self._refuse(refusal)
         except EncodeError as error:
-            return self._refuse(Refused("malformed", str(error)))
+            return self._refuse(MessageRefused("malformed", str(error)))
         except RemoteError as error:
             return self._fail(name, "RemoteError", f"{error.kind}: {error.text}")
         except ClusterError as error:
             return self._fail(name, type(error).__name__, str(error))
         try:
             encoded = self._format.encode(result)
-        except Refused as refusal:
-            return self._refuse(Refused("unencodable", f"the result of {name!r}: {refusal.detail}"))
+        except MessageRefused as refusal:
+            return self._refuse(MessageRefused("unencodable", f"the result of {name!r}: {refusal.detail}"))
         self._counts.passed += 1
         return self._framing.join(b"ok", encoded)
 
-    def _refuse(self, refusal: Refused) -> list[bytes]:
+    def _refuse(self, refusal: MessageRefused) -> list[bytes]:
         self._counts.add(refusal.reason, refusal.detail)
         return self._error(refusal.reason, refusal.detail)
 

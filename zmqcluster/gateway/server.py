@@ -12,19 +12,19 @@ from dataclasses import dataclass, field
 from zmqcluster.bus.asynchronous import AsyncBus
 from zmqcluster.errors import UsageError
 from zmqcluster.gateway.async_socket import AsyncSocket
-from zmqcluster.gateway.bridge import Bridge, Settings
+from zmqcluster.gateway.bridge import Bridge, GatewaySettings
 from zmqcluster.gateway.counts import Counts
 from zmqcluster.gateway.dialing import Dialer
 from zmqcluster.gateway.inbound import Inbound
-from zmqcluster.gateway.listening import Listener
+from zmqcluster.gateway.listening import GatewayListener
 from zmqcluster.gateway.outbound import Outbound
-from zmqcluster.gateway.relay import Limits, Relay
-from zmqcluster.gateway.requests import Requests
+from zmqcluster.gateway.relay import Relay, RelayLimits
+from zmqcluster.gateway.requests import GatewayRequests
 from zmqcluster.transport.run_directory import TEMPORARY_DIRECTORY
 from zmqcluster.transport.zeromq.sockets import PUB, PULL, ROUTER, SUB, GatewaySockets
 from zmqcluster.values.plain import IS_EXPORTING
 
-__all__ = ["Endpoint", "Gateway"]
+__all__ = ["Gateway", "GatewayEndpoint"]
 
 CONNECTIONS_MAX = 1_024  # of an endpoint
 DESCRIPTORS_PER_CONNECTION = 4  # three, and a reserve for the node
@@ -34,24 +34,24 @@ STOP_S_MAX = 20.0  # in addition to the timeout of requests
 
 
 @dataclass(frozen=True, slots=True)
-class Kind:
+class EndpointKind:
     bridge: type[Bridge]
     socket_type: int
     peers: str
 
 
 KINDS = {
-    "out": Kind(Outbound, PUB, "SUB"),
-    "in": Kind(Inbound, PULL, "PUSH (a PUB needs --in-pub)"),
-    "in-pub": Kind(Inbound, SUB, "PUB"),
-    "requests": Kind(Requests, ROUTER, "REQ or DEALER"),
+    "out": EndpointKind(Outbound, PUB, "SUB"),
+    "in": EndpointKind(Inbound, PULL, "PUSH (a PUB needs --in-pub)"),
+    "in-pub": EndpointKind(Inbound, SUB, "PUB"),
+    "requests": EndpointKind(GatewayRequests, ROUTER, "REQ or DEALER"),
 }
 
 
 @dataclass(frozen=True, slots=True)
-class Endpoint:
+class GatewayEndpoint:
     option: str  # a key of KINDS
-    source: Listener | Dialer  # of its connections
+    source: GatewayListener | Dialer  # of its connections
     pattern: str
     counts: Counts = field(default_factory=Counts)
 
@@ -64,7 +64,11 @@ class Gateway:
     """``report`` receives lines for the operator."""
 
     def __init__(
-        self, bus: AsyncBus, endpoints: Sequence[Endpoint], settings: Settings, report: Callable[[str], None]
+        self,
+        bus: AsyncBus,
+        endpoints: Sequence[GatewayEndpoint],
+        settings: GatewaySettings,
+        report: Callable[[str], None],
     ) -> None:
         self._bus = bus
         self._endpoints = endpoints
@@ -104,14 +108,18 @@ class Gateway:
             for task in background:
                 task.cancel()
 
-    async def _serve(self, endpoint: Endpoint, sockets: GatewaySockets, path: str, tasks: asyncio.TaskGroup) -> None:
+    async def _serve(
+        self, endpoint: GatewayEndpoint, sockets: GatewaySockets, path: str, tasks: asyncio.TaskGroup
+    ) -> None:
         kind = KINDS[endpoint.option]
         secret_key = None
         if self._settings.curve is not None:
             secret_key = self._settings.curve.secret_key
         frame_bytes_max = OVERSIZE_FACTOR * self._settings.format.bytes_max
         bound = sockets.bind(kind.socket_type, path, frame_bytes_max, secret_key)
-        limits = Limits(self._connections_max(), frame_bytes_max, needs_curve=secret_key is not None, peers=kind.peers)
+        limits = RelayLimits(
+            self._connections_max(), frame_bytes_max, needs_curve=secret_key is not None, peers=kind.peers
+        )
         with ExitStack() as stack:
             failures = stack.enter_context(closing(AsyncSocket(sockets.failed_handshakes(bound))))
             messages = stack.enter_context(closing(AsyncSocket(bound)))
@@ -134,7 +142,7 @@ class Gateway:
             return CONNECTIONS_MAX
         return min(CONNECTIONS_MAX, descriptors_max // DESCRIPTORS_PER_CONNECTION // len(self._endpoints))
 
-    async def _count_handshakes(self, endpoint: Endpoint, failures: AsyncSocket) -> None:
+    async def _count_handshakes(self, endpoint: GatewayEndpoint, failures: AsyncSocket) -> None:
         security = "without CURVE"
         if self._settings.curve is not None:
             security = "with the gateway's public key and a certificate in --curve-clients"

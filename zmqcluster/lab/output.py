@@ -9,7 +9,7 @@ from contextlib import contextmanager, redirect_stdout
 from io import TextIOBase
 
 from zmqcluster.lab.code_place import with_place
-from zmqcluster.lab.simulated_run import Line, SimulatedRun
+from zmqcluster.lab.simulated_run import PrintedLine, SimulatedRun
 from zmqcluster.testing.virtual_loop import CELL
 
 __all__ = ["LINES_MAX", "collect_output"]
@@ -22,7 +22,7 @@ PID = re.compile(r" <(Process <)?[^<> ]+@[^<>]+>(?(1)>)")  # says nothing to a r
 @contextmanager
 def collect_output(run: SimulatedRun) -> Iterator[None]:
     """Add to ``run.lines`` during the block."""
-    output = Output(run)
+    output = LabOutput(run)
     errors = ErrorLines(output)
     logging.getLogger().addHandler(errors)
     try:
@@ -32,7 +32,7 @@ def collect_output(run: SimulatedRun) -> Iterator[None]:
         logging.getLogger().removeHandler(errors)
 
 
-class Output(TextIOBase):
+class LabOutput(TextIOBase):
     """Takes the place of ``sys.stdout``."""
 
     def __init__(self, run: SimulatedRun) -> None:
@@ -51,16 +51,15 @@ class Output(TextIOBase):
         if self._lines_left:
             self._lines_left -= 1
             node = (CELL.get() or "").partition("@")[0]
-            line = (
-                Line(self._run.now_ms, node, text, is_error) if self._lines_left else Line(self._run.now_ms, "", MORE)
-            )
+            now_ms = self._run.now_ms
+            line = PrintedLine(now_ms, node, text, is_error) if self._lines_left else PrintedLine(now_ms, "", MORE)
             self._run.lines.append(line)
 
 
 class ErrorLines(logging.Handler):
     """Adds the first line of each error that is logged, and where the user's code has raised it."""
 
-    def __init__(self, output: Output) -> None:
+    def __init__(self, output: LabOutput) -> None:
         super().__init__(logging.ERROR)
         self._output = output
 

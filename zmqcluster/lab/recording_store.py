@@ -9,10 +9,10 @@ from zmqcluster.core import current_scheduler
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Change, Key, Saved
 
-__all__ = ["RecordingStore", "Refused"]
+__all__ = ["RecordingStore", "RefusedRequest"]
 
 
-class Refused(NamedTuple):
+class RefusedRequest(NamedTuple):
     """A request of a stale instance of ``worker`` on ``node``: a change, or else a check of its revision."""
 
     at_ms: float
@@ -28,7 +28,7 @@ class RecordingStore(MemoryStore):
         super().__init__()
         self._now_ms = now_ms
         self.is_used = False
-        self.refused: list[Refused] = []
+        self.refused: list[RefusedRequest] = []
 
     async def load(self, keys: list[Key]) -> list[Saved]:
         self.is_used = self.is_used or any(map(_is_of_program, keys))
@@ -44,7 +44,7 @@ class RecordingStore(MemoryStore):
         node = current_scheduler().node.partition("@")[0]
         for change, is_accepted in zip(changes, answers, strict=True):
             if not is_accepted and _is_of_program(change.key):
-                self.refused.append(Refused(self._now_ms(), node, "/".join(change.key), is_change))
+                self.refused.append(RefusedRequest(self._now_ms(), node, "/".join(change.key), is_change))
         return answers
 
 

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from zmqcluster.lab.frame import LabFrame, noun_for
-from zmqcluster.lab.recording_store import Refused
+from zmqcluster.lab.recording_store import RefusedRequest
 from zmqcluster.lab.script import DOWN, FROZEN, HANGS, UP
 from zmqcluster.monitoring.text_table import listed
 
@@ -62,7 +62,7 @@ def describe_shards(frame: LabFrame) -> str:
     return " ".join(said)
 
 
-def describe_store(frame: LabFrame, refused: Sequence[Refused], *, is_used: bool) -> str:
+def describe_store(frame: LabFrame, refused: Sequence[RefusedRequest], *, is_used: bool) -> str:
     """Return what the store has done about workers that ran twice; "" if there is nothing to say."""
     is_twice = any(len(frame.running(worker)) > 1 for worker in frame.workers)
     if not is_used:

@@ -18,14 +18,14 @@ from zmqcluster.lab.script import STEP_MS, Faults, Script
 from zmqcluster.testing.simulation import Main, Simulation
 from zmqcluster.testing.trace import TraceEntry
 
-__all__ = ["START_MS", "Line", "SimulatedRun", "run_script"]
+__all__ = ["START_MS", "PrintedLine", "SimulatedRun", "run_script"]
 
 START_MS = 3_000  # until the workers run; a StrongRegistry grants no name for the first 1.8 s
 
 TURN_MS = 1  # before a frame, so that a resumed node has had its first turn
 
 
-class Line(NamedTuple):
+class PrintedLine(NamedTuple):
     """A line that the program has printed, or the first of an error that it has logged."""
 
     at_ms: float
@@ -46,7 +46,7 @@ class SimulatedRun:
     script: Script
     workers: tuple[str, ...] = ()
     frames: list[tuple[int, LabFrame]] = field(default_factory=list)
-    lines: list[Line] = field(default_factory=list)
+    lines: list[PrintedLine] = field(default_factory=list)
     simulation: Simulation | None = None
     store: RecordingStore = field(init=False)
 

@@ -11,8 +11,8 @@ from itertools import groupby
 from typing import NamedTuple
 
 from zmqcluster.lab.frame import LabFrame, noun_for
-from zmqcluster.lab.recording_store import Refused
-from zmqcluster.lab.simulated_run import Line, SimulatedRun
+from zmqcluster.lab.recording_store import RefusedRequest
+from zmqcluster.lab.simulated_run import PrintedLine, SimulatedRun
 from zmqcluster.monitoring.text_table import listed
 from zmqcluster.testing.trace import TraceEntry
 
@@ -63,14 +63,14 @@ def _faults(trace: list[TraceEntry]) -> Iterator[StoryEntry]:
             yield StoryEntry(round(at_ms), "fault", FAULTS[event].format(node))
 
 
-def _output(lines: list[Line]) -> Iterator[StoryEntry]:
+def _output(lines: list[PrintedLine]) -> Iterator[StoryEntry]:
     """Yield what was printed. Of the time before the first frame only the end is of interest: why a program failed."""
     before = sum(line.at_ms < 0 for line in lines)
     for at_ms, node, text, is_error in lines[max(0, before - EARLY_LINES) :]:
         yield StoryEntry(max(0, round(at_ms)), "error" if is_error else "output", f"{node}: {text}" if node else text)
 
 
-def _refused(refused: list[Refused]) -> Iterator[StoryEntry]:
+def _refused(refused: list[RefusedRequest]) -> Iterator[StoryEntry]:
     """Yield a line for the changes that the store has refused in each second, at the time of the last."""
     changes = [each for each in tuple(refused) if each.is_change and each.at_ms >= 0]
     for _, group in groupby(changes, lambda each: each.at_ms // TOGETHER_MS):

@@ -21,7 +21,7 @@ from zmqcluster.durable.jobs.record import FAILED, FailedJob, JobRecord, StepRec
 from zmqcluster.durable.jobs.unstarted import Unstarted
 from zmqcluster.durable.mail.letter import body_of, describe, short_id
 from zmqcluster.durable.rows.collection import RowReader
-from zmqcluster.durable.rows.stored_format import LOG, ROWS, Head, heads_of
+from zmqcluster.durable.rows.stored_format import LOG, ROWS, CollectionHead, heads_of
 from zmqcluster.durable.state.state_format import (
     ALARMS,
     MARKS,
@@ -150,7 +150,7 @@ def _losses_of(own: Fields, table: str, name: str, due_ms: int) -> int:
     return int(losses) if marked_ms == due_ms else 0
 
 
-async def _collection(reader: RowReader, name: str, head: Head, values: ShownValues) -> Fields:
+async def _collection(reader: RowReader, name: str, head: CollectionHead, values: ShownValues) -> Fields:
     """Return the size of a Log and its last items, or those of a Table and its first rows."""
     is_log = head.type == LOG
     count = head.end - head.start if is_log else await reader.count(head.collection, *head.key_range)

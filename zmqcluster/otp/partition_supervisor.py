@@ -29,7 +29,7 @@ from zmqcluster.protocol.replication.keys import encode_key
 
 __all__ = ["PartitionSupervisor", "PartitionTree", "PartitionVia"]
 
-ROUTES: ScopedKeys[Routes] = ScopedKeys("otp.partitions:")
+ROUTES: ScopedKeys[PartitionRoutes] = ScopedKeys("otp.partitions:")
 
 WithArguments = Callable[[tuple[Any, ...], int], tuple[Any, ...]]
 
@@ -60,7 +60,7 @@ class PartitionSettings:
 
 
 @dataclass(slots=True)
-class Routes:
+class PartitionRoutes:
     """The process of each partition, in the node_local of the node. Keys are routed to the first ``active``."""
 
     active: int
@@ -115,7 +115,7 @@ class PartitionTree(Supervisor):
 
     async def init(self, settings: PartitionSettings) -> Stop | None:  # type: ignore[override]
         self._settings = settings
-        current_scheduler().node_local[ROUTES[settings.name]] = Routes(settings.partitions)
+        current_scheduler().node_local[ROUTES[settings.name]] = PartitionRoutes(settings.partitions)
         return await super().init(
             settings.children(),
             strategy=settings.strategy,
@@ -234,7 +234,7 @@ class PartitionSupervisor:
         return f"PartitionSupervisor({self.name!r})"
 
 
-def _routes(name: str) -> Routes:
+def _routes(name: str) -> PartitionRoutes:
     scheduler = current_scheduler()
     try:
         return scheduler.node_local[ROUTES[name]]

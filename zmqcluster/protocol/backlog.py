@@ -18,14 +18,14 @@ from typing import Any, TypeVar
 
 from zmqcluster.protocol.effects import Effect
 
-__all__ = ["STEP_ITEMS_MAX", "Backlog"]
+__all__ = ["STEP_ITEMS_MAX", "WorkBacklog"]
 
 T = TypeVar("T")
 
 STEP_ITEMS_MAX = 200  # an item takes 1 to 15 microseconds, and several steps may run before the next timer does
 
 
-class Backlog:
+class WorkBacklog:
     """The unfinished work of one core."""
 
     __slots__ = ("_work",)

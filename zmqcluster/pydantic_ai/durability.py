@@ -16,7 +16,7 @@ from pydantic_ai.tools import AgentDepsT
 
 from zmqcluster.core import THREAD_POOL, current_scheduler
 from zmqcluster.durable.jobs.api import check_tries, sleep
-from zmqcluster.durable.jobs.attempt import HasTerms, Terms, terms_of
+from zmqcluster.durable.jobs.attempt import HasTerms, PermitTerms, terms_of
 from zmqcluster.durable.jobs.backoff import Backoff
 from zmqcluster.durable.jobs.steps import STEPS
 from zmqcluster.errors import UsageError
@@ -54,7 +54,7 @@ class JobDurability(durable.BaseDurabilityCapability[AgentDepsT]):
     def __init__(
         self,
         *,
-        limit: HasTerms | Terms | Callable[[RunContext[AgentDepsT]], HasTerms | Terms | None] | None = None,
+        limit: HasTerms | PermitTerms | Callable[[RunContext[AgentDepsT]], HasTerms | PermitTerms | None] | None = None,
         retries: int = 0,
         backoff: Backoff | None = None,
         timeout_s: float | None = None,

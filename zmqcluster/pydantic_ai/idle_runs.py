@@ -20,7 +20,7 @@ from typing import Any, ClassVar
 
 from pydantic_ai import AgentRun, RunContext
 
-from zmqcluster.durable.jobs.awaited_tasks import Waits, is_timeout, waits_of
+from zmqcluster.durable.jobs.awaited_tasks import TaskWaits, is_timeout, waits_of
 from zmqcluster.private_names import changed_in
 from zmqcluster.runtime.introspection import chain_of, held_by, module_of
 
@@ -53,13 +53,13 @@ class IdleRuns:
             if run is not None:
                 self._by_task.pop(task, None)
 
-    def waits_of(self, task: Any) -> Waits | None:
+    def waits_of(self, task: Any) -> TaskWaits | None:
         if self._by_task and not IdleRuns.has_checked_frames:
             IdleRuns.has_checked_frames = True
             self._check_frames()
         held, run_ids = _held_in(task)
         if awaited := [each for each, run_id in self._by_task.items() if run_id in run_ids and each is not task]:
-            return Waits(held, awaited)
+            return TaskWaits(held, awaited)
         waits = waits_of(task)
         return waits._replace(held=held) if waits and task in self._by_task else waits
 

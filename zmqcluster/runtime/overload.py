@@ -173,7 +173,7 @@ def describe_overload(reason: str, count: int) -> str:
 
 
 @mutable
-class Tally:
+class OverloadTally:
     """The reports of one reason and subject. ``timer`` is set until a line is due and there is nothing to log."""
 
     reason: str
@@ -195,7 +195,7 @@ class OverloadReports:
 
     def __init__(self) -> None:
         self.missed_count = 0
-        self._tallies: dict[str, dict[str, Tally]] = {reason: {} for reason in REASONS}
+        self._tallies: dict[str, dict[str, OverloadTally]] = {reason: {} for reason in REASONS}
         self._node = ""
         self._loop: asyncio.AbstractEventLoop | None = None
         self._context: contextvars.Context | None = None
@@ -232,24 +232,24 @@ class OverloadReports:
                 self._log(tally)
                 self._emit(tally)
 
-    def _all(self) -> list[Tally]:
+    def _all(self) -> list[OverloadTally]:
         return [tally for tallies in self._tallies.values() for tally in list(tallies.values())]
 
-    def _tally_of_new(self, reason: str, subject: str) -> Tally:
+    def _tally_of_new(self, reason: str, subject: str) -> OverloadTally:
         tallies = self._tallies[reason]
         subject = printable(subject[:SUBJECT_CHARS_MAX])  # it becomes a label in UTF-8
         if subject not in tallies and len(tallies) >= SUBJECTS_MAX:
             subject = OTHER
-        return tallies.get(subject) or tallies.setdefault(subject, Tally(reason, subject))
+        return tallies.get(subject) or tallies.setdefault(subject, OverloadTally(reason, subject))
 
-    def _on_due(self, tally: Tally) -> None:
+    def _on_due(self, tally: OverloadTally) -> None:
         assert self._loop is not None
         has_ended = tally.ticks % LINE_TICKS == 0 and not self._log(tally) and tally.ticks > 0
         tally.timer = None if has_ended else self._loop.call_later(TICK_S, self._on_due, tally, context=self._context)
         self._emit(tally)
         tally.ticks = 0 if has_ended else tally.ticks + 1
 
-    def _log(self, tally: Tally) -> bool:
+    def _log(self, tally: OverloadTally) -> bool:
         """Log the reports that have no line yet; return whether there were any."""
         count, tally.logged = tally.total - tally.logged, tally.total
         if count:
@@ -258,10 +258,10 @@ class OverloadReports:
             log.log(tally.level, "%s: %s. %s.", tally.subject, what, advice, extra=extra)
         return count > 0
 
-    def _emit(self, tally: Tally) -> None:
+    def _emit(self, tally: OverloadTally) -> None:
         count, tally.emitted = tally.total - tally.emitted, tally.total
         if count:
             telemetry.emit(EVENT, level=tally.level, **self._fields(tally, count))
 
-    def _fields(self, tally: Tally, count: int) -> dict[str, Any]:
+    def _fields(self, tally: OverloadTally, count: int) -> dict[str, Any]:
         return {"node": self._node, "reason": tally.reason, "subject": tally.subject, "count": count}

@@ -46,7 +46,7 @@ NODE_PERCENT = 65  # the rest is reserved for messages that must not be lost
 CROWD_PERCENT = 80  # thousands of stuck subscribers reach it with less than READING_BYTES_MAX each
 READING_BYTES_MAX = 256 * 1024  # a subscriber that keeps up has less
 LOOK_S = 0.05  # interval between checks of lagging subscribers, in case nothing more is published
-GAPS: NodeKey[Gaps] = NodeKey("runtime.gaps")  # while a subscriber lags
+GAPS: NodeKey[SubscriberGaps] = NodeKey("runtime.gaps")  # while a subscriber lags
 
 Kind = Literal["pubsub", "groups", "group_monitor", "registry", "nodes", "gossip"]
 Subscription = tuple[Kind, str, Hashable]  # the first three fields of Lagged
@@ -167,8 +167,8 @@ def publish_locally(scheduler: Scheduler, pids: Iterable[Pid], message: Any, sub
     Subscribers(subscription, list(pids)).deliver(scheduler, message, _alias_of(subscription))
 
 
-def gaps_of(scheduler: Scheduler) -> Gaps:
-    return scheduler.node_local.get(GAPS) or Gaps(scheduler)
+def gaps_of(scheduler: Scheduler) -> SubscriberGaps:
+    return scheduler.node_local.get(GAPS) or SubscriberGaps(scheduler)
 
 
 def gap_notice(subscription: Subscription, gap: Gap) -> Notice:
@@ -199,7 +199,7 @@ class Losses:
     mailbox_bound: int = 0  # if it has reached that
 
 
-class Gaps:
+class SubscriberGaps:
     """The subscribers of one node that lag, and how many messages each has lost. In ``node_local`` while one does."""
 
     def __init__(self, scheduler: Scheduler) -> None:

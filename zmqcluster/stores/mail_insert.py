@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from zmqcluster.stores.row_store import Letter
 
-__all__ = ["SERVER_START_US", "Insert", "MailLocation"]
+__all__ = ["SERVER_START_US", "InsertStatement", "MailLocation"]
 
 # It identifies a running server, whatever the snapshot of the transaction that asks.
 SERVER_START_US = "CAST(extract(epoch FROM pg_postmaster_start_time()) * 1000000 AS bigint)"
@@ -28,7 +28,7 @@ class _HiddenBytes(bytes):
         return f"<{len(self)} bytes>"
 
 
-class Insert(NamedTuple):
+class InsertStatement(NamedTuple):
     """A statement with ``%(name)s`` for its values. It returns a row if it has written the letter."""
 
     text: str
@@ -43,7 +43,7 @@ class MailLocation(NamedTuple):
     database: str
     server_start_us: int
 
-    def insert(self, letter: Letter) -> Insert:
+    def insert(self, letter: Letter) -> InsertStatement:
         values = {
             "kind": letter.to.kind,
             "name": letter.to.name,
@@ -54,4 +54,4 @@ class MailLocation(NamedTuple):
             "body": _HiddenBytes(letter.body),
         }
         place = {"identity": self.identity, "database": self.database, "server_start_us": self.server_start_us}
-        return Insert(self.text, values | place)
+        return InsertStatement(self.text, values | place)

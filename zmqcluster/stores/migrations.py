@@ -31,8 +31,8 @@ __all__ = [
     "POSTGRES_FIRST_ROW",
     "POSTGRES_FORMAT_2",
     "SQLITE_FORMAT_2",
-    "Index",
     "Migration",
+    "SqlIndex",
     "postgres_has_rows",
 ]
 
@@ -41,7 +41,7 @@ BASE = 2  # migrations that add only tables, and so affect no running node of an
 COUNTED = 3  # the migration that adds the count. The format changes in the next
 
 
-class Index(NamedTuple):
+class SqlIndex(NamedTuple):
     """``CREATE INDEX {name} ON {table} {definition}``. It replaces an index of that name."""
 
     name: str
@@ -60,7 +60,7 @@ class Migration(NamedTuple):
     name: str
     sqlite: Sequence[str | Callable[[sqlite3.Connection], None]] = ()
     postgres: Sequence[str] = ()
-    postgres_index: Index | None = None  # built with CONCURRENTLY, before the statements
+    postgres_index: SqlIndex | None = None  # built with CONCURRENTLY, before the statements
 
 
 # --- what the stores also run outside of a migration
@@ -258,7 +258,7 @@ END IF""",
         "names in the index of alarms",
         sqlite=(give_row_ids,),
         # It keeps its name, so that the CREATE INDEX IF NOT EXISTS of earlier releases does nothing.
-        postgres_index=Index(
+        postgres_index=SqlIndex(
             "zmqcluster_alarms", "zmqcluster_state", "(kind, wake_ms, name) WHERE wake_ms IS NOT NULL"
         ),
     ),
@@ -270,6 +270,8 @@ WHERE life = 0""",
             SQLITE_VIEW,
         ),
         postgres=POSTGRES_VIEW,
-        postgres_index=Index("zmqcluster_entries", "zmqcluster_rows", "(collection, kind, key, name) WHERE life = 0"),
+        postgres_index=SqlIndex(
+            "zmqcluster_entries", "zmqcluster_rows", "(collection, kind, key, name) WHERE life = 0"
+        ),
     ),
 )

@@ -32,7 +32,7 @@ class Boundary(NamedTuple):
     is_in_step: bool = False
 
 
-class Event(NamedTuple):
+class JobEvent(NamedTuple):
     """What a commit saves of a job, as the places of the kills before and after it."""
 
     before: str
@@ -78,7 +78,7 @@ class JobBoundaries:
             if status == "failed":
                 self._failed.add(job_id)
 
-    def _events(self, change: Change) -> Iterator[Event]:
+    def _events(self, change: Change) -> Iterator[JobEvent]:
         for job_id, record in records_in(change.state).items():
             job = self._name(change.key, job_id, record.name)
             if job_id in self._failed:
@@ -105,7 +105,7 @@ class JobBoundaries:
         return self.names[job_id]
 
 
-def _event_of(job: str, step: str, record: StepRecord) -> Event:
+def _event_of(job: str, step: str, record: StepRecord) -> JobEvent:
     name = f"the step {step!r} of {job}"
     match record.status:
         case "signal":
@@ -117,11 +117,11 @@ def _event_of(job: str, step: str, record: StepRecord) -> Event:
             return _saving(f"the end of {name}" if record.has_ended else name)
         case "tries":
             name = f"try {Tries.of(record).failed_count} of {name}"
-    return Event(f"after {name} has run, and before it is saved", f"after {name} is saved", has_run=True)
+    return JobEvent(f"after {name} has run, and before it is saved", f"after {name} is saved", has_run=True)
 
 
-def _saving(what: str) -> Event:
-    return Event(f"before {what} is saved", f"after {what} is saved")
+def _saving(what: str) -> JobEvent:
+    return JobEvent(f"before {what} is saved", f"after {what} is saved")
 
 
 def _rows_of_jobs(change: Change) -> Iterator[tuple[str, bytes, bytes]]:

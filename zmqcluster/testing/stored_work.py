@@ -22,7 +22,7 @@ LIMIT_RINGS_MAX = 2  # of a limit since the last change: its alarm restarts it, 
 HOLDS_MAX = 6  # tries of a held job, which take a minute; a rolling restart of a run is over by then
 
 
-class Timer(NamedTuple):
+class StoredTimer(NamedTuple):
     """An alarm, the timeout of a state machine, or the time at which the jobs of a worker are due."""
 
     name: str
@@ -42,7 +42,7 @@ class StoredWork:
     def __init__(self, store: SimulatedStore, kinds: Collection[str], now_ms: Callable[[], float]) -> None:
         self.changes_count = self.rings_count = 0
         self._store, self._kinds, self._now_ms = store, kinds, now_ms
-        self._timers: dict[Key, list[Timer]] = {}
+        self._timers: dict[Key, list[StoredTimer]] = {}
         self._rings: Counter[tuple[Key, str]] = Counter()
         store.on_commit.append(self._on_commit)
 
@@ -54,7 +54,7 @@ class StoredWork:
             if letter.due_ms is not None and letter.to.kind in self._kinds:
                 yield letter.due_ms
 
-    def _is_on_time(self, key: Key, timer: Timer) -> bool:
+    def _is_on_time(self, key: Key, timer: StoredTimer) -> bool:
         return self._rings[key, timer.name] < (LIMIT_RINGS_MAX if key.kind.startswith(KIND_PREFIX) else RINGS_MAX)
 
     def jobs(self) -> dict[object, str]:
@@ -128,10 +128,10 @@ def _describe(key: Key, job: JobInfo) -> str:
     return f"{name_of(key, job.name)} ({job.problem or doing})"
 
 
-def _timers_in(state: bytes) -> list[Timer]:
+def _timers_in(state: bytes) -> list[StoredTimer]:
     entries = decode_entries(state)
     repeating = entries.get(REPEATS, ())
     return [
-        *(Timer(name, due_ms, True, name in repeating) for name, due_ms in entries.get(ALARMS, {}).items()),
-        *(Timer(str(name), due_ms, False) for name, (due_ms, _) in entries.get(TIMEOUTS, {}).items()),
+        *(StoredTimer(name, due_ms, True, name in repeating) for name, due_ms in entries.get(ALARMS, {}).items()),
+        *(StoredTimer(str(name), due_ms, False) for name, (due_ms, _) in entries.get(TIMEOUTS, {}).items()),
     ]

@@ -5,8 +5,8 @@
     UDP probes   this node --datagram--> another node      no order and no connection; anybody may send one
 
 A transport makes no decisions. It reports each change of a connection as a ``DialEvent``, and gives each received frame
-to the node's ``Handler``. Everything runs on the node's event loop, except the heartbeats: they continue while the loop
-is blocked.
+to the node's ``TransportHandler``. Everything runs on the node's event loop, except the heartbeats: they continue
+while the loop is blocked.
 
 Implementations: ``zeromq`` (sockets) and ``memory`` (the simulator's network). One contract test runs on both.
 """
@@ -22,7 +22,7 @@ from zmqcluster.frozen import frozen
 from zmqcluster.native.frame_io import FrameReceiver, FrameSender
 from zmqcluster.native.lease_table import LeaseTable
 
-__all__ = ["ACCEPTED", "GOSSIP_BYTES_MAX", "Dial", "DialEvent", "Endpoints", "Handler", "Transport"]
+__all__ = ["ACCEPTED", "GOSSIP_BYTES_MAX", "Dial", "DialEvent", "Endpoints", "Transport", "TransportHandler"]
 
 GOSSIP_BYTES_MAX = 1024 * 1024  # maximum size of a published frame
 
@@ -69,7 +69,7 @@ class Dial(Protocol):
         """Close the connection. Idempotent. No event follows, and ``frame_sender`` takes no more frames."""
 
 
-class Handler(Protocol):
+class TransportHandler(Protocol):
     """The callbacks that a node gives its transport. They run on the node's loop, except ``on_datagram_threadsafe``."""
 
     @property
@@ -93,7 +93,7 @@ class Handler(Protocol):
 class Transport(Protocol):
     """The network of one node. It is opened once and closed once."""
 
-    async def open(self, handler: Handler) -> Endpoints:
+    async def open(self, handler: TransportHandler) -> Endpoints:
         """Start accepting connections.
 
         Raises:

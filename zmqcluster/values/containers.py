@@ -9,7 +9,7 @@ from typing import Any
 
 from zmqcluster.native.annotations import local_names
 from zmqcluster.native.shapes.library_shape import FACTORIES, library_shape
-from zmqcluster.values.converter import Converter, Misfit, Plan, Reader
+from zmqcluster.values.converter import AnnotationReader, Converter, Misfit, Plan
 from zmqcluster.values.hint import Hint, field_hints
 from zmqcluster.values.plain import CLASS, SentObject, opened, opened_collection, plain
 from zmqcluster.values.singles import single
@@ -41,7 +41,7 @@ def _opened(converter: Converter, value: Any) -> Any:
 
 
 class SequenceConverter(Converter):
-    def read(self, arguments: list[Hint], reader: Reader) -> None:
+    def read(self, arguments: list[Hint], reader: AnnotationReader) -> None:
         self._is_fixed = self.cls is tuple and bool(arguments) and arguments[-1].annotation is not ...
         self._items = [reader.converter(each) for each in arguments or [Hint(Any)]]
 
@@ -100,7 +100,7 @@ class SequenceConverter(Converter):
 
 
 class MappingConverter(Converter):
-    def read(self, arguments: list[Hint], reader: Reader) -> None:
+    def read(self, arguments: list[Hint], reader: AnnotationReader) -> None:
         is_count = self.cls is Counter and self.rules.is_printed
         key, item, *_ = *arguments, Hint(int if is_count and arguments else Any), Hint(Any)
         self._key = reader.converter(key)
@@ -165,7 +165,7 @@ class MappingConverter(Converter):
 
 
 class TypedDictConverter(Converter):
-    def read(self, arguments: list[Hint], reader: Reader) -> None:
+    def read(self, arguments: list[Hint], reader: AnnotationReader) -> None:
         hints = field_hints(self.cls, arguments, local_names(self.cls))
         self._fields = {name: reader.converter(hint) for name, hint in hints.items()}
         self._other = reader.converter(Hint(Any))

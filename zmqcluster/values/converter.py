@@ -22,7 +22,7 @@ from zmqcluster.values.hint import Hint
 from zmqcluster.values.plain import CLASS, SentMember, SentObject, opened_collection, plain, plain_copy
 from zmqcluster.values.rules import Rules
 
-__all__ = ["BASIC", "Converter", "Making", "Misfit", "Plan", "Reader", "refused"]
+__all__ = ["BASIC", "AnnotationReader", "Converter", "Making", "Misfit", "Plan", "refused"]
 
 BASIC: frozenset[type] = frozenset((type(None), bool, int, float, str, bytes))
 
@@ -57,7 +57,7 @@ class Making(Enum):
     NEVER = 3  # it only checks objects
 
 
-class Reader(Protocol):
+class AnnotationReader(Protocol):
     """What a converter needs of reader.py."""
 
     remark: Callable[[Any, str], object]
@@ -65,7 +65,7 @@ class Reader(Protocol):
 
     def converter(self, hint: Hint) -> Converter: ...
     def field_converter(self, hint: Hint, *, of_object: bool) -> Converter: ...
-    def fresh(self, rules: Rules, making: Making) -> Reader: ...
+    def fresh(self, rules: Rules, making: Making) -> AnnotationReader: ...
 
 
 def refused(cls: Any, error: Exception, rules: Rules) -> Misfit:
@@ -98,7 +98,7 @@ class Converter:
         if type(self) is Converter:
             self.exact = BASIC
 
-    def read(self, arguments: list[Hint], reader: Reader) -> None:
+    def read(self, arguments: list[Hint], reader: AnnotationReader) -> None:
         """Make the converters of the parts. They may refer to this one."""
 
     def convert(self, value: Any) -> Any:

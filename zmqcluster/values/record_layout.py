@@ -15,7 +15,7 @@ from zmqcluster.values.hint import Hint, field_hints
 from zmqcluster.values.own_code import OwnCode, Validators, validators_in
 from zmqcluster.values.parsers import Parser, msgspec_parser, pydantic_fields, pydantic_parser
 
-__all__ = ["Layout", "is_record"]
+__all__ = ["RecordLayout", "is_record"]
 
 
 def is_record(cls: type[Any]) -> bool:
@@ -36,7 +36,7 @@ def _validators_of(name: str, field: Any, decorators: Any) -> list[Any]:
     return found
 
 
-class Layout:
+class RecordLayout:
     """``arguments`` are the values of the type variables of ``cls``."""
 
     def __init__(self, cls: Any, arguments: list[Hint]) -> None:

@@ -18,10 +18,10 @@ from zmqcluster.native.shapes.model_shape import is_model
 from zmqcluster.native.shapes.record_fields import construct, is_struct
 from zmqcluster.native.shapes.shape import MISSING
 from zmqcluster.values.containers import by_name
-from zmqcluster.values.converter import Converter, Making, Misfit, Plan, Reader
+from zmqcluster.values.converter import AnnotationReader, Converter, Making, Misfit, Plan
 from zmqcluster.values.hint import Hint
 from zmqcluster.values.plain import CLASS, SentObject, bare_name, class_name, opened, opened_collection
-from zmqcluster.values.record_layout import Layout, is_record
+from zmqcluster.values.record_layout import RecordLayout, is_record
 from zmqcluster.values.singles import LiteralConverter
 
 __all__ = ["RecordConverter"]
@@ -39,14 +39,14 @@ def _wrapped_root(outer: Any) -> Any:
 
 
 class RecordConverter(Converter):
-    def read(self, arguments: list[Hint], reader: Reader) -> None:
+    def read(self, arguments: list[Hint], reader: AnnotationReader) -> None:
         cls = self.cls
         self._reader = reader
         self._arguments = arguments
         self._shape = getattr(MESSAGE_TYPES.get(cls), "shape", None)  # None for a base class without fields
         has_own_encoding = isinstance(self._shape, CustomShape) and not self.rules.is_printed
         self._has_fields = is_record(cls) and not has_own_encoding
-        self._layout = Layout(cls, arguments) if self._has_fields else Layout(object, [])
+        self._layout = RecordLayout(cls, arguments) if self._has_fields else RecordLayout(object, [])
         self._keeps_fields = is_model(cls) and cls.model_config.get("use_enum_values", False)
         self._subclasses: dict[type, Converter] = {}
         self._variants: dict[Making, RecordConverter] = {}

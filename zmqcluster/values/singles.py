@@ -16,7 +16,7 @@ from zmqcluster.native.json_number import Number
 from zmqcluster.native.message_types import MessageType
 from zmqcluster.native.shapes.library_shape import SECRET, library_shape
 from zmqcluster.secret_text import MASK
-from zmqcluster.values.converter import BASIC, Converter, Making, Misfit, Plan, Reader
+from zmqcluster.values.converter import BASIC, AnnotationReader, Converter, Making, Misfit, Plan
 from zmqcluster.values.hint import Hint
 from zmqcluster.values.parsers import Parser, pydantic_parser
 from zmqcluster.values.plain import CLASS, SentMember, class_name, opened, plain, plain_copy
@@ -68,7 +68,7 @@ def _type_of_secret(cls: type[Any]) -> Hint:
 class UndefinedConverter(Converter):
     """A name that is not defined at run time. Any value may fit it."""
 
-    def read(self, arguments: list[Hint], reader: Reader) -> None:
+    def read(self, arguments: list[Hint], reader: AnnotationReader) -> None:
         self._remark = reader.remark
         if not self.rules.is_printed:
             self.exact = BASIC
@@ -93,7 +93,7 @@ class StandInConverter(Converter):
 
 
 class SingleConverter(Converter):
-    def read(self, arguments: list[Hint], reader: Reader) -> None:
+    def read(self, arguments: list[Hint], reader: AnnotationReader) -> None:
         self.exact = frozenset((self.cls, *PROMOTED.get(self.cls, ())))
         if self.cls is float and self.rules.takes_subclasses:
             self.exact |= {bool}
@@ -214,7 +214,7 @@ class SingleConverter(Converter):
 
 
 class LiteralConverter(Converter):
-    def read(self, arguments: list[Hint], reader: Reader) -> None:
+    def read(self, arguments: list[Hint], reader: AnnotationReader) -> None:
         self._choices = [(each.annotation, reader.converter(Hint(type(each.annotation)))) for each in arguments]
 
     def convert(self, value: Any) -> Any:
@@ -238,7 +238,7 @@ class LiteralConverter(Converter):
 class EnumConverter(Converter):
     """A name comes before a value, because members are sent and printed by name."""
 
-    def read(self, arguments: list[Hint], reader: Reader) -> None:
+    def read(self, arguments: list[Hint], reader: AnnotationReader) -> None:
         self.exact = frozenset((self.cls,))
         self._reader = reader
 

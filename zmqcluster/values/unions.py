@@ -14,7 +14,7 @@ from itertools import groupby
 from typing import Any
 
 from zmqcluster.native.json_number import Number
-from zmqcluster.values.converter import BASIC, Converter, Misfit, Plan, Reader
+from zmqcluster.values.converter import BASIC, AnnotationReader, Converter, Misfit, Plan
 from zmqcluster.values.hint import Hint
 from zmqcluster.values.plain import CLASS, SentMember, SentObject, opened, opened_collection, plain_copy
 from zmqcluster.values.records import RecordConverter
@@ -44,7 +44,7 @@ def _is_unchanged(found: Any, value: Any) -> bool:
 
 
 class UnionConverter(Converter):
-    def read(self, arguments: list[Hint], reader: Reader) -> None:
+    def read(self, arguments: list[Hint], reader: AnnotationReader) -> None:
         members = [reader.converter(each) for each in arguments]
         last = self.rules.tried_last[::-1]
         self._members = sorted(members, key=lambda member: [member.cls in classes for classes in last])

@@ -14,7 +14,7 @@ from tests.support.command_line.commands import CommandHost, NodeCommand, Result
 from tests.support.node_process import free_name, free_port
 from zmqcluster.commands.doctor import EXIT_CODES
 from zmqcluster.monitoring import connection_diagnosis
-from zmqcluster.transport.interface import Endpoints, Handler
+from zmqcluster.transport.interface import Endpoints, TransportHandler
 from zmqcluster.transport.zeromq.transport import ZmqTransport
 
 pytestmark = pytest.mark.cluster
@@ -196,7 +196,7 @@ def test_doctor_of_a_node_that_cannot_dial_back(
     opened = ZmqTransport.open
     closed = f"tcp://127.0.0.1:{free_port()}"
 
-    async def open_elsewhere(transport: ZmqTransport, handler: Handler) -> Endpoints:
+    async def open_elsewhere(transport: ZmqTransport, handler: TransportHandler) -> Endpoints:
         return Endpoints((closed,), (await opened(transport, handler)).gossip)
 
     monkeypatch.setattr(ZmqTransport, "open", open_elsewhere)

@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.command_line.commands import CommandHost, command_host
 from tests.support.node_process import free_port
-from zmqcluster.dashboard.watch import Watch
+from zmqcluster.dashboard.watch import ClusterWatch
 from zmqcluster.discovery.local import Local
 from zmqcluster.monitoring import host_nodes
 from zmqcluster.monitoring.hidden_node import run_hidden_node
@@ -171,7 +171,7 @@ def test_commands_on_another_host_reach_a_peer_that_listens_at_a_free_port(host:
     assert "no node runs workers of the kind 'donors'" in called.err and "b@127.0.0.1" not in called.err
 
     async def watched() -> list[str]:
-        return await Watch(node(), [name]).reachable_members()
+        return await ClusterWatch(node(), [name]).reachable_members()
 
     monkeypatch.setenv("ZMQCLUSTER_RUN_DIR", str(host.elsewhere()))
     cookie = host.environment()["ZMQCLUSTER_COOKIE"]

@@ -15,7 +15,7 @@ from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import FirstBroadcasts
 from zmqcluster.runtime.broadcasts.protocol.ledger import Ledger
 from zmqcluster.runtime.broadcasts.protocol.notices import LISTED, Dropped
-from zmqcluster.runtime.broadcasts.protocol.own_interest import OwnInterest, Told
+from zmqcluster.runtime.broadcasts.protocol.own_interest import OwnInterest, ToldInterest
 
 SEEDS_PER_BUG = 60  # at most
 SEEDS_STEP = 7  # a run moves hundreds of megabytes, so CI takes every seventh seed
@@ -99,7 +99,7 @@ def restart_forgets_the_subscriptions(patch):
     def assume_that_it_has_them(interest, node, scope):
         on_publishes(interest, node, scope)
         if (interest, node, scope) in seen and scope in interest._scopes and interest._scopes[scope].is_routed:
-            interest._scopes[scope].told[node] = Told(LISTED, 0, {("any change", False, False): None})
+            interest._scopes[scope].told[node] = ToldInterest(LISTED, 0, {("any change", False, False): None})
         seen.add((interest, node, scope))
 
     patch.setattr(OwnInterest, "on_publishes", assume_that_it_has_them)

@@ -13,7 +13,7 @@ from zmqcluster.core import Delivery
 from zmqcluster.runtime.broadcasts import link
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.broadcasts.protocol.ledger import RETURN_S
-from zmqcluster.runtime.broadcasts.source import Source
+from zmqcluster.runtime.broadcasts.source import SessionSource
 from zmqcluster.runtime.node_identity import capabilities_of
 from zmqcluster.testing import Simulation
 
@@ -288,7 +288,7 @@ def test_graceful_stop_sends_what_waits_for_a_slow_node(world):
 def test_node_without_a_subscriber_does_not_decode_it(world, monkeypatch):
     """The message is malformed, so each attempt shows."""
     decoded = []
-    monkeypatch.setattr(Source, "on_undecodable", lambda *_: decoded.append(zc.node().name))
+    monkeypatch.setattr(SessionSource, "on_undecodable", lambda *_: decoded.append(zc.node().name))
     world.start("a", "b", "c", "web", subscribers="b")
     world.cluster.at("a", lambda: bus.broadcast("t", Delivery("t", b"\xc1")))
     world.cluster.run_ms(100)

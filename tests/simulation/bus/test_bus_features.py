@@ -11,7 +11,7 @@ import zmqcluster as zc
 from tests.simulation.bus import broadcast_faults
 from tests.simulation.bus.bus_faults import BusCampaign, with_features
 from zmqcluster.bus import subscription_plan
-from zmqcluster.bus.callbacks import Callback
+from zmqcluster.bus.callbacks import BusCallback
 from zmqcluster.bus.generator_steps import TaskSteps
 from zmqcluster.bus.message_handler import MessageHandler
 from zmqcluster.bus.service_caller import ServiceCaller
@@ -32,7 +32,7 @@ def retains_without_headers(bus, topic, value, *, retain, headers, publish=zc.As
     return publish(bus, topic, value, retain=retain, headers=None if retain else headers)
 
 
-async def calls_at_once(callback, *arguments, await_call=Callback.await_call):
+async def calls_at_once(callback, *arguments, await_call=BusCallback.await_call):
     await asyncio.wait([asyncio.create_task(await_call(callback, *arguments))], timeout=1)
 
 
@@ -69,8 +69,8 @@ def counts_each_program_once(inquiries, question, own_attendees=Inquiries._own_a
     [
         ("topics", subscription_plan, "checked_filters", ignores_the_third_topic, "silent gap|not current"),
         ("headers", zc.AsyncBus, "publish", retains_without_headers, "wrong headers"),
-        ("handlers", Callback, "await_call", calls_at_once, "overlap"),
-        ("handlers", Callback, "_log_failure", ends_at_an_exception, "silent gap|not current"),
+        ("handlers", BusCallback, "await_call", calls_at_once, "overlap"),
+        ("handlers", BusCallback, "_log_failure", ends_at_an_exception, "silent gap|not current"),
         ("handlers", MessageHandler, "stop", drops_its_backlog, "silent gap"),
         ("handlers", MessageHandler, "stop", does_not_wait, "late call"),
         ("services", ServiceReading, "next_batch", takes_an_error_for_the_end, "false end"),

@@ -12,7 +12,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.simulation.durable.test_agenda import running
-from zmqcluster.dashboard.watch import Watch
+from zmqcluster.dashboard.watch import ClusterWatch
 from zmqcluster.durable.jobs import suspects
 from zmqcluster.durable.jobs.record import RELEASES_MAX, Job
 from zmqcluster.durable.state.state_writer import current_writer
@@ -160,7 +160,7 @@ def crash_loop(cluster, every_s, kills_count):
 
 async def headline():
     await inspect.serve()
-    async with aclosing(Watch(zc.node()).views(5)) as views:
+    async with aclosing(ClusterWatch(zc.node()).views(5)) as views:
         first = [view async for view in views][-1].sentences[0]
     return f"{first.what} {first.more}"
 

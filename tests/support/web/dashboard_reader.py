@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from zmqcluster.dashboard.watch import Watch
+from zmqcluster.dashboard.watch import ClusterWatch
 from zmqcluster.ids import NodeName
 from zmqcluster.monitoring.hidden_node import run_hidden_node
 from zmqcluster.runtime.current_node import node
@@ -12,7 +12,7 @@ from zmqcluster.runtime.current_node import node
 
 async def main(target: str) -> None:
     shown = ""
-    async for view in Watch(node(), [target]).views():
+    async for view in ClusterWatch(node(), [target]).views():
         text = " ".join(f"{sentence.what} {sentence.more}" for sentence in view.sentences)
         if text != shown:
             print(text, flush=True)

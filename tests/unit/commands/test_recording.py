@@ -12,18 +12,18 @@ import pytest
 
 from zmqcluster import secret_text
 from zmqcluster.commands import pub
-from zmqcluster.commands.recording import Line, read_lines
+from zmqcluster.commands.recording import RecordedLine, read_lines
 from zmqcluster.commands.shell_values import typed_value
-from zmqcluster.commands.tap_lines import Arrival, Loss, exact_line, json_line, text_line
+from zmqcluster.commands.tap_lines import TappedBroadcast, TappedGap, exact_line, json_line, text_line
 from zmqcluster.errors import ConfigError
 from zmqcluster.native.codec import encode, encode_declaring
 
 
-def arrival(value: object) -> Arrival:
-    return Arrival(1.25, "t", "a@host", bytes(encode_declaring(value)))
+def arrival(value: object) -> TappedBroadcast:
+    return TappedBroadcast(1.25, "t", "a@host", bytes(encode_declaring(value)))
 
 
-def read(text: str, *, needs_time: bool = False) -> list[Line]:
+def read(text: str, *, needs_time: bool = False) -> list[RecordedLine]:
     return list(read_lines(io.StringIO(text), needs_time=needs_time))
 
 
@@ -32,7 +32,7 @@ def read(text: str, *, needs_time: bool = False) -> list[Line]:
 )
 def test_only_the_exact_form_replays_what_tap_masks_or_cuts(value: object) -> None:
     sent = arrival(value)
-    assert read(exact_line(sent), needs_time=True) == [Line(1, "t", sent.payload, 1.25)]
+    assert read(exact_line(sent), needs_time=True) == [RecordedLine(1, "t", sent.payload, 1.25)]
     with pytest.raises(ConfigError, match=r"line 1: tap .* --exact"):
         read(json_line(sent))
 
@@ -44,7 +44,7 @@ def test_very_long_integer_is_shown_and_replayed() -> None:
 
 
 def test_message_that_cannot_be_read_is_a_line_too() -> None:
-    sent = Arrival(0.0, "t", "a@host", b"\xc7\x01\x63\x00")
+    sent = TappedBroadcast(0.0, "t", "a@host", b"\xc7\x01\x63\x00")
     assert "unreadable" in json.loads(json_line(sent))
     assert "cannot be read" in text_line(sent)
 
@@ -58,8 +58,8 @@ def test_long_bytes_are_spared_the_slow_search_for_secrets(monkeypatch: pytest.M
 
 
 def test_object_becomes_a_dict_and_a_loss_has_no_payload() -> None:
-    text = '{"topic": "t", "message": {"$class": "m:Tick", "price": 1}}\n\n' + exact_line(Loss(0.0, ">", 3))
-    assert read(text) == [Line(1, "t", encode({"price": 1})), Line(3)]
+    text = '{"topic": "t", "message": {"$class": "m:Tick", "price": 1}}\n\n' + exact_line(TappedGap(0.0, ">", 3))
+    assert read(text) == [RecordedLine(1, "t", encode({"price": 1})), RecordedLine(3)]
 
 
 @pytest.mark.parametrize(
@@ -87,7 +87,7 @@ def test_pace_makes_up_for_delays_and_skips_a_step_back(monkeypatch: pytest.Monk
     spent_s: list[float] = []
     monkeypatch.setattr(pub, "time", SimpleNamespace(monotonic=lambda: sum(spent_s), sleep=spent_s.append))
     published_s = []
-    for _ in pub._paced(Line(1, time_s=time_s) for time_s in (100, 102, 50, 53)):
+    for _ in pub._paced(RecordedLine(1, time_s=time_s) for time_s in (100, 102, 50, 53)):
         published_s.append(sum(spent_s))
         spent_s.append(0.5)
     assert published_s == [0, 2, 2.5, 5]

@@ -7,13 +7,13 @@ import pytest
 from tests.support.nodes.memory_cluster import A, B, C, MemoryCluster, cluster
 from zmqcluster import Node
 from zmqcluster.dashboard.view import View
-from zmqcluster.dashboard.watch import Watch
+from zmqcluster.dashboard.watch import ClusterWatch
 from zmqcluster.monitoring import inspect
 
 __all__ = ["cluster"]
 
 
-async def open_page(watch: Watch, nodes: int) -> View:
+async def open_page(watch: ClusterWatch, nodes: int) -> View:
     """Read until the page shows so many nodes, and close it."""
     views = watch.views()
     async for view in views:
@@ -34,14 +34,14 @@ def hidden(cluster: MemoryCluster) -> Node:
 
 
 def test_a_hidden_node_finds_all_through_the_nodes_of_the_last_time(hidden: Node, cluster: MemoryCluster) -> None:
-    watch = Watch(hidden, ["gone@10.0.0.9:7100", A])
+    watch = ClusterWatch(hidden, ["gone@10.0.0.9:7100", A])
     view = cluster.run(open_page(watch, 2))
     assert [row.name for row in view.nodes] == ["a", "b"]
     assert watch.targets == [A, B]
 
 
 def test_a_hidden_node_that_has_lost_all_nodes_connects_again(hidden: Node, cluster: MemoryCluster) -> None:
-    watch = Watch(hidden, [A])
+    watch = ClusterWatch(hidden, [A])
 
     async def lose_all() -> list[list[str]]:
         seen = []

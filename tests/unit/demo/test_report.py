@@ -5,7 +5,7 @@ from __future__ import annotations
 from decimal import Decimal
 
 from zmqcluster.demo.finance import Donation
-from zmqcluster.demo.report import FUNDS_SHOWN, Total, fund_table, fund_totals, miscounted, total_table, totals
+from zmqcluster.demo.report import FUNDS_SHOWN, CurrencyTotal, fund_table, fund_totals, miscounted, total_table, totals
 from zmqcluster.demo.run import DemoRun
 
 DONATIONS = [
@@ -24,9 +24,9 @@ def run_with(receipts: dict[str, int], saved: dict[str, Decimal]) -> DemoRun:
 def test_totals_compare_the_file_with_what_was_saved_in_each_currency() -> None:
     found = totals(run_with({}, {"EUR": Decimal("0.30"), "JOD": Decimal("1.00")}), DONATIONS)
     assert found == [
-        Total("AED", Decimal("5.00"), Decimal(0)),
-        Total("EUR", Decimal("0.30"), Decimal("0.30")),
-        Total("JOD", Decimal(0), Decimal("1.00")),
+        CurrencyTotal("AED", Decimal("5.00"), Decimal(0)),
+        CurrencyTotal("EUR", Decimal("0.30"), Decimal("0.30")),
+        CurrencyTotal("JOD", Decimal(0), Decimal("1.00")),
     ]
     assert [line.split()[-1] for line in total_table(found)[1:]] == ["DIFFERENT", "equal", "DIFFERENT"]
 

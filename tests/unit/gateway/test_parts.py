@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 
 from tests.fuzz.gateway_target import GREETING
-from zmqcluster.gateway.counts import Refused
+from zmqcluster.gateway.counts import MessageRefused
 from zmqcluster.gateway.formats import FORMATS
 from zmqcluster.gateway.frames import FRAMINGS
 from zmqcluster.gateway.meter import Meter
@@ -29,7 +29,7 @@ def test_prefix_gets_all_of_its_allowed_topics_and_no_forbidden_one(allowed: str
             pattern = FRAMINGS["two"].pattern_for(prefix, allowed)
             assert wanted <= {topic for topic in TOPICS if matches(pattern, topic)} <= permitted
         else:
-            with pytest.raises(Refused, match="forbidden"):
+            with pytest.raises(MessageRefused, match="forbidden"):
                 FRAMINGS["two"].pattern_for(prefix, allowed)
 
 
@@ -46,7 +46,7 @@ def test_prefix_may_reach_into_the_payload(framing: str, prefix: bytes, pattern:
     [([b"a.b"], "malformed"), ([b" 1"], "malformed"), ([b"a.b 1", b"1"], "malformed"), ([b"b a.b"], "forbidden")],
 )
 def test_spaced_message_needs_an_allowed_name_and_a_space(frames: list[bytes], reason: str) -> None:
-    with pytest.raises(Refused, match=reason):
+    with pytest.raises(MessageRefused, match=reason):
         FRAMINGS["spaced"].split(frames, "a.>")
 
 
@@ -58,25 +58,25 @@ def test_json_has_substitutes_for_other_types() -> None:
 @pytest.mark.parametrize("name", FORMATS)
 @pytest.mark.parametrize("value", [1j, "x" * 101, np.zeros((10**9, 0))], ids=["complex", "long", "array"])
 def test_value_that_does_not_fit_is_refused(name: str, value: object) -> None:
-    with pytest.raises(Refused):
+    with pytest.raises(MessageRefused):
         FORMATS[name](100).encode(value)
 
 
 @pytest.mark.parametrize("payload", ["d40100", "c70001", "d6ff00000000", "ddffffffff", "0101", ""])
 def test_msgpack_takes_one_complete_value_without_extensions(payload: str) -> None:
-    with pytest.raises(Refused, match="malformed"):
+    with pytest.raises(MessageRefused, match="malformed"):
         FORMATS["msgpack"](100).decode(bytes.fromhex(payload))
 
 
 @pytest.mark.parametrize("payload", [b"NaN", b"[-Infinity]", b"1e999", b'{"price": -1.5E+400}'])
 def test_json_takes_only_finite_numbers(payload: bytes) -> None:
-    with pytest.raises(Refused, match="malformed"):
+    with pytest.raises(MessageRefused, match="malformed"):
         FORMATS["json"](100).decode(payload)
     assert FORMATS["json"](100).decode(b'[1e308, -0.5, "1e999"]') == [1e308, -0.5, "1e999"]
 
 
 def test_text_that_is_not_json_names_its_format() -> None:
-    with pytest.raises(Refused, match="use --format raw"):
+    with pytest.raises(MessageRefused, match="use --format raw"):
         FORMATS["json"](100).decode(b"72 40")
 
 
@@ -90,7 +90,7 @@ def test_encrypted_heartbeat_is_held_until_its_answer() -> None:
 
 @pytest.mark.parametrize("greeting", [b"\x01\x00", GREETING[:10] + b"\x01", GREETING[:9] + b"\x00\x03"])
 def test_older_framing_cannot_evade_the_meter(greeting: bytes) -> None:
-    with pytest.raises(Refused, match="handshake"):
+    with pytest.raises(MessageRefused, match="handshake"):
         Meter(has_curve=False).on_input(greeting)
 
 

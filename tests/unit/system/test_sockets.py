@@ -13,7 +13,7 @@ import pytest
 
 from tests.support.loops import eventually, on_loop
 from zmqcluster.errors import ConfigError
-from zmqcluster.gateway.listening import Listener
+from zmqcluster.gateway.listening import GatewayListener
 from zmqcluster.system.sockets import has_no_listener
 from zmqcluster.transport.direct_ipc import dial
 from zmqcluster.transport.interface import DialEvent
@@ -78,6 +78,6 @@ async def test_direct_dial_does_not_take_a_busy_node_for_dead(path: str, busy: s
 def test_gateway_does_not_take_the_file_of_a_busy_socket(path: str, busy: socket.socket) -> None:
     with ExitStack() as stack:
         with pytest.raises(ConfigError, match="in use"):
-            Listener(f"ipc://{path}", False, stack)
+            GatewayListener(f"ipc://{path}", False, stack)
         busy.close()
-        assert Listener(f"ipc://{path}", False, stack).endpoint == f"ipc://{path}"
+        assert GatewayListener(f"ipc://{path}", False, stack).endpoint == f"ipc://{path}"

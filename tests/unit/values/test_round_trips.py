@@ -17,7 +17,7 @@ from pydantic import BaseModel, BeforeValidator, Field, RootModel
 import zmqcluster as zc
 from tests.support.bus.values import exported, foreign, imported, received
 from zmqcluster.bus.values import encode_value
-from zmqcluster.gateway.counts import Refused
+from zmqcluster.gateway.counts import MessageRefused
 from zmqcluster.gateway.formats import Json
 
 FORMATS = pytest.mark.parametrize("format_name", ["json", "msgpack"])
@@ -244,7 +244,7 @@ def test_dict_with_one_meaning_is_taken() -> None:
 @FORMATS
 def test_gateway_does_not_round_a_timedelta(format_name: str) -> None:
     long = timedelta(days=900_000, microseconds=1)
-    with pytest.raises(Refused, match="microseconds"):
+    with pytest.raises(MessageRefused, match="microseconds"):
         exported(foreign(long), format_name)
     assert exported(foreign(timedelta.max), format_name)
     assert imported(Wait, b'{"duration": 77760000000.000001}').duration == long

@@ -25,7 +25,7 @@ from typing import Any
 
 from zmqcluster.cluster.pubsub.listener import Listener
 from zmqcluster.cluster.pubsub.server import PubSubTree
-from zmqcluster.cluster.pubsub.subscription import Subscription, check_topic
+from zmqcluster.cluster.pubsub.subscription import MailboxSubscription, check_topic
 from zmqcluster.cluster.pubsub.topics import KIND, Topics, topics_of
 from zmqcluster.cluster.replica_keys import replica_name
 from zmqcluster.core import current_scheduler
@@ -90,7 +90,7 @@ class PubSub:
             ConfigError: the pattern is malformed.
         """
         try:
-            self._subscribe(Subscription.checked(topic, pattern))
+            self._subscribe(MailboxSubscription.checked(topic, pattern))
         except NotInProcess as error:
             error.add_note("In a plain asyncio task write `async with pubsub.listen(topic) as messages:`")
             raise
@@ -109,14 +109,14 @@ class PubSub:
         Raises:
             ConfigError: the pattern is malformed, or ``backlog_max`` is not a positive int.
         """
-        subscription = Subscription.checked(topic, pattern, backlog_max)
+        subscription = MailboxSubscription.checked(topic, pattern, backlog_max)
         return Listener(subscription.topic, partial(self._subscribe_and_wait, subscription))
 
     def unsubscribe(self, topic: str | None = None, *, pattern: str | None = None) -> None:
         """Remove all subscriptions of the running process to ``topic``, or to exactly ``pattern``; it may have none."""
         self._topics()
         if pattern is not None or isinstance(topic, str):
-            self._subscribers.unregister(Subscription.checked(topic, pattern).key)
+            self._subscribers.unregister(MailboxSubscription.checked(topic, pattern).key)
 
     def subscribers(self, topic: str) -> list[Pid]:
         """Return the subscribers of ``topic`` on this node, also those by a pattern, once per subscription."""
@@ -124,14 +124,14 @@ class PubSub:
             return []
         return [pid for subscribers in self._topics().receivers_of(topic) for pid in subscribers.pids]
 
-    def _subscribe(self, subscription: Subscription) -> None:
+    def _subscribe(self, subscription: MailboxSubscription) -> None:
         subscribers = self._topics().subscribers
         if subscribers is not None:  # else the PubSub is restarting, and its link ends the running process
             subscribers.warn_of_mistake(subscription)
         self._subscribers.register(subscription.key, subscription)
         on_subscribed()
 
-    async def _subscribe_and_wait(self, subscription: Subscription) -> None:
+    async def _subscribe_and_wait(self, subscription: MailboxSubscription) -> None:
         self._subscribe(subscription)
         await self._topics().take_effect(subscription.filter)
 

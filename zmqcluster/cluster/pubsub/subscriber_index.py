@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 from itertools import islice
 
-from zmqcluster.cluster.pubsub.subscription import Subscription, text_of
+from zmqcluster.cluster.pubsub.subscription import MailboxSubscription, text_of
 from zmqcluster.ids import Pid
 from zmqcluster.otp.registry_table import PartitionTable
 from zmqcluster.protocol.replication.keys import Key, decode_key, encode_key
@@ -60,7 +60,7 @@ class SubscriberIndex:
     def filters(self) -> list[Filter]:
         return [next(iter(bag.values())).value.filter for bag in self._table.bags.values()]
 
-    def oldest(self, count: int) -> list[tuple[Subscription, list[Pid]]]:
+    def oldest(self, count: int) -> list[tuple[MailboxSubscription, list[Pid]]]:
         """Return at most ``count`` topics and patterns, each with at most as many subscribers. For any thread."""
         found = []
         for bag in list(islice(self._table.bags.values(), count)):
@@ -92,7 +92,7 @@ class SubscriberIndex:
         subscribers = self._subscribers.get(key)
         if subscribers is None:
             entries = self._table.entries_of(key)
-            first: Subscription = entries[0].value
+            first: MailboxSubscription = entries[0].value
             topic = Pattern(first.topic) if first.is_pattern else first.topic
             subscribers = self._subscribers[key] = Subscribers(
                 ("pubsub", self._scope, topic),
@@ -133,7 +133,7 @@ class SubscriberIndex:
 
     # --- warnings
 
-    def warn_of_mistake(self, subscription: Subscription) -> None:
+    def warn_of_mistake(self, subscription: MailboxSubscription) -> None:
         advice = subscription.likely_mistake()
         if advice is not None:
             self._warn_once(f"the subscription to {subscription.topic!r:.100} is taken literally: {advice}")

@@ -1,4 +1,4 @@
-"""``Subscription``: what one process wants of a PubSub, and the checks of topics."""
+"""``MailboxSubscription``: what one process wants of a PubSub, and the checks of topics."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.frozen import frozen
 from zmqcluster.runtime.broadcasts.protocol.patterns import check_pattern
 
-__all__ = ["Subscription", "check_topic", "text_of"]
+__all__ = ["MailboxSubscription", "check_topic", "text_of"]
 
 
 def text_of(topic: str) -> str:
@@ -29,7 +29,7 @@ def check_topic(topic: Any) -> str:
 
 
 @frozen
-class Subscription:
+class MailboxSubscription:
     """A subscription to ``topic``, which is the text of a pattern if ``is_pattern``."""
 
     topic: str
@@ -37,7 +37,7 @@ class Subscription:
     backlog_max: int | None = None
 
     @classmethod
-    def checked(cls, topic: str | None, pattern: str | None, backlog_max: int | None = None) -> Subscription:
+    def checked(cls, topic: str | None, pattern: str | None, backlog_max: int | None = None) -> MailboxSubscription:
         """Return the subscription for the arguments of ``listen``. Raises ConfigError."""
         if backlog_max is not None and (type(backlog_max) is not int or not 1 <= backlog_max < 2**32):
             raise ConfigError(f"backlog_max is a number of messages, at least 1, not {backlog_max!r}")

@@ -44,7 +44,7 @@ from zmqcluster.errors import ConfigError, StateUnreachable
 from zmqcluster.native.annotations import Scope, annotations_of, named_by, scope_of
 from zmqcluster.native.declarations import declare
 from zmqcluster.otp.server.callback_arguments import Alarm
-from zmqcluster.otp.server.durability import Handlers, StateReceiver
+from zmqcluster.otp.server.durability import DurableHandlers, StateReceiver
 from zmqcluster.otp.server.near_misses import DURABLE_SETTINGS, SETTINGS
 from zmqcluster.stores.store import Key, Saved
 
@@ -165,13 +165,13 @@ class DurableClass(DurableFields):
             warn_of_unusable_handler(cls, base)
         warn_of_annotations_in_init(cls, self.names_set)
 
-    def wrap_handlers(self, handlers: Handlers, read_only: Collection[str]) -> Handlers:
+    def wrap_handlers(self, handlers: DurableHandlers, read_only: Collection[str]) -> DurableHandlers:
         calls: dict[str, Callable[..., Any]] = {**handlers.calls, "@once": partial(call_once, handlers.calls)}
         handle_call = handlers.handle_call
         if self.roll_back_refusals:
             calls |= {name: with_savepoint(function) for name, function in calls.items() if name not in read_only}
             handle_call = with_savepoint(handle_call)
-        return Handlers(calls, handle_call, handle_info, on_exit=wait_until_saved)
+        return DurableHandlers(calls, handle_call, handle_info, on_exit=wait_until_saved)
 
     def is_own_call(self, name: str) -> bool:
         return is_repair(name)

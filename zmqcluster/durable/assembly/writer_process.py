@@ -2,7 +2,7 @@
 
     start ──> read the store's identity ──> migrate the store ──> compare it with the stores of other nodes
       Wake ──────────────> commit, load and query
-      CheckDue ──────────> poll the store's stage and indexes; sweep the durable servers
+      SweepRoundDue ─────> poll the store's stage and indexes; sweep the durable servers
       NodeUp, NodeDown ──> compare stores; poll the indexes
     stop ──> commit the last changes ──> close the store
 
@@ -17,7 +17,7 @@ from functools import partial
 from zmqcluster.core import STATE_WRITER, Call, current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.durable.cleanup.row_sweep import RowSweep
-from zmqcluster.durable.cleanup.sweeper import CheckDue, Sweeper
+from zmqcluster.durable.cleanup.sweeper import Sweeper, SweepRoundDue
 from zmqcluster.durable.commit.committer import Wake
 from zmqcluster.durable.indexes.backfill import NodeIndexes
 from zmqcluster.durable.limits.permits import NodeLimits
@@ -84,7 +84,7 @@ class WriterProcess(StateWriter):
                 if isinstance(message, Wake):
                     self._is_woken = False
                     await self._serve()
-                elif isinstance(message, CheckDue):
+                elif isinstance(message, SweepRoundDue):
                     self.stages.poll()
                     self._node_indexes.poll()
                     await self._sweeper.run()

@@ -57,7 +57,7 @@ IN_LETTER = (
 )
 
 
-class Caller(NamedTuple):
+class ForgetCaller(NamedTuple):
     """How the caller of ``forget`` is related to the server. A caller from outside has neither field set."""
 
     own: SavedState | None  # the state of the caller, if it is the server itself, also in ``init``
@@ -131,17 +131,17 @@ async def forget(kind: str, name: str, *, mail: bool = False) -> bool:
     return had_state
 
 
-def _identify_caller(key: Key) -> Caller:
+def _identify_caller(key: Key) -> ForgetCaller:
     steps = STEPS.get()
     if steps is not None and steps.attempt.key == key:
-        return Caller(None, is_beside=True)
+        return ForgetCaller(None, is_beside=True)
     try:
         state: SavedState | None = getattr(current_scheduler().server_of(current_pid()), "_saved", None)
         is_beside = dictionary().get(OWN_KEY) == key
     except NotInProcess:
-        return Caller(None, is_beside=False)
+        return ForgetCaller(None, is_beside=False)
     is_server = state is not None and state.store_key == key
-    return Caller(state if is_server else None, is_beside)
+    return ForgetCaller(state if is_server else None, is_beside)
 
 
 async def _may_be_woken(writer: StateWriter, key: Key) -> bool:
@@ -193,7 +193,7 @@ def _is_handling_letter(state: SavedState) -> bool:
 # --- the tombstone
 
 
-async def _delete(writer: StateWriter, key: Key, caller: Caller, removal: InboxRemoval | None) -> Saved:
+async def _delete(writer: StateWriter, key: Key, caller: ForgetCaller, removal: InboxRemoval | None) -> Saved:
     """Write the tombstone, fenced by the instance that may be asking for it. Return what was saved before.
 
     Any caller may be a task that a running handler awaits. If the instance is stale, such a task is cancelled with the

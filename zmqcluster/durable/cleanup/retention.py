@@ -50,7 +50,7 @@ from zmqcluster.durable.state.state_format import (
     split_entries,
 )
 from zmqcluster.durable.state.state_writer import current_writer
-from zmqcluster.durable.state.walker import Pace, pages_of, walk
+from zmqcluster.durable.state.walker import WalkPace, pages_of, walk
 from zmqcluster.errors import ClusterError, DecodeError
 from zmqcluster.exits import Shutdown
 from zmqcluster.node_local import NodeKey
@@ -80,7 +80,7 @@ INTERVAL_S_MAX = 86_400.0
 AHEAD_MS_MAX = 2 * 86_400_000  # a check that is so much later than a whole period comes from a wrong clock
 
 
-class Answer(enum.Enum):
+class DeadlineAnswer(enum.Enum):
     """What the store says about a deadline."""
 
     PENDING = enum.auto()  # the server has asked, and waits
@@ -102,7 +102,7 @@ class Retention(Feature):
         self._kind = retained_kind(state.store_key.kind)
         self._writer_name: str = state.last_change(Change).writer
         self._deadline = Deadline.of(state.extra_fields.get(DEADLINE))
-        self._answer: Answer | None = None
+        self._answer: DeadlineAnswer | None = None
 
     @property
     def is_busy(self) -> bool:
@@ -143,7 +143,7 @@ class Retention(Feature):
     def next_due_ms(self) -> int | None:
         """Return when to ask the store, or 0 if its answer has arrived."""
         state = self._state
-        if self._deadline is None or self._answer is Answer.PENDING:
+        if self._deadline is None or self._answer is DeadlineAnswer.PENDING:
             return None
         entries = state.extra_fields
         if ALARMS in entries or TIMEOUTS in entries or JOBS in entries:
@@ -164,17 +164,17 @@ class Retention(Feature):
             return None  # earlier work of this round, or a task, has changed the state
         answer = self._answer
         if answer is None:
-            self._answer = Answer.PENDING
+            self._answer = DeadlineAnswer.PENDING
             has_sent_letters = CLOCK in self._state.extra_fields
             spawn(self._ask, deadline, has_sent_letters and server._handles_undelivered())
             return None
         self._answer = None
         age_ms = self._kind.clock.age_ms(deadline.began)
-        if answer is Answer.VOID or not self._has_present_period():
+        if answer is DeadlineAnswer.VOID or not self._has_present_period():
             self.begin_period()
         elif age_ms < deadline.period_ms:
             self._postpone(server, deadline, deadline.period_ms - age_ms)
-        elif answer is Answer.KEEP or self._is_in_use(server):
+        elif answer is DeadlineAnswer.KEEP or self._is_in_use(server):
             self._postpone(server, deadline, min(age_ms // 2, RECHECK_MS_MAX))
         else:
             return self._forget()
@@ -191,13 +191,13 @@ class Retention(Feature):
     async def _ask(self, deadline: Deadline, takes_letters_back: bool) -> None:
         """Find out whether the deadline holds and whether letters keep the state. Then have ``_run`` called again."""
         state = self._state
-        answer = Answer.VOID
+        answer = DeadlineAnswer.VOID
         try:
             await self._kind.clock.tick_if_due()
             if await state.writer.queries.ask(state.writer.store.check, deadline.probe(state.store_key)):
-                answer = Answer.KEEP  # also if the letters cannot be read
+                answer = DeadlineAnswer.KEEP  # also if the letters cannot be read
                 if not await self._has_letters(takes_letters_back):
-                    answer = Answer.FORGET
+                    answer = DeadlineAnswer.FORGET
         except Exception as error:
             if state.writer.may_log((state.store_key.kind, NOT_CHECKED)):
                 log.warning(NOT_CHECKED, *state.store_key, error)
@@ -357,7 +357,7 @@ class DeadlineBackfill:
     async def _run(self) -> None:
         kind = self._fields.kind
         try:
-            await walk(pages_of(self._writer.store.states(kind)), self._visit, Pace(PAGE_STATES, PAGE_PAUSE_S))
+            await walk(pages_of(self._writer.store.states(kind)), self._visit, WalkPace(PAGE_STATES, PAGE_PAUSE_S))
         except Exception as problem:
             log.warning("%s: older states may be kept beyond forget_after_s: %r", kind, problem)
         self._due_s = self._writer.now_s() + self._interval_s

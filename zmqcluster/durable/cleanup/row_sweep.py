@@ -22,7 +22,7 @@ from zmqcluster.durable.cleanup.sweep_clock import TICK_S, SweepRecord, SweepTim
 from zmqcluster.durable.commit.pending_rows import LIFE
 from zmqcluster.durable.state.state_format import IMPORTING, entry_of
 from zmqcluster.durable.state.state_writer import StateWriter
-from zmqcluster.durable.state.walker import Pace, pages_of, walk
+from zmqcluster.durable.state.walker import WalkPace, pages_of, walk
 from zmqcluster.errors import ClusterError, DecodeError
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import spawn
@@ -141,7 +141,7 @@ class RowSweep:
             last_key, _ = page.items[-1]
             await _tick(record, cursor=last_key.name)
 
-        await walk(pages_of(_lives_from(store, kind, record.cursor)), visit, Pace(VISITED_MAX, VISIT_PAUSE_S))
+        await walk(pages_of(_lives_from(store, kind, record.cursor)), visit, WalkPace(VISITED_MAX, VISIT_PAUSE_S))
         if record.cursor:
             await _tick(record, cursor="")
 

@@ -50,7 +50,7 @@ from zmqcluster.runtime.introspection import ids_used_by_tasks
 from zmqcluster.runtime.process import cancel_timer, send_after
 from zmqcluster.stores.row_store import Stage
 
-__all__ = ["AwakeLimit", "CheckDue", "IdleRound", "Sweeper"]
+__all__ = ["AwakeLimit", "IdleRound", "SweepRoundDue", "Sweeper"]
 
 log = logging.getLogger("zmqcluster.durable")
 
@@ -83,7 +83,7 @@ ALL_BUSY = (
 )
 
 
-class CheckDue(LocalMessage):
+class SweepRoundDue(LocalMessage):
     """Message to the state writer: it is time for the next round."""
 
 
@@ -118,7 +118,7 @@ class Sweeper:
         delay_s = self._delay_in_test_s() if self._may_rest else CHECK_S
         if self._timer is not None:
             cancel_timer(self._timer)
-        self._timer = send_after(delay_s, self._writer.pid, CheckDue())
+        self._timer = send_after(delay_s, self._writer.pid, SweepRoundDue())
 
     def _delay_in_test_s(self) -> float:
         """Return the delay on a test node without peers. It grows while the node is idle, so virtual time passes fast.

@@ -42,8 +42,8 @@ from zmqcluster.core import (
     on_store_late,
 )
 from zmqcluster.durable.commit.staleness import Staleness
-from zmqcluster.durable.commit.store_queries import Read, Receiver, StoreQueries
-from zmqcluster.durable.commit.store_requests import ChangeBatch, Lease, LockedChanges, Request, StoreRequests
+from zmqcluster.durable.commit.store_queries import AnswerReceiver, Read, StoreQueries
+from zmqcluster.durable.commit.store_requests import CatalogLease, ChangeBatch, LockedChanges, Request, StoreRequests
 from zmqcluster.durable.commit.store_stage import StoreStage
 from zmqcluster.ids import Pid
 from zmqcluster.node_log import RateLimit
@@ -61,7 +61,7 @@ log = logging.getLogger("zmqcluster.durable")
 S = TypeVar("S", bound=CommitTracker)
 T = TypeVar("T")
 
-Load = tuple[Key, Receiver[Saved]]
+Load = tuple[Key, AnswerReceiver[Saved]]
 
 COMMITS_MAX = 200  # the latest commits, which the dashboard sums up
 DEFER_TURNS_MAX = 8  # turns of the event loop for which ``defer_commit`` can delay a commit
@@ -112,7 +112,7 @@ class Committer(ChangeQueue):
     def __init__(
         self,
         store: Store,
-        lease: Lease,
+        lease: CatalogLease,
         awake: Callable[[], Sequence[CommitTracker]],
         on_problem: Callable[[str], None],
     ) -> None:
@@ -190,7 +190,7 @@ class Committer(ChangeQueue):
 
     # --- called by the servers of the node
 
-    def load(self, key: Key, loaded: Receiver[Saved]) -> None:
+    def load(self, key: Key, loaded: AnswerReceiver[Saved]) -> None:
         """Give ``loaded`` the saved state of ``key``, after all changes that were made before this call."""
         self._loads.append((key, loaded))
         if len(self._loads) == 1:

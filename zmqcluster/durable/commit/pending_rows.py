@@ -180,7 +180,7 @@ class PendingRows:
         self._writer = writer
         writer.kinds_with_rows.add(state.store_key.kind)
         self.unsettled: WriteSet | None = None
-        self.delivered: Any = None  # the Delivery of the last letter whose handler has returned, until that is settled
+        self.delivered: Any = None  # the last InboxLetter whose handler has returned, until that is settled
         self._settled: WriteSet | None = None
         self._sent: WriteSet | None = None
         self.sent_bytes = 0

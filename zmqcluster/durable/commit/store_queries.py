@@ -15,14 +15,14 @@ from typing import Any, Protocol, TypeVar
 
 from zmqcluster.durable.commit.store_requests import LockedChanges, Request, StoreRequests, key_of
 
-__all__ = ["Read", "Receiver", "StoreQueries"]
+__all__ = ["AnswerReceiver", "Read", "StoreQueries"]
 
 R = TypeVar("R")
 T = TypeVar("T")
 T_contra = TypeVar("T_contra", contravariant=True)
 
 
-class Receiver(Protocol[T_contra]):
+class AnswerReceiver(Protocol[T_contra]):
     """Waits for one answer of the store: an ``asyncio.Future``, or a cheaper equivalent."""
 
     def done(self) -> bool: ...
@@ -33,7 +33,7 @@ class Receiver(Protocol[T_contra]):
 
 
 Read = tuple[Request[Any, Any], list[Any]]  # a request that changes nothing, and its rows
-Waiting = dict[Request[Any, Any], list[tuple[Any, Receiver[Any]]]]
+Waiting = dict[Request[Any, Any], list[tuple[Any, AnswerReceiver[Any]]]]
 
 
 class StoreQueries:
@@ -75,7 +75,7 @@ class StoreQueries:
         self.add(request, query, answer)
         return answer
 
-    def add(self, request: Request[R, T], query: R, answer: Receiver[T]) -> None:
+    def add(self, request: Request[R, T], query: R, answer: AnswerReceiver[T]) -> None:
         """As ``ask``, with a receiver in place of the future."""
         if not answer.done():
             self._waiting.setdefault(request, []).append((query, answer))
@@ -126,15 +126,15 @@ class StoreQueries:
         self.is_answering = False
         return answers[: len(reads)]
 
-    def _defers(self, request: Request[R, T], query: R, answer: Receiver[T]) -> bool:
+    def _defers(self, request: Request[R, T], query: R, answer: AnswerReceiver[T]) -> bool:
         """Return whether a query must wait for a locked change of its server. If so, it is added again later."""
         return self._locked.defers(key_of(query), partial(self.add, request, query, answer))
 
-    async def _send(self, request: Request[R, T], queries: list[tuple[R, Receiver[T]]]) -> None:
+    async def _send(self, request: Request[R, T], queries: list[tuple[R, AnswerReceiver[T]]]) -> None:
         _hand_out(queries, await self._requests.ask(request, [query for query, _ in queries]))
 
 
-def _hand_out(queries: list[tuple[R, Receiver[T]]], results: list[T | Exception]) -> None:
+def _hand_out(queries: list[tuple[R, AnswerReceiver[T]]], results: list[T | Exception]) -> None:
     for (_, answer), result in zip(queries, results, strict=True):
         if answer.done():
             continue  # its process was cancelled

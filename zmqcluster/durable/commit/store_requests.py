@@ -36,8 +36,8 @@ from zmqcluster.stores.store import Change, Key, RevisionsWentBack, Store
 
 __all__ = [
     "UNCONFIRMED_S",
+    "CatalogLease",
     "ChangeBatch",
-    "Lease",
     "LockedChanges",
     "Request",
     "RequestBreaker",
@@ -378,7 +378,7 @@ class RequestBreaker:
         self.refusal(next(iter(self._timeouts), None), now_s)
 
 
-class Lease(Protocol):
+class CatalogLease(Protocol):
     """The time until which a node may commit without reading again which indexes the store has.
 
     After ``until_s`` the node must call ``renew`` before it sends or acknowledges a commit. ``expire`` ends the lease.
@@ -406,7 +406,12 @@ class ChangeBatch:
     __slots__ = ("_lease", "_now_s", "_store", "changes", "has_failed", "has_lost_answer", "states")
 
     def __init__(
-        self, store: Store, lease: Lease, now_s: Callable[[], float], states: list[CommitTracker], changes: list[Change]
+        self,
+        store: Store,
+        lease: CatalogLease,
+        now_s: Callable[[], float],
+        states: list[CommitTracker],
+        changes: list[Change],
     ) -> None:
         self._store = store
         self._lease = lease

@@ -30,10 +30,10 @@ from typing import Any
 from zmqcluster.core import self as current_pid
 from zmqcluster.durable.commit.committer import Committer
 from zmqcluster.durable.indexes.catalog import (
+    BackfillProgress,
     Catalog,
     Definition,
     Listed,
-    Progress,
     change_catalog,
     known_catalogs,
     read_catalog,
@@ -53,12 +53,12 @@ from zmqcluster.durable.jobs.record import JOBS
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_format import is_placeholder
 from zmqcluster.durable.state.state_writer import awake_servers
-from zmqcluster.durable.state.walker import Pace, pages_of, walk
+from zmqcluster.durable.state.walker import WalkPace, pages_of, walk
 from zmqcluster.errors import ConfigError, StateNotEncodable
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import spawn
-from zmqcluster.stores.index_store import IndexedState, IndexStore, Repair
+from zmqcluster.stores.index_store import IndexedState, IndexRepair, IndexStore
 from zmqcluster.stores.row_store import Page, Stage
 from zmqcluster.stores.store import Store
 
@@ -247,7 +247,7 @@ class Backfill:
         self._new_until_s = writer.now_s() + LEASE_S if was_empty else -math.inf
         self._is_running = False
         self._is_due = False
-        self._seen: Progress | None = None  # the backfill of another node
+        self._seen: BackfillProgress | None = None  # the backfill of another node
         self._seen_s = 0.0  # since when that is unchanged
         self._logged_reasons: dict[str, str] = {}  # by index
 
@@ -291,7 +291,7 @@ class Backfill:
                 await asyncio.sleep(LEASE_S + MARGIN_S)
             await Scan(self._writer, self._store, self._kind, text).run()
 
-    def _is_run_by_another(self, backfill: Progress | None) -> bool:
+    def _is_run_by_another(self, backfill: BackfillProgress | None) -> bool:
         """Whether another node runs this backfill, and has advanced it recently enough not to be taken over."""
         if backfill is None or backfill.node == str(node().name):
             return False
@@ -322,7 +322,7 @@ class Backfill:
         if catalog.backfill is not None and scanned == catalog.names_with("building", "dropping"):
             return replace(planned, backfill=replace(catalog.backfill, node=me))
         run = f"{current_pid().incarnation} {self._writer.clock.unix_ms()} {self._writer.now_s()}"
-        return replace(planned, backfill=Progress(run, me))
+        return replace(planned, backfill=BackfillProgress(run, me))
 
     def _listing(self, name: str, own: Definition, listed: Listed | None, hosts: Hosts, is_migrated: bool) -> Listed:
         """Return how to list an index of this node: as building if nothing prevents that, and otherwise as waiting."""
@@ -387,8 +387,8 @@ class Scan:
         if self._progress.after is None:
             self._progress = replace(self._progress, after="", total_count=await self._store.count_states(self._kind))
         try:
-            await walk(self._read_page, self._visit, Pace(PAGE_STATES, PAUSE_S_MAX, PAGE_STATES_MIN, PAUSE_SHARE))
-            await walk(pages_of(self._store.orphans(self._kind)), self._visit_orphans, Pace(TURN_STATES, 0))
+            await walk(self._read_page, self._visit, WalkPace(PAGE_STATES, PAUSE_S_MAX, PAGE_STATES_MIN, PAUSE_SHARE))
+            await walk(pages_of(self._store.orphans(self._kind)), self._visit_orphans, WalkPace(TURN_STATES, 0))
         except ScanStuck:
             return
         await self._finish()
@@ -428,7 +428,7 @@ class Scan:
             pause_s = min(2 * pause_s, PAUSE_S_MAX)
             states = await self._store.load_indexed(self._kind, refused)
 
-    async def _compare(self, states: list[IndexedState]) -> list[Repair]:
+    async def _compare(self, states: list[IndexedState]) -> list[IndexRepair]:
         """Return a repair for each state whose entries are not what they should be."""
         repairs = []
         for first in range(0, len(states), TURN_STATES):
@@ -441,7 +441,7 @@ class Scan:
                 if gone:
                     differing.update((index, {}) for index in sorted(gone))
                 if differing:
-                    repairs.append(Repair(name, saved.revision, differing))
+                    repairs.append(IndexRepair(name, saved.revision, differing))
             await asyncio.sleep(0)
         return repairs
 
@@ -488,7 +488,7 @@ class Scan:
         for name in self._dropped:
             log.info("the index %s of %r is removed", name, self._kind)
 
-    async def _write(self, catalog: Catalog, repairs: Sequence[Repair] = ()) -> list[bool]:
+    async def _write(self, catalog: Catalog, repairs: Sequence[IndexRepair] = ()) -> list[bool]:
         """Commit a catalog together with repairs. Return which repairs the store has accepted."""
         text = catalog.text
         applied = await self._store.write_catalog(self._kind, self._text, text, repairs)

@@ -27,8 +27,15 @@ from zmqcluster.node_local import NodeKey
 from zmqcluster.stores.index_store import IndexStore
 
 __all__ = [
-    "CATALOGS", "Catalog", "Definition", "Listed", "Progress", "Status",
-    "change_catalog", "known_catalogs", "read_catalog",
+    "CATALOGS",
+    "BackfillProgress",
+    "Catalog",
+    "Definition",
+    "Listed",
+    "Status",
+    "change_catalog",
+    "known_catalogs",
+    "read_catalog",
 ]
 
 CATALOGS: NodeKey[dict[str, Catalog]] = NodeKey("durable.catalogs")
@@ -48,7 +55,7 @@ class Listed:
 
 
 @dataclass(frozen=True)
-class Progress:
+class BackfillProgress:
     """The backfill of all indexes that are building or dropping."""
 
     run: str  # no other backfill has this id
@@ -68,7 +75,7 @@ class Catalog:
     """
 
     indexes: Mapping[str, Listed] = field(default_factory=dict)
-    backfill: Progress | None = None
+    backfill: BackfillProgress | None = None
     has_outside_writer: bool = False
 
     @staticmethod
@@ -78,7 +85,7 @@ class Catalog:
         try:
             stored = json.loads(text or "")
             indexes = {name: _from_known_fields(Listed, each) for name, each in stored["indexes"].items()}
-            backfill = stored["backfill"] and _from_known_fields(Progress, stored["backfill"])
+            backfill = stored["backfill"] and _from_known_fields(BackfillProgress, stored["backfill"])
             return Catalog(indexes, backfill, stored["has_outside_writer"])
         except (ValueError, LookupError, TypeError, AttributeError):
             return Catalog()

@@ -53,7 +53,7 @@ CHANGED_MAX = 100  # with more jobs that have changed, all are counted again
 NO_COLUMNS = b"{}"
 
 
-class Snapshot(NamedTuple):
+class MutableValue(NamedTuple):
     """Stands for a value that may change in place. It is never that value, so each change compares them."""
 
     text: object
@@ -119,14 +119,14 @@ def _remembered(value: object) -> object:
     if not isinstance(value, MUTABLE):
         return value
     try:
-        return Snapshot((json_of(value), repr(value) if isinstance(value, tuple) else ""))
+        return MutableValue((json_of(value), repr(value) if isinstance(value, tuple) else ""))
     except ValueError:  # ``entries_of`` reports it, with the name of the attribute
-        return Snapshot(object())
+        return MutableValue(object())
 
 
 def _is_same(old: object, new: object) -> bool:
     """``==`` is not enough for the digits of a Decimal, or for a local time that occurs twice."""
-    return old == new if type(old) in (str, int, Snapshot) else repr(old) == repr(new)
+    return old == new if type(old) in (str, int, MutableValue) else repr(old) == repr(new)
 
 
 # --- the built-in index of jobs

@@ -26,11 +26,11 @@ from zmqcluster.durable.jobs import commands
 from zmqcluster.durable.jobs.attempt import (
     RELEASE,
     Attempt,
-    Failure,
+    AttemptFailure,
     HasTerms,
     JobFunction,
     Permits,
-    Terms,
+    PermitTerms,
     held,
     terms_of,
 )
@@ -42,7 +42,7 @@ from zmqcluster.durable.jobs.handles import BoundJob, JobHandle, check_all_await
 from zmqcluster.durable.jobs.host import ServerJobs, named
 from zmqcluster.durable.jobs.listing import inline_rows, job_rows
 from zmqcluster.durable.jobs.record import WHOLE_JOB, JobRecord, Outcome, encode_bounded, encode_name, encode_result
-from zmqcluster.durable.jobs.replay import History
+from zmqcluster.durable.jobs.replay import JobHistory
 from zmqcluster.durable.jobs.saved_errors import text_of
 from zmqcluster.durable.jobs.signals import checked_signal
 from zmqcluster.durable.jobs.steps import STEPS, Steps
@@ -77,7 +77,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
 Ts = TypeVarTuple("Ts")
-JobLimit = HasTerms | Terms | Callable[..., HasTerms | Terms] | None
+JobLimit = HasTerms | PermitTerms | Callable[..., HasTerms | PermitTerms] | None
 
 
 # --- the decorator
@@ -160,12 +160,12 @@ class JobMethod(JobFunction, Generic[P, R_co]):
     def _has_defaults(self) -> bool:
         return any(each.default is not each.empty for each in self._signature.parameters.values())
 
-    def terms_for(self, encoded: bytes) -> Terms:
+    def terms_for(self, encoded: bytes) -> PermitTerms:
         """Return what a job with these arguments asks of its limit. Raises ConfigError.
 
         A function in ``limit=`` gets all arguments that can be positional as such, with their defaults.
         """
-        if isinstance(self.limit, Terms):
+        if isinstance(self.limit, PermitTerms):
             return self.limit
         decoded: Any = decode_stored(encoded)
         arguments, keywords = decoded[:2]
@@ -207,7 +207,7 @@ class JobMethod(JobFunction, Generic[P, R_co]):
             encoded, rows = (origin, {}) if isinstance(origin, bytes) else await _load(attempt, origin)
             decoded: Any = decode_stored(encoded)
             arguments, keywords = decoded[:2]
-            history = History(attempt, rows)
+            history = JobHistory(attempt, rows)
         except DecodeError as error:
             attempt.end(held(f"its saved arguments do not fit: {error}"))
             return
@@ -231,7 +231,7 @@ class JobMethod(JobFunction, Generic[P, R_co]):
                 if steps.unawaited:
                     await check_all_awaited(steps.unawaited)
                 encoded = encode_result("the result of the job {}", self.name, result)
-                ending: Outcome | Failure = Outcome(self.name, "done", encoded, 0, None, 0, steps.last_error)
+                ending: Outcome | AttemptFailure = Outcome(self.name, "done", encoded, 0, None, 0, steps.last_error)
             except BaseException as error:
                 failure = self._failure_of(steps, error)
                 if failure is None:
@@ -239,7 +239,7 @@ class JobMethod(JobFunction, Generic[P, R_co]):
                 ending = failure
             if attempt.closing is not None:
                 steps.on_job_ended()
-            attempt.end(ending, history.unsaved if type(ending) is Failure else None)
+            attempt.end(ending, history.unsaved if type(ending) is AttemptFailure else None)
         finally:
             steps.close()
 
@@ -248,13 +248,13 @@ class JobMethod(JobFunction, Generic[P, R_co]):
             try:
                 await self.run(attempt)
             finally:
-                if isinstance(attempt.ending, Failure):
+                if isinstance(attempt.ending, AttemptFailure):
                     tracer.fail(attempt.ending.error_type, attempt.ending.text)
 
         to = tracing.Destination("job", attempt.key, attempt.name, attempt.id, attempt.number)
         await tracer.process(to, attempt.trace, run)
 
-    def _failure_of(self, steps: Steps, error: BaseException) -> Failure | None:
+    def _failure_of(self, steps: Steps, error: BaseException) -> AttemptFailure | None:
         """Return how an exception of the job's function fails the job; None if it must unwind the process instead."""
         end_child_of_loop(error)
         if isinstance(error, SystemExit | KeyboardInterrupt | GeneratorExit):
@@ -268,7 +268,7 @@ class JobMethod(JobFunction, Generic[P, R_co]):
             steps.attempt.end(self._failed(steps, error, end.reason.kind, end.reason.text))
         return None
 
-    def _failed(self, steps: Steps, error: BaseException, error_type: str, text: str) -> Failure:
+    def _failed(self, steps: Steps, error: BaseException, error_type: str, text: str) -> AttemptFailure:
         """Report the failure of the job, and return the ending of its attempt."""
         attempt = steps.attempt
         names = steps.failed_steps(error)
@@ -287,14 +287,16 @@ def end_as_failed(steps: Steps, error: BaseException, step_name: str) -> None:
     steps.attempt.end(_ending_for(steps, error, type(error).__name__, text_of(error), [step_name]))
 
 
-def _ending_for(steps: Steps, error: BaseException, error_type: str, text: str, names: list[str]) -> Failure:
+def _ending_for(steps: Steps, error: BaseException, error_type: str, text: str, names: list[str]) -> AttemptFailure:
     """Emit the event of a failed job, and return the ending of its attempt. ``names`` are the steps that caused it."""
     kind, key = steps.attempt.key
     reason = Crashed(error_type, text, "".join(traceback.format_exception(error)), error)
     name = steps.attempt.name
     telemetry.emit("zmqcluster.job.failed", pid=current_pid(), kind=kind, key=key, job=name, reason=reason)
     tries_count = steps.history.tries_counts.get(names[0], 0) + 1 if names else 0
-    return Failure(error_type, text, [*map(encode_name, names)], tries_count, encode_name(steps.reaction_to(error)))
+    return AttemptFailure(
+        error_type, text, [*map(encode_name, names)], tries_count, encode_name(steps.reaction_to(error))
+    )
 
 
 async def _load(attempt: Attempt, record: JobRecord) -> tuple[bytes, dict[str, bytes]]:
@@ -311,7 +313,7 @@ async def _load(attempt: Attempt, record: JobRecord) -> tuple[bytes, dict[str, b
 
 def _check(function: Any) -> None:
     """Raise ConfigError if this cannot be the function of a job."""
-    if isinstance(function, HasTerms | Terms):
+    if isinstance(function, HasTerms | PermitTerms):
         raise ConfigError("the limit of a job is a keyword: @zc.job(limit=...)")
     if isinstance(function, type) or not callable(function):
         raise ConfigError(f"@job decorates a method, not {function!r}")
@@ -369,7 +371,7 @@ def _calls_of(job: JobMethod[..., Any], name: str) -> list[CallMethod[..., Any]]
     checks: dict[str, Callable[..., None]] = {"start": check_start, "signal": commands.check_signal}
     for command, call in calls.items():  # the sender of a letter runs these, because it gets no reply
         vars(call)["check_values"] = checks.get(command, commands.check_job_id)
-    if isinstance(job.limit, Terms):  # a function may have effects or need the node, so no sender calls it
+    if isinstance(job.limit, PermitTerms):  # a function may have effects or need the node, so no sender calls it
         vars(start_call)["limit_name"] = job.limit.limit
     return [CallMethod(named(f"{name}.{command}", call), raises=REFUSED) for command, call in calls.items()]
 
@@ -407,7 +409,7 @@ async def step(
     retry_on: RetryOn = Exception,
     backoff: Backoff | None = None,
     timeout_s: float | None = None,
-    limit: HasTerms | Terms | None = None,
+    limit: HasTerms | PermitTerms | None = None,
 ) -> R: ...
 @overload
 async def step(
@@ -419,7 +421,7 @@ async def step(
     retry_on: RetryOn = Exception,
     backoff: Backoff | None = None,
     timeout_s: float | None = None,
-    limit: HasTerms | Terms | None = None,
+    limit: HasTerms | PermitTerms | None = None,
 ) -> R: ...
 async def step(
     name: str,
@@ -430,7 +432,7 @@ async def step(
     retry_on: RetryOn = Exception,
     backoff: Backoff | None = None,
     timeout_s: float | None = None,
-    limit: HasTerms | Terms | None = None,
+    limit: HasTerms | PermitTerms | None = None,
 ) -> Any:
     """Run ``function(*arguments)`` at least once, and return when its result or its exception is committed.
 

@@ -1,7 +1,7 @@
 """An attempt of a job: its process, its messages to its server, and the steps that it has open.
 
-An *attempt* is one run of a job's function, from its top, in a process of its own. It ends with an Outcome, a Failure,
-or a Pause, after which the job needs another attempt. An attempt that exits without an ending is *lost*.
+An *attempt* is one run of a job's function, from its top, in a process of its own. It ends with an Outcome, an
+AttemptFailure, or an AttemptPause, after which the job needs another attempt. One that exits otherwise is *lost*.
 A *step* is a ``zc.step``, a ``zc.sleep`` or a ``zc.wait``. It is *open* from the job's request until the job has its
 result. A *try* is one call of a step's function. A *permit* is the permission of a limit for a try, or for a whole job.
 
@@ -31,9 +31,27 @@ from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import process_info, send, spawn
 
 __all__ = [
-    "ASK", "CALL", "CAST", "LEND", "RELEASE", "SAVE", "SAVE_ALL",
-    "Attempt", "AttemptEnded", "Failure", "Grant", "HasTerms", "JobFunction", "JobObserver", "OpenSteps", "Pause",
-    "Permits", "Step", "Terms", "held", "terms_of",
+    "ASK",
+    "CALL",
+    "CAST",
+    "LEND",
+    "RELEASE",
+    "SAVE",
+    "SAVE_ALL",
+    "Attempt",
+    "AttemptEnded",
+    "AttemptFailure",
+    "AttemptPause",
+    "Grant",
+    "HasTerms",
+    "JobFunction",
+    "JobObserver",
+    "OpenStep",
+    "OpenSteps",
+    "PermitTerms",
+    "Permits",
+    "held",
+    "terms_of",
 ]
 
 H = TypeVar("H")
@@ -59,7 +77,7 @@ ASKED_S = 1.0
 # --- how an attempt ends
 
 
-class Pause(NamedTuple):
+class AttemptPause(NamedTuple):
     """The ending of an attempt whose job needs another attempt at ``wake_ms``."""
 
     status: Status
@@ -70,7 +88,7 @@ class Pause(NamedTuple):
     permits: tuple[str, ...] = ()  # the steps whose permits the job waits for
 
 
-class Failure(NamedTuple):
+class AttemptFailure(NamedTuple):
     """The ending of an attempt whose job has raised. These are fields of a FailedJob."""
 
     error_type: str
@@ -80,9 +98,9 @@ class Failure(NamedTuple):
     reaction: bytes
 
 
-def held(problem: str) -> Pause:
+def held(problem: str) -> AttemptPause:
     """Return the pause of a job that the deployed code cannot run. The server chooses the time to try again."""
-    return Pause("waiting", 0, problem)
+    return AttemptPause("waiting", 0, problem)
 
 
 class AttemptEnded(UndroppableMessage):
@@ -103,7 +121,7 @@ Phase = Literal[
 ]
 
 
-class Step:
+class OpenStep:
     """An open step.
 
     Attributes:
@@ -141,7 +159,7 @@ class Step:
         self.number = 0
         self._cancels_count = 0
 
-    def begin_beside(self, oldest: Step, lag_ms: int) -> None:
+    def begin_beside(self, oldest: OpenStep, lag_ms: int) -> None:
         """Note that this step is not alone, and that the oldest open step no longer is."""
         oldest.is_alone = False
         self.is_alone = False
@@ -177,7 +195,7 @@ class Step:
         return is_cancelled
 
 
-class OpenSteps(dict[str, Step]):
+class OpenSteps(dict[str, OpenStep]):
     """The open steps of an attempt by name, the oldest first.
 
     Attributes:
@@ -193,20 +211,20 @@ class OpenSteps(dict[str, Step]):
         self.names: dict[str, None] = {}  # unlike a set, it is not tracked by the garbage collector
         self.working_count = 0
 
-    def add(self, step: Step) -> None:
+    def add(self, step: OpenStep) -> None:
         self.names[step.name] = None
         self[step.name] = step
 
-    def remove(self, step: Step) -> None:
+    def remove(self, step: OpenStep) -> None:
         del self[step.name]
         self.stop_work(step)
 
-    def start_work(self, step: Step) -> None:
+    def start_work(self, step: OpenStep) -> None:
         if step.phase == "idle":
             step.phase = "working"
             self.working_count += 1
 
-    def stop_work(self, step: Step | None) -> None:
+    def stop_work(self, step: OpenStep | None) -> None:
         if step is not None and step.phase == "working":
             step.phase = "idle"
             self.working_count -= 1
@@ -225,21 +243,21 @@ class OpenSteps(dict[str, Step]):
 class Permits(Protocol):
     """The permits of one attempt. ``writer.limits`` supplies the implementation."""
 
-    async def acquire(self, step: Step | None, terms: Terms | None) -> None:
+    async def acquire(self, step: OpenStep | None, terms: PermitTerms | None) -> None:
         """Wait until the next try of ``step`` has its permits: its job's, and its own if it has ``terms``.
 
         The step's own grant is then in ``Attempt.grants``. Without a step, acquire the permit of the whole job before
         its code runs, or else pause the attempt.
         """
 
-    def release(self, step: Step) -> None:
+    def release(self, step: OpenStep) -> None:
         """Free the permit of a step that was cancelled. Any other end of a try frees the permit with its commit."""
 
-    async def on_pause(self, step: Step, terms: Terms | None, retry_ms: int) -> None:
+    async def on_pause(self, step: OpenStep, terms: PermitTerms | None, retry_ms: int) -> None:
         """Wait until the Unix time of the step's next try. Meanwhile, the job may lend its own permit to others."""
 
 
-class Terms(NamedTuple):
+class PermitTerms(NamedTuple):
     """What a step or a job asks of a limit. ``limit(group=..., priority=..., cost=...)`` returns it."""
 
     limit: str
@@ -254,11 +272,11 @@ class HasTerms:
     name: str
 
 
-def terms_of(limit: object) -> Terms:
+def terms_of(limit: object) -> PermitTerms:
     """Return the terms of the argument ``limit=``. Raises ConfigError."""
     if isinstance(limit, HasTerms):
-        return Terms(limit.name)
-    if not isinstance(limit, Terms):
+        return PermitTerms(limit.name)
+    if not isinstance(limit, PermitTerms):
         raise ConfigError(f"limit= is a zc.Limit, or the result of calling one with group=..., not {limit!r:.80}")
     return limit
 
@@ -282,7 +300,7 @@ class JobFunction:
     name: str
     limit: Any = None
 
-    def terms_for(self, encoded: bytes) -> Terms:
+    def terms_for(self, encoded: bytes) -> PermitTerms:
         """Return what a job with these encoded arguments asks of its ``limit``."""
         raise NotImplementedError
 
@@ -311,10 +329,10 @@ class JobObserver(Protocol):
     def _on_job_permitted(self, record: JobRecord, attempt: Attempt) -> None:
         """Note that the attempt gets the permit of its whole job."""
 
-    def _on_job_ended(self, ending: Outcome | Failure, attempt: Attempt | None) -> None: ...
+    def _on_job_ended(self, ending: Outcome | AttemptFailure, attempt: Attempt | None) -> None: ...
 
 
-class Pool(Protocol):
+class AttemptPool(Protocol):
     """The attempts of a node. Only an attempt that has one of its slots may run a step."""
 
     running_attempts: dict[Attempt, None]
@@ -353,7 +371,7 @@ class Runner(Protocol):
 
     def unfinished_oldest(self) -> str | None: ...
 
-    def end_attempt(self, pause: Pause) -> None: ...
+    def end_attempt(self, pause: AttemptPause) -> None: ...
 
 
 class Attempt:
@@ -388,7 +406,7 @@ class Attempt:
     def __init__(
         self,
         state: SavedState,
-        pool: Pool,
+        pool: AttemptPool,
         function: JobFunction,
         job_id: str,
         number: int,
@@ -417,9 +435,9 @@ class Attempt:
         self.received: dict[str, None] = {}
         self.grants: dict[str, Grant] = {}
         self.answered_s = 0.0
-        self.closing: Pause | None = None
+        self.closing: AttemptPause | None = None
         self.closing_by_s = math.inf
-        self.ending: Outcome | Failure | Pause | None = None
+        self.ending: Outcome | AttemptFailure | AttemptPause | None = None
         self.last_rows: dict[str, bytes] | None = None
         self.has_rested = number > 1
         self.tries_count = 0
@@ -500,7 +518,7 @@ class Attempt:
 
     def on_wake_up(self) -> None:
         """Note that a job whose result this one awaits has ended, perhaps just as this attempt was being suspended."""
-        if isinstance(self.ending, Pause) and self.ending.status == "suspended":
+        if isinstance(self.ending, AttemptPause) and self.ending.status == "suspended":
             self.ending = self.interruption()
         elif self.steps is not None:
             self.steps.on_wake_up()
@@ -564,18 +582,18 @@ class Attempt:
         if is_stopping():
             self.pause(self.interruption())
 
-    def interruption(self) -> Pause:
+    def interruption(self) -> AttemptPause:
         """Return the ending after which the job resumes at once, and that does not count as a loss."""
-        return Pause("interrupted", self.writer.clock.unix_ms())
+        return AttemptPause("interrupted", self.writer.clock.unix_ms())
 
-    def end(self, ending: Outcome | Failure | Pause, last_rows: dict[str, bytes] | None = None) -> None:
+    def end(self, ending: Outcome | AttemptFailure | AttemptPause, last_rows: dict[str, bytes] | None = None) -> None:
         """Set the ending, unless the attempt is over already. The caller then lets the process return."""
         if not self.is_over:
             self.is_over = True
             self.ending = ending
             self.last_rows = last_rows
 
-    def end_after_steps(self, pause: Pause, within_s: float = math.inf) -> None:
+    def end_after_steps(self, pause: AttemptPause, within_s: float = math.inf) -> None:
         """Begin no further step, and end when those that work are saved. The first pause counts."""
         if self.closing is None:
             self.closing = pause
@@ -583,12 +601,12 @@ class Attempt:
         if self.steps is not None:
             self.steps.schedule()
 
-    def interrupt(self, pause: Pause, last_rows: dict[str, bytes] | None = None) -> None:
+    def interrupt(self, pause: AttemptPause, last_rows: dict[str, bytes] | None = None) -> None:
         """End the attempt now, from any process, and leave the job to a later one."""
         self.end(pause, last_rows)
         self._exit()
 
-    def pause(self, pause: Pause) -> NoReturn:
+    def pause(self, pause: AttemptPause) -> NoReturn:
         """As ``interrupt``, from one of the attempt's own tasks."""
         self.interrupt(pause)
         raise ProcessExit(OVER)

@@ -15,14 +15,14 @@ from zmqcluster.runtime import introspection
 from zmqcluster.runtime.introspection import chain_of, held_by
 
 __all__ = [
-    "Inspect", "Timer", "Waits",
+    "Inspect", "TaskTimeout", "TaskWaits",
     "awaits_only", "errors_around", "gathering_of", "is_timeout", "timers_around", "waits_of",
 ]
 
 TIMEOUTS = ("Timeout", "CancelScope")  # also of async_timeout and anyio
 
 
-class Timer(NamedTuple):
+class TaskTimeout(NamedTuple):
     """The timeout of ``asyncio.timeout``, ``wait_for`` or ``wait``. ``when_s`` is a time of the loop."""
 
     owner: object
@@ -31,21 +31,21 @@ class Timer(NamedTuple):
     expire: Callable[[], object]
 
 
-class Waits(NamedTuple):
+class TaskWaits(NamedTuple):
     """What a task has in its variables and context managers, and the futures that it awaits."""
 
     held: list[Any]
     awaited: Iterable[Any]
 
 
-Inspect = Callable[[Any], Waits | None]
+Inspect = Callable[[Any], TaskWaits | None]
 
 
-def waits_of(task: Any) -> Waits | None:
+def waits_of(task: Any) -> TaskWaits | None:
     if not (chain := chain_of(task)):
         return None
     held = [each for coroutine in chain for each in held_by(coroutine)]
-    return Waits(held, introspection.awaited_in(chain[-1]) or [introspection.awaited_by(task)])
+    return TaskWaits(held, introspection.awaited_in(chain[-1]) or [introspection.awaited_by(task)])
 
 
 def is_timeout(value: object) -> bool:
@@ -79,7 +79,7 @@ def gathering_of(task: Any) -> object:
     return callbacks[0] if introspection.is_gathering_callback(callbacks[0]) else None
 
 
-def timers_around(process: Any, *tasks: Any) -> Iterator[Timer]:
+def timers_around(process: Any, *tasks: Any) -> Iterator[TaskTimeout]:
     """Iterate over the timers of these tasks, and of those that wait for them, up to ``process``."""
     for task in _tasks_around(process, tasks):
         yield from _timers_in(chain_of(task))
@@ -125,15 +125,15 @@ def _is_task(value: object) -> bool:
     return hasattr(type(value), "get_coro") or introspection.is_gather(value)
 
 
-def _timers_in(chain: list[Any]) -> Iterator[Timer]:
+def _timers_in(chain: list[Any]) -> Iterator[TaskTimeout]:
     for coroutine in chain:
         for each in held_by(coroutine):
             if type(each) is asyncio.Timeout and (each.expired() or not introspection.is_spent(each)):
-                yield Timer(each, each.when() or 0.0, each.expired(), partial(each.reschedule, float("-inf")))
+                yield TaskTimeout(each, each.when() or 0.0, each.expired(), partial(each.reschedule, float("-inf")))
         if (timer := introspection.timer_in(coroutine)) is not None:
             handle, waiter = timer
             has_expired = waiter.done() and not waiter.cancelled()
-            yield Timer(waiter, handle.when(), has_expired, partial(_release, waiter))
+            yield TaskTimeout(waiter, handle.when(), has_expired, partial(_release, waiter))
 
 
 def _release(waiter: asyncio.Future[None]) -> None:

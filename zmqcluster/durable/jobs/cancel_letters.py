@@ -65,7 +65,7 @@ async def end_if_cancelled(attempt: Attempt) -> None:
 
 
 class CancelLetters(Feature):
-    """The reads for the jobs of one running server. It is a ``Receiver`` of queries."""
+    """The reads for the jobs of one running server. It is an ``AnswerReceiver`` of queries."""
 
     def __init__(self, state: SavedState) -> None:
         self._state = state

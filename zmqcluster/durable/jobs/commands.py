@@ -49,7 +49,7 @@ from zmqcluster.durable.jobs.unstarted import (
     may_be_letter,
     unstarted_work,
 )
-from zmqcluster.durable.mail.inbox import MISFITS, Delivery, Inbox
+from zmqcluster.durable.mail.inbox import MISFITS, Inbox, InboxLetter
 from zmqcluster.durable.mail.letter import body_of
 from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.saved_state import SavedState
@@ -230,7 +230,7 @@ async def _run_cancelled(server: Any, host: ServerJobs, cancellation: Letter) ->
     """
     letter = cancelled_letter(cancellation)
     try:
-        handler = Delivery(server._saved, letter).handler(server)
+        handler = InboxLetter(server._saved, letter).handler(server)
     except MISFITS:  # the letter was held
         return False
     reply = handler()

@@ -176,7 +176,7 @@ class BoundJob(Generic[P, R_co]):
         It also reaches a job whose start is still a stored message.
         """
         commands.cancel_in_handler(self._own_state("cancel", ON_HANDLE), self._method.name, job_id)
-        return Done()
+        return CancelResult()
 
     @command
     def accept(self, job_id: str | None = None) -> bool:
@@ -327,7 +327,7 @@ class BoundJob(Generic[P, R_co]):
         return self._bind(name)
 
 
-class Done:
+class CancelResult:
     """What ``cancel`` returns in a handler, which need not await it."""
 
     def __await__(self) -> Generator[Any, None, None]:

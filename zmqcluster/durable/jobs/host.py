@@ -32,11 +32,11 @@ from zmqcluster.durable.jobs.attempt import (
     SAVE,
     SAVE_ALL,
     Attempt,
-    Failure,
+    AttemptFailure,
+    AttemptPause,
     JobFunction,
     JobObserver,
-    Pause,
-    Terms,
+    PermitTerms,
     held,
 )
 from zmqcluster.durable.jobs.outcomes import Outcomes, keep_failed, tell_cancelled, warn_of_unreceived
@@ -116,7 +116,7 @@ def check_store(state: SavedState) -> None:
 class JobPermits(Protocol):
     """The permits in the record of one job. ``writer.limits`` supplies the implementation."""
 
-    def acquire(self, step: str, terms: Terms) -> int:
+    def acquire(self, step: str, terms: PermitTerms) -> int:
         """Ask a limit for a permit. Return the Unix time at which to ask again if no grant has come."""
         ...
 
@@ -126,7 +126,7 @@ class JobPermits(Protocol):
     def lend(self, step: str) -> None:
         """As ``release``, for work that will be tried again. In an ordered limit the job keeps its group's turn."""
 
-    def on_pause(self, pause: Pause) -> bool:
+    def on_pause(self, pause: AttemptPause) -> bool:
         """Release what the job does not need until its next attempt. Return whether it would wait in vain."""
         ...
 
@@ -540,7 +540,7 @@ class ServerJobs(Feature):
             if attempt.last_rows:
                 self._put_steps(job, {encode_name(name): row for name, row in attempt.last_rows.items()})
             ending = attempt.ending
-            if isinstance(ending, (Outcome, Failure)):
+            if isinstance(ending, (Outcome, AttemptFailure)):
                 self.end(job, ending, attempt)
                 if isinstance(ending, Outcome) and not had_entry:  # the index of jobs stays as it is
                     self._save_due_time(True)
@@ -549,7 +549,7 @@ class ServerJobs(Feature):
                 self._leave_to_next_attempt(job, ending, attempt)
         self.on_change(attempt.id)
 
-    def _leave_to_next_attempt(self, job: Job, pause: Pause | None, attempt: Attempt) -> None:
+    def _leave_to_next_attempt(self, job: Job, pause: AttemptPause | None, attempt: Attempt) -> None:
         if pause is None:
             self._lose(job, self._now_ms(), may_count=True)
         else:
@@ -560,7 +560,7 @@ class ServerJobs(Feature):
             self._resume_for_cleanup(job.id)
         self._state.agenda.plan()
 
-    def _pause(self, job: Job, pause: Pause) -> None:
+    def _pause(self, job: Job, pause: AttemptPause) -> None:
         misses_permit = False
         if pause.permits or job.has_permits:
             misses_permit = self._permits_with(job, None).on_pause(pause)
@@ -590,7 +590,7 @@ class ServerJobs(Feature):
         self._node_jobs.count(state.store_key.kind, "lost")
         delay_ms = job.wake_ms - now_ms
         if is_given_up:
-            self.end(job, Failure("Interrupted", KILLS % job.losses, [], 0, b""), None)
+            self.end(job, AttemptFailure("Interrupted", KILLS % job.losses, [], 0, b""), None)
             about = (*state.store_key, job.shown_name, job.id, job.losses)
             state.pending_rows().writes().callbacks.append(partial(log.error, GIVEN_UP, *about))
             return
@@ -607,7 +607,7 @@ class ServerJobs(Feature):
 
     # --- the end of a job
 
-    def end(self, job: Job, ending: Outcome | Failure, attempt: Attempt | None) -> None:
+    def end(self, job: Job, ending: Outcome | AttemptFailure, attempt: Attempt | None) -> None:
         """Replace a job by its outcome. A failed job keeps its record and its steps, so that it can be retried."""
         state = self._state
         writes = state.pending_rows().writes()
@@ -621,7 +621,7 @@ class ServerJobs(Feature):
                 self._permits_with(job, attempt).release(step)
             self._wake_waiters(job)
             warn_of_unreceived(state, job, outcome.status, attempt)
-        if isinstance(ending, Failure):
+        if isinstance(ending, AttemptFailure):
             keep_failed(state, job.id, FailedJob(job, now_ms, **ending._asdict()))
         else:
             if job.has_stored_rows:
@@ -711,9 +711,9 @@ class ServerJobs(Feature):
                 attempt.stop()
 
 
-def _outcome_of(job: Job, ending: Outcome | Failure, now_ms: int) -> Outcome:
+def _outcome_of(job: Job, ending: Outcome | AttemptFailure, now_ms: int) -> Outcome:
     """Return the outcome of a job with its history."""
-    if isinstance(ending, Failure):
+    if isinstance(ending, AttemptFailure):
         step = ending.steps[0].decode(errors="replace") if ending.steps else ""
         failure = LastError(now_ms, step, ending.tries_count, ending.error_type, ending.text)
         ending = Outcome(job.name, "failed", ending[:2], last_error=failure)
@@ -760,7 +760,7 @@ def _ask(server: Any, job_id: str, number: int, step: str, terms: tuple[Any, ...
     """Ask for the permit of a step. Return the Unix time at which to ask again if no grant has come."""
     jobs: ServerJobs = server._saved.feature(ServerJobs)
     job = jobs.running(job_id, number)
-    recheck_ms = jobs.permits(job).acquire(step, Terms(*terms))
+    recheck_ms = jobs.permits(job).acquire(step, PermitTerms(*terms))
     jobs.on_change(job_id)
     return recheck_ms
 

@@ -19,7 +19,7 @@ asyncio cannot say what a task will do next, so replay rests on three heuristics
 on them, and a change of a rule or a constant can send such a job down another branch.
 
 1. The job has finished reacting after REACTION_ITERATIONS of the event loop without a new event: see DeliveryOrder.
-2. A saved step that the job does not ask for within a grace period was removed by a deploy: see Turns.
+2. A saved step that the job does not ask for within a grace period was removed by a deploy: see StepOrder.
 3. The asyncio timeout that had cancelled a step is found again among the job's timers: see ReplayedTimeouts.
 """
 
@@ -35,14 +35,14 @@ from itertools import accumulate, compress
 from typing import Any
 
 from zmqcluster.core import decode, encode
-from zmqcluster.durable.jobs.attempt import SAVE, SAVE_ALL, Attempt, OpenSteps, Step
-from zmqcluster.durable.jobs.awaited_tasks import Timer, awaits_only, gathering_of, timers_around
+from zmqcluster.durable.jobs.attempt import SAVE, SAVE_ALL, Attempt, OpenStep, OpenSteps
+from zmqcluster.durable.jobs.awaited_tasks import TaskTimeout, awaits_only, gathering_of, timers_around
 from zmqcluster.durable.jobs.fingerprints import FurtherFingerprints
 from zmqcluster.durable.jobs.record import StepRecord, Tries, encode_name, row_name, step_name
 from zmqcluster.errors import ProcessExit
 from zmqcluster.runtime.introspection import is_handling
 
-__all__ = ["DeliveryOrder", "History", "Turn", "awaits_only_steps"]
+__all__ = ["DeliveryOrder", "JobHistory", "Turn", "awaits_only_steps"]
 
 # --- the history
 
@@ -51,7 +51,7 @@ Turn = tuple[float, int]  # sorts the ends of steps in the order in which the jo
 DEFAULTS_BEFORE_FURTHER = tuple(StepRecord._field_defaults.values())[:-3]
 
 
-class History:
+class JobHistory:
     """The rows of one job. ``rows`` are the saved ones, by name. Raises DecodeError.
 
     Attributes:
@@ -230,19 +230,19 @@ class DeliveryOrder:
     is_reacting = False
     _iterations_left = 0
     _timer: asyncio.TimerHandle | None = None
-    _last_asked: Step | None = None  # of the steps that are not alone
+    _last_asked: OpenStep | None = None  # of the steps that are not alone
     _replayed_ms = 0  # the Unix time that the replay has reached
     _overdue = NO_TASKS  # tasks whose timeouts have fired before they got the saved results that had beaten them
     _timeouts: ReplayedTimeouts | None = None  # until the last saved cancellation is replayed
 
-    def __init__(self, attempt: Attempt, open_steps: OpenSteps, history: History) -> None:
+    def __init__(self, attempt: Attempt, open_steps: OpenSteps, history: JobHistory) -> None:
         self._attempt = attempt
         self._open = open_steps
         self._history = history
         self.began_s = attempt.answered_s
         self._delivered_s = attempt.answered_s
         self.delivered_number = 0
-        self.turns = Turns(open_steps, history)
+        self.turns = StepOrder(open_steps, history)
         self._ended: dict[str, Waiter] = {}  # the steps that wait for their turn
         self._unbegun: list[Waiter] = []  # the steps that wait in ``may_begin``
         if history.steps:
@@ -262,11 +262,11 @@ class DeliveryOrder:
 
     # --- the job asks for a step
 
-    def add(self, name: str, fingerprint: int) -> Step:
+    def add(self, name: str, fingerprint: int) -> OpenStep:
         """Open a step of the running task."""
         loop = self._attempt.loop
         saved = self._history.take(name)
-        step = Step(name, fingerprint, saved, current_task(loop), loop.time(), self.delivered_number)
+        step = OpenStep(name, fingerprint, saved, current_task(loop), loop.time(), self.delivered_number)
         if self._open or step.task is not self._open.process:
             self._add_concurrent(step)
         self._open.add(step)
@@ -279,7 +279,7 @@ class DeliveryOrder:
             self._cancel_if_overdue(step)
         return step
 
-    def _add_concurrent(self, step: Step) -> None:
+    def _add_concurrent(self, step: OpenStep) -> None:
         oldest = next(iter(self._open.values()), step)
         if oldest.is_alone and oldest.number:  # it is being saved, and now needs a turn after all
             self.turns.reserve(oldest)
@@ -289,7 +289,7 @@ class DeliveryOrder:
         step.begin_beside(oldest, lag_ms)
         self._last_asked = step
 
-    def _cancel_if_overdue(self, step: Step) -> None:
+    def _cancel_if_overdue(self, step: OpenStep) -> None:
         """Repeat the cancellation that the task has not seen, once it has got all steps that had beaten its timeout."""
         if step.phase == "replaying" and step.end_status != "cancelled":
             return
@@ -308,7 +308,7 @@ class DeliveryOrder:
     # --- a step ends
 
     def save_end(
-        self, step: Step, status: str, value: bytes, further: FurtherFingerprints | None = None
+        self, step: OpenStep, status: str, value: bytes, further: FurtherFingerprints | None = None
     ) -> Awaitable[None]:
         """Commit the end of a step. Then call ``deliver_if_alone``, and else ``take_turn``."""
         history = self._history
@@ -326,7 +326,7 @@ class DeliveryOrder:
             return history.save_result(step.name, row)
         return history.save({step.name: row})
 
-    def _asked_before_end(self, step: Step) -> tuple[str, int]:
+    def _asked_before_end(self, step: OpenStep) -> tuple[str, int]:
         """Return the last step that the job has asked for, and how long it may take to ask for both that and ``step``.
 
         A replay delivers the end of ``step`` only after those requests.
@@ -336,7 +336,7 @@ class DeliveryOrder:
             return "", step.lag_ms
         return encode_name(last.name).decode(errors="replace"), max(step.lag_ms, last.lag_ms)
 
-    def deliver_if_alone(self, step: Step) -> bool:
+    def deliver_if_alone(self, step: OpenStep) -> bool:
         """Note that the end of a step is committed. Return whether the job may have it at once."""
         self._attempt.on_answer()
         if step.is_alone:
@@ -348,7 +348,7 @@ class DeliveryOrder:
         self.delivered_number = number
         self._delivered_s = self._attempt.loop.time()
 
-    async def take_turn(self, step: Step) -> None:
+    async def take_turn(self, step: OpenStep) -> None:
         """Wait until the job may have the end of a step."""
         self.turns.rejoin(step)
         self._ended[step.name] = self._attempt.loop.create_future()
@@ -359,7 +359,7 @@ class DeliveryOrder:
         finally:
             self._ended.pop(step.name, None)
 
-    async def take_saved_turn(self, step: Step, saved: StepRecord) -> None:
+    async def take_saved_turn(self, step: OpenStep, saved: StepRecord) -> None:
         """As ``take_turn``, for a step that has ended in an earlier attempt."""
         is_cancelled = saved.status == "cancelled"
         was_alone = not saved.after
@@ -381,7 +381,7 @@ class DeliveryOrder:
         """Return whether the attempt is ending. Its process then cancels its tasks, as the job's own code might."""
         return self._attempt.is_over or is_handling(self._open.process, ProcessExit)
 
-    def on_cancelled(self, step: Step) -> None:
+    def on_cancelled(self, step: OpenStep) -> None:
         """Note that the job's own code has cancelled a step. That is saved before the next step begins."""
         if step.saved is not None and step.saved.status == "cancelled":  # as the earlier attempt did
             self.on_delivered(self.delivered_number)
@@ -403,7 +403,7 @@ class DeliveryOrder:
             if is_running and step.take_cancellation() and not self.is_exiting():
                 self._record_cancelled(step, "open")
 
-    def _record_cancelled(self, step: Step, phase: str) -> None:
+    def _record_cancelled(self, step: OpenStep, phase: str) -> None:
         after, _ = self._asked_before_end(step)
         lag_ms = int((self._attempt.loop.time() - self.began_s) * 1000)  # no timer is older than the attempt
         expired = tuple(timer.has_expired for timer in timers_around(self._open.process, step.task))
@@ -462,7 +462,7 @@ class DeliveryOrder:
             self.turns.skip_first()
         return None
 
-    def _first_step(self) -> Step | None:
+    def _first_step(self) -> OpenStep | None:
         """Return the step whose turn it is, if the job has asked for it."""
         return self._open.get(self.turns.first() or "")
 
@@ -477,7 +477,7 @@ class DeliveryOrder:
         step = self._first_step()
         return step is not None and self._timeouts.expire_for(step, self._open.process)
 
-    def _deliver(self, step: Step) -> None:
+    def _deliver(self, step: OpenStep) -> None:
         """Deliver an end. Nothing reacts to a result that only fills a ``gather``, so its next results go with it."""
         gathering = _gathering_of_result(step)
         while step.name in self._ended:  # else it is being saved
@@ -496,7 +496,7 @@ class DeliveryOrder:
             step = following
 
 
-def _gathering_of_result(step: Step) -> object:
+def _gathering_of_result(step: OpenStep) -> object:
     """Return the ``gather`` or TaskGroup that alone awaits a step which has succeeded, or None."""
     return gathering_of(step.task) if step.end_status == "done" else None
 
@@ -506,7 +506,7 @@ def _complete(waiter: Waiter) -> None:
         waiter.set_result(None)
 
 
-class Turns:
+class StepOrder:
     """The queue of the steps that have ended, in the order in which the job gets their ends.
 
     The first turn may be that of a step which the job has not asked for. The job may be about to, or a deploy has
@@ -521,7 +521,7 @@ class Turns:
     _removed: frozenset[str] = frozenset()  # steps that the job was expected to ask for, in vain
     _stalled_since_s = -math.inf
 
-    def __init__(self, open_steps: OpenSteps, history: History) -> None:
+    def __init__(self, open_steps: OpenSteps, history: JobHistory) -> None:
         self._open = open_steps
         self.pending: dict[str, Turn] = {}
         self.replayed: dict[str, StepRecord] = {}
@@ -531,13 +531,13 @@ class Turns:
             self.replayed = {name: history.steps[name] for name in self.pending}
             self._heap = sorted((turn, name) for name, turn in self.pending.items())
 
-    def reserve(self, step: Step) -> None:
+    def reserve(self, step: OpenStep) -> None:
         """Give a turn to a step that has just ended, so that later ends wait until this one is saved."""
         turn = (step.number, 0)
         self.pending[step.name] = turn
         heappush(self._heap, (turn, step.name))
 
-    def rejoin(self, step: Step) -> None:
+    def rejoin(self, step: OpenStep) -> None:
         """Queue a saved step again if its turn was skipped before the job asked for it."""
         if step.phase == "replaying" and step.name not in self.replayed:
             heappush(self._heap, (self.pending[step.name], step.name))
@@ -584,7 +584,7 @@ class Turns:
             self._removed |= {record.after}
         return 0.0
 
-    def _record_to_wait_for(self, name: str, step: Step | None) -> StepRecord | None:
+    def _record_to_wait_for(self, name: str, step: OpenStep | None) -> StepRecord | None:
         """Return the saved record of a turn, unless the job has done all that it did before that turn."""
         if step is None:
             return self.replayed.get(name)
@@ -606,7 +606,7 @@ class ReplayedTimeouts:
     the deadline around all calls. The record of the step says which of the timers around it had expired. That is
     unknown if their blocks were left before the step was cancelled, or if a deploy has changed them. So each timer also
     gets the deadline that it had then, from the times of the saved steps, which is early by the duration of one commit.
-    If no timer fits, the job has the grace period of Turns to cancel the step itself.
+    If no timer fits, the job has the grace period of StepOrder to cancel the step itself.
 
     ``cancelled`` are the names of the steps that are saved as cancelled.
     """
@@ -623,7 +623,7 @@ class ReplayedTimeouts:
             self._cancelled.pop()
         return bool(self._cancelled)
 
-    def on_asked(self, step: Step) -> None:
+    def on_asked(self, step: OpenStep) -> None:
         self._asking.append(step.task)
 
     def observe(self, process: Any, replayed_ms: int, delivered_s: float) -> None:
@@ -633,17 +633,17 @@ class ReplayedTimeouts:
         for timer in timers_around(process, *asking):
             self._timers.setdefault(timer.owner, (replayed_ms, (timer.when_s - delivered_s) * 1000))
 
-    def expire_for(self, step: Step, process: Any) -> bool:
+    def expire_for(self, step: OpenStep, process: Any) -> bool:
         """Expire the timers that had cancelled this step. Return whether there are any."""
         saved = step.saved
         if saved is None or saved.status != "cancelled" or step.name in self._timed_out:
             return False
 
-        def deadline_ms(timer: Timer) -> float:
+        def deadline_ms(timer: TaskTimeout) -> float:
             began_ms, duration_ms = self._timers.get(timer.owner, (0, math.inf))
             return max(began_ms, saved.at_ms - saved.lag_ms) + duration_ms  # no timer was older than its attempt
 
-        def is_due(timer: Timer) -> bool:
+        def is_due(timer: TaskTimeout) -> bool:
             return not timer.has_expired and deadline_ms(timer) <= saved.at_ms + TIMER_TOLERANCE_MS
 
         timers = list(timers_around(process, step.task))

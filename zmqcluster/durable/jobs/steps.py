@@ -31,7 +31,7 @@ from types import TracebackType
 from typing import Any, Literal, NoReturn
 
 from zmqcluster.core import decode, encode
-from zmqcluster.durable.jobs.attempt import Attempt, OpenSteps, Pause, Permits, Step, held
+from zmqcluster.durable.jobs.attempt import Attempt, AttemptPause, OpenStep, OpenSteps, Permits, held
 from zmqcluster.durable.jobs.awaited_tasks import errors_around, gathering_of, timers_around
 from zmqcluster.durable.jobs.backoff import chosen_delay_ms, retry_after_ms
 from zmqcluster.durable.jobs.cancel_letters import end_if_cancelled
@@ -46,7 +46,7 @@ from zmqcluster.durable.jobs.record import (
     encode_name,
     encode_result,
 )
-from zmqcluster.durable.jobs.replay import DeliveryOrder, History
+from zmqcluster.durable.jobs.replay import DeliveryOrder, JobHistory
 from zmqcluster.durable.jobs.saved_errors import decode_error, encode_error, text_of
 from zmqcluster.durable.jobs.signals import NAME_LENGTH_MAX, wait_name
 from zmqcluster.durable.jobs.timeout_check import TimeoutCheck
@@ -101,7 +101,9 @@ class Steps:
     _first_cleanup = ""  # the first step that a task has begun while it handled its cancellation
     _has_warned = False  # of the job's size, in this attempt or an earlier one
 
-    def __init__(self, attempt: Attempt, history: History, record: JobRecord | None, permits: Permits | None) -> None:
+    def __init__(
+        self, attempt: Attempt, history: JobHistory, record: JobRecord | None, permits: Permits | None
+    ) -> None:
         """``permits`` are given if the whole job runs under a permit."""
         attempt.on_code_begins(self)
         self.attempt = attempt
@@ -201,19 +203,19 @@ class Steps:
         finally:
             self._close_step(step)
 
-    def _noted(self, step: Step, error: Exception) -> Exception:
+    def _noted(self, step: OpenStep, error: Exception) -> Exception:
         """Return the error that a step raises to the job, and keep it for the job's outcome."""
         at_ms = self.attempt.writer.clock.unix_ms() if step.saved is None else step.saved.at_ms
         tries_count = self.history.tries_counts.get(step.name, 0) + 1
         self.last_error = LastError(at_ms, step.name, tries_count, type(error).__name__, text_of(error))
         return _raised_by(step.name, error)
 
-    def _check_timeouts(self, step: Step) -> None:
+    def _check_timeouts(self, step: OpenStep) -> None:
         if self._timeout_check is None:
             self._timeout_check = TimeoutCheck(self.attempt, self.open)
         self.attempt.loop.call_soon(self._timeout_check.check, step)
 
-    async def _run_tries(self, step: Step, call: StepFunction) -> Any:
+    async def _run_tries(self, step: OpenStep, call: StepFunction) -> Any:
         """Call the step's function until it returns, or raises an error that is not retried."""
         attempt = self.attempt
         permits = self._permits
@@ -253,21 +255,21 @@ class Steps:
                         scope.leave()
             await self.history.save_tries(step.name, step.fingerprint, tries)
 
-    async def _wait_for_retry(self, step: Step, call: StepFunction, retry_ms: int, *, is_resumed: bool) -> None:
+    async def _wait_for_retry(self, step: OpenStep, call: StepFunction, retry_ms: int, *, is_resumed: bool) -> None:
         has_resumed_for_it = is_resumed and retry_ms <= self.attempt.writer.clock.unix_ms()
         if self._permits is None or has_resumed_for_it:
             await self.waits.wait(step, "retry", retry_ms)
         else:
             await self._permits.on_pause(step, call.terms, retry_ms)
 
-    def _may_begin_at_once(self, step: Step) -> bool:
+    def _may_begin_at_once(self, step: OpenStep) -> bool:
         """Return whether ``_wait_to_begin`` would have nothing to do, as for most steps."""
         attempt = self.attempt
         if not step.is_alone or self.order.turns.replayed or self.history.unsaved or attempt.closing is not None:
             return False
         return attempt in attempt.pool.running_attempts and not attempt.has_rested and not attempt.may_be_stale()
 
-    async def _wait_to_begin(self, step: Step) -> None:
+    async def _wait_to_begin(self, step: OpenStep) -> None:
         """Wait until a step may have an effect."""
         attempt = self.attempt
         if len(self.open) > 1 or self.order.turns.replayed:
@@ -285,14 +287,14 @@ class Steps:
         if attempt.closing is not None:
             await self.wait_for_end(step)
 
-    def _begin_try(self, step: Step, tries: Tries | None) -> RunningStep:
+    def _begin_try(self, step: OpenStep, tries: Tries | None) -> RunningStep:
         self.open.start_work(step)
         self.attempt.on_try_begins()
         retry = 0 if tries is None else tries.failed_count
         repeat = 0 if self._record is None else self._record.repeats.get(encode_name(step.name), 0)
         return RunningStep(self.attempt.key, self.attempt.id, step.name, retry, repeat)
 
-    def _count_failed_try(self, step: Step, call: StepFunction, earlier: Tries | None, error: Exception) -> Tries:
+    def _count_failed_try(self, step: OpenStep, call: StepFunction, earlier: Tries | None, error: Exception) -> Tries:
         """Log a try that will be repeated, and return what to save of it."""
         attempt = self.attempt
         now_ms = attempt.writer.clock.unix_ms()
@@ -306,7 +308,7 @@ class Steps:
             log.warning(RETRIED, *about, count, call.retries + 1, delay_ms // 1000, tries.error_type, tries.text)
         return tries
 
-    def _delay_ms(self, step: Step, call: StepFunction, error: Exception, number: int, now_ms: int) -> int:
+    def _delay_ms(self, step: OpenStep, call: StepFunction, error: Exception, number: int, now_ms: int) -> int:
         """Return the delay after the failed try with this number. A faulty ``backoff=`` does not cost the retries."""
         attempt = self.attempt
         try:
@@ -321,7 +323,7 @@ class Steps:
         asked_ms = retry_after_ms(error, now_ms, is_unrelated=lambda each: ORIGIN in vars(each))
         return max(backoff_ms(number), asked_ms)
 
-    async def _check_failure(self, step: Step, error: Exception) -> None:
+    async def _check_failure(self, step: OpenStep, error: Exception) -> None:
         """Call this before an error is saved. If the node stops, that may be its cause, so the next attempt decides."""
         if find_process_exit(error) is not None:
             raise error
@@ -360,7 +362,7 @@ class Steps:
             tracing.tracer.receive(tracing.Destination("signal", self.attempt.key, signal), taken.trace)
         return value
 
-    async def _run_wait(self, step: Step, status: Literal["sleep", "wait"], delay_s: float | None) -> None:
+    async def _run_wait(self, step: OpenStep, status: Literal["sleep", "wait"], delay_s: float | None) -> None:
         """Run a step without a function. The row of its beginning has its deadline; that of its end replaces it."""
         try:
             if step.saved is not None:
@@ -384,14 +386,14 @@ class Steps:
         finally:
             self._close_step(step)
 
-    async def _save_deadline(self, step: Step, status: str, delay_s: float | None) -> bytes:
+    async def _save_deadline(self, step: OpenStep, status: str, delay_s: float | None) -> bytes:
         deadline = encode(NEVER_MS if delay_s is None else self.attempt.writer.clock.unix_ms_after(delay_s))
         self.open.start_work(step)
         row = self.history.new_row(status, step.fingerprint, deadline, ("open", "", 0, step.seen))
         await self.history.save({step.name: row})
         return deadline
 
-    async def _end_wait(self, step: Step, status: str, deadline: bytes) -> None:
+    async def _end_wait(self, step: OpenStep, status: str, deadline: bytes) -> None:
         """Save the end of a sleep or a wait. If it is alone, the next commit will do, except for a timeout."""
         attempt = self.attempt
         has_timed_out = status == "wait" and step.name not in attempt.signals  # a signal may still beat the commit
@@ -435,7 +437,7 @@ class Steps:
 
     # --- what all steps have in common
 
-    def _open_step(self, name: str, fingerprint: int) -> Step:
+    def _open_step(self, name: str, fingerprint: int) -> OpenStep:
         """Open a step that the job asks for. Raises UsageError."""
         self.attempt.check()
         history = self.history
@@ -466,7 +468,7 @@ class Steps:
         for error in [handled] if self.failed_steps(handled) else _errors_in(handled):
             vars(error).setdefault(REACTION, name)
 
-    def _note_reaction_around(self, step: Step) -> None:
+    def _note_reaction_around(self, step: OpenStep) -> None:
         """Mark the errors of the tasks that wait for a step. ``exception`` shows only that of the running task."""
         previous = next((each for each in reversed(self.open.values()) if each is not step), None)
         gathering = gathering_of(step.task)
@@ -488,7 +490,7 @@ class Steps:
             log.warning(HALF_FULL, *about, steps_count, size_bytes, STEPS_MAX, STEPS_BYTES_MAX)
         self._has_warned = True
 
-    def _close_step(self, step: Step) -> None:
+    def _close_step(self, step: OpenStep) -> None:
         self.open.remove(step)
         if self.order.turns.pending:
             self.order.turns.drop(step.name)
@@ -501,12 +503,12 @@ class Steps:
         """Have ``callback`` called whenever a step closes while others are open."""
         self._on_closed = callback
 
-    def _running_step(self) -> Step | None:
+    def _running_step(self) -> OpenStep | None:
         """Return the open step in whose function the running task is."""
         running = STEP.get()
         return None if running is None else self.open.get(running.name)
 
-    async def _replay(self, step: Step, saved: StepRecord, misfit: str | None) -> bool:
+    async def _replay(self, step: OpenStep, saved: StepRecord, misfit: str | None) -> bool:
         """Wait for the turn of a step's saved end, and return True. Return False if the step has yet to run or to end.
 
         ``misfit`` says why the record does not fit the code. That holds the job, unless an operator has accepted it.
@@ -528,7 +530,7 @@ class Steps:
         step.reopen()
         return False
 
-    async def _on_cancelled(self, step: Step, error: BaseException) -> None:
+    async def _on_cancelled(self, step: OpenStep, error: BaseException) -> None:
         """Record a cancellation, if it comes from the job's own code. The end of an attempt cancels its steps too."""
         if isinstance(error, ProcessExit) or not step.task.cancelling() or self.order.is_exiting():
             return
@@ -552,14 +554,14 @@ class Steps:
         self.attempt.end_after_steps(held(problem), AWAKE_S_MAX)
         await self.wait_for_end(self._running_step())
 
-    async def wait_for_end(self, step: Step | None) -> NoReturn:
+    async def wait_for_end(self, step: OpenStep | None) -> NoReturn:
         """Keep a step of a closing attempt waiting until the attempt ends."""
         self.open.stop_work(step)
         while True:
             self.attempt.check()
             await self.order.may_begin()
 
-    def end_attempt(self, pause: Pause) -> None:
+    def end_attempt(self, pause: AttemptPause) -> None:
         self.waits.end_attempt(pause)
 
     # --- events, from other processes and from callbacks of the event loop
@@ -589,7 +591,7 @@ class Steps:
             return grace_s
         return self.waits.advance()
 
-    def _advance_to_end(self, closing: Pause) -> float | None:
+    def _advance_to_end(self, closing: AttemptPause) -> float | None:
         left_s = self.attempt.closing_by_s - self.attempt.loop.time()
         # A move can wait for the job that a step's function awaits. A stop cannot, because that job may be drained too.
         is_move = self.attempt.is_draining and not self.attempt.pool.is_closed(self.attempt.kind)

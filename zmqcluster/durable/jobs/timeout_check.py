@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 
-from zmqcluster.durable.jobs.attempt import Attempt, OpenSteps, Step
+from zmqcluster.durable.jobs.attempt import Attempt, OpenStep, OpenSteps
 from zmqcluster.durable.jobs.awaited_tasks import timers_around
 
 __all__ = ["TimeoutCheck"]
@@ -30,7 +30,7 @@ class TimeoutCheck:
         self._open = open_steps
         self._first_steps: dict[object, str] = {}  # the name of the first step within each timer
 
-    def check(self, step: Step) -> None:
+    def check(self, step: OpenStep) -> None:
         """Call it in a callback of the loop, because only a suspended task shows its timers."""
         attempt = self._attempt
         is_only_step = list(self._open.values()) == [step]

@@ -25,7 +25,7 @@ from types import FunctionType
 from typing import Any, NamedTuple
 
 from zmqcluster.core import DEFAULT_TIMEOUT_S, THREAD_POOL, BoundCall, current_scheduler
-from zmqcluster.durable.jobs.attempt import Terms
+from zmqcluster.durable.jobs.attempt import PermitTerms
 from zmqcluster.durable.jobs.backoff import Backoff
 from zmqcluster.durable.jobs.fingerprints import full_fingerprint
 from zmqcluster.durable.once.kept_replies import STEP_KEY
@@ -128,7 +128,7 @@ class StepFunction(NamedTuple):
     retries: int
     retry_on: RetryOn
     timeout_s: float | None
-    terms: Terms | None = None
+    terms: PermitTerms | None = None
     backoff: Backoff | None = None
 
     def may_change_locale(self) -> bool:

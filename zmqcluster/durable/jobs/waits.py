@@ -28,13 +28,13 @@ from itertools import count
 from typing import Any, Literal, NamedTuple
 
 from zmqcluster.core import current_scheduler
-from zmqcluster.durable.jobs.attempt import Attempt, OpenSteps, Pause, Step
+from zmqcluster.durable.jobs.attempt import Attempt, AttemptPause, OpenStep, OpenSteps
 from zmqcluster.durable.jobs.awaited_tasks import Inspect, awaits_only
 from zmqcluster.durable.jobs.host import WATCH
 from zmqcluster.durable.jobs.listing import job_rows
 from zmqcluster.durable.jobs.pool import node_jobs
 from zmqcluster.durable.jobs.record import WHOLE_JOB, JobRecord, Status, record_of
-from zmqcluster.durable.jobs.replay import DeliveryOrder, History
+from zmqcluster.durable.jobs.replay import DeliveryOrder, JobHistory
 from zmqcluster.durable.jobs.signals import signal_of
 from zmqcluster.durable.rows.collection import reader_of
 from zmqcluster.durable.state.state_format import NEVER_MS
@@ -98,7 +98,7 @@ def _record_of(attempt: Attempt) -> JobRecord | None:
 class Waits:
     """The waits of one attempt. It has no timer for those of steps: its owner calls ``advance``."""
 
-    def __init__(self, attempt: Attempt, open_steps: OpenSteps, history: History, order: DeliveryOrder) -> None:
+    def __init__(self, attempt: Attempt, open_steps: OpenSteps, history: JobHistory, order: DeliveryOrder) -> None:
         self._attempt = attempt
         self._open = open_steps
         self._history = history
@@ -132,7 +132,7 @@ class Waits:
         finally:
             self.functions_count -= 1
 
-    async def wait(self, step: Step, reason: Reason, due_ms: int) -> None:
+    async def wait(self, step: OpenStep, reason: Reason, due_ms: int) -> None:
         """Wait until a Unix time, the step's signal or ``wake``. The job may be suspended meanwhile."""
         is_rest = due_ms > self._attempt.writer.clock.unix_ms() and step.name not in self._attempt.signals
         self._open.stop_work(step)
@@ -272,7 +272,7 @@ class Waits:
 
     # --- suspension
 
-    def suspension(self, results: Collection[Wait] = ()) -> Pause | None:
+    def suspension(self, results: Collection[Wait] = ()) -> AttemptPause | None:
         """Return the pause with which to suspend the job, or None if anything but its waits could make it continue.
 
         A wait for a result counts only if it is among ``results``, because the awaited job must first know its waiter.
@@ -285,9 +285,9 @@ class Waits:
         is_lone_sleep = len(waits) == 1 and waits[0].reason == "sleep" and waits[0].task is self._open.process
         if not is_lone_sleep and not awaits_only(self._open.process, waiting_tasks, self._inspect):
             return None
-        return Pause(status_of(waits), self._first_due_ms())
+        return AttemptPause(status_of(waits), self._first_due_ms())
 
-    def end_attempt(self, pause: Pause) -> None:
+    def end_attempt(self, pause: AttemptPause) -> None:
         """End the attempt now, and tell its server what the job waits for."""
         signals = tuple(signal_of(name)[0] for name, wait in self._of_steps.items() if wait.reason == "signal")
         permits = tuple(wait.permit for wait in self._of_steps.values() if wait.permit is not None)

@@ -1,6 +1,6 @@
 """The backlog of a limit: the requests that wait for a slot, in three Tables with a cache, and the reservations.
 
-    waiting    group, rank, ticket -> Request
+    waiting    group, rank, ticket -> PermitRequest
     ready      rank, group                        the groups that may have a request to grant
     arrivals   ticket                             for the oldest wait
 
@@ -36,11 +36,11 @@ from hashlib import blake2b
 from itertools import chain, zip_longest
 from typing import Any, NamedTuple
 
-from zmqcluster.durable.limits.protocol import Request, request_of, time_of_ticket
+from zmqcluster.durable.limits.protocol import PermitRequest, request_of, time_of_ticket
 from zmqcluster.durable.rows.stored_format import AFTER_ALL_KEYS, decode_table_key, decode_value, encode_table_key
 from zmqcluster.durable.rows.table import Table
 
-__all__ = ["PRIORITY_MAX", "RESERVED", "Backlog", "CachedTable", "Reservation", "Reservations"]
+__all__ = ["PRIORITY_MAX", "RESERVED", "CachedTable", "PermitBacklog", "Reservation", "Reservations"]
 
 PRIORITY_MAX = 1_000_000
 RANK_LENGTH = 6  # hexadecimal digits
@@ -55,7 +55,7 @@ END = "~"  # above all keys, which are digits, letters and dots
 RESERVED = "reserved."  # the keys of groups begin with a hexadecimal digit
 
 
-class Backlog:
+class PermitBacklog:
     """The waiting requests. ``cursors`` is a saved dict: by rank, the group that had the last turn."""
 
     def __init__(
@@ -66,7 +66,7 @@ class Backlog:
         self._arrivals = CachedTable(arrivals)
         self._cursors = cursors
 
-    def add(self, request: Request) -> None:
+    def add(self, request: PermitRequest) -> None:
         self._waiting.put(_key_of(request), tuple(request))
         self._ready.put(_rank_of(request.priority) + _hash_of(request.group), True)
         self._arrivals.put(request.ticket, True)
@@ -75,16 +75,16 @@ class Backlog:
         """Have ``peek`` look again at a group that was full, and find the rank of its head."""
         self._ready.put(_rank_of(PRIORITY_MAX) + _hash_of(group), True)
 
-    async def contains(self, request: Request) -> bool:
+    async def contains(self, request: PermitRequest) -> bool:
         return await self._waiting.first(_key_of(request)) is not None
 
-    async def remove(self, request: Request) -> None:
+    async def remove(self, request: PermitRequest) -> None:
         group = _hash_of(request.group)
         self._waiting.delete(_key_of(request))
         self._arrivals.delete(request.ticket)
         self._correct(_rank_of(request.priority), group, await self._head_of(group))
 
-    async def take(self, request: Request) -> None:
+    async def take(self, request: PermitRequest) -> None:
         """Remove the request that ``peek`` has returned, and give the turn to the next group."""
         cursors = self._cursors
         rank = _rank_of(request.priority)
@@ -94,7 +94,7 @@ class Backlog:
             del cursors[next(iter(cursors))]
         await self.remove(request)
 
-    async def peek(self, choose: Callable[[Request], Request | None]) -> Request | None:
+    async def peek(self, choose: Callable[[PermitRequest], PermitRequest | None]) -> PermitRequest | None:
         """Return the request whose turn it is.
 
         ``choose`` gets the head of a group. It returns the request of that group which may run, or None if it is full.
@@ -115,7 +115,7 @@ class Backlog:
                 return head
         return None
 
-    def upcoming(self, count_max: int) -> Iterator[Request]:
+    def upcoming(self, count_max: int) -> Iterator[PermitRequest]:
         """Yield the requests that will probably be next, in their order, as far as they are in memory."""
         first = self._ready.cached_keys("", 1)
         if not first:
@@ -135,11 +135,11 @@ class Backlog:
         first = await self._arrivals.first()
         return None if first is None else time_of_ticket(first[0])
 
-    async def _head_of(self, group: str) -> Request | None:
+    async def _head_of(self, group: str) -> PermitRequest | None:
         first = await self._waiting.first(group)
         return None if first is None else request_of(first[1])
 
-    def _correct(self, rank: str, group: str, head: Request | None) -> bool:
+    def _correct(self, rank: str, group: str, head: PermitRequest | None) -> bool:
         """Move an entry of ``ready`` to the rank of its group's head, or delete it. Return whether it was wrong."""
         if head is not None and _rank_of(head.priority) == rank:
             return False
@@ -149,7 +149,7 @@ class Backlog:
         return True
 
 
-def _key_of(request: Request) -> str:
+def _key_of(request: PermitRequest) -> str:
     return _hash_of(request.group) + _rank_of(request.priority) + request.ticket
 
 
@@ -286,9 +286,9 @@ class CachedTable:
 class Reservation(NamedTuple):
     """The ``request`` that has had no slot since the Unix time ``since_ms``, and its successor in the backlog."""
 
-    request: Request
+    request: PermitRequest
     since_ms: int
-    queued: Request | None = None
+    queued: PermitRequest | None = None
 
 
 class Reservations:
@@ -301,7 +301,7 @@ class Reservations:
     def __init__(self, table: Table[str, Any]) -> None:
         self._table = table
         self._by_step: dict[tuple[str, str], Reservation] = {}
-        self._queued: dict[str, list[Request]] = {}  # by group
+        self._queued: dict[str, list[PermitRequest]] = {}  # by group
         self.groups: Counter[str] = Counter()
 
     def __len__(self) -> int:
@@ -314,15 +314,15 @@ class Reservations:
         async for fields, since_ms, queued, *_ in self._table.values(prefix=RESERVED):
             self._add(Reservation(request_of(fields), since_ms, None if queued is None else request_of(queued)))
 
-    def find(self, request: Request) -> Reservation | None:
+    def find(self, request: PermitRequest) -> Reservation | None:
         """Return the reservation of the step that has made a request."""
         return self._by_step.get((request.job_id, request.step))
 
-    def queued_in(self, group: str) -> Request | None:
+    def queued_in(self, group: str) -> PermitRequest | None:
         """Return a request in the backlog that has a reservation in this group."""
         return self._queued[group][0] if group in self._queued else None
 
-    def any_queued(self) -> Request | None:
+    def any_queued(self) -> PermitRequest | None:
         """Return a request in the backlog that has a reservation."""
         return next((requests[0] for requests in self._queued.values()), None)
 
@@ -333,7 +333,7 @@ class Reservations:
         self._add(reservation)
         self._table[RESERVED + request.ticket] = (tuple(request), since_ms, None if queued is None else tuple(queued))
 
-    def discard(self, request: Request) -> Reservation | None:
+    def discard(self, request: PermitRequest) -> Reservation | None:
         """Remove the reservation of the step that has made a request, and return it."""
         reservation = self._by_step.pop((request.job_id, request.step), None)
         if reservation is None:

@@ -38,7 +38,16 @@ from zmqcluster.durable.cleanup.stored_state import StoredState, edit_stored
 from zmqcluster.durable.commit.pending_rows import LIFE
 from zmqcluster.durable.jobs.pool import NODE_JOBS
 from zmqcluster.durable.jobs.record import JOBS, Job, JobRecord, Permit, checked_records_in, records_in
-from zmqcluster.durable.limits.protocol import GRANT, RESERVE, STALLED_MS, Answer, JobSide, Pace, Phase, Request
+from zmqcluster.durable.limits.protocol import (
+    GRANT,
+    RESERVE,
+    STALLED_MS,
+    GrantAnswer,
+    GrantPace,
+    JobSide,
+    PermitRequest,
+    Phase,
+)
 from zmqcluster.durable.limits.settings import DECLARED, ORDERED, key_of_limit
 from zmqcluster.durable.mail.letter import CLOCK, new_body, new_letter
 from zmqcluster.durable.state.peer_requests import answers_of_all
@@ -57,8 +66,18 @@ from zmqcluster.stores.sql_rows import REVISION_BITS
 from zmqcluster.stores.store import Key, Saved
 
 __all__ = [
-    "ANSWER_S", "Courier", "Lookahead", "Presence", "Report",
-    "is_declared", "is_ordered", "letter_to_limit", "permit_of", "presence_of", "request_for", "revoke_permits",
+    "ANSWER_S",
+    "Courier",
+    "Lookahead",
+    "PermitReport",
+    "WorkerPresence",
+    "is_declared",
+    "is_ordered",
+    "letter_to_limit",
+    "permit_of",
+    "presence_of",
+    "request_for",
+    "revoke_permits",
     "worker_of",
 ]
 
@@ -79,14 +98,14 @@ FAILING: NodeKey[dict[str, float]] = NodeKey("limits.failing")  # by kind: since
 
 
 @dataclass(frozen=True)
-class Report(UndroppableMessage):
+class PermitReport(UndroppableMessage):
     """Tells the limit that the permit of a holder has reached one of the phases in ``TRANSITIONS``."""
 
-    request: Request
+    request: PermitRequest
     phase: Phase
 
 
-def worker_of(request: Request) -> Key:
+def worker_of(request: PermitRequest) -> Key:
     """Return the key of the worker whose job has made the request."""
     return Key(request.kind, request.key)
 
@@ -101,14 +120,23 @@ def is_ordered(name: str) -> bool:
     return ORDERED in current_scheduler().node_local.get(DECLARED, {}).get(name, ())
 
 
-def request_for(worker: Key, job_id: str, step: str, permit: Permit) -> Request:
+def request_for(worker: Key, job_id: str, step: str, permit: Permit) -> PermitRequest:
     """Return the request that stands for a job's permit in the limit."""
     kind, key = worker
-    return Request(permit.ticket, permit.number, kind, key, job_id, step, permit.group, permit.priority, permit.cost)
+    return PermitRequest(
+        permit.ticket, permit.number, kind, key, job_id, step, permit.group, permit.priority, permit.cost
+    )
 
 
 def letter_to_limit(
-    limit: str, method: str, request: Request, life: int, clock: list[int], now_ms: int, *, keeps_turn: bool = False
+    limit: str,
+    method: str,
+    request: PermitRequest,
+    life: int,
+    clock: list[int],
+    now_ms: int,
+    *,
+    keeps_turn: bool = False,
 ) -> Letter:
     """Return a job's letter to a limit. ``life`` and ``clock`` are those of the job's worker.
 
@@ -119,7 +147,7 @@ def letter_to_limit(
     return new_letter(Key(JOBS, request.job_id), life, clock, key_of_limit(limit), body, now_ms)
 
 
-def permit_of(request: Request, jobs: dict[str, JobRecord]) -> Permit | None:
+def permit_of(request: PermitRequest, jobs: dict[str, JobRecord]) -> Permit | None:
     """Return the permit that the stored jobs of a worker have for a request, or None if it is released."""
     if request.job_id not in jobs:
         return None
@@ -135,7 +163,7 @@ class Courier:
         is_new: no earlier instance of the limit has sent this grant.
     """
 
-    def __init__(self, limit: SavedState, request: Request, pace: Pace, *, is_new: bool) -> None:
+    def __init__(self, limit: SavedState, request: PermitRequest, pace: GrantPace, *, is_new: bool) -> None:
         self._limit = limit
         self._request = request
         self._worker = worker_of(request)
@@ -146,7 +174,7 @@ class Courier:
         self._hangs_since_s: float | None = None  # all calls since then have timed out
         self._failing = current_scheduler().node_local.setdefault(FAILING, {})
 
-    async def deliver(self, is_unspent: Callable[[Request], bool], on_called: Callable[[], None]) -> None:
+    async def deliver(self, is_unspent: Callable[[PermitRequest], bool], on_called: Callable[[], None]) -> None:
         """Repeat the call until there is a phase to report, or the limit no longer waits for one.
 
         ``on_called`` is called after the first call, unless that has found a phase.
@@ -154,7 +182,7 @@ class Courier:
         while is_unspent(self._request):
             phase = await self._revoke_if_stalled() or await self._call(self._request)
             if phase is not None:
-                send(self._limit.pid, Report(self._request, phase))
+                send(self._limit.pid, PermitReport(self._request, phase))
                 return
             if self._is_first_call:
                 on_called()
@@ -170,11 +198,11 @@ class Courier:
             await asyncio.sleep(PAUSE_S_MAX)  # the call was refused at once, because too many starts are slow
             phase = await self._call(request)
         if phase in (Phase.RELEASED, Phase.WITHDRAWN):
-            send(self._limit.pid, Report(self._request, Phase.RELEASED))
+            send(self._limit.pid, PermitReport(self._request, Phase.RELEASED))
         elif phase is Phase.UNREADABLE:
-            send(self._limit.pid, Report(self._request, phase))
+            send(self._limit.pid, PermitReport(self._request, phase))
 
-    async def _call(self, request: Request) -> Phase | None:
+    async def _call(self, request: PermitRequest) -> Phase | None:
         """Call the worker once, and revoke its permits if it cannot start. Return the phase to report, if any."""
         arguments = tuple(request), tuple(self._pace), self._revision_max
         writer = self._limit.writer
@@ -207,7 +235,7 @@ class Courier:
         """
         if not self._is_first_call or not is_ordered(self._limit.key):
             return None
-        if local_presence([self._worker]) == [Presence.ACTIVE]:
+        if local_presence([self._worker]) == [WorkerPresence.ACTIVE]:
             return None
         now_ms = self._limit.writer.clock.unix_ms()
         with suppress(ClusterError, OSError):  # the call meets the same problem, and reports it
@@ -236,21 +264,21 @@ class Courier:
         return self._hung_ms() >= STALLED_MS << doublings and not await self._is_active()
 
     async def _is_active(self) -> bool:
-        return await presence_of([self._worker]) == [Presence.ACTIVE]
+        return await presence_of([self._worker]) == [WorkerPresence.ACTIVE]
 
     async def _on_answer(self, answer: str | int | None) -> Phase | None:
-        """Return the phase to report, if any. The answer is an ``Answer``, a revision, or None for no such job."""
+        """Return the phase to report, if any. The answer is a ``GrantAnswer``, a revision, or None for no such job."""
         if answer is not None:
             self._failing.pop(self._request.kind, None)
-        if answer == Answer.SPENT:
+        if answer == GrantAnswer.SPENT:
             return Phase.SPENT
-        if answer in (None, Answer.RELEASED, Answer.PAUSED):  # the store must confirm these
+        if answer in (None, GrantAnswer.RELEASED, GrantAnswer.PAUSED):  # the store must confirm these
             permit = permit_of(self._request, await stored_jobs(self._worker))
             if permit is None:
                 return self._phase_without_permit()
-            if answer == Answer.PAUSED and self._is_untaken(permit):
+            if answer == GrantAnswer.PAUSED and self._is_untaken(permit):
                 return Phase.PAUSED
-        elif answer == Answer.TAKEN:
+        elif answer == GrantAnswer.TAKEN:
             # An unspent grant holds up the rate, so the next call comes within a quarter of a burst.
             check_s = self._pace.burst_ms / 4000 or SPENT_CHECK_S
             self._pause_s = max(self._pause_s, min(check_s, SPENT_CHECK_S))
@@ -309,7 +337,7 @@ class Lookahead:
         upcoming: yields up to so many requests of the backlog, in the probable order of their grants.
     """
 
-    def __init__(self, upcoming: Callable[[int], Iterator[Request]]) -> None:
+    def __init__(self, upcoming: Callable[[int], Iterator[PermitRequest]]) -> None:
         self._upcoming = upcoming
         self._held_s: float | None = None  # for how long the last holder has had its slot
         self._tickets: set[str] = set()  # of the last batch
@@ -333,7 +361,7 @@ class Lookahead:
         count_max = min(slots_count, AHEAD_MAX) if self._held_s is None else AHEAD_MAX
         starts_max = max(slots_count, self._fitting_count)
         tickets = set()
-        sleeping: list[Request] = []
+        sleeping: list[PermitRequest] = []
         for position, request in enumerate(self._upcoming(count_max)):
             servers = awake_servers(request.kind)
             wait_s = (position // slots_count + 1) * (self._held_s or 0.0)
@@ -350,14 +378,14 @@ class Lookahead:
         for request in sleeping:
             spawn(self._start, request, len(sleeping))
 
-    async def _start(self, request: Request, batch_count: int) -> None:
+    async def _start(self, request: PermitRequest, batch_count: int) -> None:
         """Start one worker of a batch. The last to finish leaves the measure of the whole batch."""
         loop = asyncio.get_running_loop()
         began_s = loop.time()
         try:
             with suppress(ClusterError, OSError):  # the courier of its grant meets the same problem, and reports it
                 probe = tuple(request._replace(number=PROBE))
-                await call_job(worker_of(request), request.job_id, GRANT, probe, tuple(Pace()), 0)
+                await call_job(worker_of(request), request.job_id, GRANT, probe, tuple(GrantPace()), 0)
         finally:
             self._starts_count -= 1
             start_s = (loop.time() - began_s) / batch_count
@@ -380,7 +408,7 @@ async def revoke_permits(worker: Key, saved: Saved, ticket: str = "") -> bool:
     """
     assert saved.state is not None
     may_run = any(job.status == "running" for job in records_in(saved.state).values())
-    if may_run and await presence_of([worker]) == [Presence.ACTIVE]:
+    if may_run and await presence_of([worker]) == [WorkerPresence.ACTIVE]:
         return False
     writer = current_writer()
     edit = partial(_remove_permits, worker=worker, ticket=ticket, now_ms=writer.clock.unix_ms())
@@ -409,7 +437,7 @@ def _remove_permits(state: StoredState, worker: Key, ticket: str, now_ms: int) -
             )
 
 
-class Presence(IntEnum):
+class WorkerPresence(IntEnum):
     """What a node has of a worker. The numbers are sent, and the highest among the members counts."""
 
     NOT_HOSTED = 0  # it does not run the ``Workers`` of the kind
@@ -417,11 +445,11 @@ class Presence(IntEnum):
     ACTIVE = 2  # it has an instance, or an attempt that has outlived one
 
 
-async def presence_of(workers: list[Key]) -> list[Presence]:
+async def presence_of(workers: list[Key]) -> list[WorkerPresence]:
     """Return the presence of each worker in the cluster. Raises ClusterError if a member does not answer."""
     keys = [(each.kind, each.name) for each in workers]
     answers = await answers_of_all(local_presence, keys, timeout_s=ANSWER_S)
-    return [Presence(max(each)) for each in zip(local_presence(keys), *answers.values(), strict=True)]
+    return [WorkerPresence(max(each)) for each in zip(local_presence(keys), *answers.values(), strict=True)]
 
 
 @remote(name="zmqcluster.workers:presence")
@@ -431,12 +459,12 @@ def local_presence(keys: Sequence[tuple[str, str]]) -> list[int]:
     jobs = node_local.get(NODE_JOBS)
     with_attempts = set() if jobs is None else jobs.servers()
 
-    def presence(key: Key) -> Presence:
+    def presence(key: Key) -> WorkerPresence:
         servers = node_local.get(AWAKE, {}).get(key.kind)
         is_awake = servers is not None and servers.find(key.name) is not None
         if is_awake or key in with_attempts:
-            return Presence.ACTIVE
+            return WorkerPresence.ACTIVE
         is_hosted = servers is not None and servers.has_workers
-        return Presence.ASLEEP if is_hosted else Presence.NOT_HOSTED
+        return WorkerPresence.ASLEEP if is_hosted else WorkerPresence.NOT_HOSTED
 
     return [int(presence(Key(*each))) for each in keys]

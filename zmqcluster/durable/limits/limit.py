@@ -14,14 +14,14 @@ from typing import Any, Unpack
 from uuid import UUID
 
 from zmqcluster.core import Stop, current_scheduler
-from zmqcluster.durable.jobs.attempt import HasTerms, Terms
+from zmqcluster.durable.jobs.attempt import HasTerms, PermitTerms
 from zmqcluster.durable.limits.backlog import PRIORITY_MAX
 from zmqcluster.durable.limits.server import LimitServer
 from zmqcluster.durable.limits.settings import (
     DECLARED,
     ORDERED,
+    LimitSettings,
     LimitStatus,
-    Settings,
     checked_settings,
     is_amount,
     key_of_limit,
@@ -76,7 +76,7 @@ class Limit(HasTerms):
         self._key = key_of_limit(self.name).name
         self._workers = Workers(_server_class(self.name), start=[self._key])
 
-    def __call__(self, *, group: str | int | UUID = "", priority: int = 0, cost: float = 1) -> Terms:
+    def __call__(self, *, group: str | int | UUID = "", priority: int = 0, cost: float = 1) -> PermitTerms:
         """Return the value of ``limit=`` for one step or job.
 
         Args:
@@ -94,9 +94,9 @@ class Limit(HasTerms):
                 f"a cost of {cost} is above the {rate[0]} in a period that the code of {self!r} declares: "
                 "lower the cost, or raise rate= there. set() does not raise this bound"
             )
-        return Terms(self.name, _checked_group(group), int(priority), cost)
+        return PermitTerms(self.name, _checked_group(group), int(priority), cost)
 
-    async def set(self, **settings: Unpack[Settings]) -> None:
+    async def set(self, **settings: Unpack[LimitSettings]) -> None:
         """Replace settings of the code, through restarts and deploys, until ``reset``. What runs is not stopped."""
         await self._workers[self._key].override(checked_settings(settings), [])
 

@@ -37,7 +37,17 @@ from typing import Any, cast
 
 from zmqcluster.core import CallMethod, current_scheduler, hash64
 from zmqcluster.durable.jobs.api import current_steps
-from zmqcluster.durable.jobs.attempt import ASK, LEND, RELEASE, Attempt, Grant, Pause, Step, Terms, held
+from zmqcluster.durable.jobs.attempt import (
+    ASK,
+    LEND,
+    RELEASE,
+    Attempt,
+    AttemptPause,
+    Grant,
+    OpenStep,
+    PermitTerms,
+    held,
+)
 from zmqcluster.durable.jobs.host import ServerJobs, named
 from zmqcluster.durable.jobs.record import WHOLE_JOB, Job, JobRecord, Permit
 from zmqcluster.durable.jobs.replay import awaits_only_steps
@@ -46,10 +56,10 @@ from zmqcluster.durable.limits import recovery
 from zmqcluster.durable.limits.delivery import is_declared, is_ordered, letter_to_limit, request_for
 from zmqcluster.durable.limits.protocol import (
     GRANT,
-    Answer,
+    GrantAnswer,
+    GrantPace,
     JobSide,
-    Pace,
-    Request,
+    PermitRequest,
     new_ticket,
     ticket_in_place_of,
     time_of_ticket,
@@ -150,7 +160,7 @@ class NodeLimits:
         """Return whether a holder of the limit ``first`` may wait for ``last``, directly or through other jobs."""
         return first == last or any(self._leads_to(each, last) for each in self._inner.get(first, ()))
 
-    def delay_s(self, limit: str, pace: Pace) -> float:
+    def delay_s(self, limit: str, pace: GrantPace) -> float:
         """Return how long a try must wait, so that grants which arrive together after an outage begin one by one."""
         now_s = current_scheduler().loop.time()
         last_s, last_interval_ms = self._last_tries.get(limit, (now_s, 0.0))
@@ -173,7 +183,7 @@ class ServerPermits:
         self._job = job
         self._attempt = attempt
 
-    def acquire(self, step: str, terms: Terms, is_renamed: bool = False) -> int:
+    def acquire(self, step: str, terms: PermitTerms, is_renamed: bool = False) -> int:
         """Make sure that a grant comes. Return the Unix time at which to call this again if none has come."""
         has_order = is_ordered(terms.limit)
         if has_order and not is_renamed:
@@ -205,7 +215,7 @@ class ServerPermits:
         job.put_permit(step, permit)
         return _recheck_ms(permit)
 
-    def _follow_rename(self, terms: Terms) -> None:
+    def _follow_rename(self, terms: PermitTerms) -> None:
         """Move what the worker's jobs have in this group of a removed limit to this limit, which may be its new name.
 
         Otherwise the first of them to resume would pass the others. One that needs another limit asks that at its turn.
@@ -217,12 +227,12 @@ class ServerPermits:
                     stranded.append((permit, step, job))
         jobs = self._state.feature(ServerJobs)
         for permit, step, job in sorted(stranded, key=lambda each: each[0].ticket):
-            moved = Terms(terms.limit, permit.group, permit.priority, permit.cost)
+            moved = PermitTerms(terms.limit, permit.group, permit.priority, permit.cost)
             ServerPermits(self._state, job, jobs.attempts.get(job.id)).acquire(step, moved, is_renamed=True)
         if stranded:
             jobs.on_change()
 
-    def _arrival_ms(self, terms: Terms, now_ms: int) -> int:
+    def _arrival_ms(self, terms: PermitTerms, now_ms: int) -> int:
         """Return the time of a new request. For an order, it must follow those that a node with a fast clock made.
 
         The worker's clock then advances with each request, because the next one may be made on another node.
@@ -233,7 +243,7 @@ class ServerPermits:
         clock[0] += 1
         return clock[0]
 
-    def grant(self, step: str, permit: Permit, pace: Pace) -> None:
+    def grant(self, step: str, permit: Permit, pace: GrantPace) -> None:
         """Give the attempt a grant, which it may use after this commit."""
         assert self._attempt is not None
         self._job.put_permit(step, permit._replace(status=JobSide.TAKEN))
@@ -283,7 +293,7 @@ class ServerPermits:
             self._attempt.take_grant(step)
         return permit
 
-    def on_pause(self, pause: Pause) -> bool:
+    def on_pause(self, pause: AttemptPause) -> bool:
         """Release the permits that a job does not need until its next attempt.
 
         Return whether the job must resume at once, because it would wait in vain: the grant that it awaits has come, or
@@ -359,7 +369,7 @@ class ServerPermits:
         """Give a new attempt the permit that its whole job has kept. The limit is not asked again."""
         whole = self._job.permit(WHOLE_JOB)
         if whole is not None and whole.status == JobSide.KEPT:
-            self.grant(WHOLE_JOB, whole, Pace())
+            self.grant(WHOLE_JOB, whole, GrantPace())
 
     def _send(
         self, method: str, step: str, permit: Permit, *, keeps_turn: bool = False, is_carried: bool = False
@@ -391,28 +401,29 @@ def _recheck_ms(permit: Permit) -> int:
     return permit.sent_ms + delay_ms + hash64(permit.ticket.encode()) % delay_ms
 
 
-def take_grant(state: SavedState, request: Request, pace: Pace, revision_max: int) -> str | int:
-    """Handle the call that delivers a grant, and return an ``Answer``. The limit repeats it until the grant is spent.
+def take_grant(state: SavedState, request: PermitRequest, pace: GrantPace, revision_max: int) -> str | int:
+    """Handle the call that delivers a grant, and return a ``GrantAnswer``.
 
+    The limit repeats the call until the grant is spent.
     A state above ``revision_max`` may have been restored from a backup since the grant, and answers with its revision.
     """
     step = request.step
     job = Job.find(state.extra_fields, request.job_id)
     permit = None if job is None else job.permit(step)
     if job is None or permit is None or permit.ticket != request.ticket:
-        return Answer.RELEASED
+        return GrantAnswer.RELEASED
     jobs = state.feature(ServerJobs)
     attempt = jobs.attempts.get(job.id)
 
     is_repeated = permit.number > request.number or permit.status != JobSide.REQUESTED
     if is_repeated:
         if attempt is None or step not in attempt.grants:
-            return Answer.SPENT
+            return GrantAnswer.SPENT
         _drop_if_unwanted(jobs, job, attempt, step)
-        return Answer.TAKEN if step in attempt.grants else Answer.SPENT
+        return GrantAnswer.TAKEN if step in attempt.grants else GrantAnswer.SPENT
 
     if job.status == "interrupted" and job.wake_ms >= state.writer.clock.unix_ms() + PAUSED_MS:
-        return Answer.PAUSED
+        return GrantAnswer.PAUSED
     if state.loaded_revision > revision_max:
         return state.loaded_revision
     if job.status == "suspended":
@@ -421,14 +432,14 @@ def take_grant(state: SavedState, request: Request, pace: Pace, revision_max: in
     is_ready = attempt is not None and not attempt.is_over and not attempt.is_draining
     if is_ready:
         ServerPermits(state, job, attempt).grant(step, permit._replace(number=request.number), pace)
-        answer: str = Answer.TAKEN
+        answer: str = GrantAnswer.TAKEN
     elif _should_decline(jobs, job, step, permit):
         ServerPermits(state, job, attempt).decline(step, permit)
         if attempt is None:
             ServerPermits(state, job, None).on_drained()
-        answer = Answer.RELEASED
+        answer = GrantAnswer.RELEASED
     else:
-        answer = Answer.OFFERED
+        answer = GrantAnswer.OFFERED
     jobs.on_change()
     return answer
 
@@ -469,7 +480,7 @@ def _drop_if_unwanted(jobs: ServerJobs, job: Job, attempt: Attempt, step: str) -
 
 
 def _grant(server: Any, request: tuple[Any, ...], pace: tuple[float, float], revision_max: int) -> str | int:
-    return take_grant(server._saved, Request(*request), Pace(*pace), revision_max)
+    return take_grant(server._saved, PermitRequest(*request), GrantPace(*pace), revision_max)
 
 
 # Every durable class gets this method, because a deploy may have removed its last job.
@@ -488,7 +499,7 @@ class AttemptPermits:
 
     def __init__(self, attempt: Attempt, record: JobRecord | None) -> None:
         self._attempt = attempt
-        self._job_terms: Terms | None = None  # if the whole job runs under a permit
+        self._job_terms: PermitTerms | None = None  # if the whole job runs under a permit
         self._lacks_job_permit = False  # it has given that permit back
         self._releasing = asyncio.Lock()  # a request must not overtake a release that is being repeated
         self._retrying: dict[str, None] = {}  # the steps that wait for a retry
@@ -504,7 +515,7 @@ class AttemptPermits:
 
     # --- acquire
 
-    async def acquire(self, step: Step | None, terms: Terms | None) -> None:
+    async def acquire(self, step: OpenStep | None, terms: PermitTerms | None) -> None:
         """Wait until the next try of a step has its job's permit and its own. Without a step, the whole job asks."""
         if step is None:
             assert terms is not None
@@ -519,7 +530,7 @@ class AttemptPermits:
             await self._acquire_in_line(step, step.name, terms)
             self._reserved.discard(step.name)
 
-    async def _acquire_for_job(self, terms: Terms) -> None:
+    async def _acquire_for_job(self, terms: PermitTerms) -> None:
         """Spend the attempt's grant for its whole job. Without one, suspend the job."""
         attempt = self._attempt
         problem = node_limits().why_unusable(terms.limit, attempt.kind)
@@ -531,12 +542,12 @@ class AttemptPermits:
         if not self._is_granted(WHOLE_JOB, terms):
             recheck_ms = await attempt.call(ASK, (WHOLE_JOB, tuple(terms)))
             if not self._is_granted(WHOLE_JOB, terms):
-                attempt.pause(Pause("suspended", recheck_ms, permits=(WHOLE_JOB,)))
+                attempt.pause(AttemptPause("suspended", recheck_ms, permits=(WHOLE_JOB,)))
         await self._keep_pace(WHOLE_JOB)
         attempt.take_grant(WHOLE_JOB)
         self._job_terms = terms
 
-    async def _acquire_in_line(self, step: Step, permit: str, terms: Terms) -> None:
+    async def _acquire_in_line(self, step: OpenStep, permit: str, terms: PermitTerms) -> None:
         """Wait until the step is among the first of its two lines, and then for the grant of ``permit``."""
         widths = {  # how many steps of each line may ask
             (terms.limit, terms.group, terms.priority): 1 if permit == WHOLE_JOB else ASKED_MAX,
@@ -563,14 +574,14 @@ class AttemptPermits:
             for key, width in widths.items():
                 self._leave_line(self._lines.get(key, {}), width, step)
 
-    def _leave_line(self, line: dict[str, None], width: int, step: Step) -> None:
+    def _leave_line(self, line: dict[str, None], width: int, step: OpenStep) -> None:
         """Remove a step from a line, and wake the step that may ask in its place."""
         line.pop(step.name, None)
         for following in islice(line, width - 1, width):
             if self._steps.open[following].permit is None:
                 self._steps.waits.wake(following)
 
-    async def _wait_for_grant(self, step: Step, permit: str, terms: Terms) -> None:
+    async def _wait_for_grant(self, step: OpenStep, permit: str, terms: PermitTerms) -> None:
         """Ask for a permit, and again after each wait: a handler that was rolled back may have taken the grant."""
         attempt = self._attempt
         steps = self._steps
@@ -593,7 +604,7 @@ class AttemptPermits:
             if self._inherited and not self._is_granted(permit, terms):
                 await self._release_strays()
 
-    def _is_granted(self, permit: str, terms: Terms) -> bool:
+    def _is_granted(self, permit: str, terms: PermitTerms) -> bool:
         grant = self._attempt.grants.get(permit)
         return grant is not None and grant.is_committed and grant.limit == terms.limit
 
@@ -607,7 +618,7 @@ class AttemptPermits:
 
     # --- release
 
-    def release(self, step: Step) -> None:
+    def release(self, step: OpenStep) -> None:
         """Free a cancelled step's permit now, in a separate process that a second cancellation cannot interrupt."""
         self._reserved.discard(step.name)
         if not self._steps.order.is_exiting():
@@ -629,7 +640,7 @@ class AttemptPermits:
 
     # --- on_pause
 
-    async def on_pause(self, step: Step, terms: Terms | None, retry_ms: int) -> None:
+    async def on_pause(self, step: OpenStep, terms: PermitTerms | None, retry_ms: int) -> None:
         """Wait until the Unix time of a step's next try, and give the job's permit back if no step needs it."""
         steps = self._steps
         if terms is not None and is_ordered(terms.limit):

@@ -11,7 +11,7 @@ A *permit* occupies one slot of a limit, for one step or for a whole job. A *gra
 
 The job and the limit each store their own view of the phase, and the job's worker tells its view when it answers a
 grant. The words in quotes are stored or sent, and must stay. The code uses the names of the first column, through
-``JobSide``, ``LimitSide`` and ``Answer``.
+``JobSide``, ``LimitSide`` and ``GrantAnswer``.
 
     phase      meaning                                          job stores  limit stores  worker answers
     REQUESTED  it waits in the limit's backlog                  "asked"
@@ -37,9 +37,22 @@ from math import ceil
 from typing import Any, Final, NamedTuple
 
 __all__ = [
-    "GRANT", "RESERVE", "STALLED_MS", "TRANSITIONS",
-    "Answer", "JobSide", "LimitSide", "Pace", "Phase", "RateWindow", "Request", "Transition",
-    "new_ticket", "request_of", "ticket_in_place_of", "time_of_ticket",
+    "GRANT",
+    "RESERVE",
+    "STALLED_MS",
+    "TRANSITIONS",
+    "GrantAnswer",
+    "GrantPace",
+    "JobSide",
+    "LimitSide",
+    "PermitRequest",
+    "Phase",
+    "RateWindow",
+    "Transition",
+    "new_ticket",
+    "request_of",
+    "ticket_in_place_of",
+    "time_of_ticket",
 ]
 
 # A limit or a worker that has not run for so long is taken to be down. This outlasts a failover and the next scan for
@@ -81,7 +94,7 @@ class LimitSide:
     RENEWING: Final = "renewing"
 
 
-class Answer:
+class GrantAnswer:
     """The answers of a job's worker to a grant.
 
     A worker whose state may have been restored from a backup since the grant answers with its revision instead, an int.
@@ -120,14 +133,14 @@ TRANSITIONS: Final = {
 }
 
 
-# --- the messages. Letters and calls carry a Request and a Pace as plain tuples
+# --- the messages. Letters and calls carry a PermitRequest and a GrantPace as plain tuples
 
 GRANT = "@job grant"  # the call with which a limit delivers a grant to the job's worker
-# Follows the fields of the Request in a "release" whose job keeps its group's turn.
+# Follows the fields of the PermitRequest in a "release" whose job keeps its group's turn.
 RESERVE = "reserve"
 
 
-class Request(NamedTuple):
+class PermitRequest(NamedTuple):
     """A job's request for a permit. The letters "ask", "ask_again" and "release" carry it, and so does a grant.
 
     Attributes:
@@ -148,16 +161,16 @@ class Request(NamedTuple):
     cost: float
 
 
-class Pace(NamedTuple):
+class GrantPace(NamedTuple):
     """The share of a rate's period that a grant takes, and how far grants may be ahead of an even pace."""
 
     interval_ms: float = 0.0
     burst_ms: float = 0.0
 
 
-def request_of(fields: Sequence[Any]) -> Request:
+def request_of(fields: Sequence[Any]) -> PermitRequest:
     """Return the request that was sent or stored as ``fields``, to which a later release may have added."""
-    return Request(*fields[: len(Request._fields)])
+    return PermitRequest(*fields[: len(PermitRequest._fields)])
 
 
 def new_ticket(now_ms: int, arrival: int, job_id: str, attempt: int) -> str:

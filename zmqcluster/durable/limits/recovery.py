@@ -29,14 +29,14 @@ from zmqcluster.durable.jobs.record import JobRecord
 from zmqcluster.durable.limits.delivery import (
     ANSWER_S,
     Courier,
-    Presence,
-    Report,
+    PermitReport,
+    WorkerPresence,
     permit_of,
     presence_of,
     request_for,
     worker_of,
 )
-from zmqcluster.durable.limits.protocol import STALLED_MS, JobSide, Pace, Phase, Request, time_of_ticket
+from zmqcluster.durable.limits.protocol import STALLED_MS, GrantPace, JobSide, PermitRequest, Phase, time_of_ticket
 from zmqcluster.durable.limits.settings import KIND_PREFIX, LimitStatus, key_of_limit
 from zmqcluster.durable.rows.collection import RowReader
 from zmqcluster.durable.rows.stored_format import encode_table_key, saved_heads
@@ -70,11 +70,13 @@ UNREADABLE = "%s %r has jobs under the limit %r, and its state cannot be read: %
 class ReservationReport(UndroppableMessage):
     """Tells the limit that the job with a reservation for ``request`` has ``asked`` again, or else needs none."""
 
-    request: Request
-    asked: Request | None
+    request: PermitRequest
+    asked: PermitRequest | None
 
 
-async def audit(limit: SavedState, holders: list[Request], reserved: list[Request], is_ordered: bool) -> None:
+async def audit(
+    limit: SavedState, holders: list[PermitRequest], reserved: list[PermitRequest], is_ordered: bool
+) -> None:
     """Compare these holders and reservations with the stored jobs, and report to the limit what has changed."""
     for worker, requests in _by_worker(reserved).items():
         jobs = await _jobs_if_readable(limit, worker)
@@ -84,8 +86,8 @@ async def audit(limit: SavedState, holders: list[Request], reserved: list[Reques
     await _audit_holders(limit, holders)
 
 
-def _by_worker(requests: list[Request]) -> dict[Key, list[Request]]:
-    by_worker: dict[Key, list[Request]] = {}
+def _by_worker(requests: list[PermitRequest]) -> dict[Key, list[PermitRequest]]:
+    by_worker: dict[Key, list[PermitRequest]] = {}
     for request in requests:
         by_worker.setdefault(worker_of(request), []).append(request)
     return by_worker
@@ -100,7 +102,7 @@ async def _jobs_if_readable(limit: SavedState, worker: Key) -> dict[str, JobReco
         return None
 
 
-def _audit_reservation(limit: SavedState, request: Request, job: JobRecord | None, is_ordered: bool) -> None:
+def _audit_reservation(limit: SavedState, request: PermitRequest, job: JobRecord | None, is_ordered: bool) -> None:
     permit = None if job is None else job.permit(request.step) or job.reservations.get(request.step)
     if job is None or permit is None or permit.limit != limit.key:
         send(limit.pid, ReservationReport(request, None))
@@ -111,10 +113,10 @@ def _audit_reservation(limit: SavedState, request: Request, job: JobRecord | Non
         send(limit.pid, ReservationReport(request, None))
 
 
-async def _audit_holders(limit: SavedState, requests: list[Request]) -> None:
+async def _audit_holders(limit: SavedState, requests: list[PermitRequest]) -> None:
     """Report those of these holders whose jobs have vanished, ask again, or cannot resume."""
-    holding: list[tuple[Request, int]] = []  # with the time at which the job is due
-    blocked: list[Request] = []
+    holding: list[tuple[PermitRequest, int]] = []  # with the time at which the job is due
+    blocked: list[PermitRequest] = []
     for worker, own_requests in _by_worker(requests).items():
         jobs = await _jobs_if_readable(limit, worker)
         if jobs is None:
@@ -123,9 +125,9 @@ async def _audit_holders(limit: SavedState, requests: list[Request]) -> None:
         for request in own_requests:
             permit = permit_of(request, jobs)
             if permit is None:
-                send(limit.pid, Report(request, Phase.RELEASED))
+                send(limit.pid, PermitReport(request, Phase.RELEASED))
             elif permit.status == JobSide.REQUESTED:
-                send(limit.pid, Report(request, Phase.RENEWING))
+                send(limit.pid, PermitReport(request, Phase.RENEWING))
             else:
                 job = jobs[request.job_id]
                 holding.append((request, job.wake_ms))
@@ -140,7 +142,7 @@ async def _audit_holders(limit: SavedState, requests: list[Request]) -> None:
         await _warn_of_deadlock(limit.pid, blocked)
 
 
-async def _probe_stalled(limit: SavedState, holding: list[tuple[Request, int]]) -> None:
+async def _probe_stalled(limit: SavedState, holding: list[tuple[PermitRequest, int]]) -> None:
     """Try to start the workers that should run and do not, and free the slots of those that cannot start.
 
     A worker that sleeps and is not due is left alone, so this starts only workers that the scans would start too.
@@ -148,9 +150,9 @@ async def _probe_stalled(limit: SavedState, holding: list[tuple[Request, int]]) 
     presences = await presence_of([worker_of(request) for request, _ in holding])
     couriers = []
     for (request, wake_ms), presence in zip(holding, presences, strict=True):
-        oversleeps = presence is Presence.ASLEEP and await _is_due(worker_of(request), wake_ms)
-        if oversleeps or presence is Presence.NOT_HOSTED:
-            couriers.append(Courier(limit, request, Pace(), is_new=False))
+        oversleeps = presence is WorkerPresence.ASLEEP and await _is_due(worker_of(request), wake_ms)
+        if oversleeps or presence is WorkerPresence.NOT_HOSTED:
+            couriers.append(Courier(limit, request, GrantPace(), is_new=False))
     await asyncio.gather(*[courier.probe() for courier in couriers])
 
 
@@ -202,7 +204,7 @@ def _is_blocked(job: JobRecord) -> bool:
     return all(time_of_ticket(each.ticket) <= since_ms for each in requested)
 
 
-async def _warn_of_deadlock(limit: Pid, blocked: list[Request]) -> None:
+async def _warn_of_deadlock(limit: Pid, blocked: list[PermitRequest]) -> None:
     """Log a warning if the blocked holders fill the limit or a group, and a request has long waited."""
     with suppress(ClusterError):  # the next audit asks again
         status: LimitStatus = await current_scheduler().call(limit, (), REPORT_S, "report")

@@ -2,7 +2,7 @@
 
 Jobs send their requests and releases as letters. A request waits in the *backlog* until it is its turn, a slot is free,
 and the rate allows it. It then becomes a *holder*, and a *courier* process delivers its *grant*, which allows one try.
-Couriers and the audit send a ``Report`` when they find that a holder's permit has reached another phase.
+Couriers and the audit send a ``PermitReport`` when they find that a holder's permit has reached another phase.
 
 Rules:
 - After each page of letters, and after each other message, the server grants all that may run.
@@ -20,16 +20,16 @@ from typing import Any, NamedTuple
 
 from zmqcluster.core import UndroppableMessage, current_scheduler
 from zmqcluster.durable.alarms.alarms import cancel_alarm, get_alarm, set_alarm
-from zmqcluster.durable.limits.backlog import Backlog, Reservation, Reservations
-from zmqcluster.durable.limits.delivery import Courier, Lookahead, Report
+from zmqcluster.durable.limits.backlog import PermitBacklog, Reservation, Reservations
+from zmqcluster.durable.limits.delivery import Courier, Lookahead, PermitReport
 from zmqcluster.durable.limits.protocol import (
     RESERVE,
     TRANSITIONS,
+    GrantPace,
     LimitSide,
-    Pace,
+    PermitRequest,
     Phase,
     RateWindow,
-    Request,
     request_of,
 )
 from zmqcluster.durable.limits.recovery import ReservationReport, audit
@@ -63,12 +63,12 @@ PAGE_S = 0.05  # grants wait this long for the last letter of a page, which may 
 class Holder(NamedTuple):
     """A permit that has had a slot since the Unix time ``since_ms``. ``status`` is one of ``LimitSide``."""
 
-    request: Request
+    request: PermitRequest
     since_ms: int
     status: str
 
 
-class Holders:
+class PermitHolders:
     """The holders of a limit: rows by ticket, all of which are also in memory.
 
     Attributes:
@@ -81,7 +81,7 @@ class Holders:
     def __init__(self, table: Table[str, Any]) -> None:
         self._table = table
         self.by_ticket: dict[str, Holder] = {}
-        self.renewing: dict[str, Request] = {}
+        self.renewing: dict[str, PermitRequest] = {}
         self.groups: Counter[str] = Counter()
         self.unspent_cost = 0.0
         self._unspent_count = 0
@@ -138,11 +138,11 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
     backlog_count: int = 0
     grants_count: int = 0
     oldest_ms: int | None = None
-    cursors: dict[str, str] = field(default_factory=dict)  # of the Backlog
+    cursors: dict[str, str] = field(default_factory=dict)  # of the PermitBacklog
     spent: list[list[float]] = field(default_factory=list)  # of the RateWindow
     paced: list[float] = field(default_factory=lambda: [0.0])  # of the RateWindow
     holders: Table[str, Any]
-    # The tables of the Backlog. The first also has the Reservations.
+    # The tables of the PermitBacklog. The first also has the Reservations.
     waiting: Table[str, Any]
     ready: Table[str, Any]
     arrivals: Table[str, Any]
@@ -152,9 +152,9 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
     async def init(self) -> None:
         self._state = own_state("Limit")
         self._name = self._state.store_key.kind.removeprefix(KIND_PREFIX)
-        self._backlog = Backlog(self.waiting, self.ready, self.arrivals, self.cursors)
+        self._backlog = PermitBacklog(self.waiting, self.ready, self.arrivals, self.cursors)
         self._lookahead = Lookahead(self._backlog.upcoming)
-        self._holders = Holders(self.holders)
+        self._holders = PermitHolders(self.holders)
         self._reservations = Reservations(self.waiting)
         self._timer: Ref | None = send_after(0, self._state.pid, GrantsDue())
         self._auditor: Pid | None = None
@@ -165,7 +165,7 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
         self._is_new = True  # until ``_take_over``
         self._awaits_page = False
 
-    # --- letters of jobs. ``fields`` are those of a Request
+    # --- letters of jobs. ``fields`` are those of a PermitRequest
 
     @cast
     async def ask(self, fields: Any) -> None:
@@ -234,7 +234,7 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
         )
 
     async def handle_info(self, message: Any) -> None:
-        if isinstance(message, Report):
+        if isinstance(message, PermitReport):
             self._on_report(message)
         elif isinstance(message, ReservationReport):
             await self._on_reservation_report(message)
@@ -309,7 +309,7 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
             self._deliver_after_commit(request, is_new=True)
         return 0
 
-    async def _next_request(self) -> Request | None:
+    async def _next_request(self) -> PermitRequest | None:
         """Return the request that gets the next grant, if there is a slot for it."""
         running = self._settings["running"]
         holders = self._holders
@@ -322,7 +322,7 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
             return self._reservations.any_queued()  # any other grant could add one more reservation
         return await self._backlog.peek(self._choose)
 
-    def _choose(self, head: Request) -> Request | None:
+    def _choose(self, head: PermitRequest) -> PermitRequest | None:
         """Return the request of a group that may run: one with a reservation, or else the first, if there is room."""
         returning = self._reservations.queued_in(head.group)
         if returning is not None:
@@ -336,9 +336,9 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
         reserved_count = self._reservations.groups[group] if self._is_ordered else 0
         return slots_count is not None and self._holders.groups[group] + reserved_count >= slots_count
 
-    def _deliver_after_commit(self, request: Request, *, is_new: bool) -> None:
+    def _deliver_after_commit(self, request: PermitRequest, *, is_new: bool) -> None:
         window = self._window
-        pace = Pace() if window is None else Pace(window.interval_ms(request.cost), window.burst_ms)
+        pace = GrantPace() if window is None else GrantPace(window.interval_ms(request.cost), window.burst_ms)
         courier = Courier(self._state, request, pace, is_new=is_new)
         callbacks = self._state.pending_rows().writes().callbacks
         callbacks.append(lambda: spawn(courier.deliver, self._is_unspent, self._look_ahead))
@@ -349,7 +349,7 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
         if holders_count and holders_count == self._settings["running"] and self._state.is_awake:
             self._lookahead.start_workers(holders_count)
 
-    def _is_unspent(self, request: Request) -> bool:
+    def _is_unspent(self, request: PermitRequest) -> bool:
         """Return whether this instance still waits to learn what has become of the request's grant."""
         holder = self._holders.by_ticket.get(request.ticket)
         if holder is None or not self._state.is_awake:
@@ -358,7 +358,7 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
 
     # --- changes of a holder
 
-    def _on_report(self, report: Report) -> None:
+    def _on_report(self, report: PermitReport) -> None:
         request = report.request
         holder = self._holders.by_ticket.get(request.ticket)
         if holder is None or holder.request != request:
@@ -375,7 +375,7 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
                 # Else each request of a forgotten worker would stop its group until the next audit.
                 spawn_link(audit, self._state, [], [request], self._is_ordered)
 
-    def _advance(self, holder: Holder, phase: Phase, request: Request) -> None:
+    def _advance(self, holder: Holder, phase: Phase, request: PermitRequest) -> None:
         """Apply the transition for a permit that has reached ``phase``. The holder has ``request`` from now on."""
         transition = TRANSITIONS[phase]
         if self._window is not None:
@@ -394,7 +394,7 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
         self._holders.remove(holder.request.ticket)
         self._lookahead.on_freed((self._now_ms() - holder.since_ms) / 1000)
 
-    async def _withdraw(self, request: Request) -> None:
+    async def _withdraw(self, request: PermitRequest) -> None:
         if await self._backlog.contains(request):
             await self._backlog.remove(request)
             self.backlog_count -= 1
@@ -411,15 +411,15 @@ class LimitServer(GenServer, durable="zmqcluster.limit"):
 
     # --- reservations
 
-    def _reserve(self, request: Request) -> None:
+    def _reserve(self, request: PermitRequest) -> None:
         self._reservations.put(Reservation(request, self._now_ms()))
 
-    def _end_reservation(self, request: Request) -> None:
+    def _end_reservation(self, request: PermitRequest) -> None:
         reservation = self._reservations.discard(request)
         if reservation is not None:
             self._backlog.reopen(reservation.request.group)
 
-    def _on_queued(self, request: Request) -> None:
+    def _on_queued(self, request: PermitRequest) -> None:
         """Let a request in the backlog pass its group, if its step has a reservation there."""
         reservation = self._reservations.find(request)
         if reservation is None:

@@ -24,8 +24,8 @@ __all__ = [
     "ORDERED",
     "SHOWN_HOLDERS_MAX",
     "LimitHolder",
+    "LimitSettings",
     "LimitStatus",
-    "Settings",
     "checked_settings",
     "is_amount",
     "is_limit",
@@ -59,7 +59,7 @@ DECLARED: NodeKey[dict[str, dict[str, Any]]] = NodeKey("limits.declared")  # the
 ORDERED = "ordered"  # among the declared settings only if it is true. It has no override, because jobs read it too
 
 
-class Settings(TypedDict, total=False):
+class LimitSettings(TypedDict, total=False):
     """The keywords of ``Limit`` that ``Limit.set`` can replace."""
 
     running: int | None
@@ -71,8 +71,8 @@ def checked_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
     """Return the settings with the rate as a tuple. Raise ConfigError for an unknown name or an invalid value."""
     checked = dict(settings)
     for name, value in settings.items():
-        if name not in Settings.__annotations__:
-            raise ConfigError(f"a limit has the settings {', '.join(Settings.__annotations__)}, not {name!r:.80}")
+        if name not in LimitSettings.__annotations__:
+            raise ConfigError(f"a limit has the settings {', '.join(LimitSettings.__annotations__)}, not {name!r:.80}")
         if value is None:
             continue
         if name == "rate":

@@ -7,7 +7,7 @@ from zmqcluster.durable.commit.pending_rows cimport PendingRows, WriteSet
 
 
 @cython.final
-cdef class Delivery:
+cdef class InboxLetter:
     cdef object _state, refusal
     cdef readonly object letter
     cdef Body body
@@ -46,14 +46,14 @@ cdef class Inbox(Feature):
     cdef double _asked_s
     cdef readonly double complete_s
     cdef Py_ssize_t _turns_count, _suspects_count
-    cdef Delivery _prepared
-    cdef readonly Delivery running
+    cdef InboxLetter _prepared
+    cdef readonly InboxLetter running
     cdef readonly bint is_open
     cdef readonly bint is_bulk
 
     cpdef on_hint(self)
 
-    @cython.locals(delivery=Delivery)
+    @cython.locals(delivery=InboxLetter)
     cpdef on_turn(self, server)
 
     @cython.locals(others_count=Py_ssize_t)
@@ -64,14 +64,14 @@ cdef class Inbox(Feature):
     cpdef _resume(self)
     cdef _rest(self)
 
-    @cython.locals(delivery=Delivery)
-    cdef Delivery _take(self)
+    @cython.locals(delivery=InboxLetter)
+    cdef InboxLetter _take(self)
     cdef _park_malformed(self, letter, error)
-    cdef _deliver(self, server, Delivery delivery)
-    cdef bint _may_run(self, Delivery delivery, attempts_max) except -1
+    cdef _deliver(self, server, InboxLetter delivery)
+    cdef bint _may_run(self, InboxLetter delivery, attempts_max) except -1
 
     @cython.locals(rows=PendingRows)
-    cpdef _finish(self, server, Delivery delivery, result)
+    cpdef _finish(self, server, InboxLetter delivery, result)
 
-    @cython.locals(delivery=Delivery)
+    @cython.locals(delivery=InboxLetter)
     cpdef on_failure(self, server, reason)

@@ -14,7 +14,7 @@ note that an attempt has begun: a later instance that finds it knows that the at
     marking     _prepared         the mark is committed, and the next turn comes
     running     running           the handler returns
 
-``Delivery`` writes the outcome of one letter. Only the first outcome commits anything that the handler has done:
+``InboxLetter`` writes the outcome of one letter. Only the first outcome commits anything that the handler has done:
 
     the handler returns ───────────────> consumed, in the commit of its change
     it raises, or is lost ─────────────> replaced by a copy with the time of its retry
@@ -89,7 +89,7 @@ from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.row_store import InboxRange, Letter, Page, Stage
 from zmqcluster.stores.store import Key
 
-__all__ = ["AT_EXIT", "CarriedLetter", "Delivery", "Inbox", "InboxTurn", "MailHint", "pause_inbox"]
+__all__ = ["AT_EXIT", "CarriedLetter", "Inbox", "InboxLetter", "InboxTurn", "MailHint", "pause_inbox"]
 
 log = logging.getLogger("zmqcluster.durable")
 
@@ -107,7 +107,7 @@ DELAYED = ABOUT + "waits for room, with later ones of that sender, even if those
 PARKED = ABOUT + "is parked until it is retried or dropped from the command line: %r"
 
 
-class Delivery:
+class InboxLetter:
     """A letter in the inbox of the running server ``state``. Raises DecodeError if its body is malformed."""
 
     def __init__(self, state: SavedState, letter: Letter) -> None:
@@ -338,8 +338,8 @@ class Inbox(Feature):
         self._paused_until_s: float | None = None
         self._turns_count = 0  # of TURN in the mailbox
         self._suspects_count = PAGE_LETTERS_MAX if DELIVERING in state.extra_fields else 0
-        self._prepared: Delivery | None = None  # it runs after that commit
-        self.running: Delivery | None = None
+        self._prepared: InboxLetter | None = None  # it runs after that commit
+        self.running: InboxLetter | None = None
 
     @property
     def is_busy(self) -> bool:
@@ -474,7 +474,7 @@ class Inbox(Feature):
     def done(self) -> bool:
         """Return whether the server has ended.
 
-        This method and the next two make the inbox a ``Receiver`` of queries.
+        This method and the next two make the inbox an ``AnswerReceiver`` of queries.
         """
         return not self._state.is_awake
 
@@ -527,14 +527,14 @@ class Inbox(Feature):
             self._state.extra_fields.pop(DELIVERING, None)
         self._state.agenda.plan()
 
-    def _take(self) -> Delivery | None:
+    def _take(self) -> InboxLetter | None:
         """Remove and return the first letter whose sender is not held back."""
         while self._letters:
             letter = self._letters.pop()
             if letter.sender in self._held:
                 continue
             try:
-                delivery = Delivery(self._state, letter)
+                delivery = InboxLetter(self._state, letter)
             except DecodeError as error:
                 self._park_malformed(letter, error)
                 continue
@@ -559,7 +559,7 @@ class Inbox(Feature):
 
     # --- handling
 
-    def _deliver(self, server: Any, delivery: Delivery | None) -> Any:
+    def _deliver(self, server: Any, delivery: InboxLetter | None) -> Any:
         """Call the handler of a letter, unless it is held or needs a mark first.
 
         Return what a handler of a cast would.
@@ -603,7 +603,7 @@ class Inbox(Feature):
                 return
             yield self._deliver(server, self._take())
 
-    def _may_run(self, delivery: Delivery, attempts_max: int) -> bool:
+    def _may_run(self, delivery: InboxLetter, attempts_max: int) -> bool:
         """Return whether the handler may run now; otherwise write what must be committed before, or instead."""
         state = self._state
         body = delivery.body
@@ -626,7 +626,7 @@ class Inbox(Feature):
         state.pending_rows().writes().callbacks.append(self._resume)
         return False
 
-    def _finish(self, server: Any, delivery: Delivery, result: Any) -> Any:
+    def _finish(self, server: Any, delivery: InboxLetter, result: Any) -> Any:
         """Write the outcome of a handler that has returned or refused."""
         if isinstance(result, Refusal):
             if self._state.has_changed(server):

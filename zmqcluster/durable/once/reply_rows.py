@@ -341,14 +341,14 @@ class Generations:
         return (((self.number - 2) << 64) + share).to_bytes(12)
 
 
-class Budget:
+class FilterBudget:
     """The number of keys in all filters of a node."""
 
     def __init__(self) -> None:
         self.used_count = 0
 
 
-BUDGET = NodeKey[Budget]("durable.known_keys")
+BUDGET = NodeKey[FilterBudget]("durable.known_keys")
 
 
 class KnownKeys:
@@ -361,7 +361,7 @@ class KnownKeys:
     __slots__ = ("_budget", "_fingerprints")
 
     def __init__(self) -> None:
-        self._budget = current_scheduler().node_local.setdefault(BUDGET, Budget())
+        self._budget = current_scheduler().node_local.setdefault(BUDGET, FilterBudget())
         self._fingerprints: bytearray | None = None
 
     @property

@@ -50,10 +50,10 @@ __all__ = [
     "VALUE_BYTES_MAX",
     "WATCHED_MAX",
     "Collection",
-    "Iteration",
     "KeyType",
     "Row",
     "RowId",
+    "RowIteration",
     "RowReader",
     "RowSource",
     "ServerRows",
@@ -153,7 +153,7 @@ class RowSource(RowReader, ABC):
 
     @abstractmethod
     def head(self, name: str) -> list[Any]:
-        """Return the fields of the collection's ``Head``."""
+        """Return the fields of the ``CollectionHead``."""
 
     @abstractmethod
     def place(self, name: str) -> str:
@@ -298,7 +298,7 @@ class Collection:
             self._refuse("await", "await one of its methods, or use `async for`")
 
 
-class Iteration(AsyncIterator[T]):
+class RowIteration(AsyncIterator[T]):
     """Base class of the iterators. They are no generators, because ``break`` leaves those to a finalizer task."""
 
     if not TYPE_CHECKING:  # type checkers reject these without them

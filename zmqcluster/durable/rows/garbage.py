@@ -18,7 +18,7 @@ from typing import Any
 
 from zmqcluster.core import current_scheduler
 from zmqcluster.durable.rows.collection import Row, reader_of, rows_of, unread_range
-from zmqcluster.durable.rows.stored_format import DROPPED, GARBAGE, ROWS, Head
+from zmqcluster.durable.rows.stored_format import DROPPED, GARBAGE, ROWS, CollectionHead
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.errors import ClusterError
 from zmqcluster.stores.row_store import Page
@@ -37,7 +37,7 @@ def delete_later(state: SavedState, collection: str, start: bytes, end: bytes) -
 
 def drop(state: SavedState, name: str) -> None:
     """Remove a Log or a Table from the state, and make its rows garbage."""
-    head = Head(*state.extra_fields[ROWS][name][:4])
+    head = CollectionHead(*state.extra_fields[ROWS][name][:4])
     delete_later(state, head.collection, *head.key_range)
     state.put(ROWS, name, None)
     state.extra_fields[DROPPED] = state.extra_fields.get(DROPPED, 0) + 1

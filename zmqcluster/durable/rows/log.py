@@ -19,13 +19,13 @@ from collections import deque
 from collections.abc import AsyncIterator, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar, overload
 
-from zmqcluster.durable.rows.collection import PAGE_ROWS, WATCHED_MAX, Collection, Iteration, Row
+from zmqcluster.durable.rows.collection import PAGE_ROWS, WATCHED_MAX, Collection, Row, RowIteration
 from zmqcluster.durable.rows.garbage import DELETED_ROWS_MAX, delete_later
 from zmqcluster.durable.rows.stored_format import COLLECTION, END, LOG, START, position_key
 from zmqcluster.errors import BadPosition, DecodeError, UsageError
 from zmqcluster.otp.streams.resumable import ResumePosition
 
-__all__ = ["Log", "Mark", "Position", "parse_position"]
+__all__ = ["Log", "LogMark", "Position", "parse_position"]
 
 T = TypeVar("T")
 D = TypeVar("D")
@@ -34,7 +34,7 @@ POSITION_MAX = 2**63 - 2
 TEXT = re.compile(r"(-1|[0-9]{1,19})|([0-9]{1,19})-([0-9a-f]{8})([0-9a-f]{8})([0-9a-f]{8})")
 
 
-class Mark(NamedTuple):
+class LogMark(NamedTuple):
     """Identifies the history of a log up to one item. Each field has 32 bits."""
 
     life: int
@@ -49,10 +49,10 @@ class Position(ResumePosition):
     To save it or to send it in a message, use ``str(position)``; ``int(position)`` is the number alone.
     """
 
-    _mark: Mark | None = None
+    _mark: LogMark | None = None
 
     @classmethod
-    def _of(cls, number: int, mark: Mark) -> Position:
+    def _of(cls, number: int, mark: LogMark) -> Position:
         position = cls(number)
         position._mark = mark
         return position
@@ -61,7 +61,7 @@ class Position(ResumePosition):
         return f"{int(self)}" if self._mark is None else "{}-{:08x}{:08x}{:08x}".format(int(self), *self._mark)
 
 
-def parse_position(after: object) -> tuple[int | None, Mark | None]:
+def parse_position(after: object) -> tuple[int | None, LogMark | None]:
     """Return the number and the mark in an argument ``after``, as far as it has them. Raises BadPosition."""
     if after is None or after == "":
         return None, None
@@ -73,7 +73,7 @@ def parse_position(after: object) -> tuple[int | None, Mark | None]:
             plain_number, marked_number, *marks = found.groups()
             number = int(plain_number or marked_number)
             if marked_number:
-                mark = Mark(*(int(part, 16) for part in marks))
+                mark = LogMark(*(int(part, 16) for part in marks))
     elif isinstance(after, int) and not isinstance(after, bool):
         number = int(after)
         if isinstance(after, Position):
@@ -252,7 +252,7 @@ class Log(Collection, Generic[T]):
         __hash__ = object.__hash__
 
 
-class _Items(Iteration[T]):
+class _Items(RowIteration[T]):
     """Iterates over the items that a Log had when the iteration began, page by page."""
 
     def __init__(self, log: Log[T]) -> None:

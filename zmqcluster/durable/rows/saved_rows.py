@@ -12,7 +12,7 @@ from typing import Any, NoReturn, cast
 from zmqcluster.durable.commit.pending_rows import LIFE
 from zmqcluster.durable.rows.collection import RowSource
 from zmqcluster.durable.rows.log import Log
-from zmqcluster.durable.rows.stored_format import LOG, Head, heads_of, saved_heads
+from zmqcluster.durable.rows.stored_format import LOG, CollectionHead, heads_of, saved_heads
 from zmqcluster.durable.rows.table import Table
 from zmqcluster.durable.state.state_format import decode_state, is_placeholder
 from zmqcluster.durable.state.state_writer import current_writer
@@ -55,7 +55,7 @@ def saved_collections(store: RowStore, key: Key, entries: dict[str, Any]) -> dic
 class SavedRows(RowSource):
     """The source of one view. Reads raise OSError if the store is unreachable, and UsageError if the rows are gone."""
 
-    def __init__(self, store: RowStore, key: Key, life: int, head: Head) -> None:
+    def __init__(self, store: RowStore, key: Key, life: int, head: CollectionHead) -> None:
         super().__init__(store, key, life)
         self._head = head
         self._trimmed_to = head.start

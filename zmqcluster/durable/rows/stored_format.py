@@ -58,7 +58,7 @@ __all__ = [
     "TABLE",
     "TERMINATOR",
     "TUPLE_TAG",
-    "Head",
+    "CollectionHead",
     "decode_table_key",
     "decode_value",
     "encode_table_key",
@@ -94,7 +94,7 @@ MICROSECOND = timedelta(microseconds=1)
 FIRST_TIME = datetime.min
 
 
-class Head(NamedTuple):
+class CollectionHead(NamedTuple):
     """What the state says of one Log or Table. It is saved as a list, to which a later release may add."""
 
     type: str
@@ -112,12 +112,12 @@ class Head(NamedTuple):
         return int.from_bytes(key) if self.type == LOG else decode_table_key(key)
 
 
-def heads_of(entries: Mapping[str, Any]) -> dict[str, Head]:
+def heads_of(entries: Mapping[str, Any]) -> dict[str, CollectionHead]:
     """Return the Logs and Tables in the entries of a state, by the name of their attribute."""
-    return {name: Head(*head[:4]) for name, head in entries.get(ROWS, {}).items()}
+    return {name: CollectionHead(*head[:4]) for name, head in entries.get(ROWS, {}).items()}
 
 
-def saved_heads(state: bytes | None) -> tuple[int, dict[str, Head]]:
+def saved_heads(state: bytes | None) -> tuple[int, dict[str, CollectionHead]]:
     """Return the life of a stored state, or 0, and its heads. It decodes no attribute. Raises DecodeError."""
     encoded = {} if state is None else noted_entries(state)
     entries: dict[str, Any] = {name: decode(encoded[name]) for name in (LIFE, ROWS) if name in encoded}

@@ -17,7 +17,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Itera
 from datetime import date
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar, overload
 
-from zmqcluster.durable.rows.collection import PAGE_ROWS, Collection, Iteration, Row, key_after, unread_range
+from zmqcluster.durable.rows.collection import PAGE_ROWS, Collection, Row, RowIteration, key_after, unread_range
 from zmqcluster.durable.rows.garbage import drop
 from zmqcluster.durable.rows.stored_format import (
     AFTER_ALL_KEYS,
@@ -268,7 +268,7 @@ class Table(Collection, Generic[K, V]):
         __hash__ = object.__hash__
 
 
-class _Entries(Iteration[T]):
+class _Entries(RowIteration[T]):
     """Iterates over a range of a Table, and returns each entry as it is at its turn.
 
     A page that was read ahead may be outdated once the state is settled or the table is cleared, so it is then read

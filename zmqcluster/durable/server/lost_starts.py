@@ -50,7 +50,7 @@ class StartPaused(Exception):
     """The start of a worker is refused until its pause is over."""
 
 
-class Mark(NamedTuple):
+class StartMark(NamedTuple):
     """``at_ms`` is when the start has begun, or else when it may begin."""
 
     losses: int
@@ -131,7 +131,7 @@ class MarkedStart:
             await asyncio.sleep(left_ms / 1000)
         self._has_begun = True
         at_end(self._pid, AT_EXIT, lambda _: self.end())
-        await self._commit(Mark(mark.losses, clock.unix_ms(), has_begun=True))
+        await self._commit(StartMark(mark.losses, clock.unix_ms(), has_begun=True))
 
     def end(self) -> None:
         """Remove the mark: the start has succeeded or failed, and the node lives."""
@@ -147,26 +147,26 @@ class MarkedStart:
         if self._writer.may_log(NO_MARK):
             log.warning(NO_MARK, *self._key, error)
 
-    async def _read(self) -> Mark:
+    async def _read(self) -> StartMark:
         saved = await self._writer.read(self._row)
         self._revision = saved.revision
         if saved.state is not None:
             stored: Any = decode(saved.state)
-            mark = Mark(*stored["mark"][:3])
+            mark = StartMark(*stored["mark"][:3])
             if self._writer.clock.unix_ms() < mark.at_ms + VALID_MS:
                 return mark
-        return Mark(0, 0, has_begun=False)
+        return StartMark(0, 0, has_begun=False)
 
-    async def _count_loss(self, lost: Mark) -> Mark:
+    async def _count_loss(self, lost: StartMark) -> StartMark:
         losses = lost.losses + 1
         pause_ms = spread_backoff_ms(losses, self._key)
-        mark = Mark(losses, self._writer.clock.unix_ms() + pause_ms, has_begun=False)
+        mark = StartMark(losses, self._writer.clock.unix_ms() + pause_ms, has_begun=False)
         if pause_ms:
             log.warning(LOST, *self._key, losses, pause_ms / 1000)
             await self._commit(mark)
         return mark
 
-    def _commit(self, mark: Mark | None) -> asyncio.Future[bool]:
+    def _commit(self, mark: StartMark | None) -> asyncio.Future[bool]:
         """A refusal needs no handling: another instance starts at the same time, and has its own mark."""
         state = None if mark is None else encode({"mark": list(mark)})
         editor = f"start {self._pid!r} {self._pid.incarnation}"

@@ -38,14 +38,14 @@ YIELD_S_MAX = 300.0  # also how long a server stays contested after its node has
 RIVALS_MAX = 100_000
 
 
-class Refused(NamedTuple):
+class RefusedInstance(NamedTuple):
     """The store has refused this node's instance of a server at ``at_s``, on the clock of the node's loop."""
 
     at_s: float
     yield_s: float
 
 
-RIVALS: NodeKey[dict[Key, Refused]] = NodeKey("durable.rivals")  # by server, the oldest first
+RIVALS: NodeKey[dict[Key, RefusedInstance]] = NodeKey("durable.rivals")  # by server, the oldest first
 
 
 class Rivalry:
@@ -78,7 +78,7 @@ class Rivalry:
         """Return whether marked work may be running on a rival."""
         return self._waits_after_refusal() or self._has_new_sign()
 
-    def _last_refusal(self) -> Refused | None:
+    def _last_refusal(self) -> RefusedInstance | None:
         return current_scheduler().node_local.get(RIVALS, {}).get(self._state.store_key)
 
     def _waits_after_refusal(self) -> bool:
@@ -103,7 +103,7 @@ class Rivalry:
             return
         rivals = current_scheduler().node_local.setdefault(RIVALS, {})
         now_s = self._writer.now_s()
-        refused = Refused(now_s, self._next_yield_s(now_s))
+        refused = RefusedInstance(now_s, self._next_yield_s(now_s))
         rivals.pop(self._state.store_key, None)  # so that the new entry is the last
         rivals[self._state.store_key] = refused
         while True:

@@ -26,8 +26,8 @@ from typing import Any, Protocol
 
 from zmqcluster.core import STATE_WRITER, UseEntry, UseOrder, current_scheduler, hide_from_collector
 from zmqcluster.durable.commit.committer import Committer
-from zmqcluster.durable.commit.store_queries import Receiver
-from zmqcluster.durable.commit.store_requests import Lease
+from zmqcluster.durable.commit.store_queries import AnswerReceiver
+from zmqcluster.durable.commit.store_requests import CatalogLease
 from zmqcluster.durable.state.lost_casts import report_lost_casts
 from zmqcluster.durable.state.orphans import Orphans
 from zmqcluster.durable.state.saved_state import SavedState
@@ -96,7 +96,7 @@ class JobIndexEntries(Protocol):
         """Note that the next commit replaces all entries with these."""
 
 
-class HostedIndexes(Lease, Protocol):
+class HostedIndexes(CatalogLease, Protocol):
     """The indexes of the classes whose states this node may save: see ``NodeIndexes``.
 
     Attributes:
@@ -370,11 +370,11 @@ class StartGate:
         self.repeated: set[Key] = set()
         self._writer = writer
         self._holds: dict[str, set[Key]] = {}
-        self._waiting: list[tuple[Key, Receiver[Saved]]] = []
+        self._waiting: list[tuple[Key, AnswerReceiver[Saved]]] = []
         self._announced: dict[Key, float] = {}  # the keys that are being forgotten, and since when
         self._job_calls: dict[Key, list[asyncio.Timeout]] = {}
 
-    def load(self, key: Key, loaded: Receiver[Saved]) -> None:
+    def load(self, key: Key, loaded: AnswerReceiver[Saved]) -> None:
         """Load the state of a starting server as soon as its key is not held. ``loaded`` receives the state."""
         self.starting[key] = self._writer.now_s()
         if self._holds and any(key in keys for keys in self._holds.values()):

@@ -13,7 +13,7 @@ from typing import TypeVar
 
 from zmqcluster.stores.row_store import Page
 
-__all__ = ["Pace", "pages_of", "walk"]
+__all__ = ["WalkPace", "pages_of", "walk"]
 
 T = TypeVar("T")
 
@@ -22,7 +22,7 @@ GROWTH = 4  # the factor by which pages grow and shrink
 
 
 @dataclass(frozen=True)
-class Pace:
+class WalkPace:
     """How fast a walk goes.
 
     Attributes:
@@ -39,7 +39,7 @@ class Pace:
 
 
 async def walk(
-    read_page: Callable[[int], Awaitable[Page[T]]], visit: Callable[[Page[T]], Awaitable[None]], pace: Pace
+    read_page: Callable[[int], Awaitable[Page[T]]], visit: Callable[[Page[T]], Awaitable[None]], pace: WalkPace
 ) -> None:
     """Visit all pages that are not empty. An exception of ``read_page`` or ``visit`` ends the walk, and is raised.
 

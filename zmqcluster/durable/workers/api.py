@@ -24,7 +24,7 @@ from zmqcluster.core import HandleSource
 from zmqcluster.durable.indexes.job_search import JobFilter, find_jobs
 from zmqcluster.durable.jobs.attempt import JobFunction
 from zmqcluster.durable.workers.call import handle_template
-from zmqcluster.durable.workers.follow.publisher import PUBLISHER, Publisher, names_of_logs
+from zmqcluster.durable.workers.follow.publisher import PUBLISHER, LogPublisher, names_of_logs
 from zmqcluster.durable.workers.starter import WorkerNames, WorkerStarter
 from zmqcluster.durable.workers.supervisor import WorkersSupervisor
 from zmqcluster.durable.workers.switch.server import LayoutServer
@@ -105,7 +105,9 @@ class Workers(HandleSource, Generic[S]):
         replica = replace(replica, server=LayoutServer, args=(*replica.args, self.names.scope))
         children = [self.names, replica, waker]
         if names_of_logs(self.server):
-            children.append(ChildSpec("Publisher", Publisher, (self.names.scope,), name=PUBLISHER + self.names.scope))
+            children.append(
+                ChildSpec("Publisher", LogPublisher, (self.names.scope,), name=PUBLISHER + self.names.scope)
+            )
         return self._spec(children)
 
     def client_spec(self) -> ChildSpec:

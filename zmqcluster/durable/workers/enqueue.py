@@ -18,7 +18,7 @@ from zmqcluster.durable.jobs.tries import STEP
 from zmqcluster.durable.jobs.unstarted import with_limit
 from zmqcluster.durable.mail.enqueuer import current_enqueuer
 from zmqcluster.durable.mail.letter import Body, new_body
-from zmqcluster.durable.mail.transactional.send import Send, transaction_of
+from zmqcluster.durable.mail.transactional.send import TransactionalSend, transaction_of
 from zmqcluster.durable.mail.transactional.transaction import SyncTransaction
 from zmqcluster.durable.state.agenda import misfit
 from zmqcluster.durable.workers.on_commit import MISFIT, check_values, checked_delay, checked_key
@@ -165,7 +165,7 @@ class EnqueueUsing:
             check_values(method, arguments, keywords)
             return _body_for(method, arguments, keywords, enqueue._once_key, enqueue._to)
 
-        send = Send(checked_key(enqueue._to), body, enqueue._delay_s, enqueue._timeout_s, NodeWakers())
+        send = TransactionalSend(checked_key(enqueue._to), body, enqueue._delay_s, enqueue._timeout_s, NodeWakers())
         transaction = transaction_of(self._connection, name)
         if isinstance(transaction, SyncTransaction):
             if is_awaited(sys._getframe(1)):

@@ -11,7 +11,7 @@ every scan. Where its order is certain, a letter goes along with its first hint 
        └──> this node cannot start it ──> a peer that can
 
 Each node has a ``Waker`` for each kind that it runs or sends letters to. Its parts are ``StartBackoff``, for workers
-that fail to start; ``Relay``, which finds that peer; and inbox_scan.py, which finds the inboxes with due letters.
+that fail to start; ``HintRelay``, which finds that peer; and inbox_scan.py, which finds the inboxes with due letters.
 
 Two processes drive the waker while its ``Workers`` run on this node: see waker_server.py and due_scan.py.
 """
@@ -140,7 +140,7 @@ class Waker:
         self.parked_count = 0
         self.inboxes = InboxScan(kind, self._on_inboxes)
         self._scheduler = current_scheduler()
-        self._relay = Relay(kind)
+        self._relay = HintRelay(kind)
         self._hints: dict[str, int] = {}  # by name, the latest time: a node whose clock is behind waits for it
         self._timers: set[tuple[str, int]] = set()
         self._unstarted: dict[str, int] = {}  # hints that wait for their turn to start
@@ -506,7 +506,7 @@ PREFIX = "zmqcluster.bell:"  # of the name of a WakerServer: part of the wire fo
 ANSWER_S_MAX = 1.0
 
 
-class Relay:
+class HintRelay:
     """Hands the hints of a node that cannot start the workers of a kind to one peer that can.
 
     The node does not know which peers run them, so it asks one after another, and stays with the first that accepts.

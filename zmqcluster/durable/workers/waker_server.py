@@ -27,11 +27,11 @@ JOIN_S = 0.5  # from the first peer of a node until it knows where the workers o
 SETTLE_S = 10.0  # from the start of a node, or the loss of one, to the search for removed limits
 
 
-class Joined(LocalMessage):
+class FirstScanDue(LocalMessage):
     """Time for the first scan."""
 
 
-class Settled(LocalMessage):
+class LimitSearchDue(LocalMessage):
     """Time for the search for removed limits."""
 
 
@@ -67,7 +67,7 @@ class WakerServer(GenServer):
     def _plan_search(self) -> None:
         if self._starter.server._durable.has_jobs and node().store is not None and not self._is_settling:
             self._is_settling = True
-            send_after(SETTLE_S, current_pid(), Settled())
+            send_after(SETTLE_S, current_pid(), LimitSearchDue())
 
     def _begin_search(self) -> None:
         self._is_settling = False
@@ -80,7 +80,7 @@ class WakerServer(GenServer):
     def _scan_if_joined(self) -> None:
         if self._is_joining and node().nodes():
             self._is_joining = False
-            send_after(JOIN_S, current_pid(), Joined())
+            send_after(JOIN_S, current_pid(), FirstScanDue())
 
     def handle_call(self, request: dict[str, int], caller: Any) -> bool:
         """Return whether this node accepts the hints of a relay."""
@@ -96,10 +96,10 @@ class WakerServer(GenServer):
                 self._waker.on_forwarded(message)
             case (str() as name, list() as fields):
                 self._waker.on_carried(name, fields)
-            case NodeDown() | Joined():
+            case NodeDown() | FirstScanDue():
                 self._waker.begin_scan(is_periodic=False)
                 self._plan_search()
-            case Settled():
+            case LimitSearchDue():
                 self._begin_search()
             case NodeUp():
                 self._scan_if_joined()

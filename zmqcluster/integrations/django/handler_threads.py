@@ -41,11 +41,11 @@ class Lane:
 
     def __init__(self) -> None:
         self.thread = DaemonThreads(1, "django")
-        self.calls: dict[Future[Any], Run] = {}  # those that wait or run
+        self.calls: dict[Future[Any], HandlerRun] = {}  # those that wait or run
         self.is_running = False
 
 
-class Run:
+class HandlerRun:
     """One run of a handler, or the life of a task. A server has another coroutine for each message."""
 
     def __init__(self, task: asyncio.Task[Any], lane: Lane) -> None:
@@ -70,7 +70,7 @@ class Run:
         return own is task or (own is not None and self.is_in_transaction and isinstance(task, asyncio.Task))
 
 
-RUN: ContextVar[Run] = ContextVar("zmqcluster.django_run")
+RUN: ContextVar[HandlerRun] = ContextVar("zmqcluster.django_run")
 
 
 class HandlerThreads(Executor):
@@ -90,7 +90,7 @@ class HandlerThreads(Executor):
         assert task is not None
         is_new = run is None or not run.includes(task)
         if is_new:
-            RUN.set(Run(task, self._next_lane()))
+            RUN.set(HandlerRun(task, self._next_lane()))
         return is_new
 
     def submit(self, function: Callable[..., T], /, *arguments: Any, **keywords: Any) -> Future[T]:
@@ -109,7 +109,7 @@ class HandlerThreads(Executor):
         for lane in self._lanes:
             lane.thread.shutdown()
 
-    def _submit_to_shared_thread(self, run: Run, work: Callable[[], T]) -> Future[T]:
+    def _submit_to_shared_thread(self, run: HandlerRun, work: Callable[[], T]) -> Future[T]:
         """Run ``work`` in asgiref's one thread, which serves each call whose context names no other."""
         if self._shared_thread_id == threading.get_ident():
             raise RuntimeError("sync_to_async would deadlock: this loop runs in its only thread. Use async_to_sync")
@@ -131,7 +131,7 @@ class HandlerThreads(Executor):
                 break
         return self._lanes[self._turn]
 
-    def _enqueue(self, run: Run, work: Callable[[], T], needs_slot: bool) -> Future[T]:
+    def _enqueue(self, run: HandlerRun, work: Callable[[], T], needs_slot: bool) -> Future[T]:
         if run.is_urgent and run.lane.calls and not run.has_calls:
             run.lane = Lane()
         future: Future[T] = Future()
@@ -146,7 +146,7 @@ class HandlerThreads(Executor):
             perform(future, work)
             lane.is_running = False
 
-    def _call(self, run: Run, function: Callable[[], T]) -> T:
+    def _call(self, run: HandlerRun, function: Callable[[], T]) -> T:
         try:
             return self._lender.call(function, run)
         finally:
@@ -154,17 +154,17 @@ class HandlerThreads(Executor):
             run.is_in_transaction = held is not None and held.is_in_transaction
             run.is_urgent = run.is_in_transaction or (held is not None and held.has_open_cursor)
 
-    def _on_done(self, run: Run, _: object) -> None:
+    def _on_done(self, run: HandlerRun, _: object) -> None:
         if self._lender.held_by(run) is not None or holds_caches(run):
             with suppress(RuntimeError):  # the loop is closed, which also closes the lender
                 self._loop.call_soon_threadsafe(self._check_later, run)
 
-    def _check_later(self, run: Run) -> None:
+    def _check_later(self, run: HandlerRun) -> None:
         if run.timer is not None:
             run.timer.cancel()
         run.timer = self._loop.call_later(HOLD_S, self._check, run, context=Context())
 
-    def _check(self, run: Run) -> None:
+    def _check(self, run: HandlerRun) -> None:
         """Release the connections of a run that needs them no more. The core has no hook for the end of a handler."""
         run.timer = None
         if run.has_calls:

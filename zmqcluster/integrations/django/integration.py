@@ -38,14 +38,14 @@ SHARED_LOCALS = (
 )
 
 
-class Pool(Protocol):
+class ThreadPoolInterface(Protocol):
     """A ``ThreadPool``, which is in a higher layer."""
 
     threads_max: int
     executor: Executor
 
     @property
-    def extension(self) -> Pool | None: ...
+    def extension(self) -> ThreadPoolInterface | None: ...
 
     def extend(self, wrapper: Callable[[Callable[[], Any], Context | None], Any], threads: Executor) -> None: ...
 
@@ -53,7 +53,7 @@ class Pool(Protocol):
 class DjangoIntegration:
     """It has no state: connections and threads belong to the thread pool of each event loop."""
 
-    def manage_connections(self, pool: Pool | None, context: Context) -> None:
+    def manage_connections(self, pool: ThreadPoolInterface | None, context: Context) -> None:
         """Look after the connections of the functions in ``pool``, and of ``sync_to_async`` in copies of ``context``.
 
         A node calls this when it starts. In virtual time it has no pool.

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from zmqcluster.durable.jobs.listing import info_of
 from zmqcluster.durable.jobs.record import records_in
-from zmqcluster.durable.limits.delivery import Presence, presence_of
+from zmqcluster.durable.limits.delivery import WorkerPresence, presence_of
 from zmqcluster.durable.state.agenda import BACKOFF_MS_MAX
 from zmqcluster.errors import ClusterError, DecodeError
 from zmqcluster.monitoring.saved_worker import SavedAlarm, saved_alarms
@@ -104,4 +104,4 @@ async def _absent(keys: list[Key]) -> list[Key]:
         presences = await presence_of(keys) if keys else []
     except ClusterError:
         return []
-    return [key for key, presence in zip(keys, presences, strict=True) if presence is not Presence.ACTIVE]
+    return [key for key, presence in zip(keys, presences, strict=True) if presence is not WorkerPresence.ACTIVE]

@@ -35,7 +35,7 @@ from zmqcluster.errors import AlreadyReplied, ProcessExit
 from zmqcluster.exits import BadReturn
 from zmqcluster.native.brief_text import brief_call
 from zmqcluster.otp.server.crash_report import report_crash
-from zmqcluster.otp.server.durability import Durability, Handlers
+from zmqcluster.otp.server.durability import Durability, DurableHandlers
 from zmqcluster.otp.server.maybe_await import maybe_await
 from zmqcluster.otp.server.system_calls import SYSTEM_CALLS
 from zmqcluster.runtime.scheduler_hooks import reason_of
@@ -49,7 +49,7 @@ def behaviour_of(cls: type[Any]) -> Behaviour:
     """The table of handlers of a server class."""
     calls, casts = _typed_methods(cls)
     read_only = [name for name in calls if getattr(cls, name).read_only]
-    handlers = Handlers(calls, cls.handle_call, cls.handle_info)
+    handlers = DurableHandlers(calls, cls.handle_call, cls.handle_info)
     declared = list(calls.values())  # the calls that run code of the program
     durable: Durability | None = cls._durable
     if durable is not None:

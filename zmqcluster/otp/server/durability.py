@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 __all__ = [
     "OF_HANDLES",
     "Durability",
-    "Handlers",
+    "DurableHandlers",
     "LoadedState",
     "StateReceiver",
     "StreamState",
@@ -42,7 +42,7 @@ COLLECTIONS = ("Log", "Table")  # the public classes that only a durable server 
 LoadedState = Any  # a state that was loaded before its server has a process; only ``Durability`` looks into it
 
 
-class Handlers(NamedTuple):
+class DurableHandlers(NamedTuple):
     """The handlers of a class that durability replaces. ``calls`` are its typed calls, by name."""
 
     calls: dict[str, Callable[..., Any]]
@@ -116,7 +116,7 @@ class Durability(Protocol):
     def check_class(self, base: type[Any]) -> None:
         """Before the first start, raise ConfigError for an invalid setting, and log likely mistakes."""
 
-    def wrap_handlers(self, handlers: Handlers, read_only: Collection[str]) -> Handlers:
+    def wrap_handlers(self, handlers: DurableHandlers, read_only: Collection[str]) -> DurableHandlers:
         """Return the handlers that the core runs in place of those of the class."""
         ...
 

@@ -46,7 +46,7 @@ class QuietWatch:
 
 
 @mutable
-class Wait:
+class PeerWait:
     """A wait for one peer, whose ``progress`` has not changed since ``since_ms``."""
 
     progress: int
@@ -86,7 +86,7 @@ class QuietPeers:
         self._reported = reported
         self._reported_due_ms = 0
         self._watches: dict[str, QuietWatch] = {}
-        self._waits: dict[str, Wait] = {}
+        self._waits: dict[str, PeerWait] = {}
 
     @property
     def is_idle(self) -> bool:
@@ -146,12 +146,12 @@ class QuietPeers:
                 continue
             wait = before.get(peer)
             if wait is None or wait.progress != progress:
-                wait = Wait(progress, now_ms, now_ms)
+                wait = PeerWait(progress, now_ms, now_ms)
             elif now_ms - wait.since_ms >= self._limits.beat_ms:
                 self._on_overdue(peer, wait, now_ms)
             self._waits[peer] = wait
 
-    def _on_overdue(self, peer: str, wait: Wait, now_ms: int) -> None:
+    def _on_overdue(self, peer: str, wait: PeerWait, now_ms: int) -> None:
         if peer in self._watches or (len(self._watches) < WATCHES_MAX and not self._must_spare_host()):
             self.watch(peer, now_ms)
         elif now_ms - wait.inspected_ms >= self._limits.suspect_ms:

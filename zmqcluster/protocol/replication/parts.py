@@ -11,7 +11,7 @@ from zmqcluster.protocol.replication.entries import Change
 from zmqcluster.protocol.replication.replication_messages import StreamDelta
 from zmqcluster.protocol.transfer import Transfer, count_for_part
 
-__all__ = ["PART_ENTRIES_MAX", "Answer", "Parts"]
+__all__ = ["PART_ENTRIES_MAX", "Parts", "ReaderAnswer"]
 
 PART_ENTRIES_MAX = 100  # changes per delta, and entries per part of a snapshot; the receiver applies a part in one step
 
@@ -51,7 +51,7 @@ class Parts(Transfer):
         return self._make(some, first, self._part - 1, self._part + left_count)
 
 
-class Answer(Transfer):
+class ReaderAnswer(Transfer):
     """A snapshot or a repair for one reader, followed by the deltas that were published while it was sent.
 
     The reader could not apply those earlier, and by the end of a long snapshot the writer's log may have lost them.

@@ -1,7 +1,7 @@
 """Flow control from a replica to its readers: how many bytes wait on the way to each, and in its mailbox.
 
     writer ── delta, delta, ReadMark(n) ──> mailbox of the reader ──> applied
-           <─────────────────────────────── MarkReached(n)
+           <─────────────────────────────── ReadMarkReached(n)
 
 A mark follows every ``MARK_BYTES``, and the reader returns it when it has handled everything before it. Pushed changes
 and answers to fetches are counted separately, so the snapshot for a new node slows nobody down.
@@ -22,7 +22,7 @@ from __future__ import annotations
 from dataclasses import field
 
 from zmqcluster.frozen import mutable
-from zmqcluster.protocol.replication.replication_messages import MarkReached, ReadMark
+from zmqcluster.protocol.replication.replication_messages import ReadMark, ReadMarkReached
 
 __all__ = ["MARK_BYTES", "PUSHED_BYTES_MAX", "SLOW_BYTES", "STALLED_MS", "Patience", "ReaderWindow", "share_bytes"]
 
@@ -128,7 +128,7 @@ class ReaderWindow:
             self.progress_ms = now_ms
         self.marked = mark
 
-    def on_mark_reached(self, mark: MarkReached, now_ms: int) -> None:
+    def on_mark_reached(self, mark: ReadMarkReached, now_ms: int) -> None:
         """Note the reader's progress. A mark that was never sent is from an earlier session, and is ignored."""
         if mark.pushed_bytes <= self.marked.pushed_bytes and mark.answered_bytes <= self.marked.answered_bytes:
             self.reached = ReadMark(*mark)

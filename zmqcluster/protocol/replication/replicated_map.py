@@ -7,7 +7,7 @@
 
 A write is published at once. A digest within ``digest_ms`` shows a copy that it missed one, and the writer repairs it
 over the session. At node up both nodes send a hello and a snapshot. At node down the copy is dropped, and the next
-snapshot restores it. A long snapshot or repair is a ``Transfer``, see ``Answer``.
+snapshot restores it. A long snapshot or repair is a ``Transfer``, see ``ReaderAnswer``.
 
 A replica ticks every ``digest_ms`` only while something is unsettled. Otherwise it *sleeps* until a write, a message or
 its next digest, see ``digest_schedule``.
@@ -30,17 +30,17 @@ from typing import Any
 from zmqcluster.core import decode
 from zmqcluster.errors import RemoteProtocolError
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.backlog import STEP_ITEMS_MAX, Backlog
+from zmqcluster.protocol.backlog import STEP_ITEMS_MAX, WorkBacklog
 from zmqcluster.protocol.effects import Broadcast, Effect, Emit, ReplicaJoined, Send
 from zmqcluster.protocol.replication.change_stream import ChangeStream
 from zmqcluster.protocol.replication.digest_schedule import DigestSchedule
 from zmqcluster.protocol.replication.entries import ENTRY_FIELDS, KEY, PID, RANK, TIME, VALUE, Change, Entry
 from zmqcluster.protocol.replication.keys import Key
-from zmqcluster.protocol.replication.parts import Answer, Parts
+from zmqcluster.protocol.replication.parts import Parts, ReaderAnswer
 from zmqcluster.protocol.replication.reader_window import share_bytes
 from zmqcluster.protocol.replication.replication_messages import (
-    MarkReached,
     ReadMark,
+    ReadMarkReached,
     StreamDelta,
     StreamDigest,
     StreamFetch,
@@ -68,7 +68,7 @@ class ReplicatedMap:
 
     def __init__(self, me: Pid, *, digest_ms: int = DIGEST_MS) -> None:
         self.me = me
-        self.backlog = Backlog()
+        self.backlog = WorkBacklog()
         self.digests = DigestSchedule()
         self.has_slow_reader = False  # set by the driver while writing processes must be paused
         self._own = ChangeStream(me)
@@ -80,7 +80,7 @@ class ReplicatedMap:
         self._greeted: dict[str, Pid] = {}  # by node, the replica that got our snapshot in this session
         self._fetches: dict[str, tuple[int, int]] = {}  # by node, the last fetch, and until when it is not repeated
         self._answered: dict[str, tuple[int, int]] = {}  # by node, the last snapshot, and until when it is not repeated
-        self._answers: dict[str, Answer] = {}  # by node; until the last part, it gets no pushes, and cannot fetch
+        self._answers: dict[str, ReaderAnswer] = {}  # by node; until the last part, it gets no pushes, and cannot fetch
         self._crashed: dict[str, int] = {}  # by node whose replica crashed, until when its copy is kept
         self._digest_received_ms: dict[str, int] = {}
         self._digest_ms = digest_ms
@@ -261,7 +261,7 @@ class ReplicatedMap:
             case StreamFetch():
                 return self._on_fetch(peer, message, now_ms)
             case ReadMark():
-                return [Send(peer, MarkReached(*message))]
+                return [Send(peer, ReadMarkReached(*message))]
         return []
 
     def on_tick(self, now_ms: int) -> list[Effect]:
@@ -352,7 +352,7 @@ class ReplicatedMap:
         self._end_answer(peer)
         effects: list[Effect] = [Send(peer, parts.first_part())]
         if parts:
-            answer = self._answers[peer] = Answer(parts)
+            answer = self._answers[peer] = ReaderAnswer(parts)
             effects.append(Send(peer, answer))
         return effects
 

@@ -11,8 +11,8 @@ from zmqcluster.native.message_types import with_entries
 from zmqcluster.protocol.replication.entries import Change
 
 __all__ = [
-    "MarkReached",
     "ReadMark",
+    "ReadMarkReached",
     "SharedValue",
     "StreamDelta",
     "StreamDigest",
@@ -85,7 +85,7 @@ class ReadMark(NamedTuple):
 
 
 @message(tag="stream.reached")
-class MarkReached(NamedTuple):
+class ReadMarkReached(NamedTuple):
     """The answer to a ``ReadMark``: everything before it has been handled."""
 
     pushed_bytes: int

@@ -35,14 +35,14 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
     Retaining,
 )
 from zmqcluster.runtime.broadcasts.protocol.queue_losses import QueueLosses
-from zmqcluster.runtime.broadcasts.protocol.queue_table import Member, QueueTable
+from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTable, QueueTableMember
 from zmqcluster.runtime.broadcasts.publishing import Publishing
 from zmqcluster.runtime.fairness import wait_until
 
 if TYPE_CHECKING:
     from zmqcluster.runtime.broadcasts.attendance import Inquiries
 
-__all__ = ["ADDRESSING", "Addressee", "Addressing", "addressing_of"]
+__all__ = ["ADDRESSING", "AddressedScope", "Addressing", "addressing_of"]
 
 log = logging.getLogger("zmqcluster.bus")
 
@@ -52,7 +52,7 @@ POLL_S = 0.01
 SILENT_REASONS = (nodedown_reasons.SILENCE, nodedown_reasons.CUT_OFF, nodedown_reasons.HUNG)
 
 
-class Addressee(Protocol):
+class AddressedScope(Protocol):
     """The Buses of one scope on this node: see bus/endpoint.py."""
 
     @property
@@ -86,7 +86,7 @@ class Addressing(BaseAddressing):
     def __init__(self, scheduler: Scheduler, publishing: Publishing | None, is_joining: Callable[[], bool]) -> None:
         table = QueueTable(f"{scheduler.node} {scheduler.incarnation}")
         super().__init__(scheduler, table, {} if publishing is None else publishing.links)
-        self.addressees: dict[str, Addressee] = {}  # by scope
+        self.addressees: dict[str, AddressedScope] = {}  # by scope
         self.subscription_numbers = count(1)
         self.inquiries: Inquiries | None = None  # until this node asks who is there, or is asked
         self._scheduler = scheduler
@@ -94,7 +94,7 @@ class Addressing(BaseAddressing):
         self._is_joining = is_joining
         self._joining: set[int] = set()  # the subscriptions of the members that wait for this node's peers
         self._losses = QueueLosses()
-        self._due_gaps: list[Member] = []  # these get one after the first broadcasts
+        self._due_gaps: list[QueueTableMember] = []  # these get one after the first broadcasts
 
     def _now_s(self) -> float:
         return 0.0 if self._publishing is None else self._publishing.now_s()
@@ -202,7 +202,7 @@ class Addressing(BaseAddressing):
             return self._publishing.latest_s.get(member.scope, -inf)
         return max(routes.latest_broadcasts((member.topic, member.is_pattern, False)).values(), default=-inf)
 
-    def _catch_up(self, member: Member, since_s: float) -> None:
+    def _catch_up(self, member: QueueTableMember, since_s: float) -> None:
         """A member is older than its session. Its queue gets the first broadcasts that it lacks, and then a gap."""
         assert self._publishing is not None
         notice = member.notice
@@ -241,7 +241,7 @@ class Addressing(BaseAddressing):
         assert self._publishing is not None
         self._publishing.review_if_behind(link)
 
-    def check_room(self, members: list[Member]) -> None:
+    def check_room(self, members: list[QueueTableMember]) -> None:
         """Raise LinkBusy if the links to all of these members are full, and one of them is making progress."""
         if self.with_room(members, running_sender()):
             return
@@ -251,7 +251,7 @@ class Addressing(BaseAddressing):
                 self.links[member.node].on_refused()
                 raise LinkBusy(member.node, f"{connection.broadcast_bytes} bytes of broadcasts wait")
 
-    def with_room(self, members: list[Member], sender: int) -> list[Member]:
+    def with_room(self, members: list[QueueTableMember], sender: int) -> list[QueueTableMember]:
         if self._publishing is None or not self._publishing.is_reviewing:
             return members
         return [each for each in members if each.node not in self.links or self.links[each.node].has_room_for(sender)]
@@ -285,7 +285,7 @@ class Addressing(BaseAddressing):
         self._send_gap(member, is_publisher=is_publisher)
         return True
 
-    def _send_gap(self, member: Member, *, is_publisher: bool = True) -> None:
+    def _send_gap(self, member: QueueTableMember, *, is_publisher: bool = True) -> None:
         gap = Delivery(member.notice.topic if is_publisher else "", b"")  # see deliver_to_address in the core
         member.on_gap_sent()
         self._use_scope(member.notice.scope)

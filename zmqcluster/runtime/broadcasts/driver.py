@@ -26,7 +26,7 @@ from zmqcluster.runtime.broadcasts.interest import InterestDriver
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.local_nodes import LOCAL_NODES
 from zmqcluster.runtime.broadcasts.protocol.first_sessions import STARTING_S
-from zmqcluster.runtime.broadcasts.protocol.ledger import Effect, EndOfKept, Peer, Report, SendKept, Tell
+from zmqcluster.runtime.broadcasts.protocol.ledger import Effect, EndOfKept, PeerIncarnation, ReportGap, SendKept, Tell
 from zmqcluster.runtime.broadcasts.protocol.notices import (
     FIRST_USE,
     Attendance,
@@ -46,7 +46,7 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
 )
 from zmqcluster.runtime.broadcasts.publishing import Publishing
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import PositionWanted, ReplayWanted, is_replay_notice
-from zmqcluster.runtime.broadcasts.source import Source
+from zmqcluster.runtime.broadcasts.source import SessionSource
 from zmqcluster.runtime.broadcasts.stopping import Stopping
 from zmqcluster.runtime.connections.peer_connections import PeerConnections
 from zmqcluster.runtime.node_identity import start_time_s
@@ -155,7 +155,7 @@ class BroadcastDriver:
         """Begin a session, before any message that has waited for it is sent."""
         own = self._connections.own
         capabilities = description.capabilities
-        peer = Peer(
+        peer = PeerIncarnation(
             node,
             description.incarnation,
             is_meshed=MESH in capabilities and MESH in own.capabilities,
@@ -169,17 +169,17 @@ class BroadcastDriver:
         assert connection is not None
         usable = [each for each in capabilities if each != STAMPS or each in own.capabilities]
         link = Link(self._ledger.up[node], connection, self.now_s(), usable)
-        connection.broadcast_source = Source(link, self._on_notice, self._uptime_s)
+        connection.broadcast_source = SessionSource(link, self._on_notice, self._uptime_s)
         self.publishing.add_link(link)
         self.stopping.on_up(node)
-        self._perform([each for each in effects if isinstance(each, Report)])  # of its last incarnation
+        self._perform([each for each in effects if isinstance(each, ReportGap)])  # of its last incarnation
         self.recoveries.on_up(link)
         link.greet(self._greeting_for(link))
         self.addressing.greet(link)
         self.interest.send_updates()
         if link.account.gets_broadcasts:
             self._open_replays(link, sends_first=link.account.lost_s == -inf, doubted_scopes=doubted_scopes)
-        self._perform([each for each in effects if not isinstance(each, Report)])
+        self._perform([each for each in effects if not isinstance(each, ReportGap)])
         self.publishing.review_if_behind(link)
         if self._wants_broadcasts:
             link.notify(Listening())
@@ -306,7 +306,7 @@ class BroadcastDriver:
 
     def _perform(self, effects: Iterable[Effect]) -> None:
         for effect in effects:
-            if isinstance(effect, Report):
+            if isinstance(effect, ReportGap):
                 self._scheduler.context.copy().run(self._report, effect)  # a session may begin outside of it
                 continue
             link = self._links.get(effect.node)
@@ -320,7 +320,7 @@ class BroadcastDriver:
                 case Tell(_, notice):
                     link.notify(notice)
 
-    def _report(self, report: Report) -> None:
+    def _report(self, report: ReportGap) -> None:
         routes = self._scheduler.routes.get(report.scope)
         if routes is None or self._connections.is_leaving:
             return

@@ -16,7 +16,7 @@ from math import inf
 from zmqcluster.core import Gap, Scheduler
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.local_nodes import LOCAL_NODES
-from zmqcluster.runtime.broadcasts.protocol.ledger import Report
+from zmqcluster.runtime.broadcasts.protocol.ledger import ReportGap
 from zmqcluster.runtime.broadcasts.protocol.notices import (
     ALL_TOPICS,
     EVERYTHING,
@@ -155,7 +155,7 @@ class InterestDriver:
 
     def _report(self, link: Link, missed: list[Missed]) -> None:
         scopes = {each.scope for each in missed}
-        reports = [Report(link.node, scope, account=link.account, is_repairable=True) for scope in scopes]
+        reports = [ReportGap(link.node, scope, account=link.account, is_repairable=True) for scope in scopes]
         spared = {report.scope: self.recoveries.take_over(report) for report in reports}
         for scope, wanted in missed:
             routes = self._scheduler.routes.get(scope)

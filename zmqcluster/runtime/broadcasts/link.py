@@ -19,7 +19,7 @@ from zmqcluster.core import BroadcastLink, Conflation, Delivery, PeerConnection,
 from zmqcluster.protocol.replication.keys import Key
 from zmqcluster.protocol.session.handshake import CLIENT, STAMPS
 from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import KeptBroadcast
-from zmqcluster.runtime.broadcasts.protocol.ledger import Account
+from zmqcluster.runtime.broadcasts.protocol.ledger import PeerAccount
 from zmqcluster.runtime.broadcasts.protocol.notices import (
     ALL_TOPICS,
     Dropped,
@@ -30,7 +30,7 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
     Notice,
     RetainedWanted,
 )
-from zmqcluster.runtime.broadcasts.protocol.pacing import Sample
+from zmqcluster.runtime.broadcasts.protocol.pacing import ConnectionSample
 from zmqcluster.runtime.broadcasts.protocol.peer_interest import Filters, PeerInterest
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import ReplayNotice
 
@@ -49,7 +49,9 @@ Gap = Counter[tuple[str, Key | None]]  # by scope and key, the number of dropped
 class Link(BroadcastLink):
     """The broadcasts to one node, in the session that began at ``up_s``."""
 
-    def __init__(self, account: Account, connection: PeerConnection, up_s: float, capabilities: Sequence[str]) -> None:
+    def __init__(
+        self, account: PeerAccount, connection: PeerConnection, up_s: float, capabilities: Sequence[str]
+    ) -> None:
         self.node = connection.node
         self.account = account
         self.connection = connection
@@ -121,13 +123,13 @@ class Link(BroadcastLink):
         """Return whether broadcasts have had a receiver on the node since ``recent_s``, and it counts for the pace."""
         return self._heard_s >= recent_s and self.can_pace
 
-    def sample(self, recent_s: float) -> Sample:
+    def sample(self, recent_s: float) -> ConnectionSample:
         """Return the state for a review."""
         connection = self.connection
         in_flight_bytes = connection.sent_bytes - connection.acked_bytes
         has_delayed = connection.has_paused_publishers or self._has_refused
         self._has_refused = False
-        return Sample(
+        return ConnectionSample(
             connection.acked_bytes,
             is_behind=self.is_behind,
             has_paused_publishers=has_delayed,

@@ -12,12 +12,12 @@ from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import Discarding, Greeting, Listening
 from zmqcluster.runtime.broadcasts.publishing import RECENT_S
 
-__all__ = ["Source"]
+__all__ = ["SessionSource"]
 
 LISTENING_S = RECENT_S / 6  # between two notices that broadcasts have a receiver here
 
 
-class Source(BroadcastSource):
+class SessionSource(BroadcastSource):
     """One session, as a source of broadcasts. The core calls its methods."""
 
     def __init__(

@@ -43,7 +43,7 @@ SILENCES = (nodedown_reasons.SILENCE, nodedown_reasons.CUT_OFF)
 PROBED_REASONS = (*SILENCES, nodedown_reasons.CONNECTION_CLOSED)
 
 
-class Peer(NamedTuple):
+class ReachedPeer(NamedTuple):
     """One incarnation of a peer, with the endpoint at which its session has reached it."""
 
     node: str
@@ -53,10 +53,10 @@ class Peer(NamedTuple):
 
 
 @dataclass(slots=True, frozen=True, eq=False)
-class Loss:
+class SessionLoss:
     """The end of a session. ``was_healthy``: until then neither node was silent or paused."""
 
-    peer: Peer
+    peer: ReachedPeer
     lost_ms: int
     was_healthy: bool
 
@@ -80,8 +80,8 @@ class LostPeers:
         self._broadcasts = broadcasts
         self._timing = timing
         self._return_ms = timing.retry_ms_max + timing.catch_up_ms  # a client that lives has dialled again by then
-        self._up: dict[str, Peer] = {}
-        self._losses: dict[str, Loss] = {}  # the oldest first
+        self._up: dict[str, ReachedPeer] = {}
+        self._losses: dict[str, SessionLoss] = {}  # the oldest first
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def close(self) -> None:
@@ -97,7 +97,7 @@ class LostPeers:
             self._report_death(loss)
         self._losses.pop(node, None)
         is_meshed = MESH in description.capabilities and MESH in self._connections.own.capabilities
-        self._up[node] = Peer(node, description.incarnation, self._connections.dialled_endpoint(node), is_meshed)
+        self._up[node] = ReachedPeer(node, description.incarnation, self._connections.dialled_endpoint(node), is_meshed)
 
     def on_down(self, node: str, reason: str) -> None:
         """Call this while the failure detector still has the peer."""
@@ -109,7 +109,7 @@ class LostPeers:
         has_broken = self._connections.peers.get_or_add(node).session.has_broken
         is_sudden = has_broken or reason == nodedown_reasons.INCARNATION
         was_healthy = is_sudden and state != "suspect" and not self._detector.was_paused(now_ms)
-        loss = self._losses[node] = Loss(peer, now_ms, was_healthy)
+        loss = self._losses[node] = SessionLoss(peer, now_ms, was_healthy)
         forget_oldest(self._losses, LOST_NODES_MAX)
 
         if peer.endpoint == ACCEPTED:
@@ -127,7 +127,7 @@ class LostPeers:
         if loss is not None and loss.peer.incarnation == incarnation and loss.peer.endpoint == RELAYED:
             self._report_death(loss, waited_ms=self._return_ms)
 
-    def _report_death(self, loss: Loss, waited_ms: int = 0) -> None:
+    def _report_death(self, loss: SessionLoss, waited_ms: int = 0) -> None:
         """If the evidence took longer than it had to, the peer may have published after its session."""
         del self._losses[loss.peer.node]
         is_prompt = self._connections.now_ms() - loss.lost_ms <= waited_ms + self._timing.catch_up_ms
@@ -136,7 +136,7 @@ class LostPeers:
     def _has_bus(self) -> bool:
         return bool(self._broadcasts.addressing.addressees)
 
-    def _is_open(self, loss: Loss) -> bool:
+    def _is_open(self, loss: SessionLoss) -> bool:
         """Return whether the peer has neither returned nor been reported."""
         return self._losses.get(loss.peer.node) is loss and not self._connections.is_leaving
 
@@ -147,7 +147,7 @@ class LostPeers:
 
     # --- a client that dials this node
 
-    async def _await_client(self, loss: Loss) -> None:
+    async def _await_client(self, loss: SessionLoss) -> None:
         node = loss.peer.node
         record = self._connections.peers.get_or_add(node)
         last_offer = record.session.offers.last
@@ -160,7 +160,7 @@ class LostPeers:
 
     # --- a peer that listens
 
-    async def _follow_listener(self, loss: Loss, *, trusts_refusal: bool, reconnects: bool) -> None:
+    async def _follow_listener(self, loss: SessionLoss, *, trusts_refusal: bool, reconnects: bool) -> None:
         """Probe the peer until it has died or returned. A process that is being killed may still accept a dial."""
         peer = loss.peer
         ends_s = self._scheduler.loop.time() + PROBING_S_MAX
@@ -180,7 +180,7 @@ class LostPeers:
                 await asyncio.sleep(pause_ms / 1000)
                 pause_ms = min(2 * pause_ms, self._timing.retry_ms_max)
 
-    async def _probe(self, peer: Peer) -> DialEvent | None:
+    async def _probe(self, peer: ReachedPeer) -> DialEvent | None:
         """Dial the peer, and return the first event; None if there is none within ``silence_ms``."""
         events: asyncio.Queue[DialEvent] = asyncio.Queue()
         try:

@@ -18,7 +18,7 @@ from operator import attrgetter
 from zmqcluster.core import PeerConnection
 from zmqcluster.protocol.session.handshake import RELAYED
 from zmqcluster.protocol.session.session import Session, State
-from zmqcluster.runtime.connections.relay.outbox import Outbox
+from zmqcluster.runtime.connections.relay.outbox import RelayOutbox
 from zmqcluster.transport.interface import Dial
 
 __all__ = ["PeerRecord", "PeerRecords"]
@@ -38,7 +38,7 @@ class PeerRecord:
         self.dial_number = 0  # events of earlier dials are ignored
         self.source = b""  # the inbound connection of its frames
         self.unsent: list[bytes] = []  # control frames that the full connection did not take
-        self.outbox: Outbox | None = None  # while its session is up
+        self.outbox: RelayOutbox | None = None  # while its session is up
         self.waiters: list[asyncio.Future[bool]] = []
         self.resolving: asyncio.Task[None] | None = None
         self.is_transient = False  # whether its last session was with a tool or a client, whose name does not return

@@ -41,7 +41,7 @@ from zmqcluster.protocol.session.handshake import (
 from zmqcluster.protocol.session.session_events import DialConnected, DialLost
 from zmqcluster.runtime.connections.advertised_endpoints import as_dialled, as_seen_from
 from zmqcluster.runtime.connections.peers import PeerRecord, PeerRecords
-from zmqcluster.runtime.connections.relay.outbox import Outbox
+from zmqcluster.runtime.connections.relay.outbox import RelayOutbox
 from zmqcluster.runtime.connections.relay.tunnels import TUNNEL_SOURCE, Tunnels
 from zmqcluster.transport.addresses import published_ports_advice
 from zmqcluster.transport.interface import Dial, DialEvent, Transport
@@ -316,7 +316,7 @@ class SessionDriver:
 
     def _up(self, peer: PeerRecord, up: session_events.SessionUp) -> None:
         assert peer.dial is not None
-        peer.outbox = Outbox(peer.dial)
+        peer.outbox = RelayOutbox(peer.dial)
         if peer.dial.endpoint == ACCEPTED:  # nothing else reaches it from another host
             up = replace(up, node=replace(up.node, endpoints=handshake.local_endpoints(up.node.endpoints), gossip=()))
         if peer.connection is None:

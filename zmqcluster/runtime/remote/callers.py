@@ -2,7 +2,7 @@
 
     handle_call(request, caller) ── send(worker, (caller, ...)) ──> Caller(node, incarnation, id)
     Call.reply <── the node that has the call <── CallerReply(id, value) ──┘ reply(caller, value)
-    Call.fail  <──────────────────────────────────── Failure(id, error) ───┘ reply(caller, Refusal(error))
+    Call.fail  <──────────────────────────────── CallFailure(id, error) ───┘ reply(caller, Refusal(error))
 
 A Call stays on the node whose server received it. The message contains its id there, and a reply goes to that node.
 Rule: finished calls are removed when the table has doubled since the last time.
@@ -94,9 +94,9 @@ class Caller:
         owner: Any = current_scheduler().owner
         if self.node != owner.name and owner.terms(self.node) is None:
             raise UsageError(f"{self.node} cannot be told of {error!r}: it is not connected; reply with a value")
-        self._deliver(Failure(self.incarnation, self.id, *failure_code(error, crashed is None), crashed))
+        self._deliver(CallFailure(self.incarnation, self.id, *failure_code(error, crashed is None), crashed))
 
-    def _deliver(self, answer: CallerReply | Failure) -> None:
+    def _deliver(self, answer: CallerReply | CallFailure) -> None:
         if self.node == current_scheduler().node:
             answer.deliver()
         else:
@@ -140,7 +140,7 @@ class CallerReply(NodeMessage):
 
 @message(tag="caller.failure")
 @frozen
-class Failure(NodeMessage):
+class CallFailure(NodeMessage):
     """The error for the caller of the call ``id``: its code and detail, as in a FAIL envelope.
 
     ``crashed`` is the process that was to reply, or None if it refused the call.

@@ -66,7 +66,7 @@ class CopiesMessage:
     content: Any
 
 
-class PendingRequest:
+class PendingCopyRequest:
     """The ``ref`` of a request to the core: its reply completes ``future``."""
 
     def __init__(self) -> None:
@@ -81,7 +81,7 @@ class PendingRequest:
             self.future.set_result(value)
 
 
-class Barrier(LocalMessage):
+class DrainBarrier(LocalMessage):
     """Sets ``passed`` when the process has handled all messages before it."""
 
     def __init__(self) -> None:
@@ -156,7 +156,7 @@ class CopiesStore(CoreDriver):
 
     async def check(self, changes: list[Change]) -> list[bool | None]:
         if self._peers is not None and self._scheduler.is_alive(self._me):
-            barrier = Barrier()  # the caller may have received a NodeUp or NodeDown before this store's process
+            barrier = DrainBarrier()  # the caller may have received a NodeUp or NodeDown before this store's process
             self._scheduler.deliver(self._me, barrier)
             await barrier.passed.wait()
         return await self._ask_in_parts(self._core.client.check, changes)
@@ -193,7 +193,7 @@ class CopiesStore(CoreDriver):
             raise OSError('no node with store="copies" is connected')
         if self._join_until_s is not None:
             await self._wait_for_cluster()
-        pending = PendingRequest()
+        pending = PendingCopyRequest()
         self.perform(request(pending, *arguments, self.now_ms()))
         return await pending.future
 
@@ -244,7 +244,7 @@ class CopiesStore(CoreDriver):
                     self._join_until_s = None
             case NodeDown(peer, reason):
                 self.perform(self._core.on_node_down(peer, now_ms, has_left=reason == LEFT))
-            case Barrier():
+            case DrainBarrier():
                 message.passed.set()
             case Tick():
                 self._on_tick(now_ms)

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from textwrap import indent
 
-from zmqcluster.stores.migrations import BASE, COUNTED, FORMAT, MIGRATIONS, POSTGRES_FORMAT_2, Index
+from zmqcluster.stores.migrations import BASE, COUNTED, FORMAT, MIGRATIONS, POSTGRES_FORMAT_2, SqlIndex
 from zmqcluster.stores.row_store import Stage
 
 __all__ = [
@@ -89,18 +89,18 @@ def migrate_to(number: int) -> str:
     return _block(f"PERFORM {LOCK}", _wait(LOCK_MS_MAX), BESIDE_STATES, *steps, *migration.postgres, _count(number))
 
 
-def is_valid(index: Index) -> str:
+def is_valid(index: SqlIndex) -> str:
     """Return a query, which has no row if the index is missing."""
     return f"SELECT indisvalid FROM pg_index WHERE indexrelid = to_regclass('{index.draft}')"
 
 
-def drop_invalid(index: Index) -> str:
+def drop_invalid(index: SqlIndex) -> str:
     """Return the statement that drops what a failed build has left. It does not get its lock during a build."""
     drop = f"IF NOT ({is_valid(index)}) THEN\n    DROP INDEX {index.draft};\nEND IF"
     return _block(*_exclude_vacuum(index.table), drop)
 
 
-def build_index(index: Index) -> str:
+def build_index(index: SqlIndex) -> str:
     """Return a statement that cannot run in a transaction."""
     return f"CREATE INDEX CONCURRENTLY IF NOT EXISTS {index.draft} ON {index.table} {index.definition}"
 
@@ -139,7 +139,7 @@ def _steps_after(applied_count: int) -> Iterator[str]:
         yield f"{migrate_to(number)};"
 
 
-def _publish(index: Index) -> list[str]:
+def _publish(index: SqlIndex) -> list[str]:
     return [f"DROP INDEX IF EXISTS {index.name}", f"ALTER INDEX {index.draft} RENAME TO {index.name}"]
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from contextlib import closing
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.stores.migrations import BASE, COUNTED, MIGRATIONS, Index
+from zmqcluster.stores.migrations import BASE, COUNTED, MIGRATIONS, SqlIndex
 from zmqcluster.stores.postgres import migration_sql
 from zmqcluster.stores.postgres.connection import Connection, Statement
 from zmqcluster.stores.postgres.failures import Rejected
@@ -91,7 +91,7 @@ class Migrator:
             await self._build(connection, index)
         await connection.transact(Statement(migration_sql.migrate_to(count + 1)))
 
-    async def _build(self, connection: Connection, index: Index) -> None:
+    async def _build(self, connection: Connection, index: SqlIndex) -> None:
         found = await connection.fetch(Statement(migration_sql.is_valid(index)))
         if found == [(True,)]:
             return

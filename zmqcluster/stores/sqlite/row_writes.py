@@ -17,7 +17,7 @@ from zmqcluster.stores.sqlite.index_writes import write_entries
 from zmqcluster.stores.sqlite.statements import read, write
 from zmqcluster.stores.store import Change, Key
 
-__all__ = ["PUT_LETTERS", "PUT_ROWS", "Conflict", "remove_life", "replace_letter", "save"]
+__all__ = ["PUT_LETTERS", "PUT_ROWS", "RowConflict", "remove_life", "replace_letter", "save"]
 
 MISSING_LETTERS = """
 SELECT json_group_array(column1) FROM (VALUES {rows}) WHERE column1 IS NOT NULL
@@ -55,7 +55,7 @@ AND NOT EXISTS (SELECT 1 FROM zmqcluster_state WHERE kind = ? AND name = ? AND r
 """
 
 
-class Conflict(sqlite3.IntegrityError):
+class RowConflict(sqlite3.IntegrityError):
     """A RowChange was not written. The caller rolls back, which is cheaper than a savepoint in every transaction."""
 
 
@@ -65,7 +65,7 @@ def save(
     """Save changes with their rows, mail and index entries; return which were accepted.
 
     Raises:
-        Conflict: with ``checks_first`` only if the program's own trigger interferes.
+        RowConflict: with ``checks_first`` only if the program's own trigger interferes.
     """
     if not has_tombstones and set(map(type, changes)) <= {Change}:
         return state_writes.save(database, changes)
@@ -105,7 +105,7 @@ def _independent_parts(changes: list[Change]) -> Iterator[list[Change]]:
 def _save_part(database: sqlite3.Connection, changes: list[Change]) -> list[bool]:
     with_rows = [change for change in changes if isinstance(change, RowChange)]
     if with_rows and not (state_writes.save_numbered(database, with_rows) and _write_rows(database, with_rows)):
-        raise Conflict("a trigger ignores writes of states or of mail")
+        raise RowConflict("a trigger ignores writes of states or of mail")
     accepted = [True] * len(changes)
     if len(with_rows) < len(changes):
         answers = iter(state_writes.save(database, [each for each in changes if not isinstance(each, RowChange)]))

@@ -15,12 +15,12 @@ from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.lifecycle.first_process import run_tree
 from zmqcluster.runtime.node import Node
 
-__all__ = ["Application"]
+__all__ = ["IsolatedApplication"]
 
 SETTLE_S = 0.05  # virtual time for the trees that the test has just spawned
 
 
-class Application:
+class IsolatedApplication:
     """Its methods run on the loop of ``node``. ``blocks`` has what is running, by its ``Background`` or its part."""
 
     def __init__(self, node: Node) -> None:

@@ -15,7 +15,7 @@ from zmqcluster.errors import UsageError
 from zmqcluster.runtime.current_test import BACKGROUNDS, CURRENT, Callers
 from zmqcluster.runtime.node import Node
 from zmqcluster.testing.environments import Environment
-from zmqcluster.testing.isolation.application import Application
+from zmqcluster.testing.isolation.application import IsolatedApplication
 from zmqcluster.testing.isolation.own_settings import OwnSettings
 from zmqcluster.testing.isolation.thread_bridge import ThreadBridge
 from zmqcluster.testing.virtual_loop import VirtualLoop
@@ -52,7 +52,7 @@ class IsolatedTest:
         self.warnings: set[tuple[str, str, int]] = set()
         self._codes = [getattr(inspect.unwrap(each), "__code__", None) for each in functions]
         self._environment = environment
-        self._application: Application | None = None
+        self._application: IsolatedApplication | None = None
         self._attaching = threading.RLock()
         self._shared_fixture = ""
         self._patches = ExitStack()
@@ -138,7 +138,7 @@ class IsolatedTest:
 
     # --- internal
 
-    def _attached(self) -> Application:
+    def _attached(self) -> IsolatedApplication:
         if self._shared_fixture:
             raise UsageError(SHARED.format(self._shared_fixture))
         if self.loop is not None and self.loop.is_closed():
@@ -147,7 +147,7 @@ class IsolatedTest:
             if self._application is None:
                 environment, within_s = self._environment()
                 self._bridge.attach(environment.loop, environment.node.scheduler, within_s)
-                self._application = Application(environment.node)
+                self._application = IsolatedApplication(environment.node)
             return self._application
 
     def _wait_for(self, coroutine: Coroutine[Any, Any, None]) -> None:

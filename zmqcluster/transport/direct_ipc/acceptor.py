@@ -37,7 +37,7 @@ class DirectAcceptor:
     Args:
         new_handshake: returns the acceptor's end; called in another thread.
         frame_bytes_max: a longer frame ends its connection.
-        on_refused: see ``interface.Handler``.
+        on_refused: see ``interface.TransportHandler``.
     """
 
     def __init__(

@@ -40,7 +40,7 @@ class HandshakeThread:
         new_handshake: returns the acceptor's end.
         pending_max: handshakes that may be under way at once.
         on_admitted: takes each connection whose handshake is over; called in the thread, as ``on_refused``.
-        on_refused: see ``interface.Handler``.
+        on_refused: see ``interface.TransportHandler``.
     """
 
     def __init__(

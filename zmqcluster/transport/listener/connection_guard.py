@@ -19,7 +19,7 @@ import errno
 import resource
 from collections.abc import Callable
 
-from zmqcluster.transport.listener.inbound_connections import InboundConnection, InboundConnections, Rejection
+from zmqcluster.transport.listener.inbound_connections import InboundConnection, InboundConnections, RejectedConnection
 from zmqcluster.transport.listener.refusal_reports import RefusalReports
 from zmqcluster.transport.security.auth_mechanisms import Mechanism
 from zmqcluster.transport.zeromq.connection_fds import connection_info, set_linear_timeouts, shut_down
@@ -155,7 +155,7 @@ class ConnectionGuard:
             self._shut_down(self._connections.check_handshakes())
             self._check_later()
 
-    def _shut_down(self, rejections: list[Rejection]) -> None:
+    def _shut_down(self, rejections: list[RejectedConnection]) -> None:
         for rejection in rejections:
             if shut_down(rejection.fd, rejection.address):
                 self._reports.refused(rejection.address, rejection.problem)

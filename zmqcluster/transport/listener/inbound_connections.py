@@ -22,14 +22,14 @@ from zmqcluster.frozen import frozen, mutable
 from zmqcluster.transport.listener.refusal_reports import UNKNOWN_ADDRESS
 from zmqcluster.transport.zeromq.connection_fds import ConnectionInfo
 
-__all__ = ["InboundConnection", "InboundConnections", "Rejection"]
+__all__ = ["InboundConnection", "InboundConnections", "RejectedConnection"]
 
 CONNECTIONS_PER_ADDRESS_MAX = 512  # limits the nodes of one host, or of a network behind NAT
 EARLY_BYTES_MAX = 4_096  # accepted before a handshake completes; a valid one needs fewer than 1,000
 
 
 @frozen
-class Rejection:
+class RejectedConnection:
     """A connection to be shut down, and the reason."""
 
     fd: int
@@ -77,7 +77,7 @@ class InboundConnections:
     def __len__(self) -> int:
         return len(self._connections)
 
-    def on_accepted(self, fd: int) -> list[Rejection]:
+    def on_accepted(self, fd: int) -> list[RejectedConnection]:
         """Add a connection; return those to be shut down."""
         self.on_closed(fd)  # of an earlier connection with this descriptor, whose end was not reported
         info = self._connection_info(fd)
@@ -87,7 +87,8 @@ class InboundConnections:
         connection = self._connections[fd] = InboundConnection(info.address, info.host, is_admitted=False)
         self._hosts[connection.host] += 1
         if self._hosts[connection.host] > CONNECTIONS_PER_ADDRESS_MAX and not info.is_local:
-            return [Rejection(fd, connection.address, f"it has more than {CONNECTIONS_PER_ADDRESS_MAX} connections")]
+            reason = f"it has more than {CONNECTIONS_PER_ADDRESS_MAX} connections"
+            return [RejectedConnection(fd, connection.address, reason)]
         if self.answered_bytes is not None and info.acknowledged_bytes is not None:
             self._pending[fd] = connection
         return self.check_handshakes() if len(self._pending) > self._pending_max else []
@@ -108,19 +109,19 @@ class InboundConnections:
                 del self._hosts[connection.host]
         return connection
 
-    def check_handshakes(self) -> list[Rejection]:
+    def check_handshakes(self) -> list[RejectedConnection]:
         """Check all handshakes under way; return the connections to be shut down."""
         pending = list(self._pending.items())
         rejections = [rejection for fd, connection in pending if (rejection := self._check(fd, connection))]
         surplus = len(self._pending) - self._pending_max
         if surplus > 0:  # reject a quarter more, or the next connection would cause another check of all
             oldest = list(self._pending.items())[: surplus + self._pending_max // 4]
-            rejections += [Rejection(fd, each.address, "too many handshakes at once") for fd, each in oldest]
+            rejections += [RejectedConnection(fd, each.address, "too many handshakes at once") for fd, each in oldest]
         for rejection in rejections:
             self._pending.pop(rejection.fd, None)
         return rejections
 
-    def _check(self, fd: int, connection: InboundConnection) -> Rejection | None:
+    def _check(self, fd: int, connection: InboundConnection) -> RejectedConnection | None:
         info = self._connection_info(fd)
         if info is None or info.address != connection.address or self.answered_bytes is None:
             del self._pending[fd]
@@ -129,5 +130,5 @@ class InboundConnections:
             connection.is_admitted = True
         elif info.received_bytes > EARLY_BYTES_MAX:
             problem = f"it sent {info.received_bytes} bytes before its handshake was over"
-            return Rejection(fd, connection.address, problem)
+            return RejectedConnection(fd, connection.address, problem)
         return None

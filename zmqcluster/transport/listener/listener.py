@@ -1,7 +1,7 @@
 """Listener of one accepting socket: a tcp port for all nodes, and ipc paths for those of this host and user.
 
-    Listener ──> TcpPort ────────its listening socket──> libzmq       tcp
-        └──────> run directories ──a path in each──────> libzmq       ipc
+    SocketListener ──> TcpPort ────────its listening socket──> libzmq       tcp
+        └────────────> run directories ──a path in each──────> libzmq       ipc
 
 A client or a command has no tcp port.
 
@@ -25,7 +25,7 @@ from zmqcluster.transport.addresses import published_ports_advice, tcp_endpoint
 from zmqcluster.transport.listener.tcp_port import TcpPort
 from zmqcluster.transport.run_directory import socket_path
 
-__all__ = ["Bindable", "ListenAddress", "Listener"]
+__all__ = ["Bindable", "ListenAddress", "SocketListener"]
 
 HIDDEN_SUFFIX = ".hidden"
 REBOUND_MAX = 100  # paths that are bound again; each costs a descriptor. After that, peers connect over tcp
@@ -48,7 +48,7 @@ class ListenAddress:
     advertised: str
 
 
-class Listener:
+class SocketListener:
     """The endpoints of one socket.
 
     Args:

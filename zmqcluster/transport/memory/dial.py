@@ -16,7 +16,7 @@ from contextvars import Context
 from typing import Protocol
 
 from zmqcluster.native.frame_io import CallableFrameSender
-from zmqcluster.transport.interface import DialEvent, Handler
+from zmqcluster.transport.interface import DialEvent, TransportHandler
 from zmqcluster.transport.memory.pipe import NetworkFaults, Pipe
 
 __all__ = ["MemoryConnection", "MemoryDial", "NetworkState", "NodeTransport", "keep_all"]
@@ -34,7 +34,7 @@ class NodeTransport(Protocol):
     incoming: dict[bytes, MemoryConnection]
 
     @property
-    def handler(self) -> Handler: ...
+    def handler(self) -> TransportHandler: ...
 
     def receive(self, source: bytes, frames: list[bytes]) -> None: ...
 

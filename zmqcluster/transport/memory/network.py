@@ -3,7 +3,7 @@
     MemoryTransport a                 MemoryNetwork                   MemoryTransport b
       MemoryDial ──frame_sender──> MemoryConnection.forward ──────> handler.frame_receiver     source = connection id
         on_reply <──────────────── MemoryConnection.backward <───── reply(source)
-      publish ───────────────────> Subscription ──────────────────> handler.on_gossip
+      publish ───────────────────> GossipSubscription ────────────> handler.on_gossip
 
 Its nodes see the same behaviour as with ``ZmqTransport``. Frames of one connection arrive in order, each at most once.
 A push into a full window returns False, and WRITABLE follows. If no node listens, the dial reports REFUSED and tries
@@ -25,11 +25,11 @@ from zmqcluster.constants import DEFAULT_PORT
 from zmqcluster.errors import NameInUse
 from zmqcluster.ids import NodeName
 from zmqcluster.native.lease_table import ACK_PREFIX_BYTES, LeaseTable
-from zmqcluster.transport.interface import DialEvent, Endpoints, Handler
+from zmqcluster.transport.interface import DialEvent, Endpoints, TransportHandler
 from zmqcluster.transport.memory.answer import MemoryAnswer
 from zmqcluster.transport.memory.dial import MemoryConnection, MemoryDial, NetworkState, keep_all
 from zmqcluster.transport.memory.pipe import NetworkFaults, NoFaults
-from zmqcluster.transport.memory.subscription import Subscription
+from zmqcluster.transport.memory.subscription import GossipSubscription
 
 __all__ = ["MemoryNetwork", "MemoryTransport"]
 
@@ -56,7 +56,7 @@ class MemoryNetwork(NetworkState):
     ) -> None:
         super().__init__(loop, faults or NoFaults(), window_frames, unacked_ms_max)
         self.context = copy_context()  # for callbacks that run while a node's own callbacks are suspended
-        self.subscriptions: dict[str, dict[MemoryTransport, Subscription]] = {}  # by gossip endpoint
+        self.subscriptions: dict[str, dict[MemoryTransport, GossipSubscription]] = {}  # by gossip endpoint
         self.acks: dict[bytes, MemoryTransport] = {}  # the subscriber of each prefix of heartbeat acks
         self._transports: dict[str, MemoryTransport] = {}  # the open ones, by frame endpoint
 
@@ -141,7 +141,7 @@ class MemoryTransport:
         self.incoming: dict[bytes, MemoryConnection] = {}
         self._selected: Set[bytes] = {b""}  # the prefixes of the gossip frames that this node receives
         self._prefixes: list[bytes] = []  # the same, sorted; none begins with another
-        self._handler: Handler | None = None
+        self._handler: TransportHandler | None = None
         self._is_open = False
         self._dials: dict[MemoryDial, None] = {}
         self._heartbeat_timer: asyncio.TimerHandle | None = None
@@ -153,11 +153,11 @@ class MemoryTransport:
         self._acks: dict[str, Mapping[bytes, tuple[str, str]]] = {}  # those that ``leases`` gets, by lease
 
     @property
-    def handler(self) -> Handler:
+    def handler(self) -> TransportHandler:
         assert self._handler is not None, "open() comes first"
         return self._handler
 
-    async def open(self, handler: Handler) -> Endpoints:
+    async def open(self, handler: TransportHandler) -> Endpoints:
         self._handler = handler
         self.context = copy_context()
         self._turned_s = self.network.loop.time()
@@ -216,7 +216,7 @@ class MemoryTransport:
     def subscribe(self, endpoint: str, node: str = "") -> None:
         subscribers = self.network.subscriptions.setdefault(endpoint, {})
         if self not in subscribers:
-            subscribers[self] = Subscription(self.network, endpoint, self)
+            subscribers[self] = GossipSubscription(self.network, endpoint, self)
 
     def publish_to(self, endpoint: str, node: str = "") -> None:
         if receiver := self.network.transport_at(endpoint.replace("gossip", "tcp", 1)):

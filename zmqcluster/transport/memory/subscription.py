@@ -7,10 +7,10 @@ from typing import Protocol
 
 from zmqcluster.transport.memory.dial import NetworkState
 
-__all__ = ["Subscription"]
+__all__ = ["GossipSubscription"]
 
 
-class Subscriber(Protocol):
+class GossipSubscriber(Protocol):
     """The part of ``MemoryTransport`` that a subscription uses."""
 
     name: str
@@ -19,10 +19,10 @@ class Subscriber(Protocol):
     def receive_gossip(self, frame: bytes) -> None: ...
 
 
-class Subscription:
+class GossipSubscription:
     """The gossip from one publisher to one subscriber: in order, unless ``NetworkFaults`` loses or reorders frames."""
 
-    def __init__(self, network: NetworkState, endpoint: str, subscriber: Subscriber) -> None:
+    def __init__(self, network: NetworkState, endpoint: str, subscriber: GossipSubscriber) -> None:
         self._network = network
         self._endpoint = endpoint
         self._subscriber = subscriber

@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING
 from zmqcluster.frozen import frozen
 from zmqcluster.native.heartbeat import HeartbeatThread
 from zmqcluster.transport.addresses import tcp_address, tcp_endpoint
-from zmqcluster.transport.interface import Handler
+from zmqcluster.transport.interface import TransportHandler
 from zmqcluster.transport.listener.allowed_networks import accept_filters
 from zmqcluster.transport.listener.connection_guard import ConnectionGuard
-from zmqcluster.transport.listener.listener import Bindable, ListenAddress, Listener
+from zmqcluster.transport.listener.listener import Bindable, ListenAddress, SocketListener
 from zmqcluster.transport.name_locks import NameLocks
 from zmqcluster.transport.run_directory import FRAMES_SUFFIX, GOSSIP_SUFFIX, socket_path
 from zmqcluster.transport.security.auth_mechanisms import Credentials
@@ -73,7 +73,7 @@ class ListeningSocket:
 
     socket: Socket
     server: ServerSocket
-    listener: Listener
+    listener: SocketListener
     guard: ConnectionGuard
 
     def renew(self, credentials: Credentials) -> None:
@@ -123,7 +123,7 @@ class TransportBuilder:
         address: ListenAddress,
         names: NameLocks,
         security: SecurityPolicy,
-        handler: Handler,
+        handler: TransportHandler,
         resources: contextlib.ExitStack,
         *,
         is_raw: bool,
@@ -199,7 +199,7 @@ class TransportBuilder:
         socket = self.open_socket(kind)
         server = ServerSocket(socket, self._security.server_credentials(), domain)
         allow_networks(socket, accept_filters(self._security.networks, self.address.bound), self.address.bound)
-        listener = Listener(FrameServer(server, acceptor) if acceptor else server, self.address, suffix)
+        listener = SocketListener(FrameServer(server, acceptor) if acceptor else server, self.address, suffix)
         self.resources.callback(listener.close)
         guard = ConnectionGuard(
             self.loop,

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 from zmqcluster.native.frame_io import CallableFrameSender, FrameReceiver, FrameSender
-from zmqcluster.transport.interface import ACCEPTED, Dial, DialEvent, Endpoints, Handler
+from zmqcluster.transport.interface import ACCEPTED, Dial, DialEvent, Endpoints, TransportHandler
 from zmqcluster.transport.zeromq.transport import ZmqTransport
 
 __all__ = ["CutPeer", "CuttableTransport"]
@@ -63,7 +63,7 @@ class CuttableTransport(ZmqTransport):
 
     # --- interface.Transport
 
-    async def open(self, handler: Handler) -> Endpoints:
+    async def open(self, handler: TransportHandler) -> Endpoints:
         self._subscribed: dict[str, str] = {}  # the node that publishes at each endpoint, cut or not
         self._published_to: set[str] = set()  # those of them that get this node's gossip
         return await super().open(_CutHandler(handler, self.is_cut))
@@ -123,7 +123,7 @@ class _LostDial:
 class _CutHandler:
     """Passes on what the transport receives, without the datagrams of cut peers."""
 
-    def __init__(self, handler: Handler, is_cut: Callable[[str], bool]) -> None:
+    def __init__(self, handler: TransportHandler, is_cut: Callable[[str], bool]) -> None:
         self.on_gossip, self.on_refused = handler.on_gossip, handler.on_refused
         self._handler = handler
         self._is_cut = is_cut

@@ -33,7 +33,7 @@ from zmqcluster.transport.addresses import (
     resolve,
 )
 from zmqcluster.transport.fork_cleanup import InheritedSockets, on_fork
-from zmqcluster.transport.interface import Dial, DialEvent, Endpoints, Handler
+from zmqcluster.transport.interface import Dial, DialEvent, Endpoints, TransportHandler
 from zmqcluster.transport.listener.connection_guard import ACCEPT_EVENTS
 from zmqcluster.transport.listener.fd_limit import (
     OPENED_PER_S_MAX,
@@ -150,7 +150,7 @@ class ZmqTransport:
 
     # --- open and close
 
-    async def open(self, handler: Handler) -> Endpoints:
+    async def open(self, handler: TransportHandler) -> Endpoints:
         if self._parts is not None:
             raise AlreadyRunning(f"the transport of {self.name}")
         host, port = parse_listen_address(self._listen) if self._listen else (self.name.host, None)

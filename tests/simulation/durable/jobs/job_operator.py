@@ -31,7 +31,7 @@ from tests.simulation.durable.campaigns import run_command, simulated
 from tests.simulation.durable.jobs.operated_jobs import KIND, SLOTS, Job, Ledger, build_release
 from zmqcluster.commands import repair_letters
 from zmqcluster.core import current_scheduler
-from zmqcluster.dashboard.watch import Watch
+from zmqcluster.dashboard.watch import ClusterWatch
 from zmqcluster.durable.jobs import suspects
 from zmqcluster.durable.jobs.record import records_in
 from zmqcluster.durable.jobs.unstarted import cancel_unstarted, find_letter, unstarted_work
@@ -428,7 +428,7 @@ class Operator:
 
 
 async def read_headline() -> str:
-    async with aclosing(Watch(zc.node()).views(4)) as views:
+    async with aclosing(ClusterWatch(zc.node()).views(4)) as views:
         last = [view async for view in views][-1]
     return " ".join(map(str, last.sentences))
 

@@ -26,7 +26,7 @@ from tests.simulation.durable.workload import Workload
 from zmqcluster.durable.jobs.record import WHOLE_JOB, JobRecord, Permit, records_in
 from zmqcluster.durable.jobs.steps import STEPS
 from zmqcluster.durable.jobs.tries import STEP
-from zmqcluster.durable.limits.protocol import Request, request_of
+from zmqcluster.durable.limits.protocol import PermitRequest, request_of
 from zmqcluster.durable.limits.server import LimitServer
 from zmqcluster.durable.limits.settings import key_of_limit
 from zmqcluster.durable.rows.stored_format import decode_value
@@ -226,7 +226,7 @@ class Limits(Workload):
             if is_gone and not any(holder.ticket.encode() in each.body for each in self.store.mail_table.letters()):
                 yield f"a permit has leaked: {holder}"
 
-    def _passed_turns(self, limit: str, holders: list[Request]) -> Iterator[str]:
+    def _passed_turns(self, limit: str, holders: list[PermitRequest]) -> Iterator[str]:
         """The last holder of a group must have let go of its turn before another one gets a permit."""
         records = {job_id: job for each in self._jobs.values() for job_id, job in each.items()}
         for (name, group), (job_id, step) in list(self._turns.items()):
@@ -251,7 +251,7 @@ class Limits(Workload):
         if sum(each[1] for each in window) > count:
             self.problems.append(f"the {what} of {limit} exceed the rate: {window}")
 
-    def _holders_of(self, limit: str) -> list[Request]:
+    def _holders_of(self, limit: str) -> list[PermitRequest]:
         return [request_of(decode_value(row.value)[0]) for row in self._rows_of(limit) if row.collection == "holders"]
 
     def _permits_of(self, limit: str) -> dict[str, Permit]:

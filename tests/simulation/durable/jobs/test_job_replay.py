@@ -14,7 +14,7 @@ import pytest
 import zmqcluster as zc
 from tests.simulation.durable.jobs.random_jobs import Program, draw
 from zmqcluster.durable.jobs.pool import node_jobs
-from zmqcluster.durable.jobs.replay import History, Turn
+from zmqcluster.durable.jobs.replay import JobHistory, Turn
 from zmqcluster.durable.jobs.steps import STEPS
 from zmqcluster.testing.environments import NodeEnvironment
 from zmqcluster.testing.simulated_store import SimulatedStore
@@ -118,7 +118,7 @@ def test_losses_with_more_seeds(soak_seeds: Sequence[int]) -> None:
     check_seeds(soak_seeds)
 
 
-class HistoryByName(History):
+class HistoryByName(JobHistory):
     def turns(self) -> dict[str, Turn]:
         return {name: (0, 0) for name, record in self.steps.items() if record.has_ended}
 
@@ -126,7 +126,7 @@ class HistoryByName(History):
 @pytest.mark.parametrize(
     ("target", "bug", "seed", "problem"),
     [
-        ("api.History", HistoryByName, 7, "two branches"),
+        ("api.JobHistory", HistoryByName, 7, "two branches"),
         ("replay.DeliveryOrder._record_cancelled", lambda *_: None, 0, "ran after their end"),
         ("replay.ReplayedTimeouts.expire_for", lambda *_: False, 187, "two branches"),
         ("replay.REACTION_ITERATIONS", 1, 74, "two branches"),

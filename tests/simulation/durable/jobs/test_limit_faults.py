@@ -10,7 +10,7 @@ import pytest
 from tests.simulation.durable.jobs.limit_faults import Limits
 from zmqcluster.durable.jobs import commands
 from zmqcluster.durable.limits.permits import ServerPermits
-from zmqcluster.durable.limits.protocol import Pace, RateWindow
+from zmqcluster.durable.limits.protocol import GrantPace, RateWindow
 from zmqcluster.durable.limits.server import LimitServer
 
 SEEDS_COUNT = 28
@@ -66,7 +66,7 @@ def grant_counts_twice(patch: pytest.MonkeyPatch) -> str:
     def on_resume(permits: ServerPermits) -> None:
         for step, permit in permits._job.permits.items():
             if permit.status != "asked":
-                permits.grant(step, permit, Pace())
+                permits.grant(step, permit, GrantPace())
 
     patch.setattr(ServerPermits, "on_resume", on_resume)
     return "uses a grant again|exceed the rate"

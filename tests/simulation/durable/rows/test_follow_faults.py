@@ -11,7 +11,7 @@ from tests.simulation.durable.campaigns import every
 from tests.simulation.durable.rows.follow_faults import Followers
 from zmqcluster.durable.commit.committer import Committer
 from zmqcluster.durable.workers.follow.follower import Feed
-from zmqcluster.durable.workers.follow.publisher import Publisher
+from zmqcluster.durable.workers.follow.publisher import LogPublisher
 
 SEEDS_PER_BUG = 200  # at most
 SEEDS_STEP = 10  # a run takes four nodes and a long virtual time, so CI takes every tenth seed
@@ -53,7 +53,7 @@ def pushes_are_trusted_to_arrive(patch: pytest.MonkeyPatch) -> None:
 
 
 def followers_are_never_removed(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Publisher, "_remove", lambda *_: None)
+    patch.setattr(LogPublisher, "_remove", lambda *_: None)
 
 
 @pytest.mark.parametrize(

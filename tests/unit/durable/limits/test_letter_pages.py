@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.durable.limits.backlog import Backlog
+from zmqcluster.durable.limits.backlog import PermitBacklog
 from zmqcluster.durable.limits.settings import key_of_limit
 from zmqcluster.durable.mail.letter import post
 from zmqcluster.durable.state.saved_state import own_state
@@ -51,14 +51,14 @@ async def test_a_grant_follows_a_page_whose_last_letter_is_held():
 
 
 async def test_a_letter_that_fails_loses_and_repeats_no_other(monkeypatch):
-    add, failures = Backlog.add, [MemoryError]
+    add, failures = PermitBacklog.add, [MemoryError]
 
     def add_and_fail(backlog, request):
         add(backlog, request)
         if request.priority == 3 and failures:
             raise failures.pop()
 
-    monkeypatch.setattr(Backlog, "add", add_and_fail)
+    monkeypatch.setattr(PermitBacklog, "add", add_and_fail)
     await pages.set(running=0)
     await senders["a"].begin([1, 2, 3, 4])
     await asyncio.sleep(60)

@@ -7,13 +7,13 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from zmqcluster.durable.state.walker import Pace, pages_of, walk
+from zmqcluster.durable.state.walker import WalkPace, pages_of, walk
 from zmqcluster.stores.row_store import Page
 
 pytestmark = pytest.mark.usefixtures("store")  # for a node with virtual time
 
 
-async def walked(items_count: int, pace: Pace, visit_s: list[float]) -> list[tuple[float, int]]:
+async def walked(items_count: int, pace: WalkPace, visit_s: list[float]) -> list[tuple[float, int]]:
     """Return when each visit began, and the size of its page. The visits take ``visit_s``, and then no time."""
     now_s = asyncio.get_running_loop().time
     began_s = now_s()
@@ -34,10 +34,10 @@ async def walked(items_count: int, pace: Pace, visit_s: list[float]) -> list[tup
 
 
 async def test_fixed_pace_pauses_after_each_page() -> None:
-    assert await walked(5, Pace(2, 0.5), []) == [(0, 2), (0.5, 2), (1, 1)]
-    assert await walked(0, Pace(2, 0.5), []) == []
+    assert await walked(5, WalkPace(2, 0.5), []) == [(0, 2), (0.5, 2), (1, 1)]
+    assert await walked(0, WalkPace(2, 0.5), []) == []
 
 
 async def test_pages_grow_while_they_are_quick_and_shrink_after_a_slow_one() -> None:
-    pace = Pace(20, 1.0, page_count_min=2, pause_share=0.5)
+    pace = WalkPace(20, 1.0, page_count_min=2, pause_share=0.5)
     assert await walked(40, pace, [1, 0, 3]) == [(0, 2), (1.5, 8), (1.5, 20), (5.5, 5), (5.5, 5)]

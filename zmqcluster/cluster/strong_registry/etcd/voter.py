@@ -43,7 +43,7 @@ from zmqcluster.etcd.settings import Etcd
 from zmqcluster.etcd.transactions import (
     EtcdRefusal,
     EtcdUnanswered,
-    Transaction,
+    TransactionResult,
     WatchEnded,
     delete,
     has_value,
@@ -314,7 +314,7 @@ class EtcdVoter:
         self._answer(NameRefused(request.claim, *holder_of(found.records[0])))
         return found.revision
 
-    async def _put(self, claim: EtcdClaim, lease: int) -> Transaction | None:
+    async def _put(self, claim: EtcdClaim, lease: int) -> TransactionResult | None:
         """Put the name with ``lease`` if nobody has it, else read who has it; None: etcd has done neither."""
         try:
             guard = await self._lease.guard()

@@ -24,7 +24,7 @@ DOUBLINGS_MAX = 4  # of ``retry_ms``
 
 
 @dataclass(slots=True)
-class Query:
+class PendingLookup:
     """A lookup that waits for the answers of a majority."""
 
     ref: Any
@@ -51,7 +51,7 @@ class HolderQueries:
         self._voters = voters
         self._limits = limits
         self._voters_differ = voters_differ
-        self._queries: dict[int, Query] = {}
+        self._queries: dict[int, PendingLookup] = {}
         self._count = 0
         self.wake_ms = NEVER_MS  # nothing is due before
 
@@ -59,7 +59,7 @@ class HolderQueries:
         """Reply (pid, token) of the holder of ``name``, or None, to ``ref``."""
         self._count += 1
         asked, unasked = self._voters.quickest()
-        query = Query(ref, name, until_ms, unasked, now_ms + self._limits.retry_ms if unasked else None)
+        query = PendingLookup(ref, name, until_ms, unasked, now_ms + self._limits.retry_ms if unasked else None)
         self._queries[self._count] = query
         self._wake_at(query.wake_ms)
         return self._ask(self._count, query, asked)
@@ -109,11 +109,11 @@ class HolderQueries:
         self.wake_ms = min((query.wake_ms for query in self._queries.values()), default=NEVER_MS)
         return effects
 
-    def _ask(self, number: int, query: Query, voters: Iterable[str]) -> list[Effect]:
+    def _ask(self, number: int, query: PendingLookup, voters: Iterable[str]) -> list[Effect]:
         message = HolderQuery(number, query.turn, query.name)
         return [Send(voter, message) for voter in voters]
 
-    def _ask_others(self, number: int, query: Query) -> list[Effect]:
+    def _ask_others(self, number: int, query: PendingLookup) -> list[Effect]:
         unasked, query.unasked, query.retry_ms = query.unasked, [], None
         return self._ask(number, query, filter(self._voters.is_up, unasked))
 

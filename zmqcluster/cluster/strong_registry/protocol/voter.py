@@ -81,7 +81,7 @@ class LentName:
 
 
 @dataclass(slots=True)
-class Lease:
+class NodeLease:
     """The lease of one incarnation of a node, and what it claims."""
 
     owner: Pid
@@ -132,7 +132,7 @@ class Voter:
         self._token = 0  # the greatest that was given or seen
         self.voters_of: dict[str, tuple[str, ...]] = {}  # by node, its configuration
         self._names: dict[Key, LentName] = {}
-        self._leases: dict[Pid, Lease] = {}
+        self._leases: dict[Pid, NodeLease] = {}
         self._owners: dict[str, Pid] = {}  # by node, the owner of its present lease
         self._unanswered: dict[str, None] = {}  # the nodes that were heard during the silence
         self._too_long: dict[str, Pid] = {}  # by node, the owner whose lease was refused
@@ -232,7 +232,7 @@ class Voter:
         lease = self._leases.get(start.owner)
         was_known = lease is not None
         if lease is None:
-            lease = self._leases[start.owner] = Lease(start.owner, 0, self.voters_of.get(node, ()))
+            lease = self._leases[start.owner] = NodeLease(start.owner, 0, self.voters_of.get(node, ()))
             self._effects.append(Emit(LeaseStarted(node)))
         lease.until_ms = now_ms + self._limits.hold_ms
         lease.start_ms = start.sent_ms
@@ -248,7 +248,7 @@ class Voter:
         for claim in list(self._leases.pop(owner).claims.values()):
             self._remove(claim)
 
-    def _list_claims(self, lease: Lease | None, start: LeaseStart) -> None:
+    def _list_claims(self, lease: NodeLease | None, start: LeaseStart) -> None:
         """Handle the requests of one part. After the last one, free what is not listed."""
         if lease is None:
             return  # it ended after the first part; the next renewal starts another
@@ -269,7 +269,7 @@ class Voter:
             answer = HolderAnswer(query.query, query.turn, lent.holder.id, lent.holder.pid, token)
         self._effects.append(Send(node, answer))
 
-    def _request(self, lease: Lease, request: NameRequest) -> None:
+    def _request(self, lease: NodeLease, request: NameRequest) -> None:
         lent = self._names.get(request.name)
         if lent is None:
             lent = self._names[request.name] = LentName()
@@ -295,7 +295,7 @@ class Voter:
             if not holder.token and claim.rank < holder.rank:
                 self._tell(holder, GrantWanted(holder.id, holder.attempt))
 
-    def _confirm(self, lease: Lease, confirmation: GrantConfirmation) -> None:
+    def _confirm(self, lease: NodeLease, confirmation: GrantConfirmation) -> None:
         claim = lease.claims.get(confirmation.claim)
         if claim is None or self._names[claim.name].holder is not claim:
             return

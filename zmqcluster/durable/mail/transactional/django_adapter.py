@@ -24,7 +24,7 @@ from django.utils.connection import ConnectionProxy
 from zmqcluster.durable.mail.transactional.transaction import SyncTransaction
 from zmqcluster.errors import ConfigError
 from zmqcluster.integrations.django.private_names import is_in_atomic, is_manual, move_hooks_first
-from zmqcluster.stores.mail_insert import SERVER_START_US, Insert
+from zmqcluster.stores.mail_insert import SERVER_START_US, InsertStatement
 
 __all__ = ["DjangoTransaction", "after_commit", "has_writes", "waiting_callbacks"]
 
@@ -52,7 +52,7 @@ class DjangoTransaction(SyncTransaction):
         self._connection.validate_thread_sharing()
         self._connection.ensure_connection()  # in async code it raises, as a query does
 
-    def execute(self, insert: Insert) -> bool:
+    def execute(self, insert: InsertStatement) -> bool:
         try:
             with self._connection.cursor() as cursor:
                 if self._connection.alias not in PROBED:

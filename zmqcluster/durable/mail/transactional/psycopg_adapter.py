@@ -11,7 +11,7 @@ from psycopg import AsyncConnection, AsyncCursor, Connection, Cursor
 from psycopg.rows import tuple_row
 
 from zmqcluster.durable.mail.transactional.transaction import AsyncTransaction, SyncTransaction
-from zmqcluster.stores.mail_insert import Insert
+from zmqcluster.stores.mail_insert import InsertStatement
 
 __all__ = ["AsyncPsycopgTransaction", "PsycopgTransaction"]
 
@@ -20,7 +20,7 @@ class PsycopgTransaction(SyncTransaction):
     def __init__(self, connection: Connection[Any]) -> None:
         self._connection = connection
 
-    def execute(self, insert: Insert) -> bool:
+    def execute(self, insert: InsertStatement) -> bool:
         text = insert.text.encode(self._connection.info.encoding)
         with Cursor(self._connection, row_factory=tuple_row) as cursor:
             return cursor.execute(text, insert.values, prepare=False).fetchone() is not None
@@ -30,7 +30,7 @@ class AsyncPsycopgTransaction(AsyncTransaction):
     def __init__(self, connection: AsyncConnection[Any]) -> None:
         self._connection = connection
 
-    async def execute(self, insert: Insert) -> bool:
+    async def execute(self, insert: InsertStatement) -> bool:
         text = insert.text.encode(self._connection.info.encoding)
         async with AsyncCursor(self._connection, row_factory=tuple_row) as cursor:
             await cursor.execute(text, insert.values, prepare=False)

@@ -1,11 +1,11 @@
 """``enqueue.using(connection)``: inserts a stored message (a *letter*) in the user's own transaction.
 
-    the caller's thread    Send ─────────────────────> INSERT ... COMMIT ──> the framework's hook
-    the node's loop          └──> Outbox: the letter ────┘                     └──> a hint to the receiver
+    the caller's thread    TransactionalSend ────────────> INSERT ... COMMIT ──> the framework's hook
+    the node's loop          └──> LetterMaker: the letter ───┘                        └──> a hint to the receiver
 
-``Send`` is one call. It asks the node's ``Outbox`` for a ``PendingLetter``, and writes that through the adapter that
-``transaction_of`` has chosen. It never commits, and never retries. A store that is not PostgreSQL cannot join the
-transaction: the hook then enqueues the letter.
+``TransactionalSend`` is one call. It asks the node's ``LetterMaker`` for a ``PendingLetter``, and writes that through
+the adapter that ``transaction_of`` has chosen. It never commits, and never retries. A store that is not PostgreSQL
+cannot join the transaction: the hook then enqueues the letter.
 
 A *hint* tells the receiver to read its inbox. It may be lost, because a periodic scan finds every letter. A hint starts
 its worker, whose ``init`` may have effects, so there is none before a letter is known to be committed. Letters may
@@ -35,17 +35,17 @@ from zmqcluster.errors import CallTimeout, ClusterError, ConfigError
 from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.wall_clock import wall_clock
-from zmqcluster.stores.mail_insert import Insert, MailLocation
+from zmqcluster.stores.mail_insert import InsertStatement, MailLocation
 from zmqcluster.stores.row_store import InboxRange, Letter
 from zmqcluster.stores.store import Key
 from zmqcluster.system.threads import ThreadExecutor
 
-__all__ = ["OtherDatabase", "Send", "transaction_of"]
+__all__ = ["OtherDatabase", "TransactionalSend", "transaction_of"]
 
 log = logging.getLogger("zmqcluster.durable")
 
 Find = Callable[[], Coroutine[Any, Any, MailLocation]]
-OUTBOX: NodeKey[Outbox] = NodeKey("workers.outbox")
+OUTBOX: NodeKey[LetterMaker] = NodeKey("workers.outbox")
 POLLED_MAX = 1_000  # letters; further ones are left to the scan
 POLL_PAUSES_S = (0.001, 0.002, 0.005, 0.02, 0.05, 0.2, 0.5, 1.0)
 NO_STORE = "enqueue.using() needs the store of the nodes: set store= or ZMQCLUSTER_STORE here too. Nothing was sent"
@@ -55,13 +55,13 @@ WEAKER = (
 )
 
 
-def current_outbox(wakers: Wakers) -> Outbox:
+def current_outbox(wakers: Wakers) -> LetterMaker:
     """Return the outbox of the running node. Raises ConfigError if the node's store has no mail."""
     node_local = current_scheduler().node_local
-    return node_local.get(OUTBOX) or node_local.setdefault(OUTBOX, Outbox(wakers))
+    return node_local.get(OUTBOX) or node_local.setdefault(OUTBOX, LetterMaker(wakers))
 
 
-class Outbox:
+class LetterMaker:
     """The part of a send that runs on the node: it finds the table of letters, and makes letters with unique ids."""
 
     def __init__(self, wakers: Wakers) -> None:
@@ -181,12 +181,12 @@ class OtherDatabase(ConfigError):
 class PendingLetter:
     """A letter between its creation on the node and the commit of the user's transaction. Any thread may hold it."""
 
-    outbox: Outbox
+    outbox: LetterMaker
     table: MailLocation | None
     letter: Letter
 
     @contextmanager
-    def inserting(self, table: MailLocation, transaction: Transaction) -> Iterator[Insert]:
+    def inserting(self, table: MailLocation, transaction: Transaction) -> Iterator[InsertStatement]:
         """Yield the INSERT, and turn errors of the setup into ConfigError.
 
         Other errors stay those of the library, for the caller's retries.
@@ -262,7 +262,7 @@ NOT_SENT = "enqueue.using() has sent nothing: this process cannot reach its stor
 
 
 @dataclass(frozen=True, slots=True, repr=False)
-class Send:
+class TransactionalSend:
     """One call of ``enqueue.using(connection)``. Only the caller's thread or task uses the connection.
 
     ``timeout_s`` bounds the wait for the node. The INSERT has the timeouts of its connection.

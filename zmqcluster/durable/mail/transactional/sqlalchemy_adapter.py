@@ -24,7 +24,7 @@ from zmqcluster.durable.mail.transactional.transaction import AsyncTransaction, 
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.private_names import private_attribute
 from zmqcluster.runtime.current_test import current_test
-from zmqcluster.stores.mail_insert import Insert
+from zmqcluster.stores.mail_insert import InsertStatement
 
 __all__ = ["AlchemyTransaction", "AsyncAlchemyTransaction"]
 
@@ -67,7 +67,7 @@ class AlchemyTransaction(SyncTransaction):
             if not _is_flushing(given):
                 given.flush()  # or the letter would be committed before rows that may yet be refused
 
-    def execute(self, insert: Insert) -> bool:
+    def execute(self, insert: InsertStatement) -> bool:
         statement = text(insert.text % {name: f":{name}" for name in insert.values})
         return self._connection.execute(statement, insert.values).first() is not None
 
@@ -101,7 +101,7 @@ class AsyncAlchemyTransaction(AsyncTransaction):
         self._sync.begin()
         self.is_postgres = self._sync.is_postgres
 
-    async def execute(self, insert: Insert) -> bool:
+    async def execute(self, insert: InsertStatement) -> bool:
         return await self._given.run_sync(lambda _: self._sync.execute(insert))
 
     def on_commit(self, callback: Callable[[], None]) -> bool:

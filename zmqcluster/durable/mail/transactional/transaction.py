@@ -10,7 +10,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from zmqcluster.stores.mail_insert import Insert
+from zmqcluster.stores.mail_insert import InsertStatement
 
 __all__ = ["AsyncTransaction", "SyncTransaction", "Transaction"]
 
@@ -30,7 +30,7 @@ class SyncTransaction(Transaction, ABC):
         """Connect, if the library does that lazily."""
 
     @abstractmethod
-    def execute(self, insert: Insert) -> bool:
+    def execute(self, insert: InsertStatement) -> bool:
         """Return whether the letter was written. Raises the errors of the library."""
 
 
@@ -42,5 +42,5 @@ class AsyncTransaction(Transaction, ABC):
         """As in ``SyncTransaction``."""
 
     @abstractmethod
-    async def execute(self, insert: Insert) -> bool:
+    async def execute(self, insert: InsertStatement) -> bool:
         """As in ``SyncTransaction``."""

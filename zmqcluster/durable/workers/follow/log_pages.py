@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from zlib import crc32
 
 from zmqcluster.durable.rows.collection import PAGE_ROWS, RowReader
-from zmqcluster.durable.rows.stored_format import LOG, Head, position_key, saved_heads
+from zmqcluster.durable.rows.stored_format import LOG, CollectionHead, position_key, saved_heads
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.errors import ConfigError, DecodeError
 from zmqcluster.stores.row_store import Stage
@@ -94,7 +94,7 @@ async def _read_page(key: Key, attribute: str, cursor: Cursor, saved: Saved) -> 
         life, heads = saved_heads(saved.state)
         head = heads.get(attribute)
         if head is None or head.type != LOG:
-            head = Head(LOG, "")
+            head = CollectionHead(LOG, "")
         problem = _check(cursor, life_of(life, head.collection), saved.revision, head)
         if problem is not None:
             return problem
@@ -106,7 +106,7 @@ async def _read_page(key: Key, attribute: str, cursor: Cursor, saved: Saved) -> 
         return _failed(cursor, error)
 
 
-def _check(cursor: Cursor, life: int, revision: int, head: Head) -> LogPage | None:
+def _check(cursor: Cursor, life: int, revision: int, head: CollectionHead) -> LogPage | None:
     """Return the problem of a cursor that cannot continue in this log."""
     if cursor.life not in (None, life):
         return LogPage(cursor, [], problem=REPLACED, detail="the log was deleted, or the position is of another one")
@@ -119,7 +119,7 @@ def _check(cursor: Cursor, life: int, revision: int, head: Head) -> LogPage | No
     return None
 
 
-async def _read_rows(key: Key, life: int, head: Head, cursor: Cursor, revision: int) -> LogPage:
+async def _read_rows(key: Key, life: int, head: CollectionHead, cursor: Cursor, revision: int) -> LogPage:
     """Read the page after a cursor, and the item before it, to compare its checksum.
 
     A commit may have deleted rows since ``revision``.

@@ -34,7 +34,7 @@ from zmqcluster.runtime.current_node import is_connected, node
 from zmqcluster.runtime.process import monitor, send, spawn
 from zmqcluster.stores.store import Key
 
-__all__ = ["FOLLOWER", "PUBLISHER", "READ_S_MAX", "Publisher", "Push", "bytes_of", "names_of_logs", "tell"]
+__all__ = ["FOLLOWER", "PUBLISHER", "READ_S_MAX", "LogPublisher", "Push", "bytes_of", "names_of_logs", "tell"]
 
 PUBLISHER, FOLLOWER = "zmqcluster.publisher:", "zmqcluster.follower:"  # and the kind: the names of the processes
 PUSH_BYTES_MAX = 1024 * 1024  # to one node in one turn of the event loop
@@ -64,7 +64,7 @@ def bytes_of(values: list[bytes]) -> int:
     return sum(map(len, values)) + ROW_BYTES * len(values)
 
 
-class Publisher(GenServer):
+class LogPublisher(GenServer):
     """A child of the ``Workers`` of a class that has a Log."""
 
     def init(self, kind: str) -> None:
@@ -75,7 +75,7 @@ class Publisher(GenServer):
         self._addresses: dict[Pid, dict[Address, None]] = {}  # by follower
         self._pushes: dict[Pid, list[Push]] = {}  # of this turn
         self._reading: set[object] = set()  # the nodes for which a read is running
-        at_end(current_pid(), Publisher, self._on_exit)
+        at_end(current_pid(), LogPublisher, self._on_exit)
         for peer in node().nodes("this", "connected"):
             tell(FOLLOWER + kind, peer, ("started", self._scheduler.node))
 

@@ -12,8 +12,8 @@ from typing import Any, NoReturn
 from zlib import crc32
 
 from zmqcluster.core import is_in_durable
-from zmqcluster.durable.rows.collection import Iteration
-from zmqcluster.durable.rows.log import Mark, Position, parse_position
+from zmqcluster.durable.rows.collection import RowIteration
+from zmqcluster.durable.rows.log import LogMark, Position, parse_position
 from zmqcluster.durable.rows.stored_format import decode_value
 from zmqcluster.durable.state.saved_state import own_state
 from zmqcluster.durable.workers.follow.follower import STOPPED, UNCHECKED, Place, Waiter, follower_of
@@ -22,7 +22,7 @@ from zmqcluster.durable.workers.follow.publisher import names_of_logs
 from zmqcluster.errors import ClusterError, ConfigError, DecodeError, LogReplaced, LogTrimmed, NoMember, UsageError
 from zmqcluster.otp.streams.resumable import ON_FOLLOW
 
-__all__ = ["Reader", "WorkerLog", "log_properties"]
+__all__ = ["LogReader", "WorkerLog", "log_properties"]
 
 
 def log_properties(server: type[Any]) -> dict[str, property]:
@@ -44,10 +44,10 @@ class WorkerLog:
         self._address = (name, attribute)
         self._title = f"{kind}[{name!r}].{attribute}"
 
-    def follow(self, after: int | str | None = None) -> Reader:
+    def follow(self, after: int | str | None = None) -> LogReader:
         number, mark = parse_position(after)
         cursor = Cursor(None if number is None else number + 1, *(mark or ()))
-        return Reader(self, cursor, None if number is None else str(after))
+        return LogReader(self, cursor, None if number is None else str(after))
 
     def __getattr__(self, name: str) -> NoReturn:
         raise AttributeError(f"outside of its worker, a Log has only follow(): use {name} in a handler, and call that")
@@ -59,7 +59,7 @@ class WorkerLog:
         return f"<Log {self._title}>"
 
 
-class Reader(Iteration[tuple[Position, Any]]):
+class LogReader(RowIteration[tuple[Position, Any]]):
     """After a timeout, a cancellation or an error, the next read continues at the same item."""
 
     def __init__(self, log: WorkerLog, cursor: Cursor, after: str | None) -> None:
@@ -93,7 +93,7 @@ class Reader(Iteration[tuple[Position, Any]]):
         self._taken_count += 1
         if self._after is None:
             self._after = str(number - 1)
-        return Position._of(number, Mark(life, era, crc32(value))), item
+        return Position._of(number, LogMark(life, era, crc32(value))), item
 
     async def aclose(self) -> None:
         """End the iteration, also for a task that waits in it. A reader that is just dropped needs no closing."""

@@ -103,7 +103,7 @@ __all__ = ["LocalShards", "Shard", "ShardedLayout", "address_prefix", "shard_of"
 log = logging.getLogger("zmqcluster.cluster")
 
 
-class Host(Protocol):
+class ShardHost(Protocol):
     """The part of ``Directory`` that a shard needs."""
 
     def open_shard(self, number: int, count: int, shard: Pid) -> LocalShards: ...
@@ -120,7 +120,7 @@ class Shard(GenServer):
         if directory is None:
             raise UsageError(f"the Workers of {kind!r} do not run on {scheduler.node}")
         trap_exits(True)
-        self._host = cast(Host, directory)
+        self._host = cast(ShardHost, directory)
         self._number = number
         self._local = self._host.open_shard(number, count, current_pid())
         at_end(current_pid(), Shard, partial(self._local.kill, number))

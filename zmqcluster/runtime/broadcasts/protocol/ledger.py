@@ -36,7 +36,16 @@ from zmqcluster.runtime.broadcasts.protocol.first_sessions import plan_first_ses
 from zmqcluster.runtime.broadcasts.protocol.notices import FIRST_USE, Departed, Dropped, Greeting, Notice, Total
 
 __all__ = [
-    "RETURN_S", "Account", "Effect", "EndOfKept", "Ledger", "Peer", "Report", "SendKept", "Tell", "forget_oldest",
+    "RETURN_S",
+    "Effect",
+    "EndOfKept",
+    "Ledger",
+    "PeerAccount",
+    "PeerIncarnation",
+    "ReportGap",
+    "SendKept",
+    "Tell",
+    "forget_oldest",
 ]
 
 RETURN_S = 10.0  # for a lost node to return and say what was missed. After that, anything may have been
@@ -46,7 +55,7 @@ DEPARTURES_MAX = 1_000
 TOLD_PEERS_MAX = 3  # each node tells so many of a departure, and they pass it on if it is news
 
 
-class Peer(NamedTuple):
+class PeerIncarnation(NamedTuple):
     """One incarnation of another node."""
 
     node: str
@@ -79,7 +88,7 @@ class EndOfKept(NamedTuple):
     uptime_ms: int
 
 
-class Report(NamedTuple):
+class ReportGap(NamedTuple):
     """Send ``Lagged`` to the receivers of ``key`` on this node; to all in the scope if that is None.
 
     Attributes:
@@ -93,23 +102,23 @@ class Report(NamedTuple):
     key: Key | None = None
     lost_count: int = 0
     cause: Literal["slow", "lost", "unreachable"] = "lost"
-    account: Account | None = None
+    account: PeerAccount | None = None
     is_repairable: bool = False
     ends_first_broadcasts: bool = False
     may_return: bool = False
 
 
-Effect = Tell | SendKept | EndOfKept | Report
+Effect = Tell | SendKept | EndOfKept | ReportGap
 
 
 # --- records
 
 
 @dataclass(slots=True, eq=False, weakref_slot=True)
-class Account:
+class PeerAccount:
     """What this node and one peer have sent each other. The core counts each broadcast in ``sent`` or ``received``."""
 
-    peer: Peer
+    peer: PeerIncarnation
     started_s: float  # of the peer, by this node's clock; an estimate until it has greeted
     sent: Totals = field(default_factory=Totals)  # by scope, with the dropped ones
     received: Totals = field(default_factory=Totals)  # has each scope that it has named
@@ -129,7 +138,7 @@ class Account:
 
 
 @frozen
-class Departure:
+class DepartedPublisher:
     """A publisher that has departed. Subscribers of this node know of all that they have missed until ``noted_s``."""
 
     node: str
@@ -158,12 +167,12 @@ class Ledger:
         self.started_s = now_s
         self.first = first
         self.latest_s = LatestTimes()
-        self.up: dict[str, Account] = {}
+        self.up: dict[str, PeerAccount] = {}
         self._name = name
-        self._lost: dict[str, Account] = {}  # after a session that ended without a goodbye, the oldest first
+        self._lost: dict[str, PeerAccount] = {}  # after a session that ended without a goodbye, the oldest first
         self._missed_s: dict[str, dict[str, float]] = {}  # by absent node and scope, its latest direct broadcast
         self._widened_s: dict[str, float] = {}  # see ``on_widened``
-        self._departures: dict[tuple[str, int], Departure] = {}  # by node and incarnation, the oldest first
+        self._departures: dict[tuple[str, int], DepartedPublisher] = {}  # by node and incarnation, the oldest first
 
     # --- this node as a publisher
 
@@ -186,7 +195,7 @@ class Ledger:
     def on_listening(self, node: str) -> None:
         self.up[node].is_listening = True
 
-    def _account_for_absence(self, account: Account, now_s: float) -> list[Effect]:
+    def _account_for_absence(self, account: PeerAccount, now_s: float) -> list[Effect]:
         """Return what this node says of its own broadcasts at the start of a session."""
         node = account.peer.node
         missed_s = self.latest_s.copy()
@@ -203,7 +212,7 @@ class Ledger:
         account.foreign_gaps.clear()
         return effects
 
-    def _begin_first_session(self, account: Account, missed_s: dict[str, float], now_s: float) -> list[Effect]:
+    def _begin_first_session(self, account: PeerAccount, missed_s: dict[str, float], now_s: float) -> list[Effect]:
         node = account.peer.node
         kept = self.first.meant_for(node)
         if account.peer.is_hidden:  # it may have got a direct broadcast in this session already
@@ -222,7 +231,7 @@ class Ledger:
             *(EndOfKept(node, scope, _ms(gap_s)) for scope, gap_s in plan.gaps_after_s.items()),
         ]
 
-    def _total(self, account: Account, scope: str, *, has_gap: bool = False, uptime_s: float = 0.0) -> Effect:
+    def _total(self, account: PeerAccount, scope: str, *, has_gap: bool = False, uptime_s: float = 0.0) -> Effect:
         """A gap of unknown length counts as one broadcast. So it is also reported if this notice is lost."""
         if has_gap:
             account.sent[scope] += 1
@@ -230,7 +239,7 @@ class Ledger:
 
     # --- sessions
 
-    def on_up(self, peer: Peer, started_s: float, now_s: float) -> list[Effect]:
+    def on_up(self, peer: PeerIncarnation, started_s: float, now_s: float) -> list[Effect]:
         """Begin a session. ``started_s`` is an estimate of the peer's start."""
         effects: list[Effect] = []
         account = self._lost.pop(peer.node, None)
@@ -240,7 +249,7 @@ class Ledger:
             effects += self._depart(account, now_s, now_s, is_final=True)
             account = None
         if account is None:
-            account = Account(peer, min(started_s, now_s))
+            account = PeerAccount(peer, min(started_s, now_s))
         else:
             account.has_died = False  # a proxy that was down looks like a death
             account.widened_scopes |= {scope for scope, known_s in self._widened_s.items() if known_s >= account.lost_s}
@@ -267,7 +276,7 @@ class Ledger:
         self._lost[node] = account
         forget_oldest(self._lost, LOST_NODES_MAX)
 
-    def lost_account(self, node: str) -> Account | None:
+    def lost_account(self, node: str) -> PeerAccount | None:
         return self._lost.get(node)
 
     def deadline_s(self) -> float:
@@ -286,7 +295,7 @@ class Ledger:
                 effects += self._depart(account, account.lost_s, now_s, is_final=False)
         return effects
 
-    def _accounts(self) -> list[Account]:
+    def _accounts(self) -> list[PeerAccount]:
         return [*self.up.values(), *self._lost.values()]
 
     # --- this node as a receiver
@@ -305,7 +314,7 @@ class Ledger:
         account.doubted_scopes.discard(scope)
         account.widened_scopes.discard(scope)
         if was_running and (has_missed or may_be_uncounted):
-            return [Report(node, scope, account=account, is_repairable=True)]
+            return [ReportGap(node, scope, account=account, is_repairable=True)]
         return []
 
     def on_dropped(self, node: str, dropped: Dropped, *, was_running: bool, is_first: bool = False) -> list[Effect]:
@@ -315,8 +324,8 @@ class Ledger:
         if not was_running:
             return []
         if is_first and dropped.key is None:
-            return [Report(node, dropped.scope, account=account, is_repairable=True, ends_first_broadcasts=True)]
-        return [Report(node, dropped.scope, dropped.key, dropped.count, "lost" if is_first else "slow", account)]
+            return [ReportGap(node, dropped.scope, account=account, is_repairable=True, ends_first_broadcasts=True)]
+        return [ReportGap(node, dropped.scope, dropped.key, dropped.count, "lost" if is_first else "slow", account)]
 
     # --- departures
 
@@ -351,7 +360,9 @@ class Ledger:
         has_met = account is not None and account.has_greeted  # a session may have come up on this side alone
         if has_met or now_s - self.started_s >= uptime_to_report_s(now_s - started_s, now_s - ended_s):
             effects += _reports(notice.node, notice.scopes, account, may_return=not notice.is_final)
-        news = Departure(notice.node, notice.incarnation, notice.scopes, started_s, ended_s, now_s, notice.is_final)
+        news = DepartedPublisher(
+            notice.node, notice.incarnation, notice.scopes, started_s, ended_s, now_s, notice.is_final
+        )
         return effects + self._spread(news)
 
     def _is_known(self, notice: Departed, ended_s: float) -> bool:
@@ -360,21 +371,23 @@ class Ledger:
             return False
         return known.is_final or known.noted_s >= ended_s
 
-    def _leave_to_account(self, account: Account, scopes: Iterable[str]) -> None:
+    def _leave_to_account(self, account: PeerAccount, scopes: Iterable[str]) -> None:
         """This node will judge that publisher by itself, but the name of a scope may have been lost on its way."""
         for scope in scopes:
             account.received.setdefault(scope, 0)
             if account.doubted_scopes:
                 account.doubted_scopes.add(scope)
 
-    def _depart(self, account: Account, ended_s: float, now_s: float, *, is_final: bool) -> list[Effect]:
+    def _depart(self, account: PeerAccount, ended_s: float, now_s: float, *, is_final: bool) -> list[Effect]:
         peer = account.peer
         if not account.received or not peer.is_meshed:
             return []
         scopes = tuple(account.received)
-        return self._spread(Departure(peer.node, peer.incarnation, scopes, account.started_s, ended_s, now_s, is_final))
+        return self._spread(
+            DepartedPublisher(peer.node, peer.incarnation, scopes, account.started_s, ended_s, now_s, is_final)
+        )
 
-    def _spread(self, departure: Departure) -> list[Effect]:
+    def _spread(self, departure: DepartedPublisher) -> list[Effect]:
         """Remember a departure for the absent nodes, and tell the next peers in the order of their names."""
         now_s = departure.noted_s
         key = (departure.node, departure.incarnation)
@@ -393,8 +406,12 @@ class Ledger:
         return [Tell(node, departure.notice(now_s)) for node in peers[:TOLD_PEERS_MAX]]
 
 
-def _reports(publisher: str, scopes: Iterable[str], account: Account | None, may_return: bool = False) -> list[Effect]:
-    return [Report(publisher, each, None, 0, "unreachable", account, may_return=may_return) for each in sorted(scopes)]
+def _reports(
+    publisher: str, scopes: Iterable[str], account: PeerAccount | None, may_return: bool = False
+) -> list[Effect]:
+    return [
+        ReportGap(publisher, each, None, 0, "unreachable", account, may_return=may_return) for each in sorted(scopes)
+    ]
 
 
 def forget_oldest(records: dict[Any, Any], count_max: int) -> None:

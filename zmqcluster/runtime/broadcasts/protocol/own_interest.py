@@ -75,7 +75,7 @@ class Unconfirmed(NamedTuple):
 
 
 @mutable
-class Told:
+class ToldInterest:
     """What one peer has been told of one scope."""
 
     extent: str
@@ -88,7 +88,7 @@ class Told:
 class Scope:
     start: Wish
     is_routed: bool
-    told: dict[str, Told]  # by peer
+    told: dict[str, ToldInterest]  # by peer
     is_running: bool = True
     filters: dict[Filter, Wish] = field(default_factory=dict)
     wanted_count: int = 0  # with the filters that were withdrawn
@@ -97,7 +97,7 @@ class Scope:
 
 
 @mutable
-class PeerRecord:
+class InformedPeer:
     is_hidden: bool
     may_run: Callable[[str], bool]  # a scope
     default_extent: str  # of the scopes that it has not been told of
@@ -110,7 +110,7 @@ class OwnInterest:
 
     def __init__(self) -> None:
         self._scopes: dict[str, Scope] = {}
-        self._peers: dict[str, PeerRecord] = {}
+        self._peers: dict[str, InformedPeer] = {}
         self._number = 0
         self._lingering: dict[tuple[str, Filter], float] = {}  # until when, the earliest first
         self._changed_scopes: dict[str, None] = {}  # ``flush`` reviews these for all peers
@@ -192,7 +192,7 @@ class OwnInterest:
         """Begin a session, and return the scopes that its greeting names."""
         running = tuple(name for name, scope in self._scopes.items() if scope.is_running)
         are_named = len(running) <= GREETED_SCOPES_MAX
-        peer = self._peers[node] = PeerRecord(is_hidden, may_run, NOTHING if are_named else EVERYTHING)
+        peer = self._peers[node] = InformedPeer(is_hidden, may_run, NOTHING if are_named else EVERYTHING)
         for scope in self._scopes.values():
             scope.told[node] = _told(EVERYTHING if scope.is_running else peer.default_extent)
         self.on_peer_scopes_changed(node)
@@ -240,7 +240,7 @@ class OwnInterest:
         self._changed_peers.clear()
         return notices
 
-    def _extent_for(self, name: str, peer: PeerRecord) -> str:
+    def _extent_for(self, name: str, peer: InformedPeer) -> str:
         scope = self._scopes[name]
         if not scope.is_running:
             return peer.default_extent
@@ -249,7 +249,7 @@ class OwnInterest:
             return LISTED
         return EVERYTHING
 
-    def _update(self, name: str, told: Told, extent: str, now_s: float) -> list[Unconfirmed]:
+    def _update(self, name: str, told: ToldInterest, extent: str, now_s: float) -> list[Unconfirmed]:
         filters = self._scopes[name].filters
         before = told.extent
         changed: Iterable[Filter] = ()
@@ -319,7 +319,7 @@ class OwnInterest:
             if told.confirmed < number:
                 peer.is_overdue = True
 
-    def _awaited(self, name: str) -> Iterator[tuple[PeerRecord, Told]]:
+    def _awaited(self, name: str) -> Iterator[tuple[InformedPeer, ToldInterest]]:
         scope = self._scopes.get(name)
         if scope is None:
             return
@@ -330,14 +330,14 @@ class OwnInterest:
                 yield peer, told
 
 
-def _may_update(told: Told, extent: str) -> bool:
+def _may_update(told: ToldInterest, extent: str) -> bool:
     """Only changes of filters may follow an update that is not confirmed yet."""
     if not told.unconfirmed:
         return True
     return extent == told.extent and bool(told.changed) and len(told.unconfirmed) < UNCONFIRMED_MAX
 
 
-def _later_filters(told: Told) -> list[Filter]:
+def _later_filters(told: ToldInterest) -> list[Filter]:
     """Return the first of the filters that the peer has yet to confirm."""
     added = (each for sent in told.unconfirmed for each in sent.notice.added)
     return list(islice(chain(added, told.changed), UNCONFIRMED_MAX))
@@ -355,8 +355,8 @@ def _may_overlap(one: Filter, other: Filter) -> bool:
     return text == other_text
 
 
-def _told(extent: str) -> Told:
-    return Told(extent, inf if extent == EVERYTHING else 0)
+def _told(extent: str) -> ToldInterest:
+    return ToldInterest(extent, inf if extent == EVERYTHING else 0)
 
 
 def _wishes_between(name: str, scope: Scope, after_number: float, until_s: float) -> list[Missed]:

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from zmqcluster.frozen import mutable
 
-__all__ = ["REVIEW_MS", "Pacing", "Sample"]
+__all__ = ["REVIEW_MS", "ConnectionSample", "Pacing"]
 
 REVIEW_MS = 50  # between two reviews, while any node is behind or excused
 STALL_MS = 900  # with a review before and after it, a stalled node delays publishers by at most a second
@@ -25,7 +25,7 @@ CALM_MS = 10_000
 STEP_MS_MAX = 5 * REVIEW_MS  # a review that is later blames this node's own loop, which has read no acknowledgement
 
 
-class Sample(NamedTuple):
+class ConnectionSample(NamedTuple):
     """The state of the connection to one node at a review."""
 
     acked_bytes: int
@@ -35,7 +35,7 @@ class Sample(NamedTuple):
     is_idle: bool  # it could take more than it gets
 
 
-NOT_CONNECTED = Sample(0, is_behind=False, has_paused_publishers=False, is_receiver=False, is_idle=False)
+NOT_CONNECTED = ConnectionSample(0, is_behind=False, has_paused_publishers=False, is_receiver=False, is_idle=False)
 
 
 @mutable
@@ -52,7 +52,7 @@ class Record:
     def is_excused(self) -> bool:
         return self.is_outpaced or self.silent_ms >= STALL_MS
 
-    def update(self, sample: Sample, elapsed_ms: int, *, is_other_idle: bool) -> None:
+    def update(self, sample: ConnectionSample, elapsed_ms: int, *, is_other_idle: bool) -> None:
         has_progress = sample.acked_bytes != self.acked_bytes  # it begins at 0 in each session
         self.acked_bytes = sample.acked_bytes
         if not sample.is_behind:
@@ -101,7 +101,7 @@ class Pacing:
         record = self._records.get(node)
         return record is not None and record.silent_ms >= STALL_MS
 
-    def review(self, samples: Mapping[str, Sample], has_local_receiver: bool, elapsed_ms: int) -> None:
+    def review(self, samples: Mapping[str, ConnectionSample], has_local_receiver: bool, elapsed_ms: int) -> None:
         """Update the decisions, ``elapsed_ms`` after the last review. ``samples`` has all connected nodes."""
         elapsed_ms = min(elapsed_ms, STEP_MS_MAX)
         for node, sample in samples.items():

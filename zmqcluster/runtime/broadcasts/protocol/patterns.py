@@ -52,10 +52,10 @@ def _problem_of(tokens: list[str]) -> str | None:
 
 
 @mutable
-class Branch:
+class PatternBranch:
     """The patterns that begin with the same tokens. ``pattern`` is the one that ends here, if any."""
 
-    children: dict[str, Branch] = field(default_factory=dict)
+    children: dict[str, PatternBranch] = field(default_factory=dict)
     pattern: str | None = None
 
 
@@ -63,7 +63,7 @@ class PatternIndex:
     """A set of well-formed patterns."""
 
     def __init__(self) -> None:
-        self._root = Branch()
+        self._root = PatternBranch()
 
     def __bool__(self) -> bool:
         return bool(self._root.children)
@@ -71,7 +71,7 @@ class PatternIndex:
     def add(self, pattern: str) -> None:
         branch = self._root
         for token in pattern.split("."):
-            branch = branch.children.setdefault(token, Branch())
+            branch = branch.children.setdefault(token, PatternBranch())
         branch.pattern = pattern
 
     def remove(self, pattern: str) -> None:
@@ -87,7 +87,7 @@ class PatternIndex:
 
     def matching(self, topic: str) -> list[str]:
         """Return the patterns that match ``topic``, each once."""
-        found: list[Branch] = []
+        found: list[PatternBranch] = []
         branches = [self._root]
         for token in topic.split("."):
             deeper = []

@@ -14,13 +14,13 @@ from zmqcluster.core import BaseMember, BaseQueueTable, hash64
 from zmqcluster.runtime.broadcasts.protocol.notices import LEAVING, LEFT, QueueMember
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
 
-__all__ = ["Member", "QueueTable"]
+__all__ = ["QueueTable", "QueueTableMember"]
 
 CACHED_TOPICS_MAX = 16_384  # then the cache is emptied
 CACHED_TOPIC_LENGTH_MAX = 256
 
 
-class Member(BaseMember):
+class QueueTableMember(BaseMember):
     def __init__(self, node: str, notice: QueueMember, since_s: float, last_turn: int) -> None:
         super().__init__(node, notice.subscription, last_turn)
         self.notice = notice
@@ -49,8 +49,8 @@ class QueueTable(BaseQueueTable):
 
     def __init__(self, seed: str) -> None:
         self._seed = seed
-        self._members: dict[tuple[str, int], Member] = {}  # by node and subscription
-        self._cache: dict[tuple[str, str], dict[str, list[Member]]] = {}
+        self._members: dict[tuple[str, int], QueueTableMember] = {}  # by node and subscription
+        self._cache: dict[tuple[str, str], dict[str, list[QueueTableMember]]] = {}
 
     def on_notice(self, node: str, notice: QueueMember, since_s: float = inf) -> None:
         key = (node, notice.subscription)
@@ -60,14 +60,15 @@ class QueueTable(BaseQueueTable):
             self._members[key].notice = notice
             self._members[key].since_s = min(since_s, self._members[key].since_s)
         else:
-            self._members[key] = Member(node, notice, since_s, last_turn=-(hash64(f"{self._seed} {key}") >> 1))
+            last_turn = -(hash64(f"{self._seed} {key}") >> 1)
+            self._members[key] = QueueTableMember(node, notice, since_s, last_turn=last_turn)
         self._on_change()
 
     def _on_change(self) -> None:
         self.version += 1
         self._cache.clear()
 
-    def remove_node(self, node: str) -> list[Member]:
+    def remove_node(self, node: str) -> list[QueueTableMember]:
         """Forget the members on a node, and return them."""
         members = self.members_on(node)
         for member in members:
@@ -75,16 +76,16 @@ class QueueTable(BaseQueueTable):
             self._on_change()
         return members
 
-    def member(self, node: str, subscription: int) -> Member:
+    def member(self, node: str, subscription: int) -> QueueTableMember:
         return self._members[node, subscription]
 
-    def members_on(self, node: str) -> list[Member]:
+    def members_on(self, node: str) -> list[QueueTableMember]:
         return [member for member in self._members.values() if member.node == node]
 
     def nodes_with_unfinished_work(self) -> set[str]:
         return {member.node for member in self._members.values() if member.has_unfinished_work}
 
-    def members_of(self, scope: str, queue: str) -> list[Member]:
+    def members_of(self, scope: str, queue: str) -> list[QueueTableMember]:
         return [member for member in self._staying(scope) if member.notice.queue == queue]
 
     def is_covered(self, notice: QueueMember) -> bool:
@@ -92,7 +93,7 @@ class QueueTable(BaseQueueTable):
         others = (each.notice for each in self.members_of(notice.scope, notice.queue))
         return any(each.topic == notice.topic and each.is_pattern == notice.is_pattern for each in others)
 
-    def queues_of(self, scope: str, topic: str) -> dict[str, list[Member]]:
+    def queues_of(self, scope: str, topic: str) -> dict[str, list[QueueTableMember]]:
         """Return the members that may get a broadcast, by their queue."""
         if not self._members:
             return {}
@@ -112,7 +113,7 @@ class QueueTable(BaseQueueTable):
         """Return the queues that may get a broadcast to ``topic``; with None, to any topic."""
         return sorted({each.notice.queue for each in self._staying(scope) if topic is None or each.matches(topic)})
 
-    def _staying(self, scope: str) -> list[Member]:
+    def _staying(self, scope: str) -> list[QueueTableMember]:
         return [each for each in self._members.values() if each.notice.scope == scope and each.notice.state != LEAVING]
 
     def is_owed_work(self, node: str, subscription: int) -> bool:

@@ -20,16 +20,16 @@ from weakref import WeakKeyDictionary
 
 from zmqcluster.core import Gap, History, Scheduler
 from zmqcluster.runtime.broadcasts.link import Link
-from zmqcluster.runtime.broadcasts.protocol.ledger import RETURN_S, Account, Report
+from zmqcluster.runtime.broadcasts.protocol.ledger import RETURN_S, PeerAccount, ReportGap
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.broadcasts.publishing import Publishing
 from zmqcluster.runtime.broadcasts.replay.protocol.hole import Hole, Window
-from zmqcluster.runtime.broadcasts.replay.protocol.notices import Position, Positions, Replayed
+from zmqcluster.runtime.broadcasts.replay.protocol.notices import HistoryPosition, Positions, Replayed
 from zmqcluster.runtime.broadcasts.replay.protocol.selection import matcher_of, select_items
 from zmqcluster.runtime.broadcasts.replay.recovery import (
     Beginning,
     Recovery,
-    Subscriber,
+    ReplayTarget,
     question_for,
     take_item,
 )
@@ -43,21 +43,21 @@ class Recoveries:
     def __init__(
         self, scheduler: Scheduler, publishing: Publishing, is_confirmed: Callable[[str, str, Filter], bool]
     ) -> None:
-        self.subscribers: dict[Subscriber, Beginning] = {}
+        self.subscribers: dict[ReplayTarget, Beginning] = {}
         self._scheduler = scheduler
         self._publishing = publishing
         self._is_confirmed = is_confirmed
-        self._recoveries: WeakKeyDictionary[Account, Recovery] = WeakKeyDictionary()  # the ledger bounds these
+        self._recoveries: WeakKeyDictionary[PeerAccount, Recovery] = WeakKeyDictionary()  # the ledger bounds these
         self._unconfirmed: dict[Recovery, None] = {}  # those that may have such a hole
-        self._deadlines: dict[Subscriber, dict[Account, asyncio.TimerHandle]] = {}  # of absent publishers
+        self._deadlines: dict[ReplayTarget, dict[PeerAccount, asyncio.TimerHandle]] = {}  # of absent publishers
         self._places = count(1)
 
     # --- as the Surroundings of each Recovery
 
-    def has_started_after(self, account: Account) -> bool:
+    def has_started_after(self, account: PeerAccount) -> bool:
         return self._publishing.ledger.started_s > account.started_s
 
-    def is_confirmed(self, node: str, subscriber: Subscriber) -> bool:
+    def is_confirmed(self, node: str, subscriber: ReplayTarget) -> bool:
         return all(self._is_confirmed(node, subscriber.scope, wanted) for wanted in subscriber.filters)
 
     def sinks_of(self, scope: str, topic: str) -> Iterable[Any]:
@@ -66,7 +66,7 @@ class Recoveries:
 
     # --- subscriptions
 
-    def add(self, subscriber: Subscriber) -> None:
+    def add(self, subscriber: ReplayTarget) -> None:
         """The block of a subscription begins."""
         self.subscribers[subscriber] = Beginning(next(self._places), self._new_age())
         if subscriber.is_member:
@@ -90,7 +90,7 @@ class Recoveries:
         began_wall_s = time.time()
         return lambda: max(now_s() - began_s, time.time() - began_wall_s)
 
-    def remove(self, subscriber: Subscriber) -> None:
+    def remove(self, subscriber: ReplayTarget) -> None:
         if self.subscribers.pop(subscriber, None) is None:
             return
         for recovery in self._recoveries.values():
@@ -98,7 +98,7 @@ class Recoveries:
         for deadline in self._deadlines.pop(subscriber, {}).values():
             deadline.cancel()
 
-    def may_lack_messages(self, subscriber: Subscriber) -> bool:
+    def may_lack_messages(self, subscriber: ReplayTarget) -> bool:
         """Return whether a replay or the gap of an absent publisher is still due."""
         return bool(self._deadlines.get(subscriber)) or any(
             subscriber.scope in account.doubted_scopes or (recovery.link is not None and subscriber in recovery.holes)
@@ -134,7 +134,7 @@ class Recoveries:
             recovery.release_all()
             self._forget_deadlines(link.account)
 
-    def on_died(self, account: Account, *, was_connected: bool) -> None:
+    def on_died(self, account: PeerAccount, *, was_connected: bool) -> None:
         """Unless it ``was_connected`` until then, it may have published to any topic unheard."""
         recovery = self._recoveries[account]
         node = str(account.peer.node)
@@ -147,7 +147,7 @@ class Recoveries:
         recovery.heard_by.clear()
         self._forget_deadlines(account)
 
-    def _of_scopes(self, scopes: Iterable[str]) -> list[Subscriber]:
+    def _of_scopes(self, scopes: Iterable[str]) -> list[ReplayTarget]:
         names = set(scopes)
         return [each for each in self.subscribers if each.scope in names] if names else []
 
@@ -175,7 +175,7 @@ class Recoveries:
 
     # --- gaps of the ledger
 
-    def take_over(self, report: Report) -> set[Subscriber]:
+    def take_over(self, report: ReportGap) -> set[ReplayTarget]:
         """Return the subscriptions that must not get this gap now, because it is repaired or reported here."""
         account = report.account
         if account is None and report.may_return:  # only other nodes have met the publisher
@@ -196,7 +196,7 @@ class Recoveries:
             return {each for each in subscribers if each in recovery.holes}
         return {each for each in subscribers if not each.is_member}
 
-    def _on_absent(self, account: Account, subscriber: Subscriber, *, may_return: bool) -> None:
+    def _on_absent(self, account: PeerAccount, subscriber: ReplayTarget, *, may_return: bool) -> None:
         recovery = self._recoveries[account]
         wait_s = subscriber.replay_s - RETURN_S
         if not may_return or not recovery.can_replay or wait_s <= 0:
@@ -206,13 +206,13 @@ class Recoveries:
                 wait_s, self._report_absent, account, subscriber, context=self._scheduler.context.copy()
             )
 
-    def _report_absent(self, account: Account, subscriber: Subscriber) -> None:
+    def _report_absent(self, account: PeerAccount, subscriber: ReplayTarget) -> None:
         deadline = self._deadlines.get(subscriber, {}).pop(account, None)
         if deadline is not None:
             deadline.cancel()
         self._report(self._recoveries[account], subscriber, Gap(0, "unreachable", account.peer.node))
 
-    def _report(self, recovery: Recovery, subscriber: Subscriber, gap: Gap) -> None:
+    def _report(self, recovery: Recovery, subscriber: ReplayTarget, gap: Gap) -> None:
         hole = recovery.holes.get(subscriber)
         is_gap_last = hole is not None and not hole.held
         if hole is not None:
@@ -220,18 +220,20 @@ class Recoveries:
         if not is_gap_last:  # more may be lost after what was held
             subscriber.pass_on(gap)
 
-    def _forget_deadlines(self, account: Account) -> None:
+    def _forget_deadlines(self, account: PeerAccount) -> None:
         for deadlines in self._deadlines.values():
             deadline = deadlines.pop(account, None)
             if deadline is not None:
                 deadline.cancel()
 
 
-def replay_own_past(subscriber: Subscriber, history: History, node: str, now_s: float) -> None:
+def replay_own_past(subscriber: ReplayTarget, history: History, node: str, now_s: float) -> None:
     """Give a subscription that begins in the past the messages of its own node."""
     hole = Hole(node)
     holes = {subscriber: hole}
-    position = Position(subscriber.scope, history.newest_number, history.newest_s, is_replayable=True, is_sent=False)
+    position = HistoryPosition(
+        subscriber.scope, history.newest_number, history.newest_s, is_replayable=True, is_sent=False
+    )
     hole.locate(position, now_s, Window(0.0, subscriber.past_s, subscriber.replay_s))
     matcher = matcher_of([wanted[:2] for wanted in subscriber.filters])
     for item in select_items(history, question_for(holes), matcher):

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple, Protocol
 
 from zmqcluster.core import Delivery, Gap
 from zmqcluster.runtime.broadcasts.link import Link
-from zmqcluster.runtime.broadcasts.protocol.ledger import Account
+from zmqcluster.runtime.broadcasts.protocol.ledger import PeerAccount
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.broadcasts.replay.protocol.hole import Held, Hole, Window
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
@@ -33,14 +33,14 @@ from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
     ReplayWanted,
 )
 
-__all__ = ["Beginning", "Recovery", "Subscriber", "Surroundings", "question_for", "take_item"]
+__all__ = ["Beginning", "Recovery", "ReplayTarget", "Surroundings", "question_for", "take_item"]
 
 HELD_BYTES_MAX = 64 * 1024 * 1024  # of one publisher. Above it, its holes are gaps
 HELD_MESSAGE_BYTES = 120  # the memory of a message, without its payload
 HELD_REFERENCE_BYTES = 100  # what each hole needs for it
 
 
-class Subscriber(Protocol):
+class ReplayTarget(Protocol):
     """A subscription of a Bus: see bus/receiver.py."""
 
     scope: str
@@ -70,11 +70,11 @@ class Beginning(NamedTuple):
 class Surroundings(Protocol):
     """What a Recovery needs to know of its node."""
 
-    subscribers: dict[Subscriber, Beginning]
+    subscribers: dict[ReplayTarget, Beginning]
 
-    def has_started_after(self, account: Account) -> bool: ...
+    def has_started_after(self, account: PeerAccount) -> bool: ...
 
-    def is_confirmed(self, node: str, subscriber: Subscriber) -> bool: ...
+    def is_confirmed(self, node: str, subscriber: ReplayTarget) -> bool: ...
 
     def sinks_of(self, scope: str, topic: str) -> Iterable[Any]: ...
 
@@ -95,15 +95,15 @@ class Recovery:
         self.can_replay = False
         self.is_open = False
         self.replayable_scopes: set[str] = set()
-        self.heard_by: set[Subscriber] = set()
-        self.holes: dict[Subscriber, Hole] = {}
+        self.heard_by: set[ReplayTarget] = set()
+        self.holes: dict[ReplayTarget, Hole] = {}
         self._node = node
         self._surroundings = surroundings
         self._number = 0  # a subscription without a hole has all messages up to this one
         self._lost_place = 0  # of the end of the last session
-        self._unconfirmed: dict[Subscriber, None] = {}
-        self._locating: deque[list[Subscriber]] = deque()  # by unanswered PositionWanted
-        self._asked: dict[tuple[str, bool], dict[Subscriber, Hole]] = {}  # by scope and ``latest``
+        self._unconfirmed: dict[ReplayTarget, None] = {}
+        self._locating: deque[list[ReplayTarget]] = deque()  # by unanswered PositionWanted
+        self._asked: dict[tuple[str, bool], dict[ReplayTarget, Hole]] = {}  # by scope and ``latest``
         self._confirmation: Positions | None = None  # until the Confirmed that follows it
         self._arrivals_count = 0
         self._last_held: object = None
@@ -137,7 +137,7 @@ class Recovery:
         for subscriber in self.holes:
             subscriber.holds.pop(self._node, None)
 
-    def add_hole(self, subscriber: Subscriber) -> None:
+    def add_hole(self, subscriber: ReplayTarget) -> None:
         """A subscription may lack messages from before the present moment."""
         if subscriber not in self.holes:
             self.holes[subscriber] = Hole(self._node)
@@ -146,14 +146,14 @@ class Recovery:
         if not _wants_latest(subscriber):  # a newer message makes the replay needless for it
             subscriber.holds[self._node] = self
 
-    def remove(self, subscriber: Subscriber) -> None:
+    def remove(self, subscriber: ReplayTarget) -> None:
         self.heard_by.discard(subscriber)
         has_held = subscriber in self.holes and bool(self.holes[subscriber].held)
         self._drop_hole(subscriber)
         if has_held:
             self._count_held()
 
-    def _drop_hole(self, subscriber: Subscriber) -> None:
+    def _drop_hole(self, subscriber: ReplayTarget) -> None:
         if self.holes.pop(subscriber, None) is not None:
             subscriber.holds.pop(self._node, None)
             self._unconfirmed.pop(subscriber, None)
@@ -191,7 +191,7 @@ class Recovery:
         if self.link is None or not self.is_open or not self._unconfirmed:
             return
         link = self.link
-        by_scope: dict[str, list[Subscriber]] = {}
+        by_scope: dict[str, list[ReplayTarget]] = {}
         for subscriber in self._take_confirmed():
             by_scope.setdefault(subscriber.scope, []).append(subscriber)
         for scope, subscribers in by_scope.items():
@@ -203,14 +203,14 @@ class Recovery:
             else:  # it has never published there
                 self._end(subscribers, Hole.release)
 
-    def _take_confirmed(self, scopes: Container[str] | None = None) -> list[Subscriber]:
+    def _take_confirmed(self, scopes: Container[str] | None = None) -> list[ReplayTarget]:
         candidates = [each for each in self._unconfirmed if scopes is None or each.scope in scopes]
         confirmed = [each for each in candidates if self._surroundings.is_confirmed(self._node, each)]
         for subscriber in confirmed:
             del self._unconfirmed[subscriber]
         return confirmed
 
-    def _locate(self, subscribers: list[Subscriber], notice: Positions) -> None:
+    def _locate(self, subscribers: list[ReplayTarget], notice: Positions) -> None:
         positions = {each.scope: each for each in notice.positions}
         complete = []
         for subscriber in subscribers:
@@ -230,7 +230,7 @@ class Recovery:
         self._end(complete, Hole.release)
         self._ask()
 
-    def _has_earlier_past(self, subscriber: Subscriber) -> bool:
+    def _has_earlier_past(self, subscriber: ReplayTarget) -> bool:
         """Return whether it may want messages from before this node's start, which no first broadcasts bring."""
         assert self.link is not None
         return subscriber.past_s > 0 and self._surroundings.has_started_after(self.link.account)
@@ -239,7 +239,7 @@ class Recovery:
 
     def _ask(self) -> None:
         """Ask for the holes that have a position, unless an earlier question of their kind is being answered."""
-        due: dict[tuple[str, bool], dict[Subscriber, Hole]] = {}
+        due: dict[tuple[str, bool], dict[ReplayTarget, Hole]] = {}
         for subscriber, hole in self.holes.items():
             key = (subscriber.scope, _wants_latest(subscriber))
             if hole.until_number is not None and key not in self._asked:
@@ -254,7 +254,7 @@ class Recovery:
         holes = self._asked.get(key)
         if holes is None:
             return
-        by_topic: dict[str, list[Subscriber]] = {"": list(holes)}
+        by_topic: dict[str, list[ReplayTarget]] = {"": list(holes)}
         for item in notice.items:
             topic = item[0]
             if topic not in by_topic:
@@ -268,7 +268,7 @@ class Recovery:
 
     # --- held messages
 
-    def hold(self, subscriber: Subscriber, item: Delivery | Gap) -> None:
+    def hold(self, subscriber: ReplayTarget, item: Delivery | Gap) -> None:
         if item is not self._last_held:  # all subscriptions get a message in a row
             if self._held_bytes > HELD_BYTES_MAX:
                 self._stop_holding()
@@ -287,11 +287,11 @@ class Recovery:
         self.give_up(holding, Gap(0, "lost", self._node))
         self._end([each for each in holding if self.lacks_messages(each)], Hole.release)
 
-    def lacks_messages(self, subscriber: Subscriber) -> bool:
+    def lacks_messages(self, subscriber: ReplayTarget) -> bool:
         """Return whether the publisher has said that it has published during the hole of a subscription."""
         return subscriber in self.holes and self.holes[subscriber].until_number is not None
 
-    def give_up(self, subscribers: Iterable[Subscriber], gap: Gap) -> None:
+    def give_up(self, subscribers: Iterable[ReplayTarget], gap: Gap) -> None:
         """Report the holes of these subscriptions, and let them have what is held."""
         self._release(subscribers, lambda hole: hole.give_up(gap))
 
@@ -299,13 +299,13 @@ class Recovery:
         """The publisher has ended."""
         self._end(self.holes, Hole.release)
 
-    def _end(self, subscribers: Iterable[Subscriber], take: Callable[[Hole], list[Held]]) -> None:
+    def _end(self, subscribers: Iterable[ReplayTarget], take: Callable[[Hole], list[Held]]) -> None:
         ended = list(subscribers)
         self._release(ended, take)
         for subscriber in ended:
             self._drop_hole(subscriber)
 
-    def _release(self, subscribers: Iterable[Subscriber], take: Callable[[Hole], list[Held]]) -> None:
+    def _release(self, subscribers: Iterable[ReplayTarget], take: Callable[[Hole], list[Held]]) -> None:
         """They get the held messages in the order of their arrival, as they would have got live ones."""
         subscribers = list(subscribers)
         has_held = any(self.holes[each].held for each in subscribers)
@@ -322,7 +322,7 @@ class Recovery:
         self._last_held = None
 
 
-def question_for(holes: Mapping[Subscriber, Hole]) -> ReplayWanted:
+def question_for(holes: Mapping[ReplayTarget, Hole]) -> ReplayWanted:
     """Return the question that covers these holes, which are of one scope and kind."""
     first = next(iter(holes))
     filters = tuple(dict.fromkeys(wanted[:2] for each in holes for wanted in each.filters))
@@ -340,7 +340,9 @@ def question_for(holes: Mapping[Subscriber, Hole]) -> ReplayWanted:
     return wanted
 
 
-def take_item(item: Item, publisher: str, subscribers: Iterable[Subscriber], holes: Mapping[Subscriber, Hole]) -> None:
+def take_item(
+    item: Item, publisher: str, subscribers: Iterable[ReplayTarget], holes: Mapping[ReplayTarget, Hole]
+) -> None:
     """Give an item of a replay to the subscriptions of its topic."""
     topic, number, time_ns, routed_s, content = item
     payload = content if isinstance(content, bytes) else b""
@@ -353,7 +355,7 @@ def take_item(item: Item, publisher: str, subscribers: Iterable[Subscriber], hol
             subscriber.pass_on(each)
 
 
-def _wants_latest(subscriber: Subscriber) -> bool:
+def _wants_latest(subscriber: ReplayTarget) -> bool:
     _, _, latest = subscriber.filters[0]
     return latest
 

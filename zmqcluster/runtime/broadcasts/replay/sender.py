@@ -21,8 +21,8 @@ from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
     ANSWER,
     CONFIRMATION,
     OPENING,
+    HistoryPosition,
     Item,
-    Position,
     Positions,
     Replayed,
     ReplayWanted,
@@ -103,13 +103,13 @@ class ReplaySender:
         self._tell(ANSWER, self._positions_of(scope))
         self._await_question()
 
-    def _positions_of(self, scope: str) -> list[Position]:
+    def _positions_of(self, scope: str) -> list[HistoryPosition]:
         history = self._histories.by_scope.get(scope)
         if history is None or not history.newest_number:
             return []
         return [_position(scope, history, is_replayable=history.unnumbered_s < self._now_s() - UNNOTICED_S_MAX)]
 
-    def _tell(self, occasion: str, positions: list[Position], *, is_in_order: bool = True) -> None:
+    def _tell(self, occasion: str, positions: list[HistoryPosition], *, is_in_order: bool = True) -> None:
         link = self._link
         has_waiting = bool(link.gaps) or BUS_SENDER in link.connection.queued_senders()
         sent_number = self._histories.last_number if is_in_order and not has_waiting else 0
@@ -180,8 +180,8 @@ class ReplaySender:
         return select_items(self._histories.of(scope), wanted, is_wanted)
 
 
-def _position(scope: str, history: History, *, is_replayable: bool, is_sent: bool = False) -> Position:
-    return Position(scope, history.newest_number, history.newest_s, is_replayable, is_sent)
+def _position(scope: str, history: History, *, is_replayable: bool, is_sent: bool = False) -> HistoryPosition:
+    return HistoryPosition(scope, history.newest_number, history.newest_s, is_replayable, is_sent)
 
 
 def _next_window(items: Iterator[Item | None]) -> tuple[list[tuple[Item, ...]], bool]:

@@ -11,7 +11,7 @@ from zmqcluster.runtime.connections.relay.protocol.packets import DOWN, UP, Pack
 from zmqcluster.transport.interface import Dial
 from zmqcluster.wire.frames import Kind
 
-__all__ = ["RELAY", "Outbox", "decode_packet", "encode_packet"]
+__all__ = ["RELAY", "RelayOutbox", "decode_packet", "encode_packet"]
 
 RELAY = bytes((Kind.RELAY,))
 QUEUED_BYTES_MAX = 16 * 1024 * 1024  # for one peer. Further packets are dropped, and their tunnels repeat them
@@ -37,7 +37,7 @@ def _is_description(body: Any) -> bool:
     return is_pair and all(type(each) is str for each in (*body[0], *body[1]))
 
 
-class Outbox:
+class RelayOutbox:
     """The packets for one session. They stay in order."""
 
     def __init__(self, dial: Dial) -> None:

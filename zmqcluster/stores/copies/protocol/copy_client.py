@@ -15,11 +15,11 @@ from zmqcluster.protocol.effects import Effect
 from zmqcluster.protocol.replication.hybrid_clock import HybridClock
 from zmqcluster.stores.copies.protocol.copy_holders import CopyHolders
 from zmqcluster.stores.copies.protocol.copy_membership import CopyMembership
-from zmqcluster.stores.copies.protocol.copy_messages import CheckRows, FindAlarms, ListRows, Loss, SaveRows
+from zmqcluster.stores.copies.protocol.copy_messages import CheckRows, FindAlarms, HolderLoss, ListRows, SaveRows
 from zmqcluster.stores.copies.protocol.copy_requests import CopyRequests, Then
 from zmqcluster.stores.copies.protocol.copy_table import CopyTable
 from zmqcluster.stores.copies.protocol.lost_holders import absent_holders
-from zmqcluster.stores.copies.protocol.quorum_gate import Attempt
+from zmqcluster.stores.copies.protocol.quorum_gate import RequestAttempt
 from zmqcluster.stores.copies.protocol.revisions import begin_history, time_of
 from zmqcluster.stores.copies.protocol.rows import (
     NAME,
@@ -63,7 +63,7 @@ class CopyClient:
         The reply has ``StateUnreachable`` instead of a row if only lost nodes know whether something is saved.
         """
 
-        def reply(attempt: Attempt, found: dict[Key, Row]) -> list[Effect]:
+        def reply(attempt: RequestAttempt, found: dict[Key, Row]) -> list[Effect]:
             history = begin_history(self._clock.next(self._gate.now_ms))
             for row in found.values():
                 self._clock.observe(time_of(row[REVISION]), self._gate.now_ms)
@@ -85,13 +85,13 @@ class CopyClient:
         def request(part: list[Any]) -> SaveRows:
             return SaveRows(part, self._holders.digest())
 
-        def reply(attempt: Attempt, answers: list[bool | None]) -> list[Effect]:
+        def reply(attempt: RequestAttempt, answers: list[bool | None]) -> list[Effect]:
             for before in earlier:
                 answers = [now or (False if then is False else None) for now, then in zip(answers, before, strict=True)]
             earlier[:] = [answers]
             return attempt.reply(answers)
 
-        def begin(attempt: Attempt) -> list[Effect]:
+        def begin(attempt: RequestAttempt) -> list[Effect]:
             return self._ask_holders(attempt, rows, request, partial(reply, attempt))
 
         return self._run(ref, now_ms, begin)
@@ -104,7 +104,7 @@ class CopyClient:
     def next_rows(self, ref: Any, kind: str, after: str, now_ms: int) -> list[Effect]:
         """Reply with the next rows of a kind that have a state, by name, and the cursor, which is None at the end."""
 
-        def reply(attempt: Attempt, answers: list[tuple[list[Row], bool]]) -> list[Effect]:
+        def reply(attempt: RequestAttempt, answers: list[tuple[list[Row], bool]]) -> list[Effect]:
             if losses := self._membership.losses():
                 return attempt.reply(ConnectionError(f"some states may be only on {', '.join(losses[0].gone)}"))
             found: dict[Key, Row] = {}
@@ -120,7 +120,7 @@ class CopyClient:
     def due(self, ref: Any, kind: str, until_ms: int, after: tuple[int, str], now_ms: int) -> list[Effect]:
         """Reply with time and name of the next alarms up to ``until_ms``, earliest first; empty at the end."""
 
-        def reply(attempt: Attempt, answers: list[list[tuple[int, str]]]) -> list[Effect]:
+        def reply(attempt: RequestAttempt, answers: list[list[tuple[int, str]]]) -> list[Effect]:
             return attempt.reply(sorted({alarm for alarms in answers for alarm in alarms})[:ROWS_MAX])
 
         request = FindAlarms(kind, until_ms, after)
@@ -130,11 +130,11 @@ class CopyClient:
         """Whether ``load`` replies ``StateUnreachable`` unless a connected node has a row of ``key``."""
         return self._unreachable(key, self._membership.losses()) is not None
 
-    def _run(self, ref: Any, now_ms: int, begin: Callable[[Attempt], list[Effect]]) -> list[Effect]:
+    def _run(self, ref: Any, now_ms: int, begin: Callable[[RequestAttempt], list[Effect]]) -> list[Effect]:
         return [*self._membership.advance(now_ms), *self._gate.run(ref, begin)]
 
     def _ask_holders(
-        self, attempt: Attempt, rows: list[Any], content_of: Callable[[list[Any]], Any], then: Then
+        self, attempt: RequestAttempt, rows: list[Any], content_of: Callable[[list[Any]], Any], then: Then
     ) -> list[Effect]:
         """Ask the first holder of each server, after a read repair if it needs one."""
         ask = partial(self._requests.ask_first_holders, rows, content_of, then)
@@ -147,6 +147,6 @@ class CopyClient:
 
         return self._requests.find([row[:2] for row in rows], partial(attempt.step, repair))
 
-    def _unreachable(self, key: Key, losses: list[Loss]) -> StateUnreachable | None:
+    def _unreachable(self, key: Key, losses: list[HolderLoss]) -> StateUnreachable | None:
         absent = absent_holders(key[NAME], losses, self._membership.quorum.present)
         return StateUnreachable(*key, " and ".join(absent), self._give_up_s) if absent else None

@@ -14,7 +14,7 @@ from typing import Any
 
 from zmqcluster.protocol.effects import Effect, Send
 from zmqcluster.stores.copies.protocol.copy_limits import CopyLimits
-from zmqcluster.stores.copies.protocol.copy_messages import FindRows, Loss, MemberView
+from zmqcluster.stores.copies.protocol.copy_messages import FindRows, HolderLoss, MemberView
 from zmqcluster.stores.copies.protocol.copy_quorum import CopyQuorum
 from zmqcluster.stores.copies.protocol.copy_requests import CopyRequests
 from zmqcluster.stores.copies.protocol.lost_holders import LostHolders
@@ -96,9 +96,9 @@ class CopyMembership:
         known = self.quorum if node == self._me else self._heard.get(node)
         return known.term if known is not None and known.has_won else 0
 
-    def losses(self) -> list[Loss]:
+    def losses(self) -> list[HolderLoss]:
         """Return the losses that this node or a peer has seen, unless all of those nodes are connected again."""
-        known = [*self.lost.losses(), *(Loss(*loss) for view in self._heard.values() for loss in view.losses)]
+        known = [*self.lost.losses(), *(HolderLoss(*loss) for view in self._heard.values() for loss in view.losses)]
         return [loss for loss in known if not self.quorum.present.keys() >= set(loss.gone)]
 
     def _is_watching(self) -> bool:

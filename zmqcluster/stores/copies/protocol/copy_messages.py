@@ -1,4 +1,4 @@
-"""Messages between the nodes that hold copies. Each request gets a ``Response`` with its number.
+"""Messages between the nodes that hold copies. Each request gets a ``CopyResponse`` with its number.
 
     SaveRows   {changes}                 -> [accepted, ...]         to the first holder, which decides
     PutRows    {rows}                    -> True                    to the other holder, which takes what is later
@@ -24,22 +24,22 @@ from zmqcluster.stores.copies.protocol.rows import Change, Key, Row
 __all__ = [
     "CheckRows",
     "CopyRequest",
+    "CopyResponse",
     "FindAlarms",
     "FindRows",
     "HolderLeft",
+    "HolderLoss",
     "Leaving",
     "ListRows",
-    "Loss",
     "MemberView",
     "OfferRows",
     "PutRows",
-    "Response",
     "SaveRows",
     "Settled",
 ]
 
 
-class Loss(NamedTuple):
+class HolderLoss(NamedTuple):
     """The holders that have stayed, those that were lost together, and whether the copies were spread over hosts."""
 
     stayed: list[str]
@@ -58,7 +58,7 @@ class CopyRequest:
 
 @message(tag="copies.answer")
 @dataclass(frozen=True, slots=True)
-class Response:
+class CopyResponse:
     """The answer to the request ``number`` of the receiver."""
 
     number: int
@@ -141,7 +141,7 @@ class MemberView:
 
     ``members`` has their incarnations, and ``number`` grows with each change of them. ``present`` are the holders that
     the sender is connected to, and itself. ``has_won``: its changes have the term, see ``CopyQuorum``.
-    ``losses`` has the fields of each ``Loss``.
+    ``losses`` has the fields of each ``HolderLoss``.
     """
 
     incarnation: int

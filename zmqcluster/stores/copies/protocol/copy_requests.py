@@ -1,6 +1,6 @@
 """Requests of a node to the holders of copies.
 
-    ask(node, content, then) ──> CopyRequest ──> peer ──> Response ──> then(value) ──> effects
+    ask(node, content, then) ──> CopyRequest ──> peer ──> CopyResponse ──> then(value) ──> effects
                                    └── the peer is lost ───────> then(None) ───> effects
 
 A request to the node itself is answered at once, by the same function as those of its peers.
@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 from zmqcluster.protocol.effects import Effect, Send
 from zmqcluster.stores.copies.protocol.copy_holders import CopyHolders
-from zmqcluster.stores.copies.protocol.copy_messages import CopyRequest, FindRows, PutRows, Response
+from zmqcluster.stores.copies.protocol.copy_messages import CopyRequest, CopyResponse, FindRows, PutRows
 from zmqcluster.stores.copies.protocol.rows import Key, Row, keep_latest
 
 __all__ = ["CopyRequests", "Countdown", "Then"]
@@ -113,7 +113,7 @@ class CopyRequests:
             effects += self.ask(holder, PutRows(part, self._holders.digest()), partial(take, part))
         return effects + end.count()
 
-    def on_answer(self, peer: str, answer: Response) -> list[Effect]:
+    def on_answer(self, peer: str, answer: CopyResponse) -> list[Effect]:
         """Handle an answer. One to a request of an earlier session is ignored."""
         then = self._open.get(peer, {}).pop(answer.number, None)
         return [] if then is None else then(answer.value)

@@ -1,6 +1,6 @@
 """Holders that were lost together, and may have the only copies of some rows.
 
-    all rows have their copies ──> a is lost ──> b is lost ──> Loss(stayed=[c, d, e], gone=[a, b])
+    all rows have their copies ──> a is lost ──> b is lost ──> HolderLoss(stayed=[c, d, e], gone=[a, b])
 
 If both holders of a server are gone, a missing row does not mean that nothing was saved. The hash ring of ``stayed``
 and ``gone`` identifies such servers: a node that has joined or left meanwhile only takes servers away from a pair.
@@ -17,7 +17,7 @@ from functools import lru_cache
 
 from zmqcluster.core import HashRing
 from zmqcluster.stores.copies.protocol.copy_holders import COPIES, can_spread, find_holders, host_of
-from zmqcluster.stores.copies.protocol.copy_messages import Loss
+from zmqcluster.stores.copies.protocol.copy_messages import HolderLoss
 from zmqcluster.stores.copies.protocol.copy_quorum import UNKNOWN
 
 __all__ = ["LostHolders", "absent_holders"]
@@ -32,8 +32,8 @@ class Period:
     until_ms: int = 0
     source: str | None = None  # a node that was alone when this one joined it: its rows have no second copy yet
 
-    def loss(self) -> Loss:
-        return Loss(sorted(self.stayed), sorted(self.gone), can_spread({*self.stayed, *self.gone}))
+    def loss(self) -> HolderLoss:
+        return HolderLoss(sorted(self.stayed), sorted(self.gone), can_spread({*self.stayed, *self.gone}))
 
     def may_hide_rows(self) -> bool:
         """Whether the nodes that are gone may have both copies of a row."""
@@ -89,11 +89,11 @@ class LostHolders:
     def deadline_ms(self) -> int | None:
         return min((period.until_ms for period in self._periods if period.may_hide_rows()), default=None)
 
-    def losses(self) -> list[Loss]:
+    def losses(self) -> list[HolderLoss]:
         return [period.loss() for period in self._periods if period.may_hide_rows()]
 
 
-def absent_holders(name: str, losses: Sequence[Loss], present: Collection[str]) -> list[str]:
+def absent_holders(name: str, losses: Sequence[HolderLoss], present: Collection[str]) -> list[str]:
     """Return the nodes that are not connected and may have the only copies of the server ``name``."""
     for stayed, gone, is_spread in losses:
         holders = find_holders(_ring_of((*stayed, *gone)), name, is_spread=is_spread)

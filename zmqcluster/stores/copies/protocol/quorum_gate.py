@@ -15,7 +15,7 @@ from typing import Any
 from zmqcluster.protocol.effects import Effect, Respond
 from zmqcluster.stores.copies.protocol.copy_quorum import CopyQuorum
 
-__all__ = ["Attempt", "QuorumGate"]
+__all__ = ["QuorumGate", "RequestAttempt"]
 
 Step = Callable[..., list[Effect]]
 
@@ -33,7 +33,7 @@ class QuorumGate:
         """Call ``begin(attempt)`` when there is a quorum, and again for each attempt that is interrupted."""
         problem = self.quorum.problem
         if problem is None:
-            return begin(Attempt(self, ref, begin))
+            return begin(RequestAttempt(self, ref, begin))
         until_ms = self.now_ms + self._wait_ms if until_ms is None else until_ms
         if problem.is_lasting or until_ms <= self.now_ms:
             return [Respond(ref, ConnectionError(problem.text))]
@@ -46,7 +46,7 @@ class QuorumGate:
         return [effect for until_ms, ref, begin in waiting for effect in self.run(ref, begin, until_ms)]
 
 
-class Attempt:
+class RequestAttempt:
     """One attempt at a request."""
 
     __slots__ = ("_begin", "_epoch", "_gate", "_ref")

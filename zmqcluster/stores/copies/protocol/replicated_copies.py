@@ -30,6 +30,7 @@ from zmqcluster.stores.copies.protocol.copy_membership import CopyMembership
 from zmqcluster.stores.copies.protocol.copy_messages import (
     CheckRows,
     CopyRequest,
+    CopyResponse,
     FindAlarms,
     FindRows,
     HolderLeft,
@@ -38,7 +39,6 @@ from zmqcluster.stores.copies.protocol.copy_messages import (
     MemberView,
     OfferRows,
     PutRows,
-    Response,
     SaveRows,
     Settled,
 )
@@ -124,7 +124,7 @@ class ReplicatedCopies:
         match message:
             case CopyRequest(number, content):
                 return effects + self._answer(peer, content, partial(self._send_answer, peer, number))
-            case Response():
+            case CopyResponse():
                 return effects + self._requests.on_answer(peer, message)
             case MemberView():
                 self._membership.on_view(peer, message)
@@ -160,7 +160,7 @@ class ReplicatedCopies:
     # --- answers
 
     def _send_answer(self, peer: str, number: int, value: Any) -> list[Effect]:
-        return [Send(peer, Response(number, value))] if peer in self._holders.peers else []
+        return [Send(peer, CopyResponse(number, value))] if peer in self._holders.peers else []
 
     def _answer(self, asker: str, content: Any, reply: Then) -> list[Effect]:
         match content:

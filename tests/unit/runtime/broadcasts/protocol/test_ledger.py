@@ -16,8 +16,8 @@ from zmqcluster.runtime.broadcasts.protocol.ledger import (
     Effect,
     EndOfKept,
     Ledger,
-    Peer,
-    Report,
+    PeerIncarnation,
+    ReportGap,
     SendKept,
     Tell,
 )
@@ -25,7 +25,7 @@ from zmqcluster.runtime.broadcasts.protocol.notices import FIRST_USE, Departed, 
 
 
 def gap(publisher="a", scope="shop", cause="unreachable"):
-    return Report(publisher, scope, None, 0, cause, ANY, ANY, ANY, ANY)
+    return ReportGap(publisher, scope, None, 0, cause, ANY, ANY, ANY, ANY)
 
 
 GAP = gap(cause=ANY)
@@ -43,7 +43,7 @@ def ledger() -> Ledger:
 
 
 def connect(ledger: Ledger, node: str, now_s: float, *, incarnation=1, started_s=0.0, **traits: bool) -> list[Effect]:
-    return ledger.on_up(Peer(node, incarnation, **traits), started_s, now_s)
+    return ledger.on_up(PeerIncarnation(node, incarnation, **traits), started_s, now_s)
 
 
 def greet(ledger: Ledger, node: str, now_s: float, *, started_s=0.0, is_listening=False) -> list[Effect]:
@@ -182,7 +182,7 @@ def test_dropped_broadcasts_are_not_reported_again_with_the_total(ledger: Ledger
     meet_publisher(ledger)
     dropped = Dropped("shop", "orders", 2)
     assert ledger.on_dropped("a", dropped, was_running=False) == []
-    report = Report("a", "shop", "orders", 2, "slow", ledger.up["a"])
+    report = ReportGap("a", "shop", "orders", 2, "slow", ledger.up["a"])
     assert ledger.on_dropped("a", dropped, was_running=True) == [report]
     assert ledger.on_total("a", Total("shop", 3 + 2 + 2, 0), 2.0) == []
 

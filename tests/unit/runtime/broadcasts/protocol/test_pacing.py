@@ -6,18 +6,25 @@ from itertools import count
 
 import pytest
 
-from zmqcluster.runtime.broadcasts.protocol.pacing import CALM_MS, DELAY_MS_MAX, REVIEW_MS, STALL_MS, Pacing, Sample
+from zmqcluster.runtime.broadcasts.protocol.pacing import (
+    CALM_MS,
+    DELAY_MS_MAX,
+    REVIEW_MS,
+    STALL_MS,
+    ConnectionSample,
+    Pacing,
+)
 
-IDLE = Sample(0, is_behind=False, has_paused_publishers=False, is_receiver=True, is_idle=True)
+IDLE = ConnectionSample(0, is_behind=False, has_paused_publishers=False, is_receiver=True, is_idle=True)
 BUSY = IDLE._replace(is_idle=False)
 BYSTANDER = IDLE._replace(is_receiver=False)
-SLOW = Sample(1, is_behind=True, has_paused_publishers=True, is_receiver=True, is_idle=False)
+SLOW = ConnectionSample(1, is_behind=True, has_paused_publishers=True, is_receiver=True, is_idle=False)
 SILENT = SLOW._replace(acked_bytes=0)
 
 _reviews = count(1)
 
 
-def review(pacing: Pacing, duration_ms: int, *, has_local_receiver: bool = False, **samples: Sample) -> None:
+def review(pacing: Pacing, duration_ms: int, *, has_local_receiver: bool = False, **samples: ConnectionSample) -> None:
     """Review for a while. A node that has acknowledged anything continues to do so."""
     for _ in range(duration_ms // REVIEW_MS):
         number = next(_reviews)
@@ -72,7 +79,7 @@ def test_a_node_that_keeps_another_receiver_waiting_is_excused(pacing: Pacing, o
 
 
 @pytest.mark.parametrize("other", [SLOW, BUSY, BYSTANDER], ids=["slow", "busy", "bystander"])
-def test_a_delay_does_not_count_while_no_receiver_waits(pacing: Pacing, other: Sample) -> None:
+def test_a_delay_does_not_count_while_no_receiver_waits(pacing: Pacing, other: ConnectionSample) -> None:
     review(pacing, 10 * DELAY_MS_MAX, a=SLOW, b=other)
     review(pacing, REVIEW_MS, a=SLOW, b=IDLE)
     assert pacing.paces("a")

@@ -8,7 +8,7 @@ import pytest
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
     FILTERS_MAX,
     OPENING,
-    Position,
+    HistoryPosition,
     Positions,
     PositionWanted,
     Replayed,
@@ -16,7 +16,7 @@ from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
     is_replay_notice,
 )
 
-POSITION = Position("s", 5, 1.0, True, False)
+POSITION = HistoryPosition("s", 5, 1.0, True, False)
 POSITIONS = Positions(OPENING, 2.0, 5, 0, (POSITION,))
 WANTED = ReplayWanted("s", False, (("t", False),), 1, 0.0, 0.0, 5)
 REPLAYED = Replayed("s", False, (("t", 2, 3, 1.0, b"x"), ("", 1, 1, 0.5, 0)), True)

@@ -17,7 +17,7 @@ from math import inf
 from typing import NamedTuple
 
 from zmqcluster.core import Delivery, Gap
-from zmqcluster.runtime.broadcasts.replay.protocol.notices import Position, ReplayWanted
+from zmqcluster.runtime.broadcasts.replay.protocol.notices import HistoryPosition, ReplayWanted
 
 __all__ = ["Held", "Hole", "Window"]
 
@@ -32,7 +32,7 @@ class Window(NamedTuple):
     replay_s: float
 
 
-class Run(Enum):
+class HeldRun(Enum):
     """Held messages between which none is missing."""
 
     FIRST = auto()  # the first broadcasts, which follow the opening of a session
@@ -61,7 +61,7 @@ class Hole:
         self._after_unknown: set[int] = set()  # the numbers of those before which a message may be missing
         self._live_after: float = inf  # the messages with greater numbers all arrive live
         self._is_opening = False
-        self._run: Run | None = None  # of the last held message
+        self._run: HeldRun | None = None  # of the last held message
         self._has_exact_counts = False
         self._gap: Gap | None = None  # is returned before the next message, so that adjacent ones are one
 
@@ -88,9 +88,9 @@ class Hole:
         With ``begins_with_first``, the subscription is owed nothing before the earliest of those.
         """
         self._is_opening = True
-        self._run = Run.FIRST if begins_with_first else None
+        self._run = HeldRun.FIRST if begins_with_first else None
 
-    def locate(self, position: Position | None, now_s: float, window: Window) -> None:
+    def locate(self, position: HistoryPosition | None, now_s: float, window: Window) -> None:
         """Set both ends of the hole. It ends at ``position``.
 
         ``now_s`` is the publisher's clock when it sent that. The subscription's age is measured later, so the hole may
@@ -128,9 +128,9 @@ class Hole:
         if isinstance(item, Gap) or not _number_of(item):
             return
         self._numbered.append(item)
-        run = Run.FIRST if self._is_opening else None
+        run = HeldRun.FIRST if self._is_opening else None
         if item.number > self._live_after:
-            run = Run.LIVE
+            run = HeldRun.LIVE
         if run is None or run is not self._run:
             self._after_unknown.add(item.number)
         self._run = run
@@ -204,7 +204,7 @@ class Hole:
     def give_up(self, gap: Gap) -> list[Held]:
         """No replay will come in time. Return what it holds, with a gap wherever a message may be missing."""
         after_unknown = self._after_unknown
-        has_open_end = self._run is not Run.LIVE or not self._numbered
+        has_open_end = self._run is not HeldRun.LIVE or not self._numbered
         items: list[Held] = []
         for place, item in self.release():
             if _number_of(item) in after_unknown:

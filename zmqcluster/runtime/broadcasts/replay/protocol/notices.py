@@ -11,8 +11,18 @@ from zmqcluster.core import message
 from zmqcluster.frozen import frozen
 
 __all__ = [
-    "ANSWER", "CONFIRMATION", "FILTERS_MAX", "OPENING", "Item", "Position", "PositionWanted", "Positions",
-    "ReplayNotice", "ReplayWanted", "Replayed", "is_replay_notice",
+    "ANSWER",
+    "CONFIRMATION",
+    "FILTERS_MAX",
+    "OPENING",
+    "HistoryPosition",
+    "Item",
+    "PositionWanted",
+    "Positions",
+    "ReplayNotice",
+    "ReplayWanted",
+    "Replayed",
+    "is_replay_notice",
 ]
 
 # The occasions of ``Positions``.
@@ -30,7 +40,7 @@ Item = tuple[str, int, int, float, bytes | int]
 
 @message(tag="replay.position")
 @frozen
-class Position:
+class HistoryPosition:
     """The newest message in the history of a scope. The receiver gets the later ones that it wants live.
 
     Attributes:
@@ -59,7 +69,7 @@ class Positions:
     now_s: float
     sent_number: int
     held_number: int
-    positions: tuple[Position, ...]
+    positions: tuple[HistoryPosition, ...]
 
 
 @message(tag="replay.position_wanted")
@@ -124,7 +134,7 @@ def _are_numbers(first: object, second: object) -> bool:
 
 def _is_position(value: object) -> bool:
     match value:
-        case Position(str(), number, float(), bool(), bool()):
+        case HistoryPosition(str(), number, float(), bool(), bool()):
             return _are_numbers(number, 0)
     return False
 
