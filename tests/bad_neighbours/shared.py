@@ -11,7 +11,7 @@ import numpy
 
 import zmqcluster as zc
 from tests.support.bus.quiet_simulation import QuietSimulation, let_clients_use_ipc
-from zmqcluster.bus.services import Services
+from zmqcluster.bus.services.servers import Services
 from zmqcluster.bus.values import encode_value
 from zmqcluster.testing import Simulation
 

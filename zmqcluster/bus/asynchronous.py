@@ -14,29 +14,29 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
 from zmqcluster.bus.awaits import Done, MustAwait, mark_async, require_await
-from zmqcluster.bus.backlog import BACKLOG_MAX, REPLAY_S
 from zmqcluster.bus.checks import checked_service, checked_subscribers, checked_topic
 from zmqcluster.bus.endpoint import HISTORY_BYTES
 from zmqcluster.bus.late_imports import HANDLERS, SERVERS, STREAMS, SUBSCRIBERS
-from zmqcluster.bus.lifetime import Lifetime
-from zmqcluster.bus.own_node import BusOptions
-from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, REQUESTER
+from zmqcluster.bus.lifecycle.attachment import BusAttachment
+from zmqcluster.bus.lifecycle.lifetime import Lifetime
+from zmqcluster.bus.lifecycle.own_node import BusOptions
+from zmqcluster.bus.lifecycle.signals import calling_at_signal
 from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.publisher import BusPublisher
 from zmqcluster.bus.reruns import origin_of
-from zmqcluster.bus.session import BusAttachment
-from zmqcluster.bus.signals import calling_at_signal
-from zmqcluster.bus.subscription_block import OnLagged
-from zmqcluster.bus.subscription_plan import SubscriptionOptions, SubscriptionPlan
-from zmqcluster.bus.subscriptions import AsyncSubscription
+from zmqcluster.bus.services.requester import REQUEST_TIMEOUT_S, REQUESTER
+from zmqcluster.bus.subscriptions.backlog import BACKLOG_MAX, REPLAY_S
+from zmqcluster.bus.subscriptions.block import OnLagged
+from zmqcluster.bus.subscriptions.plan import SubscriptionOptions, SubscriptionPlan
+from zmqcluster.bus.subscriptions.subscription import AsyncSubscription
 from zmqcluster.core import TaskWaiter
 from zmqcluster.errors import UsageError
 
 if TYPE_CHECKING:
-    from zmqcluster.bus.handlers import AsyncHandler
+    from zmqcluster.bus.handlers.handler import AsyncHandler
     from zmqcluster.bus.message import Message
-    from zmqcluster.bus.services import Server
-    from zmqcluster.bus.streams import AsyncServiceStream
+    from zmqcluster.bus.services.servers import Server
+    from zmqcluster.bus.services.streams import AsyncServiceStream
 
 __all__ = ["AsyncBus", "AsyncService", "session_of"]
 
@@ -215,8 +215,8 @@ class AsyncBus:
         self, topic: object, function: Callable[[Message[Any]], object], kind: Any, options: SubscriptionOptions
     ) -> AsyncHandler:
         await HANDLERS.until_done()
-        from zmqcluster.bus.handlers import AsyncHandler
-        from zmqcluster.bus.message_handler import prepare_handler
+        from zmqcluster.bus.handlers.handler import AsyncHandler
+        from zmqcluster.bus.handlers.message_handler import prepare_handler
 
         start = prepare_handler(self.scope, topic, function, kind, options)
         session = await self._lifetime.async_session()
@@ -241,7 +241,7 @@ class AsyncBus:
             loop = asyncio.get_running_loop()
         origin = origin_of(self.scope, name, function)
         await SERVERS.until_done()
-        from zmqcluster.bus.function_kinds import may_be_generator
+        from zmqcluster.bus.services.function_kinds import may_be_generator
 
         if may_be_generator(function):
             await STREAMS.until_done()
@@ -257,7 +257,7 @@ class AsyncBus:
 
     def stream(self, name: str, *arguments: object, timeout_s: float | None = REQUEST_TIMEOUT_S) -> AsyncServiceStream:
         """As ``Bus.stream``, for ``async with`` and ``async for``."""
-        from zmqcluster.bus.streams import AsyncServiceStream
+        from zmqcluster.bus.services.streams import AsyncServiceStream
 
         return AsyncServiceStream(self._lifetime, REQUESTER.new_request(name, arguments, timeout_s))
 
@@ -273,7 +273,7 @@ class AsyncBus:
     async def _subscribers(self, topic: str, min_count: int, timeout_s: float) -> list[str]:
         session = await self._lifetime.async_session()
         await SUBSCRIBERS.until_done()
-        from zmqcluster.bus.subscribers import wait_for_subscribers
+        from zmqcluster.bus.subscriptions.subscribers import wait_for_subscribers
 
         waiting = partial(wait_for_subscribers, session.endpoint.topics, topic, min_count, timeout_s)
         return await session.portal.outcome(session.portal.submit(waiting))
@@ -286,8 +286,8 @@ class AsyncBus:
 
     async def _watch_programs(self, function: Callable[[str, bool], object]) -> AsyncHandler:
         await HANDLERS.until_done()
-        from zmqcluster.bus.handlers import AsyncHandler
-        from zmqcluster.bus.program_watch import prepare_watch
+        from zmqcluster.bus.handlers.handler import AsyncHandler
+        from zmqcluster.bus.handlers.program_watch import prepare_watch
 
         start = prepare_watch(self.scope, function)
         session = await self._lifetime.async_session()

@@ -10,29 +10,29 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
 from zmqcluster.bus.awaits import refuse_await
-from zmqcluster.bus.backlog import BACKLOG_MAX, REPLAY_S
 from zmqcluster.bus.checks import checked_service, checked_subscribers, checked_topic
 from zmqcluster.bus.endpoint import HISTORY_BYTES
 from zmqcluster.bus.late_imports import HANDLERS, SERVERS, STREAMS, SUBSCRIBERS, SUBSCRIPTIONS
-from zmqcluster.bus.lifetime import Lifetime
-from zmqcluster.bus.own_node import BusOptions
-from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S, REQUESTER
+from zmqcluster.bus.lifecycle.attachment import BusAttachment
+from zmqcluster.bus.lifecycle.lifetime import Lifetime
+from zmqcluster.bus.lifecycle.own_node import BusOptions
+from zmqcluster.bus.lifecycle.signals import calling_at_signal
 from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.publisher import BusPublisher
 from zmqcluster.bus.reruns import origin_of
-from zmqcluster.bus.session import BusAttachment
-from zmqcluster.bus.signals import calling_at_signal
-from zmqcluster.bus.subscription_block import OnLagged
+from zmqcluster.bus.services.requester import REQUEST_TIMEOUT_S, REQUESTER
+from zmqcluster.bus.subscriptions.backlog import BACKLOG_MAX, REPLAY_S
+from zmqcluster.bus.subscriptions.block import OnLagged
 from zmqcluster.core import ThreadWaiter
 from zmqcluster.errors import ConfigError, UsageError
 
 if TYPE_CHECKING:
-    from zmqcluster.bus.handlers import Handler
+    from zmqcluster.bus.handlers.handler import Handler
     from zmqcluster.bus.message import Message
-    from zmqcluster.bus.services import Server
-    from zmqcluster.bus.streams import ServiceStream
-    from zmqcluster.bus.subscription_plan import SubscriptionOptions
-    from zmqcluster.bus.subscriptions import Subscription
+    from zmqcluster.bus.services.servers import Server
+    from zmqcluster.bus.services.streams import ServiceStream
+    from zmqcluster.bus.subscriptions.plan import SubscriptionOptions
+    from zmqcluster.bus.subscriptions.subscription import Subscription
 
 __all__ = ["Bus", "Service"]
 
@@ -203,8 +203,8 @@ class Bus:
         if inspect.iscoroutinefunction(on_lagged):
             raise ConfigError("zc.Bus cannot await on_lagged: define it with `def`, or use zc.AsyncBus")
         SUBSCRIPTIONS.wait()
-        from zmqcluster.bus.subscription_plan import SubscriptionPlan
-        from zmqcluster.bus.subscriptions import Subscription
+        from zmqcluster.bus.subscriptions.plan import SubscriptionPlan
+        from zmqcluster.bus.subscriptions.subscription import Subscription
 
         plan = SubscriptionPlan(
             self.scope,
@@ -249,8 +249,8 @@ class Bus:
         """
         refuse_await("bus.on(topic, function)")
         HANDLERS.wait()
-        from zmqcluster.bus.handlers import Handler
-        from zmqcluster.bus.message_handler import prepare_handler
+        from zmqcluster.bus.handlers.handler import Handler
+        from zmqcluster.bus.handlers.message_handler import prepare_handler
 
         start = prepare_handler(self.scope, topic, function, kind, options)
         session = self._lifetime.session()
@@ -272,7 +272,7 @@ class Bus:
         name = checked_service(name, function, concurrency, cancellable)
         session = self._lifetime.session()
         SERVERS.wait()
-        from zmqcluster.bus.function_kinds import may_be_generator
+        from zmqcluster.bus.services.function_kinds import may_be_generator
 
         if may_be_generator(function):
             STREAMS.wait()
@@ -301,7 +301,7 @@ class Bus:
         """
         request = REQUESTER.new_request(name, arguments, timeout_s)
         STREAMS.wait()
-        from zmqcluster.bus.streams import ServiceStream
+        from zmqcluster.bus.services.streams import ServiceStream
 
         return ServiceStream(self._lifetime, request)
 
@@ -317,7 +317,7 @@ class Bus:
         arguments = checked_subscribers(topic, min_count, timeout_s)
         session = self._lifetime.session()
         SUBSCRIBERS.wait()
-        from zmqcluster.bus.subscribers import wait_for_subscribers
+        from zmqcluster.bus.subscriptions.subscribers import wait_for_subscribers
 
         waiting = session.portal.submit(partial(wait_for_subscribers, session.endpoint.topics, *arguments))
         return session.portal.result(waiting)
@@ -330,8 +330,8 @@ class Bus:
         """
         refuse_await("bus.watch_programs(function)")
         HANDLERS.wait()
-        from zmqcluster.bus.handlers import Handler
-        from zmqcluster.bus.program_watch import prepare_watch
+        from zmqcluster.bus.handlers.handler import Handler
+        from zmqcluster.bus.handlers.program_watch import prepare_watch
 
         start = prepare_watch(self.scope, function)
         session = self._lifetime.session()

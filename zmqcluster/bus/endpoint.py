@@ -9,13 +9,13 @@ import asyncio
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, cast
 
-from zmqcluster.bus.backlog import Backlog
-from zmqcluster.bus.holders import Holder, Holders, InHand
-from zmqcluster.bus.queue_member import QueueReceiver
-from zmqcluster.bus.receiver import Receiver
 from zmqcluster.bus.reruns import Origin, replace_earlier
 from zmqcluster.bus.retained import RetainedValues
-from zmqcluster.bus.topic_receiver import TopicReceiver
+from zmqcluster.bus.subscriptions.backlog import Backlog
+from zmqcluster.bus.subscriptions.holders import Holder, Holders, InHand
+from zmqcluster.bus.subscriptions.queue_receiver import QueueReceiver
+from zmqcluster.bus.subscriptions.receiver import Receiver
+from zmqcluster.bus.subscriptions.topic_receiver import TopicReceiver
 from zmqcluster.cluster.pubsub.topics import KIND, topics_of
 from zmqcluster.cluster.replica_keys import replica_name
 from zmqcluster.core import Delivery, Gap, Scheduler, current_scheduler, running_sender
@@ -27,8 +27,8 @@ from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, DRAINS, SHUTDOWN_
 from zmqcluster.runtime.node_identity import program_name
 
 if TYPE_CHECKING:
-    from zmqcluster.bus.handlers import Handlers
-    from zmqcluster.bus.services import Server, Services
+    from zmqcluster.bus.handlers.handler import Handlers
+    from zmqcluster.bus.services.servers import Server, Services
 
 __all__ = ["HISTORY_BYTES", "Endpoint"]
 
@@ -200,7 +200,7 @@ class Endpoint:
     def start_services(self) -> Services:
         """Return its services, which start now unless they have."""
         if self.services is None:
-            from zmqcluster.bus.services import Services  # see late_imports.py
+            from zmqcluster.bus.services.servers import Services  # see late_imports.py
 
             self.services = Services(self.scope, self.stop_s)
             if self._are_services_closed:
@@ -229,7 +229,7 @@ class Endpoint:
         if self._are_handlers_closed:
             raise UsageError(f"the Bus {self.scope!r} is closed, so it cannot start a handler")
         if self.handlers is None:
-            from zmqcluster.bus.handlers import Handlers  # see late_imports.py
+            from zmqcluster.bus.handlers.handler import Handlers  # see late_imports.py
 
             self.handlers = Handlers(self.scope, flush_outbox)
         self.has_state = True

@@ -75,31 +75,31 @@ class LateImport:
 
 
 def _import_requests() -> None:
-    import zmqcluster.bus.services  # noqa: F401
+    import zmqcluster.bus.services.servers  # noqa: F401
 
 
 def _import_servers() -> None:
-    import zmqcluster.bus.service_member
-    import zmqcluster.bus.services  # noqa: F401
+    import zmqcluster.bus.services.member
+    import zmqcluster.bus.services.servers  # noqa: F401
 
 
 def _import_streams() -> None:
-    import zmqcluster.bus.service_generator
-    import zmqcluster.bus.service_reading
-    import zmqcluster.bus.services  # noqa: F401
+    import zmqcluster.bus.services.generator
+    import zmqcluster.bus.services.reading
+    import zmqcluster.bus.services.servers  # noqa: F401
 
 
 def _import_subscriptions() -> None:
-    import zmqcluster.bus.subscriptions  # noqa: F401
+    import zmqcluster.bus.subscriptions.subscription  # noqa: F401
 
 
 def _import_handlers() -> None:
-    import zmqcluster.bus.message_handler
-    import zmqcluster.bus.program_watch  # noqa: F401
+    import zmqcluster.bus.handlers.message_handler
+    import zmqcluster.bus.handlers.program_watch  # noqa: F401
 
 
 def _import_subscribers() -> None:
-    import zmqcluster.bus.subscribers  # noqa: F401
+    import zmqcluster.bus.subscriptions.subscribers  # noqa: F401
 
 
 HANDLERS = LateImport(_import_handlers)

@@ -10,10 +10,10 @@ from __future__ import annotations
 from zmqcluster.bus.awaits import AWAIT_CHECKS
 from zmqcluster.bus.checks import check_flag, checked_topic
 from zmqcluster.bus.headers import checked_headers, encode_headers
-from zmqcluster.bus.lifetime import Lifetime
+from zmqcluster.bus.lifecycle.attachment import CLOSED
+from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.log_calls import LogCall, current_log_call
 from zmqcluster.bus.payloads import allocate_shared
-from zmqcluster.bus.session import CLOSED
 from zmqcluster.core import BasePublisher, Delivery
 from zmqcluster.errors import ClusterError, NoConnectionError, UsageError
 from zmqcluster.program.host.node_host import HOST

@@ -1,5 +1,6 @@
-"""Retained values: a publisher keeps the last value of a topic for later subscriptions. See topic_receiver.py.
+"""Retained values: a publisher keeps the last value of a topic for later subscriptions.
 
+A subscription asks for them in bus/subscriptions/topic_receiver.py.
 Source: the latched topics of ROS, which also end with their publisher.
 """
 

@@ -11,9 +11,9 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from zmqcluster.bus.asynchronous import AsyncBus
-from zmqcluster.bus.backlog import REPLAY_S
 from zmqcluster.bus.checks import checked_filter, checked_seconds
-from zmqcluster.bus.pending_request import REQUEST_TIMEOUT_S
+from zmqcluster.bus.services.requester import REQUEST_TIMEOUT_S
+from zmqcluster.bus.subscriptions.backlog import REPLAY_S
 from zmqcluster.commands.command import (
     Command,
     Options,

@@ -13,8 +13,8 @@ from functools import lru_cache, partial
 from itertools import count
 from math import inf
 
-from zmqcluster.bus.backlog import REPLAY_S, Backlog
-from zmqcluster.bus.session import BusAttachment
+from zmqcluster.bus.lifecycle.attachment import BusAttachment
+from zmqcluster.bus.subscriptions.backlog import REPLAY_S, Backlog
 from zmqcluster.core import Delivery, Gap, TaskWaiter
 from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST, PatternIndex
 

@@ -94,7 +94,7 @@ is_importing = threading.Event()
 is_forking = threading.Event()
 
 def hold_import(event, arguments):
-    if event == "import" and arguments[0] == "zmqcluster.bus.service_caller":
+    if event == "import" and arguments[0] == "zmqcluster.bus.services.caller":
         is_importing.set()
         is_forking.wait()
 

@@ -7,9 +7,10 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.nodes.slow_links import SlowLinks
-from zmqcluster.bus import receiver, retained
-from zmqcluster.bus.backlog import Backlog
+from zmqcluster.bus import retained
 from zmqcluster.bus.endpoint import Endpoint
+from zmqcluster.bus.subscriptions import receiver
+from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.constants import HUGE_BROADCAST_BYTES
 from zmqcluster.core import Delivery, Gap
 from zmqcluster.runtime.broadcasts.link import Link
@@ -112,7 +113,7 @@ def sizes_in(backlog):
 @pytest.fixture
 def huge(monkeypatch):
     """A message that exceeds the bounds of a backlog and of a link, which are lowered."""
-    monkeypatch.setattr("zmqcluster.bus.backlog.BACKLOG_BYTES_MAX", 1_000_000)
+    monkeypatch.setattr("zmqcluster.bus.subscriptions.backlog.BACKLOG_BYTES_MAX", 1_000_000)
     monkeypatch.setattr("zmqcluster.runtime.broadcasts.link.PUBLISHER_BYTES_MAX", 1_000_000)
     monkeypatch.setattr("zmqcluster.runtime.broadcasts.link.EXCUSED_BYTES_MAX", 1_500_000)
     return bytes(HUGE_BROADCAST_BYTES + 1)

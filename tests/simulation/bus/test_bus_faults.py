@@ -10,8 +10,8 @@ import pytest
 from tests.simulation.bus.broadcast_faults import run_seed
 from tests.simulation.bus.bus_faults import BusCampaign, QuietCampaign, run_seeds, with_features
 from tests.simulation.durable.campaigns import every
-from zmqcluster.bus.queue_member import QueueReceiver
-from zmqcluster.bus.topic_receiver import TopicReceiver
+from zmqcluster.bus.subscriptions.queue_receiver import QueueReceiver
+from zmqcluster.bus.subscriptions.topic_receiver import TopicReceiver
 from zmqcluster.protocol.failure_detector.quiet_peers import QuietPeers
 from zmqcluster.runtime.broadcasts import publishing
 from zmqcluster.runtime.broadcasts.addressing import Addressing

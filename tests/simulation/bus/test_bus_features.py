@@ -10,13 +10,13 @@ import pytest
 import zmqcluster as zc
 from tests.simulation.bus import broadcast_faults
 from tests.simulation.bus.bus_faults import BusCampaign, with_features
-from zmqcluster.bus import subscription_plan
-from zmqcluster.bus.callbacks import BusCallback
-from zmqcluster.bus.generator_steps import TaskSteps
-from zmqcluster.bus.message_handler import MessageHandler
-from zmqcluster.bus.service_caller import ServiceCaller
-from zmqcluster.bus.service_member import ServiceMember
-from zmqcluster.bus.service_reading import ServiceReading
+from zmqcluster.bus.handlers.callbacks import BusCallback
+from zmqcluster.bus.handlers.message_handler import MessageHandler
+from zmqcluster.bus.services.caller import ServiceCaller
+from zmqcluster.bus.services.generator_steps import TaskSteps
+from zmqcluster.bus.services.member import ServiceMember
+from zmqcluster.bus.services.reading import ServiceReading
+from zmqcluster.bus.subscriptions import plan
 from zmqcluster.runtime.broadcasts.attendance import Inquiries
 
 SEEDS_PER_BUG = 40  # at most
@@ -24,7 +24,7 @@ SEEDS_PER_BUG = 40  # at most
 pytestmark = pytest.mark.usefixtures("quiet")
 
 
-def ignores_the_third_topic(topic, checked_filters=subscription_plan.checked_filters):
+def ignores_the_third_topic(topic, checked_filters=plan.checked_filters):
     return checked_filters(topic)[:2]
 
 
@@ -67,7 +67,7 @@ def counts_each_program_once(inquiries, question, own_attendees=Inquiries._own_a
 @pytest.mark.parametrize(
     ("feature", "owner", "method", "bug", "problem"),
     [
-        ("topics", subscription_plan, "checked_filters", ignores_the_third_topic, "silent gap|not current"),
+        ("topics", plan, "checked_filters", ignores_the_third_topic, "silent gap|not current"),
         ("headers", zc.AsyncBus, "publish", retains_without_headers, "wrong headers"),
         ("handlers", BusCallback, "await_call", calls_at_once, "overlap"),
         ("handlers", BusCallback, "_log_failure", ends_at_an_exception, "silent gap|not current"),

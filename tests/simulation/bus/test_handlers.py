@@ -9,7 +9,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.bus.bus_world import world as world
-from zmqcluster.bus.handlers import ENDLESS
+from zmqcluster.bus.handlers.handler import ENDLESS
 
 
 @pytest.fixture

@@ -5,7 +5,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.bus.broadcast_world import list_only_nodes
 from tests.support.bus.endpoint_world import EndpointWorld
-from zmqcluster.bus.own_node import dial_round_s, own_node
+from zmqcluster.bus.lifecycle.own_node import dial_round_s, own_node
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.broadcasts.stopping import BusRules
 from zmqcluster.testing import Simulation

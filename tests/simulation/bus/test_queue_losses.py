@@ -6,9 +6,9 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.bus.endpoint_world import EndpointWorld
-from zmqcluster.bus.backlog import Backlog
 from zmqcluster.bus.endpoint import Endpoint
-from zmqcluster.bus.holders import InHand
+from zmqcluster.bus.subscriptions.backlog import Backlog
+from zmqcluster.bus.subscriptions.holders import InHand
 from zmqcluster.core import Delivery, Gap
 from zmqcluster.testing import Simulation
 

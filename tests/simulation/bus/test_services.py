@@ -11,9 +11,9 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.bus.services import ask, started
-from zmqcluster.bus import service_member
 from zmqcluster.bus.endpoint import Endpoint
-from zmqcluster.bus.services import Services
+from zmqcluster.bus.services import member as service_member
+from zmqcluster.bus.services.servers import Services
 
 
 @dataclass
@@ -147,7 +147,7 @@ def test_concurrent_requests_share_their_probes(pool, monkeypatch):
                 probes.append(self)
             return super().handle_call(request, caller)
 
-    monkeypatch.setattr("zmqcluster.bus.service_member.ServiceMember", Counting)
+    monkeypatch.setattr("zmqcluster.bus.services.member.ServiceMember", Counting)
     for name in "ab":
         pool.serve(name, work_s=0, concurrency=100)
     pool.cluster.run_ms(100)

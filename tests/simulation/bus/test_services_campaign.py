@@ -8,7 +8,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.bus.services import started
-from zmqcluster.bus import service_caller
+from zmqcluster.bus.services import caller as service_caller
 from zmqcluster.cluster.groups.handle import GroupsServer
 from zmqcluster.testing import Conditions
 

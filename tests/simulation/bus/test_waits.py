@@ -8,7 +8,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.bus.bus_world import pair as pair
 from tests.support.bus.bus_world import world as world
-from zmqcluster.bus.service_caller import ServiceCaller
+from zmqcluster.bus.services.caller import ServiceCaller
 from zmqcluster.monitoring.traffic.node_counts import node_traffic
 from zmqcluster.runtime.broadcasts import publishing
 from zmqcluster.runtime.broadcasts.protocol.pacing import CALM_MS, REVIEW_MS, STALL_MS, Pacing

@@ -14,7 +14,7 @@ import zmqcluster as zc
 from tests.support.bus.services import ask, started
 from tests.support.layouts import both_layouts
 from tests.support.nodes.slow_links import SlowLinks
-from zmqcluster.bus.service_member import ServiceMember
+from zmqcluster.bus.services.member import ServiceMember
 from zmqcluster.constants import BUFFER_BYTES_MAX
 from zmqcluster.core import decode
 from zmqcluster.otp import erpc
@@ -149,7 +149,7 @@ def test_request_whose_reply_a_server_of_0_5_has_dropped_is_not_repeated(pool, m
             caller.fail(zc.LinkBusy(pool.cluster.full_name("a"), "there is no room for the reply"))
             return zc.NoReply()
 
-    monkeypatch.setattr("zmqcluster.bus.service_member.ServiceMember", Dropping)
+    monkeypatch.setattr("zmqcluster.bus.services.member.ServiceMember", Dropping)
     pool.serve("a")
     with pytest.raises(zc.RemoteError, match=r"UnsendableReply.*handled the request"):
         pool.ask("b", 7)

@@ -3,8 +3,8 @@
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.bus.backlog import Backlog
 from zmqcluster.bus.endpoint import Endpoint
+from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.core import Delivery
 from zmqcluster.native.codec import encode_payload
 from zmqcluster.testing import Simulation

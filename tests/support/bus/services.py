@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from itertools import count
 
 import zmqcluster as zc
-from zmqcluster.bus.services import Services
+from zmqcluster.bus.services.servers import Services
 from zmqcluster.bus.values import Decoder, encode_value
 from zmqcluster.testing import Simulation
 

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.bus.program_watch import CHANGES_MAX, Changes
+from zmqcluster.bus.handlers.program_watch import CHANGES_MAX, Changes
 from zmqcluster.runtime.node_identity import program_name
 
 

@@ -273,7 +273,7 @@ def test_ctrl_c_in_a_caller_that_waits_does_not_block_the_loop(returns_count: in
 def test_ctrl_c_at_the_start_of_a_subscription_is_raised_as_it_is(
     node: zc.Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("zmqcluster.bus.subscription_plan.Backlog", Mock(side_effect=KeyboardInterrupt))
+    monkeypatch.setattr("zmqcluster.bus.subscriptions.plan.Backlog", Mock(side_effect=KeyboardInterrupt))
     with zc.Bus("factory") as bus, pytest.raises(KeyboardInterrupt), bus.subscribe("n"):
         pass
 

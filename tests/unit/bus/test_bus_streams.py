@@ -12,7 +12,7 @@ from contextvars import ContextVar
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.bus import generator_steps
+from zmqcluster.bus.services import generator_steps
 from zmqcluster.otp.streams.source import BUFFERED_ITEMS_MAX
 
 USER = ContextVar("user", default=None)

@@ -8,14 +8,14 @@ import subprocess
 import sys
 import tempfile
 
-MODULES_MAX = 377  # of this package, with those of the server
+MODULES_MAX = 380  # of this package, with those of the server
 COMPILATIONS_MAX = 40  # of the methods of dataclasses: see zmqcluster/frozen.py
 UNUSED = (
     "aiohttp",
     "ctypes",
     "numpy",
     "sqlite3",
-    "zmqcluster.bus.subscriptions",
+    "zmqcluster.bus.subscriptions.subscription",
     "zmqcluster.cluster.groups.presence",
     "zmqcluster.cluster.registry",
     "zmqcluster.cluster.strong_registry",

@@ -1,7 +1,7 @@
 # The iterators of a subscription: each takes the messages of one block from its backlog, and decodes them.
 #
 # A message that waits costs no frame and no coroutine. The ``block`` handles gaps, errors and the end: see
-# bus/subscription_block.py.
+# bus/subscriptions/block.py.
 
 import time as time_module              # the test kit replaces its ``monotonic``
 

@@ -1,6 +1,6 @@
 # The caller's side of ``request``: it checks and encodes in its own thread, and later decodes there.
 #
-# A task on the node's loop starts its request itself, if the outbox is empty. bus/pending_request.py takes over for
+# A task on the node's loop starts its request itself, if the outbox is empty. bus/services/requester.py takes over for
 # all other callers.
 
 from zmqcluster.native.codec import encode_declaring

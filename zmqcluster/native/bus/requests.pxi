@@ -7,7 +7,7 @@
 #
 # Invariant: a request has one call at a time, and only ``retry`` leads to another. So it runs at most once.
 # Rule: the look at the group and the call are one step, because the drain of a member relies on that.
-# What is rare is in bus/service_caller.py: changes of the group, and errors.
+# What is rare is in bus/services/caller.py: changes of the group, and errors.
 
 from libc.math cimport INFINITY
 

@@ -1,5 +1,5 @@
 # Sinks: subscriptions that take a broadcast as its bytes, in place of a mailbox. All sinks of a node get the same
-# Delivery. That of a Bus puts it into a backlog, within the budget of the node: see bus/receiver.py.
+# Delivery. That of a Bus puts it into a backlog, within the budget of the node: see bus/subscriptions/receiver.py.
 
 cdef enum:
     REFERENCE_COST_BYTES = 8            # what a shared message costs each backlog

@@ -41,7 +41,7 @@ HELD_REFERENCE_BYTES = 100  # what each hole needs for it
 
 
 class ReplayTarget(Protocol):
-    """A subscription of a Bus: see bus/receiver.py."""
+    """A subscription of a Bus: see bus/subscriptions/receiver.py."""
 
     scope: str
     filters: tuple[Filter, ...]

@@ -1,7 +1,7 @@
 """``MessageHandler``: the subscription of ``bus.on``, with the thread or task that reads it.
 
 It stops as background_calls.py describes. A member of a queue first offers its unread messages to the other members:
-see queue_member.py.
+see bus/subscriptions/queue_receiver.py.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any
 
-from zmqcluster.bus.background_calls import BackgroundCalls
 from zmqcluster.bus.checks import check_callback
-from zmqcluster.bus.holders import InHand
+from zmqcluster.bus.handlers.background_calls import BackgroundCalls
+from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.message import Message
 from zmqcluster.bus.reruns import origin_of
-from zmqcluster.bus.session import BusAttachment
-from zmqcluster.bus.subscription_block import SubscriptionBlock
-from zmqcluster.bus.subscription_plan import SubscriptionOptions, SubscriptionPlan
+from zmqcluster.bus.subscriptions.block import SubscriptionBlock
+from zmqcluster.bus.subscriptions.holders import InHand
+from zmqcluster.bus.subscriptions.plan import SubscriptionOptions, SubscriptionPlan
 from zmqcluster.core import Reader, TaskReader, ThreadReader, current_tracer
 from zmqcluster.runtime.fairness import wait_until
 

@@ -14,10 +14,10 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Sized
 from typing import Any
 
-from zmqcluster.bus.background_calls import BackgroundCalls
 from zmqcluster.bus.checks import check_callback
+from zmqcluster.bus.handlers.background_calls import BackgroundCalls
+from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.reruns import origin_of
-from zmqcluster.bus.session import BusAttachment
 from zmqcluster.runtime.broadcasts.attendance import Question
 
 __all__ = ["Changes", "prepare_watch"]

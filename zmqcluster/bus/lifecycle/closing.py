@@ -14,8 +14,8 @@ from math import inf
 from typing import Any
 
 from zmqcluster.bus.endpoint import Endpoint
-from zmqcluster.bus.holders import Holder
 from zmqcluster.bus.outbox import Outbox
+from zmqcluster.bus.subscriptions.holders import Holder
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, REPORT_S, ShutdownTime, log_waiting
 
 __all__ = ["finish_work", "send_outbox"]

@@ -13,7 +13,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sized
 from typing import Any, Self
 
-from zmqcluster.bus.callbacks import BusCallback
+from zmqcluster.bus.handlers.callbacks import BusCallback
 from zmqcluster.bus.portal import Portal
 from zmqcluster.core import current_scheduler
 

@@ -16,9 +16,9 @@ from math import inf
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from zmqcluster.bus.late_imports import STREAMS
-from zmqcluster.bus.lifetime import Lifetime
-from zmqcluster.bus.pending_request import GRACE_S, REQUESTER
-from zmqcluster.bus.session import BusAttachment
+from zmqcluster.bus.lifecycle.attachment import BusAttachment
+from zmqcluster.bus.lifecycle.lifetime import Lifetime
+from zmqcluster.bus.services.requester import GRACE_S, REQUESTER
 from zmqcluster.constants import CLEANUP_S_MAX
 from zmqcluster.core import PendingRequest
 from zmqcluster.errors import CallTimeout, UsageError
@@ -34,7 +34,7 @@ class StreamBlock:
     """
 
     def __init__(self, session: BusAttachment, request: PendingRequest) -> None:
-        from zmqcluster.bus.service_reading import ServiceReading  # see late_imports.py
+        from zmqcluster.bus.services.reading import ServiceReading  # see bus/late_imports.py
 
         self.portal = session.portal
         self.items: deque[bytes] = deque()

@@ -17,9 +17,9 @@ from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 
-from zmqcluster.bus.backlog import Backlog
-from zmqcluster.bus.holders import InHand
-from zmqcluster.bus.receiver import Receiver
+from zmqcluster.bus.subscriptions.backlog import Backlog
+from zmqcluster.bus.subscriptions.holders import InHand
+from zmqcluster.bus.subscriptions.receiver import Receiver
 from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.core import Delivery, Gap
 from zmqcluster.errors import LinkBusy

@@ -18,9 +18,9 @@ from contextvars import Context
 from functools import partial
 from typing import Any, cast
 
-from zmqcluster.bus.function_kinds import is_generator
-from zmqcluster.bus.generator_steps import StreamThread, TaskSteps, ThreadSteps
-from zmqcluster.bus.service_function import RUNNING_FUNCTION, Outcome, ServiceFunction, result_of_thread
+from zmqcluster.bus.services.function import RUNNING_FUNCTION, Outcome, ServiceFunction, result_of_thread
+from zmqcluster.bus.services.function_kinds import is_generator
+from zmqcluster.bus.services.generator_steps import StreamThread, TaskSteps, ThreadSteps
 from zmqcluster.bus.values import encode_value
 from zmqcluster.core import QueuedRequest, at_end
 from zmqcluster.errors import Refusal

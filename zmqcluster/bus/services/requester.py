@@ -15,10 +15,10 @@ from typing import Any
 from zmqcluster.bus.awaits import AWAIT_CHECKS, MISSING, MissingAwait
 from zmqcluster.bus.checks import checked_service_name, checked_timeout
 from zmqcluster.bus.late_imports import REQUESTS
-from zmqcluster.bus.lifetime import Lifetime
+from zmqcluster.bus.lifecycle.attachment import BusAttachment
+from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.payloads import PlainDecoder
 from zmqcluster.bus.portal import Portal
-from zmqcluster.bus.session import BusAttachment
 from zmqcluster.core import BaseRequester, PendingRequest, TaskWaiter, ThreadWaiter
 
 __all__ = ["GRACE_S", "REQUESTER", "REQUEST_TIMEOUT_S"]

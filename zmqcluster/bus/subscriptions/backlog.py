@@ -5,11 +5,11 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
-from zmqcluster.bus.gap_counts import GapCounts
+from zmqcluster.bus.subscriptions.gap_counts import GapCounts
 from zmqcluster.core import BaseBacklog, Delivery, ReentrantLock
 
 if TYPE_CHECKING:
-    from zmqcluster.bus.callbacks import BusCallback
+    from zmqcluster.bus.handlers.callbacks import BusCallback
 
 __all__ = ["BACKLOG_MAX", "REPLAY_S", "Backlog"]
 

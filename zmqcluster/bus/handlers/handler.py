@@ -15,7 +15,7 @@ from math import inf
 from typing import Any
 
 from zmqcluster.bus.awaits import mark_async, refuse_await, require_await
-from zmqcluster.bus.background_calls import BackgroundCalls
+from zmqcluster.bus.handlers.background_calls import BackgroundCalls
 from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.reruns import Origin, replace_earlier
 from zmqcluster.runtime.fairness import wait_until

@@ -12,10 +12,10 @@ from contextvars import copy_context
 from functools import partial
 from typing import cast
 
-from zmqcluster.bus.own_node import BusOptions, check_options, comparable
+from zmqcluster.bus.lifecycle.attachment import BusAttachment
+from zmqcluster.bus.lifecycle.own_node import BusOptions, check_options, comparable
+from zmqcluster.bus.lifecycle.shared_node import SHARED_NODES, SharedNode
 from zmqcluster.bus.portal import OWN_LOOP
-from zmqcluster.bus.session import BusAttachment
-from zmqcluster.bus.shared_node import SHARED_NODES, SharedNode
 from zmqcluster.core import Scheduler, current_scheduler
 from zmqcluster.errors import SeveralNodes, UsageError
 from zmqcluster.program.host.node_host import HOST

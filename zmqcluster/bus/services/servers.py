@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
-from zmqcluster.bus.service_caller import ServiceCaller
+from zmqcluster.bus.services.caller import ServiceCaller
 from zmqcluster.cluster.groups.handle import KIND as GROUPS
 from zmqcluster.cluster.groups.handle import Groups, drain_member, drain_members, start_for_node
 from zmqcluster.cluster.pubsub.topics import KIND as PUBSUB
@@ -26,8 +26,8 @@ from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, SHUTDOWN_S
 
 if TYPE_CHECKING:
-    from zmqcluster.bus.service_function import ServiceFunction
-    from zmqcluster.bus.service_member import ServiceMember
+    from zmqcluster.bus.services.function import ServiceFunction
+    from zmqcluster.bus.services.member import ServiceMember
 
 __all__ = ["Server", "Services"]
 
@@ -173,7 +173,7 @@ class Services:
         cancellable: bool = False,
     ) -> Server:
         """Add a member to the service ``name``. An async function runs on ``loop``, by default on the node's."""
-        from zmqcluster.bus.service_member import ServiceMember  # see late_imports.py
+        from zmqcluster.bus.services.member import ServiceMember  # see bus/late_imports.py
 
         served = _class_for(function)(name, function, concurrency, loop, cancellable)
         await start_for_node(self._groups)
@@ -210,11 +210,11 @@ class Services:
 
 
 def _class_for(function: Callable[..., Any]) -> type[ServiceFunction]:
-    from zmqcluster.bus.function_kinds import may_be_generator  # see late_imports.py
-    from zmqcluster.bus.service_function import ServiceFunction
+    from zmqcluster.bus.services.function import ServiceFunction
+    from zmqcluster.bus.services.function_kinds import may_be_generator  # see bus/late_imports.py
 
     if not may_be_generator(function):
         return ServiceFunction
-    from zmqcluster.bus.service_generator import ServiceGenerator
+    from zmqcluster.bus.services.generator import ServiceGenerator
 
     return ServiceGenerator

@@ -19,7 +19,7 @@ from functools import partial
 from typing import Any
 
 from zmqcluster.bus.failure_log import FailureLog
-from zmqcluster.bus.service_function import OUTCOMES, Outcome, ServiceFunction
+from zmqcluster.bus.services.function import OUTCOMES, Outcome, ServiceFunction
 from zmqcluster.core import (
     LOAD_PROBE,
     WITHDRAWAL,

@@ -14,9 +14,9 @@ from functools import partial
 from math import inf
 from weakref import WeakSet
 
-from zmqcluster.bus.backlog import Backlog
-from zmqcluster.bus.receiver import Receiver
 from zmqcluster.bus.retained import RETAINED_MAX, RetainedValues
+from zmqcluster.bus.subscriptions.backlog import Backlog
+from zmqcluster.bus.subscriptions.receiver import Receiver
 from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.core import Delivery, Gap
 from zmqcluster.runtime.broadcasts.link import Link

@@ -5,9 +5,9 @@ from __future__ import annotations
 import inspect
 from typing import Any, TypedDict
 
-from zmqcluster.bus.backlog import BACKLOG_MAX, REPLAY_S, Backlog
 from zmqcluster.bus.checks import check_flag, check_on_lagged, checked_filters, checked_name, checked_seconds
-from zmqcluster.bus.subscription_block import OnLagged
+from zmqcluster.bus.subscriptions.backlog import BACKLOG_MAX, REPLAY_S, Backlog
+from zmqcluster.bus.subscriptions.block import OnLagged
 from zmqcluster.bus.values import Decoder
 from zmqcluster.errors import ConfigError
 

@@ -19,11 +19,11 @@ from contextvars import Context
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
-from zmqcluster.bus.closing import finish_work, send_outbox
 from zmqcluster.bus.endpoint import Endpoint
-from zmqcluster.bus.holders import Holder, current_holder
+from zmqcluster.bus.lifecycle.closing import finish_work, send_outbox
 from zmqcluster.bus.outbox import Unsent
 from zmqcluster.bus.portal import Portal
+from zmqcluster.bus.subscriptions.holders import Holder, current_holder
 from zmqcluster.core import Delivery, PendingRequest, RequestRoute, Scheduler, at_end
 from zmqcluster.errors import UsageError
 from zmqcluster.exits import Shutdown
@@ -38,7 +38,7 @@ from zmqcluster.runtime.node_loop import AFTER_STOP
 from zmqcluster.runtime.process import forever
 
 if TYPE_CHECKING:
-    from zmqcluster.bus.services import Services
+    from zmqcluster.bus.services.servers import Services
 
 __all__ = ["CLOSED", "BusAttachment"]
 

@@ -11,8 +11,8 @@ from concurrent.futures import Future
 from contextlib import suppress
 from functools import cache, partial
 
-from zmqcluster.bus.own_node import BusOptions, dial_round_s, has_addresses, own_node, unreached_addresses
-from zmqcluster.bus.session import BusAttachment
+from zmqcluster.bus.lifecycle.attachment import BusAttachment
+from zmqcluster.bus.lifecycle.own_node import BusOptions, dial_round_s, has_addresses, own_node, unreached_addresses
 from zmqcluster.core import Scheduler
 from zmqcluster.errors import UsageError
 from zmqcluster.program.client_options import JOIN_S_MAX

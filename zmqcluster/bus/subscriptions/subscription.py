@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, TypeVar
 
 from zmqcluster.bus.awaits import MustAwait, mark_async, refuse_await, require_await
 from zmqcluster.bus.checks import checked_timeout
-from zmqcluster.bus.holders import Holders, InHand, current_holder
-from zmqcluster.bus.lifetime import Lifetime
+from zmqcluster.bus.lifecycle.attachment import BusAttachment
+from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.message import Message
-from zmqcluster.bus.session import BusAttachment
-from zmqcluster.bus.subscription_block import SubscriptionBlock
-from zmqcluster.bus.subscription_plan import SubscriptionPlan
+from zmqcluster.bus.subscriptions.block import SubscriptionBlock
+from zmqcluster.bus.subscriptions.holders import Holders, InHand, current_holder
+from zmqcluster.bus.subscriptions.plan import SubscriptionPlan
 from zmqcluster.core import Reader, TaskReader, ThreadReader
 from zmqcluster.errors import UsageError
 

@@ -14,9 +14,9 @@ from typing import NoReturn
 from weakref import WeakSet
 
 from zmqcluster.bus.checks import check_history_bytes, check_scope, checked_timeout
-from zmqcluster.bus.own_node import BusOptions
-from zmqcluster.bus.placement import NodeChoice
-from zmqcluster.bus.session import CLOSED, BusAttachment
+from zmqcluster.bus.lifecycle.attachment import CLOSED, BusAttachment
+from zmqcluster.bus.lifecycle.node_choice import NodeChoice
+from zmqcluster.bus.lifecycle.own_node import BusOptions
 from zmqcluster.errors import NoConnectionError, UsageError
 from zmqcluster.program.host.node_host import HOST
 from zmqcluster.runtime.current_test import current_test

@@ -10,8 +10,8 @@ import time
 from collections.abc import Callable
 from copy import copy
 
-from zmqcluster.bus.backlog import Backlog
-from zmqcluster.bus.session import BusAttachment
+from zmqcluster.bus.lifecycle.attachment import BusAttachment
+from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.core import Delivery, Gap
 from zmqcluster.errors import DecodeError
 from zmqcluster.node_log import RateLimit

@@ -14,8 +14,8 @@ from contextvars import Context, ContextVar
 from functools import partial
 from typing import Any, TypeVar
 
-from zmqcluster.bus.call_errors import CallErrors
-from zmqcluster.bus.function_kinds import may_be_async
+from zmqcluster.bus.services.call_errors import CallErrors
+from zmqcluster.bus.services.function_kinds import may_be_async
 from zmqcluster.bus.values import Decoder
 from zmqcluster.core import THREAD_POOL, BaseDecoder, EncodedFunction, QueuedRequest, current_scheduler
 from zmqcluster.daemon_threads import DaemonThreads, wait_in_virtual_time

@@ -1,6 +1,6 @@
 """The reader's end of a Bus's stream, on the node's loop: a request that stays open, and the reader of otp/streams.
 
-service_generator.py has the picture.
+generator.py has the picture.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ import asyncio
 from contextlib import suppress
 from typing import cast
 
-from zmqcluster.bus.service_caller import ServiceCaller
+from zmqcluster.bus.services.caller import ServiceCaller
 from zmqcluster.constants import CLEANUP_S_MAX
 from zmqcluster.core import Call, PendingRequest, current_scheduler
 from zmqcluster.errors import CallTimeout, RemoteError, UsageError

@@ -16,7 +16,7 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Any, TypeVar
 
-from zmqcluster.bus.service_function import result_of_thread
+from zmqcluster.bus.services.function import result_of_thread
 from zmqcluster.bus.values import encode_value
 from zmqcluster.constants import MESSAGE_BYTES_MAX
 from zmqcluster.core import THREAD_POOL, current_scheduler

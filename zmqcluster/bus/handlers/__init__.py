@@ -1,0 +1,6 @@
+"""Handlers of a Bus: functions of the program that it calls in the background, one call at a time.
+
+    message_handler.py    ``on``; program_watch.py has ``watch_programs``
+    handler.py            what both return, and the stop of all at a close
+    background_calls.py   how both stop; callbacks.py calls their functions
+"""

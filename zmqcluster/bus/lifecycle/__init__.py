@@ -1,0 +1,7 @@
+"""The life of a Bus. Each time that it starts, it gets a new *attachment* to a node.
+
+    lifetime.py      when a Bus starts and closes; signals.py ends ``bus.wait()``
+    attachment.py    one Bus on its node, from the start to the end; closing.py has the steps of a close
+    node_choice.py   chooses that node
+    shared_node.py   runs a node that Buses have started; own_node.py makes it
+"""

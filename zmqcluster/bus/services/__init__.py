@@ -1,0 +1,8 @@
+"""Services of a Bus. A service is a group, and a request is a call to one of its *members*.
+
+    requester.py   the caller of ``request``; caller.py finds its server, and has its errors
+    servers.py     ``serve``; function_kinds.py tells generators and async functions from plain ones
+    member.py      one server, with function.py; call_errors.py has its errors for wrong arguments
+    streams.py     the block of ``stream``; reading.py is that on the node's loop
+    generator.py   the server's end of a stream; generator_steps.py runs its generator
+"""
