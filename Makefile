@@ -224,7 +224,7 @@ picture: $(venv)/.built  ## take the README's picture of the dashboard again; ne
 lint: $(venv)/.built $(venv)/.lint  ## mypy --strict, pyright, ruff, cython-lint, and what Cython has warned of
 	@failed=0; \
 	$(python) -m mypy || failed=1; \
-	(cd examples && $(CURDIR)/$(python) -m mypy --strict *.py agent/*.py bank/*.py bus/*.py factory/*.py finance/*.py seed/*.py shop/*.py) || failed=1; \
+	(cd examples && $(CURDIR)/$(python) -m mypy --strict *.py agent/*.py bank/*.py bus/*.py factory/*.py finance/*.py from_elixir/*.py shop/*.py) || failed=1; \
 	(cd examples/recorder && $(CURDIR)/$(python) -m mypy --strict *.py) || failed=1; \
 	(cd examples/laboratory && $(CURDIR)/$(python) -m mypy --strict *.py) || failed=1; \
 	$(python) -m pyright --pythonpath $(python) || failed=1; \

@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.readme import ROOT, run_python
 
-EXAMPLES = sorted([*(ROOT / "examples").glob("[0-9]*.py"), *(ROOT / "examples/seed").glob("*.py")])
+EXAMPLES = sorted([*(ROOT / "examples").glob("[0-9]*.py"), *(ROOT / "examples/from_elixir").glob("*.py")])
 BANK = ROOT / "examples/bank"
 LINES_MAX = 120
 

@@ -1,6 +1,6 @@
 """Distributed registry, as Horde.Registry: a worker on one node, found by its name on another.
 
-python examples/seed/13_distributed_registry.py
+python examples/from_elixir/13_distributed_registry.py
 
 The worker registers itself. In the guide its parent does, so the messages would reach the parent.
 """

@@ -1,6 +1,6 @@
 """Connecting nodes: two OS processes form a cluster, and one runs a function on the other.
 
-python examples/seed/07_connecting_nodes.py
+python examples/from_elixir/07_connecting_nodes.py
 
 Elixir sends any function to another node. Here a node runs only functions that it exports with ``@zc.remote``.
 """

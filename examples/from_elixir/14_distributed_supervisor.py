@@ -1,6 +1,6 @@
 """Distributed supervisor, as Horde.DynamicSupervisor: a worker runs once in the cluster, and survives its node.
 
-python examples/seed/14_distributed_supervisor.py
+python examples/from_elixir/14_distributed_supervisor.py
 
 ``ensure`` is ``start_child`` that may be repeated: it finds the worker if it runs.
 """

@@ -1,6 +1,6 @@
 """Choosing a consistency strategy: in a partition a service can stay available, or stay consistent, but not both.
 
-python examples/seed/16_consistency.py
+python examples/from_elixir/16_consistency.py
 
 With ``Uniform``, as with Horde's default, each side runs the worker. With ``UniformQuorum`` only the majority does, and
 the other side refuses at once. Both may run it until the cut is noticed; with a name of a ``StrongRegistry`` it never

@@ -1,6 +1,6 @@
 """Named processes with a Registry: one processor per donation, found by the id of the donation.
 
-python examples/seed/02_named_processes.py
+python examples/from_elixir/02_named_processes.py
 
 The processor registers itself. In the guide its caller does, so a lookup finds the caller; and the processor ends after
 one message.

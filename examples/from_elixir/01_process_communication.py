@@ -1,6 +1,6 @@
 """Process communication on a single node.
 
-python examples/seed/01_process_communication.py
+python examples/from_elixir/01_process_communication.py
 
 An amount is a Decimal, where the guide has a float: money must not lose cents.
 """

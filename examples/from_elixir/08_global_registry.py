@@ -1,6 +1,6 @@
 """Global process registry, as ``:global``: one process per name in the whole cluster, found on every node.
 
-python examples/seed/08_global_registry.py
+python examples/from_elixir/08_global_registry.py
 
 ``:global`` asks all connected nodes, so both halves of a partition accept a name. Here a majority of voters decides.
 """

@@ -1,6 +1,6 @@
 """Best practice 5: test partition scenarios. Each seed cuts the production system of ``examples/finance`` in two.
 
-python examples/seed/19_partition_test.py
+python examples/from_elixir/19_partition_test.py
 
 One of the three nodes is cut off from the others, but not from the store. Both sides process donations, and each builds
 on what the other has saved: the receipts of a donor stay consecutive. After the heal there is one worker for each donor

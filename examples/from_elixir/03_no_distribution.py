@@ -1,6 +1,6 @@
 """Limitation of a single node, problem 1: no distribution. A local name is invisible to other nodes.
 
-python examples/seed/03_no_distribution.py
+python examples/from_elixir/03_no_distribution.py
 
 The nodes run in a simulation, which needs no second terminal. On real nodes the same code runs in ``zc.run``.
 """

@@ -1,6 +1,6 @@
 """Limitation of a single node, problem 4: no geographic distribution. Distant users wait for the network.
 
-python examples/seed/06_no_geographic_distribution.py
+python examples/from_elixir/06_no_geographic_distribution.py
 
 With labels, the worker of each donor runs in the region of the donor. The simulated network between the regions takes
 90 ms each way.

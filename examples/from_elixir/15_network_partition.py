@@ -1,6 +1,6 @@
 """Network partition: each side runs its own instance of a worker, and after it heals one remains.
 
-python examples/seed/15_network_partition.py
+python examples/from_elixir/15_network_partition.py
 
 As with Horde, names are eventually consistent. Here the side with more nodes keeps its worker, not the last writer.
 """

@@ -1,6 +1,6 @@
 """Process groups, as ``pg`` has them: the processors of a region on all nodes get the same message.
 
-python examples/seed/09_process_groups.py
+python examples/from_elixir/09_process_groups.py
 
 A processor joins the group itself, and keeps running after a message; in the guide it is done after the first one.
 """

@@ -1,6 +1,6 @@
 """Limitation of a single node, problem 2: when the only node crashes, all processing stops until somebody restarts it.
 
-python examples/seed/04_single_point_of_failure.py
+python examples/from_elixir/04_single_point_of_failure.py
 
 14_distributed_supervisor.py has the way out.
 """

@@ -1,6 +1,6 @@
 """Best practice 4: monitor the cluster. A process logs the nodes that join and leave, with the reason.
 
-python examples/seed/18_cluster_monitor.py
+python examples/from_elixir/18_cluster_monitor.py
 
 A graceful shutdown needs no alert. The reason distinguishes it from a loss; Elixir gives reasons only on request.
 """

@@ -1,6 +1,6 @@
 """Automatic node discovery, as with libcluster: nodes that know the names of all connect, and connect again.
 
-python examples/seed/10_node_discovery.py
+python examples/from_elixir/10_node_discovery.py
 
 ``zc.Static`` is libcluster's ``Epmd`` strategy without epmd: the port is in the name, or 7100. These nodes are three OS
 processes of one host. On three machines only their names differ.

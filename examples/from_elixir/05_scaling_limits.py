@@ -1,6 +1,6 @@
 """Limitation of a single node, problem 3: it has one machine. More nodes share the work by consistent hashing.
 
-python examples/seed/05_scaling_limits.py
+python examples/from_elixir/05_scaling_limits.py
 
 A node of Elixir uses all cores of its machine, one of ours uses one: eight cores need eight nodes.
 """

@@ -1,6 +1,6 @@
 """Best practice 1: start on a single node, add distribution later. Two lines change.
 
-python examples/seed/17_start_on_one_node.py
+python examples/from_elixir/17_start_on_one_node.py
 """
 
 import zmqcluster as zc
