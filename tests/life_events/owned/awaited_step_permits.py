@@ -1,4 +1,4 @@
-"""A step waits in the backlog of a limit, whose only permit a partner has until it is due: docs/guides/limits.md."""
+"""A step waits for a limit, whose only permit a partner has until it is due: docs/guides/rate-limits.md."""
 
 import asyncio
 
