@@ -7,7 +7,7 @@ something may still happen after it ("the call may still run"), the message says
 from __future__ import annotations
 
 from asyncio import CancelledError
-from typing import Any
+from typing import Any, Self
 
 __all__ = [
     "AlreadyRegistered",
@@ -136,6 +136,14 @@ class ClusterError(Exception):
     def __reduce__(self) -> tuple[Any, ...]:
         details = {name: value for name, value in vars(self).items() if name not in self.FIELDS}
         return type(self), self.args, details or None
+
+    def with_details(self, **details: Any) -> Self:
+        """Set details or fields that the class declares, and return the error, as ``with_traceback`` does."""
+        for name, value in details.items():
+            if not hasattr(self, name):
+                raise TypeError(f"{type(self).__name__} has no detail {name!r}")
+            setattr(self, name, value)
+        return self
 
 
 class ConfigError(ClusterError, ValueError):
@@ -828,6 +836,13 @@ class Refusal(Exception):
     def __init__(self, error: Exception) -> None:
         super().__init__(error)
         self.error = error
+
+    @classmethod
+    def declared(cls, error: Exception) -> Refusal:
+        """Return the refusal for an error that its method declares with ``raises=``."""
+        refusal = cls(error)
+        refusal.is_declared = True
+        return refusal
 
 
 class ProcessExit(CancelledError):

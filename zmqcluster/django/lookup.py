@@ -33,8 +33,7 @@ async def find_task(result_id: str) -> Found:
             return await _in_state(key) or await _in_inbox(key) or await _in_state(key)
     except TimeoutError:
         error = CallTimeout("the store of the tasks", DEFAULT_TIMEOUT_S)
-        error.store_problem = current_writer().problem()
-        raise error from None
+        raise error.with_details(store_problem=current_writer().problem()) from None
 
 
 async def _in_state(key: Key) -> Found:

@@ -111,7 +111,7 @@ class DynamicSupervisor(SystemServer):
         try:
             result: Pid | None = await self._request_start((spec,), is_batch=False)
         except AlreadyStarted as taken:
-            taken.name = spec.name  # the supervisor keeps no name of a temporary child
+            taken.with_details(name=spec.name)  # the supervisor keeps no name of a temporary child
             raise
         return result
 
@@ -128,7 +128,7 @@ class DynamicSupervisor(SystemServer):
         results: list[StartResult] = (await self._request_start(tuple(specs), is_batch=True)).results if specs else []
         for spec, result in zip(specs, results, strict=True):
             if type(result) is AlreadyStarted:
-                result.name = spec.name
+                result.with_details(name=spec.name)
         return results
 
     def _request_start(self, specs: tuple[ChildSpec, ...], *, is_batch: bool) -> Any:

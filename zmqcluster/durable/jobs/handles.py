@@ -290,7 +290,7 @@ class BoundJob(Generic[P, R_co]):
             late = CallTimeout(f"the job {self._method.name} ({job_id})", timeout_s)
             threads = current_scheduler().node_local.get(THREAD_POOL)
             if threads is not None:
-                late.thread_problem = threads.problem()
+                late.with_details(thread_problem=threads.problem())
             raise late from None
 
     def _wait(self, job_id: str, timeout_s: float | None) -> Awaitable[Any]:

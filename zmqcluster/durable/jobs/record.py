@@ -116,6 +116,8 @@ _TRACE = "trace"  # of the handler that has started it
 _PERMIT_LIMIT = 4  # the position of ``limit`` in a saved Permit
 RELEASES_MAX = 8  # further ones keep the count of losses, so a killer fails even if each start has other code
 
+HAS_RUN = "The function has already run, and a retry runs it again. Return plain data, such as an id"
+
 Status = Literal["running", "sleeping", "suspended", "interrupted", "waiting"]
 
 
@@ -974,5 +976,5 @@ def encode_result(what: str, name: str, result: object) -> bytes:
     try:
         return encode_bounded(what, name, result)
     except EncodeError as error:
-        error.consequence = "The function has already run, and a retry runs it again. Return plain data, such as an id"
+        error.with_details(consequence=HAS_RUN)
         raise

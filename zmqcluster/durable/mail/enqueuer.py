@@ -102,7 +102,7 @@ class Enqueuer:
         try:
             await waiting.committed
         except CallTimeout as error:
-            error.store_problem = writer.problem()
+            error.with_details(store_problem=writer.problem())
             error.add_note(UNSURE)
             raise
 

@@ -390,7 +390,7 @@ class CallRetries:
             for _, call in sent:
                 call.cancel()  # the caller was cancelled in this very turn
             if isinstance(error, CallTimeout) and limit_s is not None:
-                error.timeout_s = limit_s
+                error.with_details(timeout_s=limit_s)
             raise
         return sent[0]
 
@@ -494,10 +494,8 @@ async def _wait_for_turn(queue: StartQueue, ticket: Ticket, via: WorkerVia, limi
         raise Overloaded(via, limit_s, len(queue), SLOW_STARTS_CAUSE)
     left_s: float = ticket.came_s + limit_s - scheduler.loop.time()
     if ticket.turn is not None or left_s <= 0:
-        error = CallTimeout(via, limit_s)
         writer = scheduler.node_local.get(STATE_WRITER)
-        error.store_problem = "" if writer is None else writer.problem()
-        raise error
+        raise CallTimeout(via, limit_s).with_details(store_problem="" if writer is None else writer.problem())
     return left_s
 
 

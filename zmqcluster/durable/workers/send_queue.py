@@ -300,7 +300,7 @@ class WorkerRoute:
         try:
             await outgoing.turn
         except CallTimeout as error:
-            error.store_problem = "" if node().store is None else current_writer().problem()
+            error.with_details(store_problem="" if node().store is None else current_writer().problem())
             raise copy.copy(self._no_member) or error from None
         finally:
             self._waiting.pop(outgoing.number, None)

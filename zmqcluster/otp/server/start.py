@@ -273,9 +273,9 @@ async def start_server_on(
         if failed.error is None:
             raise
         if isinstance(failed.error, AlreadyStarted):
-            failed.error.name = name
+            failed.error.with_details(name=name)
         elif isinstance(failed.error, NotExported):
-            failed.error.is_server = True
+            failed.error.with_details(is_server=True)
         raise failed.error from None
 
 

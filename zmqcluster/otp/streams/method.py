@@ -49,9 +49,7 @@ class MethodReading(Reading):
         try:
             source: Pid = await self._opener(stand_in, *self._arguments, **self._keywords)
         except NoSuchMethod as error:
-            missing = NoSuchMethod(error.server, "stream", self.name)
-            missing.node = error.node
-            raise missing from None
+            raise NoSuchMethod(error.server, "stream", self.name).with_details(node=error.node) from None
         current_scheduler().deliver_unpaused(stand_in, source)
         return source
 

@@ -527,8 +527,7 @@ class ShardedLayout:
             except Overloaded:  # a CallTimeout that keeps its server
                 raise
             except CallTimeout as error:
-                error.server = RegistryVia(self._kind, key)
-                error.timeout_s = timeout_s
+                error.with_details(server=RegistryVia(self._kind, key), timeout_s=timeout_s)
                 raise
             tries_count += 1
             await asyncio.sleep(min(PAUSES_S[min(tries_count, len(PAUSES_S) - 1)], PAUSE_S_MAX))
