@@ -205,9 +205,8 @@ class DynamicSupervisor(SystemServer):
 
     def _start_some(self, request: StartRequest) -> None:
         """Start up to STARTS_MAX children of a request, and the rest after the queued messages."""
-        first, specs = request.launched_count, request.specs
-        request.launched_count = min(first + STARTS_MAX, len(specs))
-        for position in range(first, request.launched_count):
+        specs = request.specs
+        for position in request.launch(STARTS_MAX):
             spec = specs[position]
             if self._children_max is not None and self.size() >= self._children_max:
                 request.finish(position, MaxChildren(self._children_max))
@@ -256,7 +255,7 @@ class DynamicSupervisor(SystemServer):
                     del self._waiting[previous_pid]
                     self._start_again(waiting.spec, previous_pid, waiting.delay_s)
             case Exit(pid) if pid in self._starting:
-                self._starting[pid].exited = message  # Started or NotStarted follows
+                self._starting[pid].on_exited(message)
             case Started() | NotStarted() | Exit():
                 pass  # from a child that was stopped in the meantime
             case _:
@@ -266,7 +265,7 @@ class DynamicSupervisor(SystemServer):
     def _child_not_started(self, entry: StartingChild, reason: Any) -> None:
         if entry.previous_pid is not None and reason != restart_policy.IGNORED:
             report_error("start_error", entry, None, reason)
-            entry.pid = None
+            entry.on_restart_failed()
             self._waiting[entry.previous_pid] = entry
             type(self).at(current_pid())._retry(entry.previous_pid)
             return

@@ -171,7 +171,8 @@ class Supervisor(SystemServer):
         entry = self._entry(id)
         is_in_backoff = entry.timer is not None
         await self._stop(entry, leaves_exit=True)
-        entry.restarting, entry.delay_s = False, None
+        entry.cancel_restart()
+        entry.reset_backoff()
         if is_in_backoff:
             await self._start_group(entry, except_for=entry)  # without a backoff they would run by now
         if entry.spec.restart == "temporary":
@@ -242,7 +243,7 @@ class Supervisor(SystemServer):
     async def _child_exited(self, entry: ChildEntry, reason: Any) -> Stop | None:
         pid = self._children.set_ended(entry)
         if self._backoff is not None and self._backoff.is_over(now_s() - entry.started_s):
-            entry.delay_s = None
+            entry.reset_backoff()
         if not is_expected(reason):
             report_error("child_terminated", entry, pid, reason)
         if is_restarted(entry.spec.restart, reason):
@@ -274,7 +275,7 @@ class Supervisor(SystemServer):
     async def _stop_group(self, entry: ChildEntry) -> None:
         for member in reversed(self._children.restart_group(entry, self._strategy)):
             await self._stop(member)
-            member.restarting = False
+            member.cancel_restart()
 
     async def _start_group(self, entry: ChildEntry, except_for: ChildEntry | None = None) -> None:
         for member in self._children.restart_group(entry, self._strategy):
@@ -283,12 +284,12 @@ class Supervisor(SystemServer):
             if member.spec.restart == "temporary":
                 self._children.remove(member)
                 continue
-            member.restarting = False
+            member.cancel_restart()
             try:
                 await self._start(member)
             except StartFailed as failed:
                 report_error("start_error", member, None, failed.reason)
-                member.restarting = True
+                member.expect_restart()
                 type(self).at(current_pid())._retry(member.spec.id)
                 break
 
@@ -321,7 +322,6 @@ class Supervisor(SystemServer):
                 self._children.remove(entry)
         else:
             self._children.set_running(entry, pid)
-            entry.started_s = now_s()
             report_progress(entry)
 
     async def _stop(self, entry: ChildEntry, *, leaves_exit: bool = False) -> None:

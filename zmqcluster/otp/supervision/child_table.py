@@ -19,7 +19,7 @@ from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.otp.child_spec import ChildSpec
-from zmqcluster.runtime.process import cancel_timer, start_timer
+from zmqcluster.runtime.process import cancel_timer, now_s, start_timer
 
 __all__ = [
     "ChildEntry",
@@ -72,6 +72,17 @@ class ChildEntry:
         if self.timer is not None:
             cancel_timer(self.timer)
             self.timer = None
+
+    def reset_backoff(self) -> None:
+        """Let the next backoff begin with the shortest delay."""
+        self.delay_s = None
+
+    def expect_restart(self) -> None:
+        """Note that a restart has failed, and will be retried."""
+        self.restarting = True
+
+    def cancel_restart(self) -> None:
+        self.restarting = False
 
     @property
     def state(self) -> State:
@@ -126,6 +137,7 @@ class ChildTable:
 
     def set_running(self, entry: ChildEntry, pid: Pid) -> None:
         entry.pid, entry.restarting = pid, False
+        entry.started_s = now_s()
         self._running[pid] = entry
 
     def set_ended(self, entry: ChildEntry) -> Pid | None:

@@ -47,6 +47,12 @@ class StartRequest(LocalMessage):
     launched_count: int = 0
     finished_count: int = 0
 
+    def launch(self, count_max: int) -> range:
+        """Count the next children as launched, and return their positions."""
+        first = self.launched_count
+        self.launched_count = min(first + count_max, len(self.specs))
+        return range(first, self.launched_count)
+
     def finish(self, position: int, result: StartResult) -> None:
         """Note the result of one child; the last one sends the reply."""
         self.results[position] = result
@@ -75,6 +81,14 @@ class StartingChild(ChildEntry):
     position: int = 0
     previous_pid: Pid | None = None
     exited: Exit | None = None
+
+    def on_exited(self, message: Exit) -> None:
+        """Keep an Exit until Started or NotStarted follows."""
+        self.exited = message
+
+    def on_restart_failed(self) -> None:
+        """The child has no process until the retry."""
+        self.pid = None
 
     def finish(self, result: StartResult) -> None:
         if self.request is not None:
