@@ -32,6 +32,10 @@ class HybridClock:
         self.last = time if time > self.last else self.last + 1
         return self.last
 
+    def skip(self, count: int) -> None:
+        """Leave the ``count`` times after the last one to events that the caller numbers itself."""
+        self.last += count
+
     def observe(self, time: int, now_ms: int) -> None:
         """Make the next events of this clock later than ``time``, even if that came from a wrong wall clock."""
         if time < TIME_MAX:

@@ -16,7 +16,7 @@ from contextlib import suppress
 from zmqcluster.stores.postgres.connection import Connection, Statement
 from zmqcluster.stores.postgres.failures import Rejected, Unfinished
 from zmqcluster.stores.postgres.primary import PrimarySearch
-from zmqcluster.stores.postgres.schema import prepare_tables
+from zmqcluster.stores.postgres.schema import HAS_ROWS, prepare_tables
 from zmqcluster.stores.postgres.shared_reads import SharedReads
 from zmqcluster.stores.postgres.url import PostgresUrl
 from zmqcluster.stores.postgres.values import Row
@@ -43,8 +43,8 @@ class PostgresClient:
     """Connects at the first transaction, and at the next one after a failure. ``reads`` shares transactions."""
 
     def __init__(self, url: PostgresUrl, only_reads: Callable[[], bool] = lambda: False) -> None:
-        self.quickest_commit_s = math.inf  # on this connection; the store measures it
-        self.has_rows = False  # whether the tables of rows and mail were seen on this connection
+        self.quickest_commit_s = math.inf  # on this connection
+        self._has_rows = False  # whether the tables of rows and mail were seen on this connection
         self._url = url
         self._only_reads = only_reads
         self._connection: Connection | None = None
@@ -59,15 +59,23 @@ class PostgresClient:
         async with self._turn:
             return await self._transact_in_turn(statements)
 
-    async def open(self) -> None:
-        """Connect if necessary, which sets ``has_rows``. Raises as ``transact``."""
-        if not self.has_rows:
-            await self.transact()
+    async def has_rows(self) -> bool:
+        """Whether the tables of rows and mail exist, and this role may use them. Raises as ``transact``."""
+        if not self._has_rows:
+            await self.transact()  # connects if necessary, and looks for them if it does
+        if not self._has_rows:
+            self._has_rows = await self.reads.read(HAS_ROWS) == [(True,)]
+        return self._has_rows
+
+    def on_committed(self, duration_s: float) -> None:
+        """Note how long a commit of states has taken."""
+        if duration_s < self.quickest_commit_s:
+            self.quickest_commit_s = duration_s
 
     def close(self) -> None:
         connection, self._connection = self._connection, None
         self.quickest_commit_s = math.inf  # the next primary may be farther away
-        self.has_rows = False
+        self._has_rows = False
         if connection is not None:
             connection.close()
 
@@ -75,10 +83,10 @@ class PostgresClient:
         is_prepared = self._connection is not None
         connection = self._connection = self._connection or await self._connect()
         self._watch = asyncio.get_running_loop().call_later(LATE_S, self._on_late, connection)
-        connection.silence_s_max = ANSWER_S_MAX
+        connection.limit_silence(ANSWER_S_MAX)
         try:
             if not is_prepared:
-                self.has_rows = await prepare_tables(connection, only_reads=self._only_reads())
+                self._has_rows = await prepare_tables(connection, only_reads=self._only_reads())
                 is_prepared = self._was_connected = True
             return await self._transact(connection, statements, bytes_max) if statements else []
         except BaseException as error:

@@ -69,7 +69,7 @@ class Connection:
 
     def __init__(self, parameters: Mapping[str, str], *, needs_primary: bool) -> None:
         self.server = 0  # start time of the server that has answered last, which distinguishes servers behind a pooler
-        self.silence_s_max = math.inf  # how long a small request may make no progress
+        self._silence_s_max = math.inf
         self._needs_primary = needs_primary
         self._settings = [SETTINGS]
         self._waiting: tuple[int, asyncio.Future[bool]] | None = None  # for this socket
@@ -107,6 +107,10 @@ class Connection:
             status = self._pq.connect_poll()
         self._pq.nonblocking = 1
         self._pq.enter_pipeline_mode()
+
+    def limit_silence(self, silence_s_max: float) -> None:
+        """From now on, fail a small request that makes no progress for this long."""
+        self._silence_s_max = silence_s_max
 
     async def transact(self, *statements: Statement, bytes_max: float = math.inf) -> list[list[Row]]:
         """Commit the statements together, and return the rows of each.
@@ -185,7 +189,7 @@ class Connection:
 
         Return how long the socket may then be silent, and the SQL that is prepared, by the position of that result.
         """
-        silence_s, sent_bytes = self.silence_s_max, 0
+        silence_s, sent_bytes = self._silence_s_max, 0
         preparing: dict[int, str] = {}
         for position, statement in enumerate(statements):
             text, values, fields, formats = statement.text, statement.values, None, None

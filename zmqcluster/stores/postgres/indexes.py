@@ -18,7 +18,6 @@ from zmqcluster.stores.postgres.connection import Statement
 from zmqcluster.stores.postgres.entry_writes import swap_catalog
 from zmqcluster.stores.postgres.failures import Rejected
 from zmqcluster.stores.postgres.row_queries import is_full
-from zmqcluster.stores.postgres.schema import HAS_ROWS
 from zmqcluster.stores.postgres.statement_parts import BY_INDEX, REPLICATED, REPLICATED_READ
 from zmqcluster.stores.postgres.values import TEXT, Array, Row, Value
 from zmqcluster.stores.row_store import Page
@@ -100,13 +99,10 @@ class PostgresIndexes:
 
     async def _has_rows(self) -> bool:
         """Whether the table of rows exists, and this role may use it."""
-        client = self._client
         try:
-            await client.open()
-            client.has_rows = client.has_rows or await client.reads.read(HAS_ROWS) == [(True,)]
+            return await self._client.has_rows()
         except Rejected as error:
             raise ConfigError(f"{self!r}: {error}") from None
-        return client.has_rows
 
     async def _query_on(self, client: PostgresClient, text: str, *values: Value) -> list[Row]:
         return await self._read_on(client, REPLICATED_READ, BY_INDEX, Statement(text, values))

@@ -176,7 +176,7 @@ class PostgresStore(PostgresIndexes, SqlStore):
                 raise
             self._short_locks_until_s = time.monotonic() + SHORT_LOCK_S
             raise RowLocked(f"another transaction has locked a row of this commit: {error}") from None
-        self._client.quickest_commit_s = min(self._client.quickest_commit_s, time.monotonic() - began_s)
+        self._client.on_committed(time.monotonic() - began_s)
         if last_key is not None:
             self._verify(last_revision)
         if revision is not None:

@@ -79,7 +79,7 @@ class CopyClient:
         None means that it is refused now, but an interrupted attempt may have saved it.
         """
         rows = timed_changes(changes, self._clock.next(now_ms))
-        self._clock.last += len(changes)  # each has its own time
+        self._clock.skip(len(changes))  # each has its own time
         earlier: list[list[bool | None]] = []  # the answers of each attempt
 
         def request(part: list[Any]) -> SaveRows:

@@ -47,8 +47,8 @@ class CopyMembership:
 
     def advance(self, now_ms: int) -> list[Effect]:
         """Note the time of an event, before it is handled."""
-        before_ms, self.gate.now_ms = self.gate.now_ms, now_ms
-        if now_ms - before_ms <= self._limits.pause_ms or not self._is_watching():
+        elapsed_ms = self.gate.advance(now_ms)
+        if elapsed_ms <= self._limits.pause_ms or not self._is_watching():
             return []
         self.quorum.on_pause()
         self._is_ping_due = True

@@ -21,13 +21,19 @@ Step = Callable[..., list[Effect]]
 
 
 class QuorumGate:
-    """The requests that wait for a quorum, each for at most ``wait_ms``. ``now_ms`` is set by the owner."""
+    """The requests that wait for a quorum, each for at most ``wait_ms``. ``now_ms`` is the time of the event."""
 
     def __init__(self, quorum: CopyQuorum, wait_ms: int) -> None:
         self.quorum = quorum
         self.now_ms = 0
         self._wait_ms = wait_ms
         self._waiting: list[tuple[int, Any, Step]] = []  # until when, the ref, the first step
+
+    def advance(self, now_ms: int) -> int:
+        """Note the time of an event, and return how long ago the last one was."""
+        elapsed_ms = now_ms - self.now_ms
+        self.now_ms = now_ms
+        return elapsed_ms
 
     def run(self, ref: Any, begin: Step, until_ms: int | None = None) -> list[Effect]:
         """Call ``begin(attempt)`` when there is a quorum, and again for each attempt that is interrupted."""
