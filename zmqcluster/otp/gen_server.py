@@ -146,6 +146,10 @@ class GenServer(Starter):
             check_methods(cls, GenServer)
             register_server_class(cls)
 
+    def _attach_saved(self, state: Any) -> None:
+        """Give a durable server the object that loads and saves its state. Called before its ``init``."""
+        self._saved = state
+
     @classmethod
     def _behaviour_table(cls) -> Behaviour:
         """Return the class's table of handlers for the core. It is built at the first start."""

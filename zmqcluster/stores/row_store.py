@@ -45,6 +45,7 @@ __all__ = [
     "Stage",
     "StoredRow",
     "row_store_of",
+    "with_entries",
 ]
 
 PAGE_BYTES_MAX = 1024 * 1024  # a page ends with the item that takes its values beyond this size
@@ -86,6 +87,13 @@ class IndexedChange(Change):
         made = tuple.__new__(type(self), Change._make(self)._replace(**fields))
         vars(made).update(vars(self))
         return made
+
+
+def with_entries(change: Change, entries: Entries) -> IndexedChange:
+    """Return ``change`` with these entries."""
+    made = tuple.__new__(IndexedChange, change)
+    made.entries = entries
+    return made
 
 
 class RowChange(IndexedChange):

@@ -26,7 +26,8 @@ from zmqcluster.durable.jobs.host import ServerJobs
 from zmqcluster.durable.jobs.outcomes import keep_s_of, warn_of_unusable_handler
 from zmqcluster.durable.limits.permits import GRANT_METHOD
 from zmqcluster.durable.once.once import call_once
-from zmqcluster.durable.rows.declarations import CollectionAttribute, changing_code, install_collections
+from zmqcluster.durable.rows.collection import CollectionAttribute
+from zmqcluster.durable.rows.declarations import changing_code, install_collections
 from zmqcluster.durable.server.lost_starts import may_be_suspect
 from zmqcluster.durable.server.server_state import (
     ServerState,

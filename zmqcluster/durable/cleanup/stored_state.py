@@ -37,7 +37,7 @@ from zmqcluster.durable.state.state_format import (
 from zmqcluster.native.codec import decode_stored, encode_noted
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.stores.index_store import IndexStore
-from zmqcluster.stores.row_store import IndexedChange, RowChange
+from zmqcluster.stores.row_store import RowChange, with_entries
 from zmqcluster.stores.store import Change, Key, Saved
 
 __all__ = ["StoredState", "edit_stored"]
@@ -70,12 +70,11 @@ class StoredState:
 
     Attributes:
         entries: the internal entries that have been decoded. An edit changes, adds and removes them in place.
-        wake_ms: an edit may set it to replace the wake time that follows from the entries.
     """
 
     def __init__(self, key: Key, saved: Saved) -> None:
         self.entries: dict[str, Any] = {}
-        self.wake_ms: int | None = None
+        self._wake_ms: int | None = None
         self._writes: WriteSet | None = None
         self._key = key
         self._saved = saved
@@ -105,6 +104,10 @@ class StoredState:
         """As ``decode``, for all internal entries but the replies of ``once``, which are values of the program."""
         return self.decode(*(name for name in self._noted_contents if name.startswith("zc.") and name != REPLIES))
 
+    def wake_at(self, wake_ms: int) -> None:
+        """Replace the wake time that follows from the entries."""
+        self._wake_ms = wake_ms
+
     def write_rows(self) -> WriteSet:
         """Return the writes to rows that are committed with the state. The state must have rows already."""
         if self._writes is None:
@@ -117,15 +120,14 @@ class StoredState:
         removed = self._unedited.keys() - self.entries.keys()
         encoded = self._encode(changed, removed) if changed or removed else self._encoded
 
-        wake_ms = self.wake_ms
+        wake_ms = self._wake_ms
         if wake_ms is None:
             wake_ms = next_wake_ms(self.decode(ALARMS, TIMEOUTS, JOBS, DEADLINE))
         change = Change(self._key, editor, self._saved.revision, self._saved.version, encoded, wake_ms)
 
         have_jobs_changed = not {JOBS, FAILED}.isdisjoint([*changed, *removed])
         if have_jobs_changed and isinstance(writer.store, IndexStore):
-            change = IndexedChange(*change)
-            change.entries = {JOBS: job_entries(self.decode(JOBS, FAILED))}
+            change = with_entries(change, {JOBS: job_entries(self.decode(JOBS, FAILED))})
         if self._writes is not None:
             change = RowChange.of(change, self._writes.for_store(1, self.decode(LIFE)[LIFE]))
         return change

@@ -120,7 +120,7 @@ async def _converted(fields: Any, writer: Committer, name: str, saved: Saved) ->
     server = object.__new__(fields.cls)
     dictionary()[DRY_RUN] = server  # the functions that ``code_change`` calls find the server there
     state = DryState(fields, Key(fields.kind, name), writer)
-    server._saved = state
+    server._attach_saved(state)
     attributes = vars(server)
     try:
         state.extra_fields = fields.load(server, saved.state, name)

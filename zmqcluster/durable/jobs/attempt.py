@@ -219,6 +219,10 @@ class OpenSteps(dict[str, OpenStep]):
         del self[step.name]
         self.stop_work(step)
 
+    def forget_task(self, step: OpenStep) -> None:
+        """Break a cycle: the task of a failed step keeps the error, whose traceback refers to the step."""
+        step.task = self.process
+
     def start_work(self, step: OpenStep) -> None:
         if step.phase == "idle":
             step.phase = "working"

@@ -176,7 +176,7 @@ class Steps:
                 if not self.order.deliver_if_alone(step):
                     await self.order.take_turn(step)
             if status == "failed":
-                step.task = self.open.process  # its own task keeps the error, whose traceback refers to the step
+                self.open.forget_task(step)
                 if WORK_SCOPE.get() is None:  # else Sentry may report the locals
                     _clear_plain_frames(traceback)
                 raise self._noted(step, decode_error(value)).with_traceback(traceback)

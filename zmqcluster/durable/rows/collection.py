@@ -12,10 +12,11 @@ A read asks the store, which has all settled writes by then, and lays the source
 has the keys with ``start <= key < end``. Each page shows the rows as they are when it is read, so a scan is no
 snapshot.
 
-    RowReader    range queries and paging, also for the internal rows of other features
-    RowSource    a reader that knows heads, and whether its rows still belong to its state
-    Collection   the base class of Log and Table
-    ServerRows   the source of a running server
+    RowReader             range queries and paging, also for the internal rows of other features
+    RowSource             a reader that knows heads, and whether its rows still belong to its state
+    Collection            the base class of Log and Table
+    ServerRows            the source of a running server
+    CollectionAttribute   the descriptor that gives a server its Log or Table
 """
 
 from __future__ import annotations
@@ -50,6 +51,7 @@ __all__ = [
     "VALUE_BYTES_MAX",
     "WATCHED_MAX",
     "Collection",
+    "CollectionAttribute",
     "KeyType",
     "Row",
     "RowId",
@@ -64,6 +66,8 @@ __all__ = [
 ]
 
 T = TypeVar("T")
+
+_new = object.__new__
 
 PAGE_ROWS = 256  # of a Log or a Table, whose reader may want only the first ones
 SCAN_ROWS = 1_000
@@ -202,6 +206,7 @@ class Collection:
     __slots__ = ("_name", "_source")
 
     _TYPE: ClassVar[str]
+    _INSTEAD: ClassVar[str]  # what to do in place of an assignment
     _name: str
     _source: RowSource
 
@@ -462,6 +467,66 @@ class ServerRows(RowSource):
                     f"a {type(value).__qualname__} that was read from {collection!r} was changed, which does not "
                     "change what is saved: write it back, as in `self.table[key] = value`, or change a copy of it"
                 )
+
+
+class CollectionAttribute:
+    """Gives each server a view of its own rows, and refuses an assignment, which would save nothing."""
+
+    __slots__ = ("cls", "key_type", "name")
+
+    def __init__(self, cls: type[Collection], name: str, key_type: KeyType) -> None:
+        self.cls = cls
+        self.name = name
+        self.key_type = key_type
+
+    def __get__(self, server: Any, owner: type[Any] | None = None) -> Any:
+        if server is None:
+            return self
+        if server._durable is None:
+            self._refuse_plain(server)
+        rows = server._saved.rows
+        view = _new(self.cls)  # as ``Collection._of``, whose call would take as long as the rest
+        view._source = (rows and rows.reads) or rows_of(server._saved)
+        view._name = self.name
+        return view
+
+    def __set__(self, server: Any, value: object) -> None:
+        if server._durable is None:
+            self._refuse_plain(server)
+        if not (type(value) is self.cls and self._rename(server, value._name)):
+            raise UsageError(
+                f"{type(server).__qualname__}.{self.name} is a {self.cls.__name__}, which is never assigned: it "
+                f"begins empty, {self.cls._INSTEAD}"
+            )
+
+    def __delete__(self, server: Any) -> None:
+        raise UsageError(f"to drop {type(server).__qualname__}.{self.name}, also remove its annotation from the class")
+
+    def _rename(self, server: Any, old_name: str) -> bool:
+        """Handle ``self.new = self.old`` in ``code_change``, and return whether the assignment is such a renaming.
+
+        It is one if this attribute is new and unused, and the class no longer declares the old one.
+        """
+        state: SavedState = server._saved
+        rows = state.pending_rows()
+        if rows.created is None or self.name not in rows.created or old_name in server._durable.collections:
+            return False
+        heads = state.extra_fields[ROWS]
+        unused = heads[self.name]
+        writes = rows.unsettled
+        if writes is not None and unused[1] in writes.collections():
+            return False
+        heads[self.name] = heads.pop(old_name)
+        rows.created.remove(self.name)
+        state.extra_fields[DROPPED] = state.extra_fields.get(DROPPED, 0) + 1  # the old name may be declared again
+        return True
+
+    def _refuse_plain(self, server: Any) -> NoReturn:
+        name = type(server).__name__
+        raise UsageError(
+            f"{name}.{self.name} is a {self.cls.__name__}, whose rows are in the store, and {name} is not durable: "
+            f'write class {name}(..., durable="..."), or use a list or a dict'
+        )
 
 
 def rows_of(state: SavedState) -> ServerRows:

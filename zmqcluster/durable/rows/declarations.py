@@ -22,11 +22,11 @@ from dataclasses import MISSING
 from datetime import date
 from inspect import getattr_static
 from types import GenericAlias, SimpleNamespace
-from typing import Annotated, Any, Final, NoReturn, get_args, get_origin
+from typing import Annotated, Any, Final, get_args, get_origin
 from uuid import UUID
 
 from zmqcluster.durable.commit.pending_rows import LIFE, WriteSet
-from zmqcluster.durable.rows.collection import Collection, KeyType, rows_of
+from zmqcluster.durable.rows.collection import Collection, CollectionAttribute, KeyType, rows_of
 from zmqcluster.durable.rows.garbage import drop
 from zmqcluster.durable.rows.log import Log
 from zmqcluster.durable.rows.stored_format import DROPPED, GARBAGE, ROWS, heads_of
@@ -36,78 +36,11 @@ from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.native.annotations import Scope, named_by
 from zmqcluster.stores.row_store import Stage
 
-__all__ = ["CollectionAttribute", "changing_code", "install_collections", "open_collections"]
-
-_new = object.__new__
+__all__ = ["changing_code", "install_collections", "open_collections"]
 
 ORDERED_KEYS = (str, bytes, int, tuple)  # a prefix or a bound of another type would match nothing
-INSTEAD: dict[type[Collection], str] = {
-    Log: "extend(items) adds to it, and trim(keep=0) empties it",
-    Table: "update(entries) adds to it, and clear() empties it",
-}
-
 CLASSES: dict[str, type[Collection]] = {Log._TYPE: Log, Table._TYPE: Table}
 STAYS = "Its saved state stays as it is"
-
-
-class CollectionAttribute:
-    """Gives each server a view of its own rows, and refuses an assignment, which would save nothing."""
-
-    __slots__ = ("cls", "key_type", "name")
-
-    def __init__(self, cls: type[Collection], name: str, key_type: KeyType) -> None:
-        self.cls = cls
-        self.name = name
-        self.key_type = key_type
-
-    def __get__(self, server: Any, owner: type[Any] | None = None) -> Any:
-        if server is None:
-            return self
-        if server._durable is None:
-            self._refuse_plain(server)
-        rows = server._saved.rows
-        view = _new(self.cls)  # as ``Collection._of``, whose call would take as long as the rest
-        view._source = (rows and rows.reads) or rows_of(server._saved)
-        view._name = self.name
-        return view
-
-    def __set__(self, server: Any, value: object) -> None:
-        if server._durable is None:
-            self._refuse_plain(server)
-        if not (type(value) is self.cls and self._rename(server, value._name)):
-            raise UsageError(
-                f"{type(server).__qualname__}.{self.name} is a {self.cls.__name__}, which is never assigned: it "
-                f"begins empty, {INSTEAD[self.cls]}"
-            )
-
-    def __delete__(self, server: Any) -> None:
-        raise UsageError(f"to drop {type(server).__qualname__}.{self.name}, also remove its annotation from the class")
-
-    def _rename(self, server: Any, old_name: str) -> bool:
-        """Handle ``self.new = self.old`` in ``code_change``, and return whether the assignment is such a renaming.
-
-        It is one if this attribute is new and unused, and the class no longer declares the old one.
-        """
-        state: SavedState = server._saved
-        rows = state.pending_rows()
-        if rows.created is None or self.name not in rows.created or old_name in server._durable.collections:
-            return False
-        heads = state.extra_fields[ROWS]
-        unused = heads[self.name]
-        writes = rows.unsettled
-        if writes is not None and unused[1] in writes.collections():
-            return False
-        heads[self.name] = heads.pop(old_name)
-        rows.created.remove(self.name)
-        state.extra_fields[DROPPED] = state.extra_fields.get(DROPPED, 0) + 1  # the old name may be declared again
-        return True
-
-    def _refuse_plain(self, server: Any) -> NoReturn:
-        name = type(server).__name__
-        raise UsageError(
-            f"{name}.{self.name} is a {self.cls.__name__}, whose rows are in the store, and {name} is not durable: "
-            f'write class {name}(..., durable="..."), or use a list or a dict'
-        )
 
 
 def install_collections(

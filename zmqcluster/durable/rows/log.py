@@ -93,6 +93,7 @@ class Log(Collection, Generic[T]):
 
     __slots__ = ()
     _TYPE = LOG
+    _INSTEAD = "extend(items) adds to it, and trim(keep=0) empties it"
 
     @property
     def start(self) -> int:

@@ -83,6 +83,7 @@ class Table(Collection, Generic[K, V]):
 
     __slots__ = ()
     _TYPE = TABLE
+    _INSTEAD = "update(entries) adds to it, and clear() empties it"
 
     def __setitem__(self, key: K, value: V) -> None:
         """Save ``value`` as it is now. Raises StateNotEncodable if it cannot be encoded, or is too large."""

@@ -148,7 +148,7 @@ async def load_state(server: Any, name: Any) -> None:
     writer = current_writer()
     load = StateLoad()
     state = _state_class(fields)(fields, new_pair(Key, fields.kind, key), writer)
-    server._saved = state
+    server._attach_saved(state)
     writer.gate.load(state.store_key, load)
     await load.promise
     if may_be_suspect(fields, writer, state.store_key, load.saved):
@@ -165,7 +165,7 @@ def restore_state(server: Any, loaded: LoadedState, register: Callable[[Pid], No
     writer, key, saved, asked_s = loaded
     fields = server._durable
     state = _state_class(fields)(fields, key, writer)
-    server._saved = state
+    server._attach_saved(state)
     state.confirmed_s = asked_s
     state.restore(server, saved)
 

@@ -183,7 +183,7 @@ async def repair_stalled_alarms(writer: Committer, *, is_final: bool) -> None:
 
 
 def _make_due(state: StoredState) -> None:
-    state.wake_ms = AT_ONCE_MS
+    state.wake_at(AT_ONCE_MS)
 
 
 def _is_stalled(state: bytes | None) -> bool:
