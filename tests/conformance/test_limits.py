@@ -238,11 +238,11 @@ def figures() -> dict[str, list[float]]:
             of("durable.jobs.steps.STEPS_BYTES_MAX") / MIB,
         ],
         "arguments of a Django": [of("django.records.JSON_BYTES_MAX"), of("django.execution.TRACEBACK_LENGTH_MAX")],
-        "arguments of a job": [of("durable.jobs.record.VALUE_BYTES_MAX") / MIB],
+        "arguments of a job": [of("durable.jobs.row_format.VALUE_BYTES_MAX") / MIB],
         "casts of a job": [of("durable.jobs.attempt.HELD_CASTS_MAX")],
         "signals that a job keeps": [
             of("durable.jobs.signals.EARLY_MAX"),
-            of("durable.jobs.record.VALUE_BYTES_MAX") / MIB,
+            of("durable.jobs.row_format.VALUE_BYTES_MAX") / MIB,
             of("durable.jobs.signals.NAME_LENGTH_MAX"),
         ],
         "failed jobs": [

@@ -10,7 +10,8 @@ from typing import Any
 from zmqcluster.durable.indexes.job_search import JobFilter, jobs_of_worker, shown_status
 from zmqcluster.durable.jobs.history import EndedJob
 from zmqcluster.durable.jobs.listing import info_of, info_of_failed, inline_rows, with_steps
-from zmqcluster.durable.jobs.record import FAILED, JOBS, FailedJob, records_in, row_range
+from zmqcluster.durable.jobs.record import FAILED, JOBS, FailedJob, records_in
+from zmqcluster.durable.jobs.row_format import row_range
 from zmqcluster.errors import DecodeError
 from zmqcluster.monitoring.masking import masked
 from zmqcluster.monitoring.readable_state import readable_value, shown

@@ -17,7 +17,8 @@ from zmqcluster.core import decode
 from zmqcluster.durable.commit.pending_rows import LIFE
 from zmqcluster.durable.indexes.job_search import ALL_IDS
 from zmqcluster.durable.jobs.listing import info_of_failed, job_rows, jobs_in
-from zmqcluster.durable.jobs.record import FAILED, FailedJob, JobRecord, StepRecord, records_in, step_name
+from zmqcluster.durable.jobs.record import FAILED, FailedJob, JobRecord, records_in
+from zmqcluster.durable.jobs.row_format import StepRecord, step_name
 from zmqcluster.durable.jobs.unstarted import Unstarted
 from zmqcluster.durable.mail.letter import body_of, describe, short_id
 from zmqcluster.durable.rows.collection import RowReader

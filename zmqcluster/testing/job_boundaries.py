@@ -12,7 +12,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from zmqcluster.durable.jobs.record import ENDED, JOBS, Outcome, StepRecord, Tries, records_in, step_name
+from zmqcluster.durable.jobs.record import ENDED, JOBS, records_in
+from zmqcluster.durable.jobs.row_format import Outcome, StepRecord, Tries, step_name
 from zmqcluster.durable.jobs.signals import signal_of
 from zmqcluster.durable.jobs.tries import RunningStep
 from zmqcluster.native.codec import decode_stored

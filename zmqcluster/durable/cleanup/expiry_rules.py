@@ -37,7 +37,8 @@ from typing import Any
 from zmqcluster.durable.cleanup.sweep_clock import Mark, SweepTime
 from zmqcluster.durable.commit.pending_rows import WriteSet
 from zmqcluster.durable.jobs.outcomes import KEPT_MS, outcome_key
-from zmqcluster.durable.jobs.record import ENDED, FAILED, FAILURES, JOBS, FailedJob, row_range
+from zmqcluster.durable.jobs.record import ENDED, FAILED, FAILURES, JOBS, FailedJob
+from zmqcluster.durable.jobs.row_format import row_range
 from zmqcluster.durable.once.kept_replies import REPLIES_MAX, KeptReplies
 from zmqcluster.durable.once.reply_rows import Generations, position_of, prefix_of
 from zmqcluster.durable.rows.collection import RowReader, unread_range

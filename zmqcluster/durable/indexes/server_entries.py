@@ -27,7 +27,8 @@ from typing import Any, NamedTuple
 from zmqcluster.core import CommitTracker
 from zmqcluster.durable.indexes.catalog import Definition
 from zmqcluster.durable.indexes.keys import json_of
-from zmqcluster.durable.jobs.record import FAILED, JOBS, Job, all_just_run, encode_name, listed_jobs
+from zmqcluster.durable.jobs.record import FAILED, JOBS, Job, all_just_run, listed_jobs
+from zmqcluster.durable.jobs.row_format import encode_name
 from zmqcluster.durable.state.state_format import entry_of, split_entries
 from zmqcluster.errors import DecodeError
 from zmqcluster.stores.row_store import IndexedChange

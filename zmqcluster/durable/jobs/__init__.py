@@ -18,6 +18,7 @@ remains after its end. A *signal* is a value that is sent to a job by name.
     unstarted.py         the starts that are still letters, and other work that no worker has taken up
     history.py           descriptions of the jobs that have ended
     record.py            the stored form of a job, and its transitions
+    row_format.py        the stored form of its arguments, its steps and its outcome
 
     host.py              the side of the server: begins attempts, saves steps, and commits how an attempt has ended
     commands.py          cancel, signal, accept, retry and discard

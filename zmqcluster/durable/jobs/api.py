@@ -41,8 +41,9 @@ from zmqcluster.durable.jobs.commands import OWN_METHODS, REFUSED
 from zmqcluster.durable.jobs.handles import BoundJob, JobHandle, check_all_awaited
 from zmqcluster.durable.jobs.host import ServerJobs, named
 from zmqcluster.durable.jobs.listing import inline_rows, job_rows
-from zmqcluster.durable.jobs.record import WHOLE_JOB, JobRecord, Outcome, encode_bounded, encode_name, encode_result
+from zmqcluster.durable.jobs.record import WHOLE_JOB, JobRecord
 from zmqcluster.durable.jobs.replay import JobHistory
+from zmqcluster.durable.jobs.row_format import Outcome, encode_bounded, encode_name, encode_result
 from zmqcluster.durable.jobs.saved_errors import text_of
 from zmqcluster.durable.jobs.signals import checked_signal
 from zmqcluster.durable.jobs.steps import STEPS, Steps

@@ -20,7 +20,8 @@ from dataclasses import dataclass
 from typing import Any, Literal, NamedTuple, NoReturn, Protocol, TypeVar, cast
 
 from zmqcluster.core import UndroppableMessage, at_end, copy_arguments, copy_keywords, current_scheduler
-from zmqcluster.durable.jobs.record import JobRecord, Outcome, Status, StepRecord
+from zmqcluster.durable.jobs.record import JobRecord, Status
+from zmqcluster.durable.jobs.row_format import Outcome, StepRecord
 from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_writer import StateWriter

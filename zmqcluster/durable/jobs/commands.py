@@ -24,19 +24,17 @@ from zmqcluster.durable.jobs.host import HOST_METHODS, ServerJobs, named
 from zmqcluster.durable.jobs.listing import infos_of
 from zmqcluster.durable.jobs.outcomes import TELL_END, discard_failed, find_failed
 from zmqcluster.durable.jobs.own_calls import OWN_CALL_METHODS
-from zmqcluster.durable.jobs.record import (
+from zmqcluster.durable.jobs.record import FailedJob, Job, record_of
+from zmqcluster.durable.jobs.retry import reopen_failed
+from zmqcluster.durable.jobs.row_format import (
     WAIT,
-    FailedJob,
-    Job,
     Outcome,
     StepRecord,
     check_id,
     encode_bounded,
     encode_name,
-    record_of,
     row_name,
 )
-from zmqcluster.durable.jobs.retry import reopen_failed
 from zmqcluster.durable.jobs.signals import EARLY_MAX, checked_signal
 from zmqcluster.durable.jobs.unstarted import (
     REPAIR,

@@ -30,7 +30,7 @@ from types import FunctionType, MethodType
 from typing import Any, NamedTuple
 
 from zmqcluster.core import encode, hash64
-from zmqcluster.durable.jobs.record import StepRecord
+from zmqcluster.durable.jobs.row_format import StepRecord
 from zmqcluster.errors import EncodeError
 from zmqcluster.native.declarations import without_undeclared
 from zmqcluster.native.message_types import MESSAGE_TYPES

@@ -31,7 +31,7 @@ from zmqcluster.durable.jobs.host import RESULT, ServerJobs
 from zmqcluster.durable.jobs.listing import infos_of
 from zmqcluster.durable.jobs.outcomes import POLL_S
 from zmqcluster.durable.jobs.pool import node_jobs
-from zmqcluster.durable.jobs.record import check_id
+from zmqcluster.durable.jobs.row_format import check_id
 from zmqcluster.durable.jobs.steps import STEPS, Steps
 from zmqcluster.durable.jobs.tries import STEP, StepFunction
 from zmqcluster.durable.once.once import STEP_RETRY, TRY

@@ -12,7 +12,8 @@ from typing import NamedTuple
 
 from zmqcluster.durable.commit.pending_rows import LIFE
 from zmqcluster.durable.jobs.outcomes import kept_generations, outcome_key
-from zmqcluster.durable.jobs.record import ENDED, LastError, Outcome, is_job_id
+from zmqcluster.durable.jobs.record import ENDED, LastError
+from zmqcluster.durable.jobs.row_format import Outcome, is_job_id
 from zmqcluster.durable.rows.collection import RowReader, key_after
 from zmqcluster.durable.state.state_format import entry_of
 from zmqcluster.otp.server.job_info import JobInfo

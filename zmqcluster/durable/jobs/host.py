@@ -44,18 +44,20 @@ from zmqcluster.durable.jobs.pool import QUEUED_MAX, node_jobs
 from zmqcluster.durable.jobs.record import (
     COUNT,
     FAILED,
-    WAIT,
     WHOLE_JOB,
     FailedJob,
     Job,
     JobRecord,
     LastError,
+    first_due_ms,
+    first_wake_ms,
+)
+from zmqcluster.durable.jobs.row_format import (
+    WAIT,
     Outcome,
     StepRecord,
     decode_name,
     encode_name,
-    first_due_ms,
-    first_wake_ms,
     row_key,
     row_name,
     row_range,

@@ -10,18 +10,8 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
-from zmqcluster.durable.jobs.record import (
-    JOBS,
-    NEVER_MS,
-    FailedJob,
-    JobRecord,
-    StepRecord,
-    decode_name,
-    records_in,
-    records_of,
-    row_range,
-    step_name,
-)
+from zmqcluster.durable.jobs.record import JOBS, NEVER_MS, FailedJob, JobRecord, records_in, records_of
+from zmqcluster.durable.jobs.row_format import StepRecord, decode_name, row_range, step_name
 from zmqcluster.durable.rows.collection import RowReader
 from zmqcluster.otp.server.job_info import JobInfo, StepInfo
 

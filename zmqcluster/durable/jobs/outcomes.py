@@ -30,17 +30,8 @@ from zmqcluster.core import Call, NoReply, caller, current_scheduler, decode, en
 from zmqcluster.durable.commit.pending_rows import WriteSet
 from zmqcluster.durable.jobs.attempt import Attempt
 from zmqcluster.durable.jobs.listing import info_of, info_of_failed
-from zmqcluster.durable.jobs.record import (
-    ENDED,
-    FAILED,
-    FAILURES,
-    JOBS,
-    FailedJob,
-    Job,
-    Outcome,
-    is_job_id,
-    row_range,
-)
+from zmqcluster.durable.jobs.record import ENDED, FAILED, FAILURES, JOBS, FailedJob, Job
+from zmqcluster.durable.jobs.row_format import Outcome, is_job_id, row_range
 from zmqcluster.durable.jobs.signals import signal_of
 from zmqcluster.durable.jobs.unstarted import find_letter, may_be_letter
 from zmqcluster.durable.mail.inbox import MailHint

@@ -38,7 +38,7 @@ from zmqcluster.core import decode, encode
 from zmqcluster.durable.jobs.attempt import SAVE, SAVE_ALL, Attempt, OpenStep, OpenSteps
 from zmqcluster.durable.jobs.awaited_tasks import TaskTimeout, awaits_only, gathering_of, timers_around
 from zmqcluster.durable.jobs.fingerprints import FurtherFingerprints
-from zmqcluster.durable.jobs.record import StepRecord, Tries, encode_name, row_name, step_name
+from zmqcluster.durable.jobs.row_format import StepRecord, Tries, encode_name, row_name, step_name
 from zmqcluster.errors import ProcessExit
 from zmqcluster.runtime.introspection import is_handling
 

@@ -15,19 +15,8 @@ from __future__ import annotations
 from zmqcluster.core import decode
 from zmqcluster.durable.jobs.listing import job_rows
 from zmqcluster.durable.jobs.outcomes import is_removed, remove_failed
-from zmqcluster.durable.jobs.record import (
-    JOBS,
-    WAIT,
-    FailedJob,
-    Job,
-    RetryPlan,
-    StepRecord,
-    Tries,
-    decode_name,
-    encode_name,
-    row_key,
-    step_name,
-)
+from zmqcluster.durable.jobs.record import JOBS, FailedJob, Job, RetryPlan
+from zmqcluster.durable.jobs.row_format import WAIT, StepRecord, Tries, decode_name, encode_name, row_key, step_name
 from zmqcluster.durable.jobs.signals import wait_name
 from zmqcluster.durable.once.reply_rows import window_s_of
 from zmqcluster.durable.rows.collection import reader_of

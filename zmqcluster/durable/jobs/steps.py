@@ -36,17 +36,9 @@ from zmqcluster.durable.jobs.awaited_tasks import errors_around, gathering_of, t
 from zmqcluster.durable.jobs.backoff import chosen_delay_ms, retry_after_ms
 from zmqcluster.durable.jobs.cancel_letters import end_if_cancelled
 from zmqcluster.durable.jobs.fingerprints import FurtherFingerprints, fingerprint, has_same_arguments, step_fingerprints
-from zmqcluster.durable.jobs.record import (
-    SLEEP,
-    WAIT,
-    JobRecord,
-    LastError,
-    StepRecord,
-    Tries,
-    encode_name,
-    encode_result,
-)
+from zmqcluster.durable.jobs.record import JobRecord, LastError
 from zmqcluster.durable.jobs.replay import DeliveryOrder, JobHistory
+from zmqcluster.durable.jobs.row_format import SLEEP, WAIT, StepRecord, Tries, encode_name, encode_result
 from zmqcluster.durable.jobs.saved_errors import decode_error, encode_error, text_of
 from zmqcluster.durable.jobs.signals import NAME_LENGTH_MAX, wait_name
 from zmqcluster.durable.jobs.timeout_check import TimeoutCheck

@@ -12,7 +12,8 @@ from zmqcluster.durable.jobs import api, handles, steps
 from zmqcluster.durable.jobs.attempt import Attempt
 from zmqcluster.durable.jobs.handles import BoundJob
 from zmqcluster.durable.jobs.listing import inline_rows, job_rows
-from zmqcluster.durable.jobs.record import JobRecord, StepRecord
+from zmqcluster.durable.jobs.record import JobRecord
+from zmqcluster.durable.jobs.row_format import StepRecord
 from zmqcluster.durable.jobs.steps import Steps
 from zmqcluster.durable.jobs.tries import RunningStep
 

@@ -6,7 +6,7 @@ import pytest
 
 import zmqcluster as zc
 from zmqcluster.durable.jobs import host
-from zmqcluster.durable.jobs.record import VALUE_BYTES_MAX
+from zmqcluster.durable.jobs.row_format import VALUE_BYTES_MAX
 from zmqcluster.durable.mail.letter import describe
 from zmqcluster.errors import LinkBusy, MailboxFull, RemoteBusy, TooManyCallbacks
 
