@@ -101,3 +101,15 @@ def test_all_contains_every_error() -> None:
         name for name, value in vars(errors).items() if isinstance(value, type) and value.__module__ == errors.__name__
     }
     assert defined == set(errors.__all__)
+
+
+def test_details_are_in_the_message_and_survive_a_copy() -> None:
+    error = errors.CallTimeout("till", 2.5).with_details(store_problem="the disk is full")
+    for each in (error, copy.copy(error), pickle.loads(pickle.dumps(error))):
+        assert str(each).endswith("the disk is full")
+        assert each.args == ("till", 2.5)
+
+
+def test_a_detail_that_the_class_lacks_is_refused() -> None:
+    with pytest.raises(TypeError, match="CallTimeout has no detail 'problem'"):
+        errors.CallTimeout("till", 2.5).with_details(problem="the disk is full")
