@@ -67,7 +67,7 @@ names_tests = $(findstring /,$(ARGS))$(wildcard $(ARGS))$(filter --lf --last-fai
 # Without bytecode each of the many processes that tests start compiles the package again, which doubles its start.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help develop demo test test-rest test-all released released-path test-lowest test-kubernetes test-image test-arm64 test-macos test-musl test-sanitized test-failover test-overload test-upgrade bench bench-all bench-scale bench-cuts bench-core bench-install bench-peers instructions asyncio-suite asyncio-suite-one fuzz docs picture docs-tools lint lint-workflows lint-tools cross-tools build dist clean
+.PHONY: help develop demo test test-rest test-all released released-path test-lowest test-kubernetes test-image test-arm64 test-macos test-musl test-sanitized test-failover test-overload test-upgrade bench bench-all bench-scale bench-cuts bench-core bench-install bench-peers instructions asyncio-suite asyncio-suite-one fuzz docs reference picture docs-tools lint lint-workflows lint-tools cross-tools build dist clean
 .DELETE_ON_ERROR:
 
 help:  ## list the targets
@@ -217,6 +217,9 @@ fuzz: $(venv)/.built  ## feed decoders and handshakes with changed input: make f
 
 docs: $(venv)/.built $(venv)/.docs  ## write the documentation site to build/docs/html
 	@PYTHONPATH=. $(python) docs/site/build.py build/docs
+
+reference: $(venv)/.built  ## write the generated tables of docs/reference, and count the manual's words
+	@PYTHONPATH=. $(python) docs/site/tables.py
 
 picture: $(venv)/.built  ## take the README's picture of the dashboard again; needs chromium
 	@$(python) docs/site/dashboard_picture.py docs/images/dashboard.png

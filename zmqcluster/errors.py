@@ -1,7 +1,8 @@
 """Exceptions of the package. Exit reasons, which links and monitors receive, are values: see exits.py.
 
 Rules: an error has fields, and the first line of its docstring is its message. It can be pickled and copied. If
-something may still happen after it ("the call may still run"), the message says so.
+something may still happen after it ("the call may still run"), the message says so. docs/reference/errors.md shows the
+whole docstring.
 """
 
 from __future__ import annotations
@@ -110,12 +111,10 @@ def _name_worker(text: str, field: Any) -> str:
 
 
 class ClusterError(Exception):
-    """Base class of all exceptions of this package. Its arguments become the attributes that ``FIELDS`` names.
+    """Base class of the errors of this package."""
 
-    Other attributes are details: the code that raises the error may set them. They make the message more helpful, and
-    stay on their node, because a peer of another release knows only the fields.
-    """
-
+    # The arguments become the attributes with these names. Other attributes are details: the code that raises the error
+    # may set them. They improve the message, and stay on their node: a peer of another release knows only the fields.
     FIELDS: tuple[str, ...] = ()
 
     def __init__(self, *fields: Any) -> None:
@@ -158,7 +157,7 @@ class NotInProcess(UsageError):
     """{0.user} needs {0.place}.
 
     Functions such as ``self`` and ``receive`` work only in a process. ``send`` and calls need a node on this event
-    loop.
+    loop: use ``zc.run``, or make your web server a client, as in docs/guides/web.md.
     """
 
     FIELDS: tuple[str, ...] = ("what",)
@@ -235,7 +234,10 @@ class RemoteProtocolError(ProtocolError):
 
 
 class EncodeError(LocalProtocolError, TypeError):
-    """Cannot send {0.path}: {0.problem}. {0.consequence}."""
+    """Cannot send {0.path}: {0.problem}. {0.consequence}.
+
+    Declare the class of the value, or send plain data: see docs/guides/messages.md.
+    """
 
     FIELDS = ("path", "problem")
     path: str
@@ -244,7 +246,10 @@ class EncodeError(LocalProtocolError, TypeError):
 
 
 class StateNotEncodable(EncodeError):
-    """Cannot save {0.path}: {0.problem}. The last saved state remains."""
+    """Cannot save {0.path}: {0.problem}. The last saved state remains.
+
+    Declare the class of the value, or remove the attribute's annotation so that it is not saved.
+    """
 
 
 class CommitTooLarge(StateNotEncodable):
@@ -252,7 +257,10 @@ class CommitTooLarge(StateNotEncodable):
 
 
 class DecodeError(RemoteProtocolError, ValueError):
-    """Malformed value at byte {0.offset}: {0.problem}.{0.advice}"""
+    """Malformed value at byte {0.offset}: {0.problem}.{0.advice}
+
+    The class of a message or state may also be unknown, or have changed incompatibly: see docs/guides/messages.md.
+    """
 
     FIELDS = ("offset", "problem")
     offset: int
@@ -278,7 +286,10 @@ class FrameTooLarge(LocalProtocolError):
 
 
 class ConnectionFailed(ClusterError, ConnectionError):
-    """Could not connect to {0.node}: {0.problem}."""
+    """Could not connect to {0.node}: {0.problem}.
+
+    It is raised directly when a host name cannot be resolved.
+    """
 
     FIELDS = ("node", "problem")
     node: str
@@ -290,7 +301,10 @@ class NoConnectionError(ConnectionFailed):
 
 
 class LinkBusy(ConnectionFailed):
-    """The connection to {0.node} is full: {0.problem}. This message was not sent."""
+    """The connection to {0.node} is full: {0.problem}. This message was not sent.
+
+    Slow down, or use ``await zc.asend(...)``. A call also gets it if too many replies wait there for this node.
+    """
 
 
 class NameInUse(ConfigError):
@@ -314,7 +328,10 @@ class ProcessError(ClusterError):
 
 
 class NoProcessError(ProcessError, LookupError):
-    """No process at {0.dest!r}."""
+    """No process at {0.dest!r}.
+
+    Check the name; retry if the server is restarting or moving.
+    """
 
     FIELDS = ("dest",)
     dest: Any
@@ -328,13 +345,16 @@ class CallingSelf(ProcessError):
 
 
 class NoSuchMethod(ProcessError, AttributeError):
-    """{0.server} has no {0.kind} {0.method!r}; the server was not affected.{0.advice}"""
+    """{0.server} has no {0.kind} {0.method!r}; the server was not affected.{0.advice}
+
+    Deploy a new method before the code that calls it. ``node`` names the server's node, if that is another one.
+    """
 
     FIELDS = ("server", "kind", "method")
     server: str
     kind: str
     method: str
-    node: str = ""  # the server's node, if it is another node
+    node: str = ""
 
     @property
     def advice(self) -> str:
@@ -356,11 +376,17 @@ class ServerExited(ProcessError):
 
 
 class ProgramExited(ServerExited):
-    """{0.server} ended with {0.reason!r}, and the program with it."""
+    """{0.server} ended with {0.reason!r}, and the program with it.
+
+    The main process exited abnormally, or the top supervisor gave up. Let your process manager restart the program.
+    """
 
 
 class UnsendableReply(ProcessError):
-    """The reply of {0.server} cannot be sent: {0.problem}. The server handled the request and is still running."""
+    """The reply of {0.server} cannot be sent: {0.problem}. The server handled the request and is still running.
+
+    Return a type that can be sent, or make fewer calls at once.
+    """
 
     FIELDS = ("server", "problem")
     server: Any
@@ -368,7 +394,10 @@ class UnsendableReply(ProcessError):
 
 
 class CallTimeout(ProcessError, TimeoutError):
-    """No reply from {0.whom} within {0.timeout_s} s; the call may still run.{0.why}"""
+    """No reply from {0.whom} within {0.timeout_s} s; the call may still run.{0.why}
+
+    Allow more time with ``method.within(seconds)``. A late reply is dropped.
+    """
 
     FIELDS: tuple[str, ...] = ("server", "timeout_s")
     server: Any
@@ -427,7 +456,10 @@ class Overloaded(CallTimeout):
 
 
 class MailboxFull(ProcessError):
-    """The mailbox of {0.dest} is full ({0.bound} messages); this message was not delivered."""
+    """The mailbox of {0.dest} is full ({0.bound} messages); this message was not delivered.
+
+    Its policy is "refuse", or too many casts to workers or postponed events are queued. Retry later, or shed load.
+    """
 
     FIELDS = ("dest", "bound")
     dest: Any
@@ -447,7 +479,10 @@ class RegistrationError(ClusterError):
 
 
 class AlreadyRegistered(RegistrationError):
-    """{0.name!r} is held by {0.pid}."""
+    """{0.name!r} is held by {0.pid}.
+
+    Use ``pid``. In a ``StrongRegistry``, pass ``wait=True`` to wait for the name.
+    """
 
     FIELDS = ("name", "pid")
     name: Any
@@ -455,7 +490,10 @@ class AlreadyRegistered(RegistrationError):
 
 
 class NotRegistered(RegistrationError, LookupError):
-    """{0.subject} registered as {0.name!r}."""
+    """{0.subject} registered as {0.name!r}.
+
+    The name is not registered, or not to this process.
+    """
 
     FIELDS = ("name",)
     name: Any
@@ -516,7 +554,10 @@ class SupervisionError(ClusterError):
 
 
 class AlreadyStarted(SupervisionError):
-    """{0.what} started as {0.pid}."""
+    """{0.what} started as {0.pid}.
+
+    The name or the child id belongs to a running process: use ``pid``.
+    """
 
     FIELDS = ("pid",)
     pid: Any
@@ -544,7 +585,10 @@ class ChildPresent(SupervisionError):
 
 
 class StartFailed(SupervisionError):
-    """{0.server} did not start: {0.reason!r}."""
+    """{0.server} did not start: {0.reason!r}.
+
+    ``init`` raised an exception, returned ``Stop`` or timed out. What it has done is not undone.
+    """
 
     FIELDS = ("server", "reason")
     server: Any
@@ -552,7 +596,10 @@ class StartFailed(SupervisionError):
 
 
 class MaxChildren(SupervisionError):
-    """The supervisor has its maximum of {0.limit} children."""
+    """The supervisor has its maximum of {0.limit} children.
+
+    Retry later, raise ``max_children``, or add nodes to a cluster supervisor.
+    """
 
     FIELDS = ("limit",)
     limit: int
@@ -568,18 +615,24 @@ class RestartsExceeded(SupervisionError):
 
 
 class NoMember(ClusterError, LookupError):
-    """No member can take this; retry after a node has joined."""
+    """No member can take this; retry after a node has joined.
+
+    ``pick`` finds no member, or no node may run the child or worker: check ``labels`` and ``hosts``.
+    """
 
 
 class NoQuorum(ClusterError):
-    """{0.node} reaches {0.count} of {0.size} nodes of {0.supervisor!r}, no majority: retry when it has reconnected."""
+    """{0.node} reaches {0.count} of {0.size} nodes of {0.supervisor!r}, no majority: retry when it has reconnected.
+
+    For a strong name, ``maybe`` says that other nodes may have seen the process as its holder, though it is not.
+    """
 
     FIELDS: tuple[str, ...] = ("node", "supervisor", "count", "size")
     node: str
     supervisor: str
     count: int
     size: int
-    maybe: bool = False  # for a strong name: other nodes may have seen the process as its holder, though it is not
+    maybe: bool = False
 
 
 class EtcdUnavailable(NoQuorum):
@@ -619,7 +672,10 @@ class NotSaved(ProcessError):
 
 
 class InboxFull(ProcessError):
-    """About {0.bound} messages wait in the store for {0.kind} {0.name!r}; this message was not sent."""
+    """About {0.bound} messages wait in the store for {0.kind} {0.name!r}; this message was not sent.
+
+    Retry later, or refuse the request. ``on_commit`` raises it in the handler.
+    """
 
     FIELDS = ("kind", "name", "bound")
     kind: str
@@ -628,7 +684,10 @@ class InboxFull(ProcessError):
 
 
 class IndexNotReady(ProcessError):
-    """The index {0.index} of {0.kind} cannot be used yet: {0.progress}. No state is affected."""
+    """The index {0.index} of {0.kind} cannot be used yet: {0.progress}. No state is affected.
+
+    ``find`` and ``count`` raise it until the backfill has ended. Retry later.
+    """
 
     FIELDS = ("kind", "index", "progress")
     kind: str
@@ -637,7 +696,10 @@ class IndexNotReady(ProcessError):
 
 
 class JobFailed(ProcessError):
-    """The job {0.job} ({0.job_id}) has failed with {0.error_type}: {0.text}"""
+    """The job {0.job} ({0.job_id}) has failed with {0.error_type}: {0.text}
+
+    Remove the cause, and retry the job: see docs/guides/job-repair.md.
+    """
 
     FIELDS = ("job", "job_id", "error_type", "text")
     job: str
@@ -655,7 +717,10 @@ class JobCancelled(ProcessError):
 
 
 class NoSuchJob(ProcessError, LookupError):
-    """The worker has no job {0.job} with the id {0.job_id!r}, or no longer keeps its outcome."""
+    """The worker has no job {0.job} with the id {0.job_id!r}, or no longer keeps its outcome.
+
+    If you need a result for more than a day, save it in the worker's state.
+    """
 
     FIELDS = ("job", "job_id")
     job: str
@@ -670,7 +735,10 @@ class TooManyCallbacks(ProcessError):
 
 
 class TooManyJobs(ProcessError):
-    """No job was started, because {0.holder} has {0.bound} that are waiting or unfinished."""
+    """No job was started, because {0.holder} has {0.bound} that are waiting or unfinished.
+
+    It is raised in the handler. A stored message waits for room instead.
+    """
 
     FIELDS = ("holder", "bound")
     holder: str
@@ -707,7 +775,10 @@ class LogReplaced(PositionError, LookupError):
 
 
 class StateTooLarge(ProcessError):
-    """The state of {0.kind} {0.name!r} has {0.size_bytes} bytes, and the limit is {0.limit_bytes}; it was not saved."""
+    """The state of {0.kind} {0.name!r} has {0.size_bytes} bytes, and the limit is {0.limit_bytes}; it was not saved.
+
+    Split it over several workers, or use a Log, a Table or a database.
+    """
 
     FIELDS = ("kind", "name", "size_bytes", "limit_bytes")
     kind: str
@@ -727,7 +798,10 @@ class StateUnreachable(ClusterError):
 
 
 class StoreTimeout(ProcessError):
-    """{0.store} serves other requests, but has not finished this one: {0.cause}. A change may have been saved."""
+    """{0.store} serves other requests, but has not finished this one: {0.cause}. A change may have been saved.
+
+    Remove the cause: speed up the trigger, or write less at once. Retry with ``once``.
+    """
 
     FIELDS = ("store", "cause")
     store: str
@@ -735,7 +809,10 @@ class StoreTimeout(ProcessError):
 
 
 class StateTooNew(ProcessError):
-    """{0.kind} {0.name!r} was saved by version {0.saved} of its class, and this is version {0.version}."""
+    """{0.kind} {0.name!r} was saved by version {0.saved} of its class, and this is version {0.version}.
+
+    Deploy the newer code on this node.
+    """
 
     FIELDS = ("kind", "name", "saved", "version")
     kind: str
@@ -745,7 +822,10 @@ class StateTooNew(ProcessError):
 
 
 class CallRefused(ProcessError):
-    """{0.server} refused the call: {0.kind}: {0.text}. The server is still running."""
+    """{0.server} refused the call: {0.kind}: {0.text}. The server is still running.
+
+    To catch the exception by its own class, declare it with ``raises=``.
+    """
 
     FIELDS = ("server", "kind", "text")
     server: Any
@@ -762,7 +842,10 @@ class RequestFailed(ProcessError):
 
 
 class CallbackFailed(ProcessError):
-    """{0.callback} raised {0.kind}: {0.text}. The server is unchanged."""
+    """{0.callback} raised {0.kind}: {0.text}. The server is unchanged.
+
+    The callback is ``code_change``, or a function that was passed to ``zc.sys``.
+    """
 
     FIELDS = ("callback", "kind", "text")
     callback: str
@@ -771,7 +854,10 @@ class CallbackFailed(ProcessError):
 
 
 class NotExported(ProcessError, LookupError):
-    """{0.node} does not offer {0.function!r}: {0.advice}. Nothing ran."""
+    """{0.node} does not offer {0.function!r}: {0.advice}. Nothing ran.
+
+    Decorate the function with ``@zc.remote``, and import its module, or that of the server class, on that node.
+    """
 
     FIELDS = ("node", "function")
     node: str

@@ -44,7 +44,7 @@ def test_navigation_has_every_page_of_the_manual() -> None:
 def test_the_message_of_an_error_is_shown_with_the_names_of_its_fields() -> None:
     from docstrings import replace_docstring
 
-    lines = [str(zmqcluster.MailboxFull.__doc__)]
+    lines = str(zmqcluster.MailboxFull.__doc__).splitlines()
     replace_docstring(None, "class", "zmqcluster.MailboxFull", zmqcluster.MailboxFull, None, lines)
     shown = "The mailbox of *dest* is full (*bound* messages); this message was not delivered."
     assert lines[0].replace("\\ ", "") == shown

@@ -26,14 +26,12 @@ def figures() -> dict[str, list[float]]:
     """Return the figures of each row in their order, by the beginning of its first column."""
     budget = of("constants.MAILBOX_BYTES_MAX") / MIB
     subscriber, postponed = of("runtime.subscribers.SUBSCRIBER_PERCENT"), of("otp.postponed_events.POSTPONED_PERCENT")
-    slow = of("protocol.replication.reader_window.SLOW_BYTES") / MIB
     held = of("native.process.durable_backlog.NODE_HELD_BYTES_MAX") / MIB
     casts = of("durable.workers.send_queue.BYTES_MAX") / MIB
     return {
         "one mailbox": [budget / 4, of("constants.SENDER_PAUSE_NS_MAX") / 1e9],
         "all mailboxes": [budget],
         "calls with a timeout": [of("native.process.overload_state.STANDING_WAIT_S_MAX")],
-        "expired calls": [of("native.scheduler.node_load.SWEEP_INTERVAL_S")],
         "the mailbox of a subscriber": [subscriber, round(budget * subscriber / 100)],
         "the mailboxes of many": [
             of("runtime.subscribers.NODE_PERCENT"),
@@ -46,15 +44,10 @@ def figures() -> dict[str, list[float]]:
             of("bus.services.member.WAITING_MAX"),
             of("bus.services.member.WAITING_BYTES_MAX") / MIB,
         ],
-        "failures that one server": [of("bus.failure_log.FAILURES_LOGGED_MAX"), of("bus.failure_log.INTERVAL_S")],
         "requests of a server of": [round(100 * of("runtime.lifecycle.shutdown.DRAIN_SHARE"))],
         "unread items of a": [
             of("otp.streams.source.BUFFERED_ITEMS_MAX"),
             of("otp.streams.source.BUFFERED_BYTES_MAX") / KIB,
-        ],
-        "topics whose subscribers": [
-            of("runtime.broadcasts.routes.CACHED_ROUTES_MAX"),
-            of("runtime.broadcasts.routes.CACHED_KEY_LENGTH_MAX"),
         ],
         "outcomes of a task stream": [of("otp.task_stream_server.BUFFERED_MAX")],
         "shared memory of one": [
@@ -63,13 +56,6 @@ def figures() -> dict[str, list[float]]:
             of("transport.shared_memory.arena.SLOT_BYTES_MAX") / MIB,
             2 * of("transport.shared_memory.sharing.IDLE_MS") / 1000,
         ],
-        "unread messages that stay in": [
-            of("transport.shared_memory.sharing.KEPT_PER_PEER_MAX"),
-            of("transport.shared_memory.sharing.KEPT_MAX"),
-        ],
-        "sent to a peer": [of("constants.WINDOW_BYTES_MAX") / MIB],
-        "in a tunnel": [of("runtime.connections.relay.protocol.send_window.WINDOW_BYTES") / MIB],
-        "packets of all tunnels": [of("runtime.connections.relay.outbox.QUEUED_BYTES_MAX") / MIB],
         "waiting for one peer": [
             of("constants.BUSY_BYTES") / MIB,
             of("constants.BUFFER_BYTES_MAX") / MIB,
@@ -85,32 +71,22 @@ def figures() -> dict[str, list[float]]:
             of("runtime.broadcasts.link.PACING_BYTES_MAX") / MIB,
             of("runtime.broadcasts.link.EXCUSED_BYTES_MAX") / MIB,
         ],
-        "a published message that": [of("constants.HUGE_BROADCAST_BYTES") / MIB],
         "history of the messages": [
             of("bus.endpoint.HISTORY_BYTES") / MIB,
             of("constants.LONG_ENVELOPE_BYTES") / KIB,
         ],
-        "topics of which a history": [of("native.bus.history.EVICTED_TOPICS_MAX")],
         "topics whose last message": [
             of("native.bus.last_messages.REMEMBERED_TOPICS_MAX"),
             of("native.bus.last_messages.REMEMBERED_PUBLISHERS_MAX"),
         ],
-        "a replay to one peer": [of("runtime.broadcasts.replay.sender.WINDOW_BYTES") / KIB],
         "new messages of one publisher": [of("runtime.broadcasts.replay.recovery.HELD_BYTES_MAX") / MIB],
         "first broadcasts of": [
             of("runtime.broadcasts.protocol.first_broadcasts.SCOPE_BYTES_MAX") / MIB,
             of("runtime.broadcasts.protocol.first_broadcasts.BYTES_MAX") / MIB,
         ],
-        "lost nodes of which": [of("runtime.broadcasts.protocol.ledger.LOST_NODES_MAX")],
-        "topics and patterns that": [
-            of("runtime.broadcasts.protocol.own_interest.FILTERS_BYTES_MAX") / MIB,
-            of("runtime.broadcasts.protocol.own_interest.FILTER_BYTES"),
-            of("runtime.broadcasts.protocol.own_interest.FILTER_LENGTH_MAX"),
-        ],
         "a topic or pattern of a Bus": [of("bus.checks.TOPIC_LENGTH_MAX")],
         "topics and patterns of one": [of("bus.checks.FILTERS_MAX")],
         "topics for whose `subscribers`": [of("runtime.broadcasts.attendance.INQUIRIES_MAX")],
-        "changes that wait for": [of("bus.handlers.program_watch.CHANGES_MAX")],
         "messages of one Bus": [of("bus.outbox.OUTBOX_MAX"), of("bus.outbox.OUTBOX_BYTES_MAX") / MIB],
         "the same, from a handler": [of("bus.outbox.RESERVE_MAX"), of("bus.outbox.RESERVE_BYTES_MAX") / MIB],
         "unread messages of one sub": [
@@ -121,25 +97,12 @@ def figures() -> dict[str, list[float]]:
         "the headers of a message": [of("bus.headers.HEADERS_BYTES_MAX") / 1024],
         "retained values of": [of("bus.retained.RETAINED_MAX"), of("bus.retained.RETAINED_BYTES_MAX") / MIB],
         "the message that a member": [of("bus.subscriptions.queue_receiver.DRAIN_S_MAX")],
-        "latest values that": [of("native.bus.conflation.HELD_BYTES_MAX") / MIB],
         "queues, each with": [of("runtime.broadcasts.protocol.queue_losses.QUEUES_MAX")],
-        "ended publishers": [of("runtime.broadcasts.protocol.ledger.DEPARTURES_MAX")],
         "waiting for a lost node": [of("runtime.connections.peer_connections.WAITING_BYTES_MAX") / KIB],
-        "gossip": [of("transport.zeromq.sockets.GOSSIP_FRAMES_MAX")],
-        "known nodes": [of("runtime.connections.peers.PEERS_MAX")],
-        "connections in their handshake": [of("transport.listener.connection_guard.HANDSHAKES_MAX")],
-        "connections to the health": [of("monitoring.health.CONNECTIONS_MAX")],
-        "changes of groups": [slow, of("cluster.paused_writers.PAUSE_S_MAX")],
-        "pushed changes": [of("protocol.replication.reader_window.PUSHED_BYTES_MAX") / MIB, 2 * slow],
-        "answers to the fetches": [slow],
-        "changes that wait behind": [of("protocol.replication.reader_window.PUSHED_BYTES_MAX") / MIB],
-        "unsent messages of the": [of("constants.INTERNAL_BYTES_MAX") / MIB],
-        "the log of a node's": [of("protocol.replication.change_stream.LOG_CHANGES_MIN")],
-        "changes that arrive": [of("protocol.replication.stream_copy.AHEAD_CHANGES_MAX")],
-        "claims that wait": [],
-        "claims and lookups": [of("cluster.strong_registry.protocol.voter_leases.UNHEARD_REQUESTS_MAX")],
-        "records of ended children": [of("cluster.supervisor.protocol.replicated_table.TOMBSTONES_MAX")],
-        "records of ended registrations": [of("cluster.registry.protocol.unique_names.ENDED_NAMES_MAX")],
+        "changes of groups": [
+            of("protocol.replication.reader_window.SLOW_BYTES") / MIB,
+            of("cluster.paused_writers.PAUSE_S_MAX"),
+        ],
         "held replies": [
             of("native.process.durable_backlog.SERVER_HELD_BYTES_MAX") / MIB,
             held,
@@ -165,16 +128,7 @@ def figures() -> dict[str, list[float]]:
             of("durable.indexes.index.ATTRIBUTES_MAX"),
             of("durable.indexes.keys.VALUE_BYTES_MAX"),
         ],
-        "hits that `find`": [of("durable.indexes.index.PAGE_HITS"), of("stores.row_store.PAGE_BYTES_MAX") / MIB],
         "one `code_change` in": [of("durable.indexes.saved_attributes.CODE_CHANGE_S")],
-        "states that the backfill": [
-            of("durable.indexes.backfill.PAGE_STATES"),
-            of("stores.row_store.PAGE_BYTES_MAX") / MIB,
-        ],
-        "one transaction": [
-            of("durable.commit.committer.ROWS_MAX"),
-            of("durable.commit.committer.SAVED_BYTES_MAX") / MIB,
-        ],
         "requests to start": [
             of("cluster.supervisor.waiting_starts.LATE_MAX"),
             of("cluster.supervisor.waiting_starts.WAITING_MAX"),
@@ -192,38 +146,12 @@ def figures() -> dict[str, list[float]]:
         ],
         "large casts": [of("durable.workers.send_queue.SENT_BYTES_MAX") / 2 / MIB],  # arguments count twice
         "messages of `on_commit` and `enqueue` that are due": [of("durable.workers.inbox_scan.INBOX_MAX")],
-        "messages of `enqueue.using`": [of("durable.mail.transactional.send.POLLED_MAX")],
         "messages of `enqueue` that wait": [of("durable.mail.enqueuer.WAITING_BYTES_MAX") / MIB],
-        "messages that `forget": [of("durable.mail.inbox_removal.HELD_BYTES_MAX") / MIB],
-        "messages that a worker has read": [
-            of("durable.mail.inbox.PAGE_LETTERS_MAX"),
-            of("durable.mail.inbox.BULK_LETTERS_MAX"),
-            of("stores.row_store.PAGE_BYTES_MAX") / MIB,
-        ],
-        "requests and releases that a `Limit`": [
-            of("durable.mail.inbox.BULK_LETTERS_MAX"),
-            of("stores.row_store.PAGE_BYTES_MAX") / MIB,
-        ],
         "arguments of one message": [of("constants.STATE_BYTES_MAX") / MIB],
-        "items that a [reader": [
-            of("durable.rows.collection.PAGE_ROWS"),
-            of("stores.row_store.PAGE_BYTES_MAX") / MIB,
-        ],
-        "items of Logs that are pushed": [
-            of("durable.workers.follow.publisher.PUSH_BYTES_MAX") / MIB,
-            of("durable.workers.follow.follower.PUSHED_BYTES_MAX") / MIB,
-        ],
         "senders whose first message": [of("durable.mail.inbox.HELD_SENDERS_MAX")],
         "keys in `start=`": [of("durable.workers.api.START_KEYS_MAX")],
         "workers whose failed starts": [
             of("durable.workers.waker.FAILING_MAX"),
-            of("durable.workers.due_scan.SCAN_S"),
-        ],
-        "hints that an inbox": [
-            of("durable.workers.waker.HINTS_MAX"),
-            of("durable.workers.api.WOKEN_MAX"),
-            of("durable.workers.waker.TIMERS_MAX"),
-            of("durable.workers.waker.TIMER_S_MAX"),
             of("durable.workers.due_scan.SCAN_S"),
         ],
         "unfinished [jobs]": [of("durable.jobs.host.JOBS_MAX")],
@@ -249,26 +177,16 @@ def figures() -> dict[str, list[float]]:
             of("constants.KEEP_FAILED_JOBS_S") / 86_400,
             of("durable.jobs.record.ERRORS_MAX"),
         ],
-        "suspended jobs that wait": [of("durable.jobs.record.WAITERS_MAX")],
         "wake-ups of such jobs": [of("durable.workers.call.IN_FLIGHT_MAX")],
         "holders of a": [of("durable.limits.settings.HOLDERS_MAX"), of("durable.limits.settings.SHOWN_HOLDERS_MAX")],
         "jobs that keep their group": [of("durable.limits.settings.HOLDERS_MAX")],
-        "the backlog of a limit": [of("durable.limits.backlog.ENTRIES_MAX")],
-        "requests of one job": [of(f"durable.limits.permits.{name}") for name in ("ASKED_MAX", "ASKED_IN_ALL_MAX")],
         "the terms of a": [of("durable.limits.limit.GROUP_LENGTH_MAX"), of("durable.limits.backlog.PRIORITY_MAX")],
         "priorities that remember": [of("durable.limits.backlog.CURSORS_MAX")],
         "outcomes of ended jobs": [of("durable.jobs.outcomes.KEPT_MS") / 1000],
-        "workers with a due alarm": [of("durable.workers.api.WOKEN_MAX")],
         "replies that a server keeps": [
             of("durable.once.reply_rows.WINDOW_S"),
             of("durable.once.kept_replies.REPLIES_MAX"),
             of("durable.once.reply_rows.SLICE_ROWS"),
-        ],
-        "idempotency keys in memory": [
-            of("durable.once.reply_rows.KEYS_MAX"),
-            of("durable.once.reply_rows.NODE_KEYS_MAX"),
-            of("durable.once.reply_rows.FINGERPRINT_BYTES"),
-            of("durable.once.reply_rows.PREFETCH_MAX"),
         ],
         "counted topics": [
             of(f"native.scheduler.tallies.{name}")
@@ -276,8 +194,6 @@ def figures() -> dict[str, list[float]]:
         ],
         "calls that hang": [of("monitoring.traffic.node_details.HANGS_MAX")],
         "what a node reports": [of(f"monitoring.traffic.node_counts.{name}") for name in ("SCOPES_MAX", "ROWS_MAX")],
-        "recent events": [of("monitoring.recent_events.EVENTS_MAX")],
-        "workers whose last crash": [of("monitoring.recent_events.EVENTS_MAX")],
         "the page of a worker": [
             *(of(f"monitoring.saved_worker.{name}") for name in ("JOBS_SHOWN", "ROWS_SHOWN", "LISTED_MAX")),
             of("monitoring.shown_values.VALUE_BYTES_MAX") / 1024,
@@ -293,14 +209,10 @@ def figures() -> dict[str, list[float]]:
         "workers of one kind that are read": [
             of(f"monitoring.open_work.overdue_work.{name}") for name in ("STATES_MAX", "NAMES_MAX")
         ],
-        "events on the dashboard": [of("dashboard.merged_events.EVENTS_MAX")],
-        "history of": [of("dashboard.view.SAMPLES_MAX"), of("dashboard.call_history.SPAN_MS") / 1000],
-        "methods whose calls": [of("constants.CALL_METHODS_MAX")],
         "stored [traces]": [
             of("durable.alarms.alarms.TRACES_MAX"),
             *(of(f"monitoring.work_tracer.{name}") for name in ("TRACESTATE_LENGTH_MAX", "HOPS_MAX")),
         ],
-        "subjects of one reason": [of("runtime.overload.SUBJECTS_MAX")],
     }
 
 

@@ -1,51 +1,40 @@
-"""The reference pages list every setting, error and logger, with the defaults and attributes of the code."""
+"""The reference pages agree with the code: their generated tables are current, and the rest names what exists."""
 
 from __future__ import annotations
 
 import ast
 import re
-from inspect import Parameter, signature
 from pathlib import Path
 
-import pytest
-
 import zmqcluster as zc
-from zmqcluster.program.settings import PARSERS, ProgramSettings, find_settings
+from docs.site.tables import GENERATED, PAGES, with_current_tables
+from zmqcluster.commands.all_commands import COMMANDS
+from zmqcluster.program.settings import find_settings
+from zmqcluster.runtime.log_escaping import LOGGERS
 
 ROOT = Path(__file__).parents[2]
-SETTINGS, ERRORS, TELEMETRY = (
-    (ROOT / f"docs/reference/{page}.md").read_text("utf-8") for page in ("settings", "errors", "telemetry")
-)
+SETTINGS = (ROOT / "docs/reference/settings.md").read_text("utf-8")
 SOURCE = "\n".join(
     path.read_text("utf-8") for path in (ROOT / "zmqcluster").rglob("*") if path.suffix in {".py", ".pyx", ".pxi"}
 )
 
 
-def rows(heading: str) -> dict[str, list[str]]:
-    """Return the cells of each row of the table below a heading of settings.md, by the name in its first cell."""
-    section = SETTINGS.partition(f"\n## {heading}\n")[2].partition("\n#")[0]
-    found = re.findall(r"^\| `(\w+)` \| (.*) \|$", section, re.MULTILINE)
-    return {name: [cell.strip("`") for cell in cells.split(" | ")] for name, cells in found}
+def test_generated_tables_are_current() -> None:
+    pages = {path.name: path.read_text("utf-8") for path in PAGES}
+    assert [name for name, page in pages.items() if with_current_tables(page) != page] == [], "run `make reference`"
 
 
-def defaults() -> dict[str, object]:
-    """Return the default of each option of ``zc.run``."""
-    own = [each for each in signature(zc.run).parameters.values() if each.kind is Parameter.KEYWORD_ONLY]
-    options = [*own, *signature(zc.Node).parameters.values(), *signature(ProgramSettings).parameters.values()]
-    return {option.name: option.default for option in options}
+def test_stale_table_is_replaced_and_the_prose_stays() -> None:
+    page = with_current_tables("Before\n<!-- generated: options ping -->\nstale\n<!-- end of generated -->\nAfter")
+    assert "| `--count COUNT` | number of pings; 0: until interrupted; default: `1` |" in page
+    assert "stale" not in page
+    assert GENERATED.sub("", page) == "Before\n\nAfter"
 
 
-def test_each_setting_is_listed_with_its_variable() -> None:
-    variables = {name: cells[0] for name, cells in rows("Options").items()}
-    assert variables == {name: f"ZMQCLUSTER_{name.upper()}" for name in PARSERS}
-
-
-def test_each_option_is_listed_with_its_default() -> None:
-    shown = {name: cells[-2] for name, cells in (rows("Options") | rows("Options that are set in code only")).items()}
-    assert {*shown, "cookie"} == defaults().keys()  # the cookie has a section
-    assert (shown.pop("timing"), zc.Node().timing) == ("Timing.lan()", zc.Timing.lan())
-    del shown["services"]  # described in words
-    assert {name: ast.literal_eval(text) for name, text in shown.items()} == {name: defaults()[name] for name in shown}
+def test_options_of_each_command_are_listed() -> None:
+    requests = GENERATED.findall((ROOT / "docs/reference/command-line.md").read_text("utf-8"))
+    listed = [name for request in requests if request.startswith("options ") for name in request.split()[1:]]
+    assert sorted(listed) == sorted(COMMANDS.keys() - {"config"})  # which has no options
 
 
 def test_each_environment_variable_is_listed() -> None:
@@ -63,22 +52,8 @@ def test_examples_of_settings_are_valid(tmp_path: Path) -> None:
     assert [type(topology) for setting in found for topology in setting.value] == [zc.Local, zc.DNS]
 
 
-def test_each_public_error_has_one_row() -> None:
-    public = {name: getattr(zc, name) for name in zc.__all__}
-    errors = [name for name, each in public.items() if isinstance(each, type) and issubclass(each, BaseException)]
-    assert sorted(re.findall(r"^\| `(\w+)`", ERRORS, re.MULTILINE)) == sorted(errors)
-
-
-@pytest.mark.parametrize(("name", "attributes"), re.findall(r"^\| `(\w+)` \((.*?)\)", ERRORS, re.MULTILINE))
-def test_errors_have_the_listed_attributes(name: str, attributes: str) -> None:
-    error = getattr(zc, name)
-    fields = error.FIELDS if issubclass(error, zc.ClusterError) else signature(error).parameters
-    assert set(re.findall(r"\w+", attributes)) <= {*fields, *dir(error)}
-
-
 def test_each_logger_is_listed() -> None:
-    listed = re.findall(r"`(\w+)`", TELEMETRY.partition("children of `zmqcluster`:")[2].partition("\n\n")[0])
-    assert set(listed) == set(re.findall(r'getLogger\("zmqcluster\.(\w+)"', SOURCE))
+    assert set(LOGGERS) == set(re.findall(r'getLogger\("zmqcluster\.(\w+)"', SOURCE))
 
 
 def test_runbook_searches_for_text_that_is_logged() -> None:

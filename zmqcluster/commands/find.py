@@ -37,7 +37,8 @@ def _configure(options: argparse.ArgumentParser) -> None:
     options.add_argument("--start", metavar="VALUE", type=utf_8_text, help="the next attribute is at least this")
     options.add_argument("--stop", metavar="VALUE", type=utf_8_text, help="the next attribute is less than this")
     options.add_argument("--reverse", action="store_true", help="begin with the highest")
-    options.add_argument("--limit", type=non_negative_int, help="print at most so many states")
+    about = "print at most so many states, and the cursor of the next page to stderr"
+    options.add_argument("--limit", type=non_negative_int, help=about)
     options.add_argument("--after", metavar="CURSOR", help="continue where --limit has stopped")
     options.add_argument("--count", action="store_true", help="print only the number of states")
     add_store(options)

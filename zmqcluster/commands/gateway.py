@@ -60,7 +60,7 @@ def _configure(options: argparse.ArgumentParser) -> None:
     add("scope", type=utf_8_text, help="the name of the Bus")
     for name, about in ENDPOINT_OPTIONS.items():
         add(f"--{name}", dest=name, nargs=2, action="append", default=[], metavar=("ENDPOINT", "PATTERN"), help=about)
-    add("--format", choices=list(FORMATS), default="json", help="of the payloads; default: json")
+    add("--format", choices=list(FORMATS), default="json", help="format of payloads; default: json")
     add("--frames", choices=list(FRAMINGS), default="two", help=FRAMES_HELP)
     add("--sequence", action="store_true", help="give SUB sockets a third frame: the message's number in its topic")
     add("--max-bytes", type=non_negative_int, default=PAYLOAD_BYTES, metavar="N", help="of a payload; default: 1 MiB")

@@ -56,7 +56,7 @@ def _configure(options: argparse.ArgumentParser) -> None:
     options.add_argument("--status", choices=statuses, help="only these jobs; waiting is the same as held")
     options.add_argument("--method", type=utf_8_text, help="only the jobs that were started under this name")
     options.add_argument("--signal", type=utf_8_text, help="only the jobs that wait for this signal")
-    options.add_argument("--id", type=utf_8_text, help="only this job, with its steps")
+    options.add_argument("--id", type=utf_8_text, help="only this job, with its steps; an ended one needs the key")
     options.add_argument("--json", action="store_true", help="print a line of JSON for each job")
     repairs = options.add_mutually_exclusive_group()
     for name, about in (

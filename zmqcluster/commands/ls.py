@@ -36,7 +36,8 @@ __all__ = ["LS"]
 
 def _configure(options: argparse.ArgumentParser) -> None:
     options.add_argument("node", nargs="?", help="list this node and its peers, not this host")
-    options.add_argument("--watch", nargs="?", type=non_negative, const=EVERY_S, metavar="SECONDS", help="refresh")
+    about = f"refresh the list at this interval; default: {EVERY_S:g}"
+    options.add_argument("--watch", nargs="?", type=non_negative, const=EVERY_S, metavar="SECONDS", help=about)
     options.add_argument("--json", action="store_true", help="print JSON")
     add_security(options)
 

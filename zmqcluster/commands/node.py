@@ -70,7 +70,7 @@ def _configure(options: argparse.ArgumentParser) -> None:
     options.add_argument("--reload", action="store_true", help="restart when a Python file changes; for development")
     options.add_argument("--siblings", default="", help=argparse.SUPPRESS)  # in a child: the names of all nodes,
     options.add_argument("--number", type=int, default=0, help=argparse.SUPPRESS)  # and which of them it is
-    options.add_argument("--log-level", default="info", choices=["debug", "info", "warning", "error"])
+    options.add_argument("--log-level", default="info", choices=["debug", "info", "warning", "error"], help="verbosity")
     add_security(options)
 
 
@@ -182,4 +182,4 @@ async def _announce() -> None:
     print_text(f"{node().name} listens at {' '.join(node().endpoints)}")
 
 
-NODE = Command("run a node", _configure, _perform, is_endless=lambda _: True)
+NODE = Command("run a node until SIGTERM or SIGINT", _configure, _perform, is_endless=lambda _: True)

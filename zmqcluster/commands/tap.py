@@ -39,7 +39,7 @@ CLOSED_PIPE_S = 0.25  # between two checks for it, while there is nothing to wri
 
 
 def _configure(options: argparse.ArgumentParser) -> None:
-    options.add_argument("scope", type=utf_8_text, help="the name of the PubSub")
+    options.add_argument("scope", type=utf_8_text, help="the name of the Bus or PubSub")
     options.add_argument(
         "pattern", nargs="?", default=">", type=utf_8_text, help="in quotes, such as 'ticks.*.eur'; default: all topics"
     )
@@ -140,4 +140,4 @@ def _check_reader() -> None:
         raise BrokenPipeError
 
 
-TAP = Command("print the broadcasts of a PubSub", _configure, _perform, is_endless=lambda _: True)
+TAP = Command("print the broadcasts of a Bus or PubSub", _configure, _perform, is_endless=lambda _: True)

@@ -78,7 +78,7 @@ class Sample(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Metric:
-    """A metric of the catalogue in docs/reference/metrics.md."""
+    """A metric. The list in docs/reference/metrics.md is generated from these."""
 
     name: str
     kind: Literal["gauge", "counter", "histogram"]
@@ -666,9 +666,15 @@ METRICS: tuple[Metric, ...] = (
     ),
     _per_limit("zmqcluster_limit_holders", "Permits that are given out.", lambda each: each.holders),
     _per_limit("zmqcluster_limit_backlog", "Requests that wait for a permit.", lambda each: each.backlog),
-    _per_limit("zmqcluster_limit_oldest_wait_seconds", "Age of the oldest request.", lambda each: each.oldest_wait_s),
+    _per_limit(
+        "zmqcluster_limit_oldest_wait_seconds", "Age of the oldest waiting request.", lambda each: each.oldest_wait_s
+    ),
     _per_limit("zmqcluster_limit_grants_total", "Tries that a limit has allowed.", lambda each: each.grants),
-    _per_limit("zmqcluster_limit_holders_max", "The setting running.", lambda each: each.settings.get("running")),
+    _per_limit(
+        "zmqcluster_limit_holders_max",
+        "The setting running, if there is one.",
+        lambda each: each.settings.get("running"),
+    ),
     Metric("zmqcluster_registry_entries", "gauge", ("kind", "registry"), "Entries of a registry.", _entries),
     Metric(
         "zmqcluster_registry_missing_changes",

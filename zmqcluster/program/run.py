@@ -95,10 +95,10 @@ def run(
         loop_factory: makes the event loop; by default uvloop's where that is installed, else asyncio's own.
         shutdown_s: the time that the program has to stop, after SIGTERM, Ctrl-C or the end of ``main``; by default 60.
             Whatever still runs then is killed.
-        health: the ``host:port`` on which to answer HTTP probes: /live, /startup and /ready, and /metrics.
-            See monitoring/health.py.
+        health: the ``host:port`` on which a node with a name answers HTTP probes: /live, /startup and /ready, and
+            /metrics. See docs/guides/nodes.md#probes.
         freeze: hide what exists before the node starts, such as imported modules, from the garbage collector until the
-            node has stopped: see docs/reference/limits.md.
+            node has stopped: see docs/reference/limits.md#garbage-collection.
         pace_collector: collect garbage less often while the node is busy. That saves CPU time, but connections and
             files that only the collector closes stay open for much longer. Off by default.
         node: the arguments of ``Node``: name, cookie, topologies, ... If they are omitted, these, ``health``,

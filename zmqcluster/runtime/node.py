@@ -84,35 +84,39 @@ class Node:
     """A member of a cluster: an event loop with its processes, and connections to other nodes. ``run`` starts one.
 
     Args:
-        name: such as ``orders@10.0.0.7:7101``. With None the node connects to no other, and is ``nonode@nohost``.
+        name: such as ``orders@10.0.0.7:7101``; the port defaults to 7100. With None the node opens no socket, and is
+            ``nonode@nohost``.
         cookie: the secret of the cluster: a string, a keyring of several, or the path of a file, which is created if it
             is missing. The default is the variable ZMQCLUSTER_COOKIE, or else the cookie file if there is one. Without
             a cookie the node listens on loopback only.
         cluster: the name of the cluster. Nodes of another cluster are refused.
         listen: the ``host:port`` to listen on, if it differs from the address in the name.
-        encryption: "curve" encrypts connections; "none" only authenticates them.
+        encryption: "curve" encrypts connections; "none" only authenticates them. "listen_none" and "listen_curve" are
+            the steps between the two: see docs/guides/security.md.
         allow: the networks whose machines may connect, such as ``["10.0.0.0/8"]``; by default all.
         spawn_allow: modules whose public functions other nodes may run here, besides those decorated with ``remote``.
         store: where durable servers persist their state: the path of a SQLite file, ``postgresql://...``, ``"copies"``
-            for the memory of the nodes themselves, or an object with the methods of ``zmqcluster.stores.store.Store``.
+            for the memory of the nodes themselves, or a store object. Use the same on all nodes: see
+            docs/guides/stores.md.
         inspect_values: the dashboard may show the values of workers and the texts of their errors, without secrets.
         hidden: the node can connect and call, but other nodes do not list it and get no NodeUp. Meant for tools.
-        connect_all: also connect to the peers of each peer, so that the nodes form a full mesh. Both ends must enable
-            it; hidden nodes never do. Source: the ``connect_all`` of kernel(6).
+        connect_all: also connect to the peers of each peer, so that the nodes form a full mesh, as Erlang's option of
+            this name does. Both ends must enable it; hidden nodes never do.
         direct_ipc: the event loop reads and writes the sockets to nodes on this host itself, without libzmq and its
             thread, which makes calls between them faster. The other node need not enable it.
         shared_memory: on Linux, large messages between nodes of this host pass through shared memory, unless
             one of the two disables it.
         busy_poll: during a burst of calls between nodes, the event loop polls for up to a millisecond for the next
             reply or batch of calls before it sleeps. This lowers latency and costs CPU time.
-        mailbox_bytes_max: the memory limit for the messages in all mailboxes. A mailbox that holds a quarter of it
-            pauses its senders; at four fifths, a send to it raises ``MailboxOverloaded``.
+        mailbox_bytes_max: the memory budget of all mailboxes: 112 MiB by default, and at least 1 MiB. A mailbox that
+            holds a quarter of it pauses its senders; at four fifths, a send to it raises ``MailboxOverloaded``.
         threads_max: the number of threads for ``asyncio.to_thread`` and for steps that are plain functions. By default
             four more than the cores, and at most 32. If it is given, the node replaces the default executor of an event
             loop that the program has made.
-        timing: intervals and timeouts. Use the same on all nodes.
-        topologies: find other nodes and keep this node connected to them.
+        timing: heartbeat intervals and timeouts; by default ``Timing.lan()``. Use the same on all nodes.
+        topologies: find other nodes and keep this node connected to them: see docs/guides/discovery.md.
         services: async functions that run as processes from the start of a node with a name, to answer other nodes.
+            Unless it is given, ``zc.run`` starts the inspector; ``()`` turns that off.
         transport: replaces the sockets, for example in a simulation.
         incarnation: identifies this start of the node, and must be greater than those of all earlier starts. The
             default comes from the clock.

@@ -261,12 +261,6 @@ def test_extra_is_missing_then_config_error_names_it(monkeypatch: pytest.MonkeyP
 # --- the catalogue, the dashboard and the alerts
 
 
-def test_catalogue_in_the_docs_is_what_is_exported() -> None:
-    rows = re.findall(r"^\| `(zmqcluster_\w+)` \| (\w+) \| ([^|]*) \|", CATALOGUE, re.MULTILINE)
-    told = [(name, kind, tuple(re.findall(r"`(\w+)`", labels))) for name, kind, labels in rows]
-    assert told == [(metric.name, metric.kind, metric.labels) for metric in METRICS]
-
-
 def names_in(text: str) -> set[str]:
     return set(re.findall(r"zmqcluster_\w+", text))
 
