@@ -90,9 +90,9 @@ async def async_wait_for_other() -> None:
 
 def wait_for_end_of_start(bus: zc.Bus | zc.AsyncBus) -> None:
     """A starting node keeps all its broadcasts, for peers that it has yet to meet. A busy host prolongs that."""
-    session = bus._lifetime.current
-    assert session is not None
-    while session.endpoint.topics.driver.publishing.histories.is_starting:
+    attachment = bus._lifetime.current
+    assert attachment is not None
+    while attachment.endpoint.topics.driver.publishing.histories.is_starting:
         time.sleep(POLL_S)
 
 

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from zmqcluster.bus.services.servers import Server
     from zmqcluster.bus.services.streams import AsyncServiceStream
 
-__all__ = ["AsyncBus", "AsyncService", "session_of"]
+__all__ = ["AsyncBus", "AsyncService", "attachment_of"]
 
 T = TypeVar("T")
 
@@ -85,16 +85,16 @@ class AsyncBus:
     async def __aenter__(self) -> Self:
         self._lifetime.begin_block()
         try:
-            await self._lifetime.async_session()
+            await self._lifetime.async_attachment()
         except BaseException:
             self._lifetime.end_block()
             raise
         return self
 
     async def __aexit__(self, error_type: object = None, *_: object) -> None:
-        session = self._lifetime.end_block()
+        attachment = self._lifetime.end_block()
         if error_type is not GeneratorExit:  # a process that is killed cannot wait
-            await self._finish(session, may_raise=error_type is None)
+            await self._finish(attachment, may_raise=error_type is None)
 
     @asynccontextmanager
     async def __call__(self, app: object = None) -> AsyncIterator[None]:
@@ -111,10 +111,10 @@ class AsyncBus:
         require_await("bus.close()")
         return self._finish(self._lifetime.begin_close(), may_raise=True)
 
-    async def _finish(self, session: BusAttachment | None, *, may_raise: bool) -> None:
-        if session is not None and not session.waits_for_caller():
-            await session.until_closed()
-            self._lifetime.finish_close(session, may_raise=may_raise)
+    async def _finish(self, attachment: BusAttachment | None, *, may_raise: bool) -> None:
+        if attachment is not None and not attachment.waits_for_caller():
+            await attachment.until_closed()
+            self._lifetime.finish_close(attachment, may_raise=may_raise)
 
     @mark_async
     def publish(
@@ -126,9 +126,9 @@ class AsyncBus:
     def unretain(self, topic: str) -> Done:
         """As ``Bus.unretain``. It never waits, and needs no ``await``."""
         topic = checked_topic(topic)
-        session = self._lifetime.current
-        if session is not None and session.is_open:
-            session.portal.outbox.put(session.endpoint.unretain, (topic,), confirm=True)
+        attachment = self._lifetime.current
+        if attachment is not None and attachment.is_open:
+            attachment.portal.outbox.put(attachment.endpoint.unretain, (topic,), confirm=True)
         return Done()
 
     @overload
@@ -219,9 +219,9 @@ class AsyncBus:
         from zmqcluster.bus.handlers.message_handler import prepare_handler
 
         start = prepare_handler(self.scope, topic, function, kind, options)
-        session = await self._lifetime.async_session()
-        starting = session.portal.submit(partial(start, session, asyncio.get_running_loop()))
-        return AsyncHandler(session.portal, await session.portal.outcome(starting))
+        attachment = await self._lifetime.async_attachment()
+        starting = attachment.portal.submit(partial(start, attachment, asyncio.get_running_loop()))
+        return AsyncHandler(attachment.portal, await attachment.portal.outcome(starting))
 
     @mark_async
     def serve(
@@ -235,9 +235,9 @@ class AsyncBus:
     async def _serve(
         self, name: str, function: Callable[..., object], concurrency: int, cancellable: bool
     ) -> AsyncService:
-        session = await self._lifetime.async_session()
+        attachment = await self._lifetime.async_attachment()
         loop = None
-        if asyncio.get_running_loop() is not session.portal.loop:
+        if asyncio.get_running_loop() is not attachment.portal.loop:
             loop = asyncio.get_running_loop()
         origin = origin_of(self.scope, name, function)
         await SERVERS.until_done()
@@ -245,8 +245,8 @@ class AsyncBus:
 
         if may_be_generator(function):
             await STREAMS.until_done()
-        serve = partial(session.endpoint.serve, name, function, concurrency, origin, loop, cancellable)
-        return AsyncService(session.portal, await session.portal.outcome(session.portal.submit(serve)))
+        serve = partial(attachment.endpoint.serve, name, function, concurrency, origin, loop, cancellable)
+        return AsyncService(attachment.portal, await attachment.portal.outcome(attachment.portal.submit(serve)))
 
     @mark_async
     def request(
@@ -271,12 +271,12 @@ class AsyncBus:
         return MustAwait(finding, "bus.subscribers(topic)")
 
     async def _subscribers(self, topic: str, min_count: int, timeout_s: float) -> list[str]:
-        session = await self._lifetime.async_session()
+        attachment = await self._lifetime.async_attachment()
         await SUBSCRIBERS.until_done()
         from zmqcluster.bus.subscriptions.subscribers import wait_for_subscribers
 
-        waiting = partial(wait_for_subscribers, session.endpoint.topics, topic, min_count, timeout_s)
-        return await session.portal.outcome(session.portal.submit(waiting))
+        waiting = partial(wait_for_subscribers, attachment.endpoint.topics, topic, min_count, timeout_s)
+        return await attachment.portal.outcome(attachment.portal.submit(waiting))
 
     @mark_async
     def watch_programs(self, function: Callable[[str, bool], object]) -> Coroutine[Any, Any, AsyncHandler]:
@@ -290,9 +290,9 @@ class AsyncBus:
         from zmqcluster.bus.handlers.program_watch import prepare_watch
 
         start = prepare_watch(self.scope, function)
-        session = await self._lifetime.async_session()
-        starting = session.portal.submit(partial(start, session, asyncio.get_running_loop()))
-        return AsyncHandler(session.portal, await session.portal.outcome(starting))
+        attachment = await self._lifetime.async_attachment()
+        starting = attachment.portal.submit(partial(start, attachment, asyncio.get_running_loop()))
+        return AsyncHandler(attachment.portal, await attachment.portal.outcome(starting))
 
     @mark_async
     def wait(self) -> Coroutine[Any, Any, None]:
@@ -305,11 +305,11 @@ class AsyncBus:
             return
         waiter = TaskWaiter()
         with calling_at_signal(waiter.wake_soon):
-            session = await self._lifetime.async_session()
-            with session.portal.calling_at_end(waiter.wake):
-                await waiter.wait(inf, session.portal.check_of_wait())
-        if session.failure is not None:
-            raise copy(session.failure)
+            attachment = await self._lifetime.async_attachment()
+            with attachment.portal.calling_at_end(waiter.wake):
+                await waiter.wait(inf, attachment.portal.check_of_wait())
+        if attachment.failure is not None:
+            raise copy(attachment.failure)
 
     if not TYPE_CHECKING:  # a type checker reports these mistakes itself
 
@@ -320,6 +320,6 @@ class AsyncBus:
         __enter__ = __exit__ = _refuse
 
 
-async def session_of(bus: AsyncBus) -> BusAttachment:
-    """Return the open session of ``bus``, for the gateway."""
-    return await bus._lifetime.async_session()
+async def attachment_of(bus: AsyncBus) -> BusAttachment:
+    """Return the open attachment of ``bus``, for the gateway."""
+    return await bus._lifetime.async_attachment()

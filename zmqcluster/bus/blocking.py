@@ -92,7 +92,7 @@ class Bus:
     def __enter__(self) -> Self:
         self._lifetime.begin_block()
         try:
-            self._lifetime.session()
+            self._lifetime.attachment()
         except BaseException:
             self._lifetime.end_block()
             raise
@@ -112,11 +112,11 @@ class Bus:
         refuse_await("bus.close()")
         self._finish(self._lifetime.begin_close(), may_raise=True)
 
-    def _finish(self, session: BusAttachment | None, *, may_raise: bool) -> None:
-        if session is not None and not session.waits_for_caller():
-            session.portal.check_may_block()
-            session.wait_until_closed()
-            self._lifetime.finish_close(session, may_raise=may_raise)
+    def _finish(self, attachment: BusAttachment | None, *, may_raise: bool) -> None:
+        if attachment is not None and not attachment.waits_for_caller():
+            attachment.portal.check_may_block()
+            attachment.wait_until_closed()
+            self._lifetime.finish_close(attachment, may_raise=may_raise)
 
     def publish(
         self, topic: str, value: object, headers: Mapping[str, str] | None = None, retain: bool = False
@@ -140,10 +140,10 @@ class Bus:
         """Drop the value that this bus retains for ``topic``, if any."""
         refuse_await("bus.unretain(topic)")
         topic = checked_topic(topic)
-        session = self._lifetime.session()
-        dropped = session.portal.outbox.put(session.endpoint.unretain, (topic,), confirm=True)
+        attachment = self._lifetime.attachment()
+        dropped = attachment.portal.outbox.put(attachment.endpoint.unretain, (topic,), confirm=True)
         if dropped is not None:
-            session.portal.result(dropped)
+            attachment.portal.result(dropped)
 
     @overload
     def subscribe(
@@ -253,8 +253,9 @@ class Bus:
         from zmqcluster.bus.handlers.message_handler import prepare_handler
 
         start = prepare_handler(self.scope, topic, function, kind, options)
-        session = self._lifetime.session()
-        return Handler(session.portal, session.portal.result(session.portal.submit(partial(start, session, None))))
+        attachment = self._lifetime.attachment()
+        starting = attachment.portal.submit(partial(start, attachment, None))
+        return Handler(attachment.portal, attachment.portal.result(starting))
 
     def serve(
         self, name: str, function: Callable[..., object], *, concurrency: int = 1, cancellable: bool = False
@@ -270,15 +271,15 @@ class Bus:
         """
         refuse_await("bus.serve(name, function)")
         name = checked_service(name, function, concurrency, cancellable)
-        session = self._lifetime.session()
+        attachment = self._lifetime.attachment()
         SERVERS.wait()
         from zmqcluster.bus.services.function_kinds import may_be_generator
 
         if may_be_generator(function):
             STREAMS.wait()
         origin = origin_of(self.scope, name, function)
-        serve = partial(session.endpoint.serve, name, function, concurrency, origin, None, cancellable)
-        return Service(session.portal, session.portal.result(session.portal.submit(serve)))
+        serve = partial(attachment.endpoint.serve, name, function, concurrency, origin, None, cancellable)
+        return Service(attachment.portal, attachment.portal.result(attachment.portal.submit(serve)))
 
     def request(self, name: str, *arguments: object, timeout_s: float | None = REQUEST_TIMEOUT_S) -> Any:
         """Call the function of one server of ``name``, and return its result.
@@ -315,12 +316,12 @@ class Bus:
         """
         refuse_await("bus.subscribers(topic)")
         arguments = checked_subscribers(topic, min_count, timeout_s)
-        session = self._lifetime.session()
+        attachment = self._lifetime.attachment()
         SUBSCRIBERS.wait()
         from zmqcluster.bus.subscriptions.subscribers import wait_for_subscribers
 
-        waiting = session.portal.submit(partial(wait_for_subscribers, session.endpoint.topics, *arguments))
-        return session.portal.result(waiting)
+        waiting = attachment.portal.submit(partial(wait_for_subscribers, attachment.endpoint.topics, *arguments))
+        return attachment.portal.result(waiting)
 
     def watch_programs(self, function: Callable[[str, bool], object]) -> Handler:
         """Call ``function(name, is_running)`` for each program with a Bus in this scope, and when one comes or goes.
@@ -334,8 +335,9 @@ class Bus:
         from zmqcluster.bus.handlers.program_watch import prepare_watch
 
         start = prepare_watch(self.scope, function)
-        session = self._lifetime.session()
-        return Handler(session.portal, session.portal.result(session.portal.submit(partial(start, session, None))))
+        attachment = self._lifetime.attachment()
+        starting = attachment.portal.submit(partial(start, attachment, None))
+        return Handler(attachment.portal, attachment.portal.result(starting))
 
     def wait(self) -> None:
         """Return when the bus is closed or, in the main thread, at Ctrl-C or SIGTERM.
@@ -348,11 +350,11 @@ class Bus:
             return
         waiter = ThreadWaiter()
         with calling_at_signal(waiter.wake):
-            session = self._lifetime.session()
-            with session.portal.calling_at_end(waiter.wake):
-                waiter.wait(inf, session.portal.check_of_wait())
-        if session.failure is not None:
-            raise copy(session.failure)
+            attachment = self._lifetime.attachment()
+            with attachment.portal.calling_at_end(waiter.wake):
+                waiter.wait(inf, attachment.portal.check_of_wait())
+        if attachment.failure is not None:
+            raise copy(attachment.failure)
 
     if not TYPE_CHECKING:  # a type checker reports these mistakes itself
 

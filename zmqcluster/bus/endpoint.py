@@ -145,7 +145,7 @@ class Endpoint:
     """What one Bus has on the current node. It is open at once: each subscription waits for the peers by itself.
 
     Attributes:
-        has_state: whether it has served or retained anything, which a later session of that Bus would lack.
+        has_state: whether it has served or retained anything, which a later attachment of that Bus would lack.
         program: the name by which other programs know it: ``name``, or else that of its node. None for a tool.
         services: None until its first request or server.
         handlers: None until its first handler.

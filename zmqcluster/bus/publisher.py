@@ -7,18 +7,31 @@ outbox instead.
 
 from __future__ import annotations
 
+import asyncio
+import logging
+from collections.abc import Callable
+from functools import partial
+
 from zmqcluster.bus.awaits import AWAIT_CHECKS
 from zmqcluster.bus.checks import check_flag, checked_topic
 from zmqcluster.bus.headers import checked_headers, encode_headers
-from zmqcluster.bus.lifecycle.attachment import CLOSED
+from zmqcluster.bus.lifecycle.attachment import CLOSED, BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.log_calls import LogCall, current_log_call
+from zmqcluster.bus.outbox import Unsent
 from zmqcluster.bus.payloads import allocate_shared
 from zmqcluster.core import BasePublisher, Delivery
 from zmqcluster.errors import ClusterError, NoConnectionError, UsageError
 from zmqcluster.program.host.node_host import HOST
 
-__all__ = ["BusPublisher"]
+__all__ = ["BusPublisher", "publish_or_drop"]
+
+log = logging.getLogger("zmqcluster.bus")
+
+DROPPED = (
+    "Bus(%r) has dropped %d messages, which are a gap: its outbox was full, and a handler of logging or code on the "
+    "node's event loop cannot wait"
+)
 
 
 class BusPublisher(BasePublisher):
@@ -42,16 +55,16 @@ class BusPublisher(BasePublisher):
 
     def publish_with_care(self, message: Delivery) -> None:
         """The Bus is not open, or its outbox is full, or the value is retained."""
-        session = self._lifetime.current
+        attachment = self._lifetime.current
         log_call = current_log_call()
         if log_call is not None:
             self._publish_record(log_call, message)
-        elif session is not None and session.is_stopped_by_wait():
-            session.publish_or_drop(message)
+        elif attachment is not None and attachment.is_stopped_by_wait():
+            publish_or_drop(attachment, message)
         else:
-            session = self._lifetime.session()
+            attachment = self._lifetime.attachment()
             try:
-                session.enqueue(message)
+                _enqueue(attachment, message)
             except (UsageError, NoConnectionError):
                 HOST.end_daemon_thread()
                 raise
@@ -59,12 +72,12 @@ class BusPublisher(BasePublisher):
     def _publish_record(self, log_call: LogCall, message: Delivery) -> None:
         """A record that the Bus cannot take goes to stderr. An exception would end whatever has logged it."""
         try:
-            session = self._lifetime.running()
-            if session is None and (log_call.is_of_node or HOST.is_exiting or HOST.has_exited):
+            attachment = self._lifetime.running()
+            if attachment is None and (log_call.is_of_node or HOST.is_exiting or HOST.has_exited):
                 raise UsageError(CLOSED)
-            if session is None:
-                session = self._lifetime.started(will_block=False)
-            session.publish_or_drop(message)
+            if attachment is None:
+                attachment = self._lifetime.started(will_block=False)
+            publish_or_drop(attachment, message)
         except ClusterError:
             if not log_call.use_last_resort():
                 raise
@@ -76,9 +89,54 @@ class BusPublisher(BasePublisher):
 
     async def await_with_care(self, message: Delivery) -> None:
         """``publish_with_care`` for a task, and also for a process or a busy link."""
-        session = await self._lifetime.async_session()
-        outbox = session.outbox
+        attachment = await self._lifetime.async_attachment()
+        outbox = attachment.outbox
         is_routed = not message.is_retained and outbox.route_at_once(message)
-        has_waited = not is_routed and await session.enqueue_from_task(message)
+        has_waited = not is_routed and await _enqueue_from_task(attachment, message)
         if not has_waited and outbox.turns.is_over():
             await outbox.turns.pass_on()
+
+
+def _enqueue(attachment: BusAttachment, message: Delivery) -> None:
+    """Block while the outbox is full, and until a retained value is accepted."""
+    sent = attachment.outbox.put_message(_step_for(attachment, message), message, message.is_retained)
+    try:
+        if sent is not None:
+            attachment.portal.result(sent)
+    finally:
+        del sent  # as in ``Portal.result``
+
+
+async def _enqueue_from_task(attachment: BusAttachment, message: Delivery) -> bool:
+    """Return whether it had to wait. On the node's loop it always has to, or the outbox would never run."""
+    is_on_loop = asyncio._get_running_loop() is attachment.portal.loop
+    sent = attachment.outbox.put_message(_step_for(attachment, message), message, message.is_retained or is_on_loop)
+    try:
+        if sent is not None:
+            await attachment.portal.outcome(sent)
+        return sent is not None
+    finally:
+        del sent
+
+
+def publish_or_drop(attachment: BusAttachment, message: Delivery) -> None:
+    """For a caller that cannot wait, even for the start. Raises only if the Bus has ended or is closing."""
+    attachment.outbox.put_or_drop(_step_for(attachment, message), message, partial(_report_dropped, attachment))
+
+
+def _step_for(attachment: BusAttachment, message: Delivery) -> Callable[[Delivery], None]:
+    """Return what the node's loop is to call. It is chosen once, because a try to route clears ``is_retained``."""
+    return partial(_publish_retained if message.is_retained else _publish, attachment)
+
+
+def _publish(attachment: BusAttachment, message: Delivery) -> None:
+    attachment.endpoint.topics.publish(message)
+
+
+def _publish_retained(attachment: BusAttachment, message: Delivery) -> None:
+    attachment.endpoint.publish_retained(message)
+
+
+def _report_dropped(attachment: BusAttachment, dropped: Unsent) -> None:
+    attachment.endpoint.report_unsent(dropped)
+    log.warning(DROPPED, attachment.scope, sum(dropped.values()))

@@ -77,11 +77,11 @@ class CommandBus(Bus):
     def request_encoded(self, name: str, arguments: tuple[bytes, ...], timeout_s: float) -> bytes:
         """As ``request``, without the classes of the result."""
         REQUESTS.wait()
-        endpoint = self._lifetime.session().endpoint
+        endpoint = self._lifetime.attachment().endpoint
         return self._on_node(lambda: endpoint.start_services().caller.request(name, arguments, timeout_s))
 
     def _on_node(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        portal = self._lifetime.session().portal
+        portal = self._lifetime.attachment().portal
         return portal.result(portal.submit(work))
 
     async def _check_scope(self) -> None:

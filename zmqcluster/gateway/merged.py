@@ -28,9 +28,9 @@ CACHED_TOPICS_MAX = 4_096
 class MergedSubscription:
     """``receive`` returns each message once, in the order of arrival."""
 
-    def __init__(self, session: BusAttachment, scope: str, replay_s: float = REPLAY_S) -> None:
+    def __init__(self, attachment: BusAttachment, scope: str, replay_s: float = REPLAY_S) -> None:
         self._replay_s = replay_s
-        self._session = session
+        self._attachment = attachment
         self._merged = Backlog(scope, REST, is_pattern=True)
         self._ages: dict[str, int] = {}  # by pattern of a source; the oldest has the least
         self._next_ages = count()
@@ -62,8 +62,8 @@ class MergedSubscription:
 
         During a cut it has one, because the new pattern is not replayed from where the old one had got.
         """
-        portal = self._session.portal
-        endpoint = self._session.endpoint
+        portal = self._attachment.portal
+        endpoint = self._attachment.endpoint
         changes = []
         for pattern in patterns - self.sources.keys():
             changes.append(portal.submit(partial(endpoint.subscribe, self._add_source(pattern))))

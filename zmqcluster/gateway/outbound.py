@@ -6,7 +6,7 @@ import asyncio
 from collections import Counter
 from dataclasses import dataclass, field
 
-from zmqcluster.bus.asynchronous import session_of
+from zmqcluster.bus.asynchronous import attachment_of
 from zmqcluster.bus.values import Decoder
 from zmqcluster.core import Delivery, Gap
 from zmqcluster.errors import DecodeError
@@ -39,7 +39,8 @@ class Outbound(Bridge):
         self._changed = asyncio.Event()
         self._relay.on_closed = self._on_closed
         self._sequences = Sequences()
-        self._subscription = MergedSubscription(await session_of(self._bus), self._bus.scope, self._settings.replay_s)
+        attachment = await attachment_of(self._bus)
+        self._subscription = MergedSubscription(attachment, self._bus.scope, self._settings.replay_s)
         self._decoder = Decoder()
         self._reading = tasks.create_task(self._read())
         self._following = tasks.create_task(self._follow_subscribers())

@@ -182,9 +182,9 @@ def test_fork_after_the_first_record_waits_for_the_start(start):
     """The start imports modules in the node's thread, and a child could not finish those imports."""
     source = """
         log.info("one")
-        session = bus._lifetime.current
+        attachment = bus._lifetime.current
         if os.fork() == 0:
-            print(session.was_opened)
+            print(attachment.was_opened)
             signal.alarm(30)
             bus.publish("n", 1)
             os._exit(0)

@@ -410,14 +410,14 @@ def test_message_behind_a_change_of_the_links_has_a_later_time_than_that(start):
 
         Topics.find_sinks = change_links
         with zc.Bus("f") as bus:
-            session = bus._lifetime.current
+            attachment = bus._lifetime.current
             is_queued = threading.Event()
-            session.portal.call_soon(is_queued.wait)
+            attachment.portal.call_soon(is_queued.wait)
             bus.publish("first", 1)
             bus.publish("second", 2)
             is_queued.set()
             bus.unretain("other")  # it returns behind them
-            topics = session.endpoint.topics
+            topics = attachment.endpoint.topics
             _, second = topics.driver.publishing.histories.of(topics.scope).all_entries()
             print(second.routed_s >= changed_s[0])
     """)

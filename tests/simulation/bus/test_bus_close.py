@@ -7,6 +7,7 @@ from contextlib import suppress
 import pytest
 
 import zmqcluster as zc
+from zmqcluster.bus.publisher import publish_or_drop
 from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.core import Delivery
 from zmqcluster.testing import Simulation
@@ -101,7 +102,7 @@ def test_one_deadline_covers_services_queues_and_the_outbox(world, caplog, monke
     world.cluster.run_ms(100)
     monkeypatch.setattr(Topics, "publish", refuse)
     for number in range(3):
-        bus._lifetime.current.publish_or_drop(Delivery("t", zc.encode(number)))
+        publish_or_drop(bus._lifetime.current, Delivery("t", zc.encode(number)))
 
     async def close():
         with pytest.raises(zc.NoConnectionError, match="slow subscriber"):

@@ -12,7 +12,7 @@ from tests.support.bus.broadcast_world import start_with
 from tests.support.bus.bus_world import SCOPE
 from tests.support.bus.bus_world import world as world
 from zmqcluster.bus import retained
-from zmqcluster.bus.asynchronous import session_of
+from zmqcluster.bus.asynchronous import attachment_of
 from zmqcluster.bus.headers import HEADERS_BYTES_MAX
 from zmqcluster.constants import LONG_ENVELOPE_BYTES
 from zmqcluster.core import Delivery, headers_prefix
@@ -193,7 +193,7 @@ MALFORMED = [
 
 def test_malformed_headers_are_a_gap(pair):
     reader = pair.subscribe()
-    topics = pair.run("a", session_of, pair.buses["a"]).endpoint.topics
+    topics = pair.run("a", attachment_of, pair.buses["a"]).endpoint.topics
     for payload in MALFORMED:
         pair.cluster.at("a", lambda payload=payload: topics.publish(Delivery("t", payload)))
         pair.publish(2)

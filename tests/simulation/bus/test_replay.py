@@ -10,7 +10,7 @@ from tests.support.bus.broadcast_world import start_with
 from tests.support.bus.bus_world import SCOPE
 from tests.support.bus.bus_world import pair as pair
 from tests.support.bus.bus_world import world as world
-from zmqcluster.bus.asynchronous import session_of
+from zmqcluster.bus.asynchronous import attachment_of
 from zmqcluster.core import Gap
 from zmqcluster.gateway.merged import MergedSubscription
 from zmqcluster.runtime.broadcasts import interest
@@ -291,7 +291,7 @@ def test_peer_that_answers_no_mark_has_one_on_its_way(pair):
 
 @pytest.mark.parametrize(("is_cut", "expected"), [(False, [1, 2, 3]), (True, [1, "gap", 3])])
 def test_gateway_that_changes_its_patterns_in_a_cut_has_a_gap(pair, is_cut, expected):
-    merged = MergedSubscription(pair.run("b", session_of, pair.buses["b"]), SCOPE)
+    merged = MergedSubscription(pair.run("b", attachment_of, pair.buses["b"]), SCOPE)
     pair.run("b", merged.change_to, {"x.a"})
     pair.publish(1, topic="x.a", every_ms=100)
     if is_cut:
@@ -306,7 +306,7 @@ def test_gateway_that_changes_its_patterns_in_a_cut_has_a_gap(pair, is_cut, expe
 
 @pytest.mark.parametrize("first", ["x.a", "x.>"])
 def test_gateway_that_adds_an_overlapping_pattern_in_a_cut_keeps_its_replay(pair, first):
-    merged = MergedSubscription(pair.run("b", session_of, pair.buses["b"]), SCOPE)
+    merged = MergedSubscription(pair.run("b", attachment_of, pair.buses["b"]), SCOPE)
     pair.run("b", merged.change_to, {first})
     pair.cluster.weather(latency_ms=(20, 20))
     pair.cut()

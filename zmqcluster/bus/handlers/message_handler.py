@@ -42,9 +42,9 @@ def prepare_handler(
     check_callback(function, "on", ("message",))
     origin = origin_of(scope, ("on", plan.filters, plan.queue), function, warns_of_doubt=True)
 
-    async def start(session: BusAttachment, loop: asyncio.AbstractEventLoop | None) -> MessageHandler:
-        handlers = session.endpoint.start_handlers(session.outbox.flush)
-        handler = MessageHandler(session, plan, function, loop)
+    async def start(attachment: BusAttachment, loop: asyncio.AbstractEventLoop | None) -> MessageHandler:
+        handlers = attachment.endpoint.start_handlers(attachment.outbox.flush)
+        handler = MessageHandler(attachment, plan, function, loop)
         await handlers.start(handler, origin)
         return handler
 
@@ -56,14 +56,14 @@ class MessageHandler(BackgroundCalls):
 
     def __init__(
         self,
-        session: BusAttachment,
+        attachment: BusAttachment,
         plan: SubscriptionPlan,
         function: Callable[[Message[Any]], Any],
         loop: asyncio.AbstractEventLoop | None,
     ) -> None:
         name = f"the handler of {plan.topic!r}"
-        super().__init__(session.scope, name, session.portal, loop, session.endpoint.stop_s)
-        self._session = session
+        super().__init__(attachment.scope, name, attachment.portal, loop, attachment.endpoint.stop_s)
+        self._attachment = attachment
         self._plan = plan
         self._function = function
         self._backlog = plan.new_backlog()
@@ -78,8 +78,8 @@ class MessageHandler(BackgroundCalls):
             self._reading = callback.task_context().run(asyncio.run_coroutine_threadsafe, self._read(), callback.loop)
         else:
             self._reading = callback.threads.submit(self._read_in_thread)
-        self._reading.add_done_callback(lambda _: self._session.portal.call_soon(self._on_reading_ended))
-        await self._session.endpoint.subscribe(self._backlog)
+        self._reading.add_done_callback(lambda _: self._attachment.portal.call_soon(self._on_reading_ended))
+        await self._attachment.endpoint.subscribe(self._backlog)
 
     def workload(self) -> tuple[str, Sized]:
         return self._backlog.topic, self._backlog
@@ -88,7 +88,7 @@ class MessageHandler(BackgroundCalls):
 
     def _new_reader(self, reader_class: Callable[..., Any], call: Callable[..., object]) -> Any:
         on_lagged = None if self._plan.on_lagged is None else partial(call, self._plan.on_lagged)
-        block = SubscriptionBlock(self._session, self._backlog, on_lagged)
+        block = SubscriptionBlock(self._attachment, self._backlog, on_lagged)
         self._reader = reader_class(block, self._plan.decoder, Message)
         return self._reader
 
@@ -136,10 +136,10 @@ class MessageHandler(BackgroundCalls):
             error = None if self._reading.cancelled() else self._reading.exception()
             log.warning(NO_READER, self._callback.name, exc_info=error)
         self._backlog.close()
-        if self._session.has_ended:
+        if self._attachment.has_ended:
             self._callback.close()
         else:
-            self._session.endpoint.end_subscription(self._backlog, InHand.FAILED)
+            self._attachment.endpoint.end_subscription(self._backlog, InHand.FAILED)
             self.start_stopping()
 
     # --- stopping
@@ -149,7 +149,7 @@ class MessageHandler(BackgroundCalls):
         return self._backlog.put_count if self._stopping is None else 0
 
     async def refuse_other_nodes(self, limit_s: float) -> None:
-        if self._stopping is None and not await self._session.endpoint.refuse_other_nodes(self._backlog):
+        if self._stopping is None and not await self._attachment.endpoint.refuse_other_nodes(self._backlog):
             self.start_stopping(limit_s)
 
     def backlog_check(self) -> Callable[[], bool]:
@@ -171,7 +171,7 @@ class MessageHandler(BackgroundCalls):
     async def _drain(self, limit_s: float) -> None:
         loop = self._scheduler.loop
         until_s = loop.time() + limit_s
-        await self._session.endpoint.unsubscribe(self._backlog, InHand.BUSY, limit_s)
+        await self._attachment.endpoint.unsubscribe(self._backlog, InHand.BUSY, limit_s)
         self._backlog.close()
         await wait_until(self._has_ended, until_s - loop.time())
 
@@ -187,8 +187,8 @@ class MessageHandler(BackgroundCalls):
         self._is_cut_off = True
         if self._callback.running is not None or len(self._backlog):
             log.warning(CUT_OFF, self._callback.name, len(self._backlog))
-        if not self._session.has_ended:
-            self._session.endpoint.end_subscription(self._backlog, InHand.FAILED)
+        if not self._attachment.has_ended:
+            self._attachment.endpoint.end_subscription(self._backlog, InHand.FAILED)
         if not self._callback.loop.is_closed():
             self._reading.cancel()
 

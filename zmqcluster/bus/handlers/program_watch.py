@@ -36,9 +36,9 @@ def prepare_watch(
     check_callback(function, "watch_programs", ("name", "is_running"))
     origin = origin_of(scope, "watch_programs", function, warns_of_doubt=True)
 
-    async def start(session: BusAttachment, loop: asyncio.AbstractEventLoop | None) -> ProgramWatch:
-        handlers = session.endpoint.start_handlers(session.outbox.flush)
-        watch = ProgramWatch(session, function, loop)
+    async def start(attachment: BusAttachment, loop: asyncio.AbstractEventLoop | None) -> ProgramWatch:
+        handlers = attachment.endpoint.start_handlers(attachment.outbox.flush)
+        watch = ProgramWatch(attachment, function, loop)
         await handlers.start(watch, origin)
         return watch
 
@@ -73,13 +73,13 @@ class Changes:
 
 class ProgramWatch(BackgroundCalls):
     def __init__(
-        self, session: BusAttachment, function: Callable[[str, bool], object], loop: asyncio.AbstractEventLoop | None
+        self, attachment: BusAttachment, function: Callable[[str, bool], object], loop: asyncio.AbstractEventLoop | None
     ) -> None:
         name = "the function of watch_programs"
-        super().__init__(session.scope, name, session.portal, loop, session.endpoint.stop_s)
+        super().__init__(attachment.scope, name, attachment.portal, loop, attachment.endpoint.stop_s)
         self._function = function
-        self._inquiries = session.endpoint.topics.addressing.start_inquiries()
-        self._question = Question(session.endpoint.topics.scope, None)
+        self._inquiries = attachment.endpoint.topics.addressing.start_inquiries()
+        self._question = Question(attachment.endpoint.topics.scope, None)
         self._inquiries.follow(self._question, self._on_change)
         self._changes = Changes()
         self._may_call = True

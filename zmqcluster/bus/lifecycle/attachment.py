@@ -3,6 +3,8 @@
     placed ──> open ──┬── close: see closing.py; then the node stops, if no other Bus uses it ──┬──> ended
                       └── the node or its loop ends ────────────────────────────────────────────┘
 
+It is *placed* when node_choice.py has given it a node, and *open* when it has its ``Endpoint`` there. One that has
+ended is never opened again: its Bus gets a new one.
 One deadline, ``shutdown_s`` from the call of ``close``, bounds all of the close.
 """
 
@@ -21,10 +23,9 @@ from typing import TYPE_CHECKING, Protocol
 
 from zmqcluster.bus.endpoint import Endpoint
 from zmqcluster.bus.lifecycle.closing import finish_work, send_outbox
-from zmqcluster.bus.outbox import Unsent
 from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.subscriptions.holders import Holder, current_holder
-from zmqcluster.core import Delivery, PendingRequest, RequestRoute, Scheduler, at_end
+from zmqcluster.core import PendingRequest, RequestRoute, Scheduler, at_end
 from zmqcluster.errors import UsageError
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
@@ -46,19 +47,15 @@ log = logging.getLogger("zmqcluster.bus")
 
 PORTALS: NodeKey[set[Portal]] = NodeKey("bus.portals")
 CLOSED = "this bus is closed: use it inside its `with` block"
-DROPPED = (
-    "Bus(%r) has dropped %d messages, which are a gap: its outbox was full, and a handler of logging or code on the "
-    "node's event loop cannot wait"
-)
 INHERITED = "this belongs to the parent process: subscribe or serve again after the fork"
 
 
 class OwnNode(Protocol):
     """A node that Buses have started: see shared_node.py."""
 
-    def release(self, session: BusAttachment, left_s: float, on_released: Callable[[list[str]], None]) -> None: ...
+    def release(self, attachment: BusAttachment, left_s: float, on_released: Callable[[list[str]], None]) -> None: ...
 
-    def abandon(self, session: BusAttachment) -> None: ...
+    def abandon(self, attachment: BusAttachment) -> None: ...
 
 
 class BusAttachment:
@@ -116,6 +113,10 @@ class BusAttachment:
         """Return whether the caller has interrupted that block, as a signal handler may. It cannot wait."""
         return self._placer == threading.get_ident()
 
+    def is_stopped_by_wait(self) -> bool:
+        """Return whether the caller would stop its start or its node's loop by a wait."""
+        return self.is_placed_by_caller() or (self.is_open and self.portal.is_on_loop())
+
     def use_own_node(self, node: OwnNode, loop: asyncio.AbstractEventLoop | None) -> None:
         """That node calls ``open_on`` or ``fail`` when it has started. Its loop may not exist yet."""
         self._own_node = node
@@ -164,50 +165,6 @@ class BusAttachment:
         if not self.has_ended:
             self.failure = error if isinstance(error, Exception) else self.portal.node_ended()
             self._end()
-
-    # --- messages that the core has left to Python
-
-    def enqueue(self, message: Delivery) -> None:
-        """Block while the outbox is full, and until a retained value is accepted."""
-        sent = self.outbox.put_message(self._step_for(message), message, message.is_retained)
-        try:
-            if sent is not None:
-                self.portal.result(sent)
-        finally:
-            del sent  # as in ``Portal.result``
-
-    async def enqueue_from_task(self, message: Delivery) -> bool:
-        """Return whether it had to wait. On the node's loop it always has to, or the outbox would never run."""
-        is_on_loop = asyncio._get_running_loop() is self.portal.loop
-        sent = self.outbox.put_message(self._step_for(message), message, message.is_retained or is_on_loop)
-        try:
-            if sent is not None:
-                await self.portal.outcome(sent)
-            return sent is not None
-        finally:
-            del sent
-
-    def is_stopped_by_wait(self) -> bool:
-        """Return whether the caller would stop its start or its node's loop by a wait."""
-        return self.is_placed_by_caller() or (self.is_open and self.portal.is_on_loop())
-
-    def publish_or_drop(self, message: Delivery) -> None:
-        """For a caller that cannot wait, even for the start. Raises only if it has ended or is closing."""
-        self.outbox.put_or_drop(self._step_for(message), message, self._report_dropped)
-
-    def _step_for(self, message: Delivery) -> Callable[[Delivery], None]:
-        """It is chosen once, because the first try to route a message clears ``is_retained``."""
-        return self._publish_retained if message.is_retained else self._publish
-
-    def _publish(self, message: Delivery) -> None:
-        self.endpoint.topics.publish(message)
-
-    def _publish_retained(self, message: Delivery) -> None:
-        self.endpoint.publish_retained(message)
-
-    def _report_dropped(self, dropped: Unsent) -> None:
-        self.endpoint.report_unsent(dropped)
-        log.warning(DROPPED, self.scope, sum(dropped.values()))
 
     # --- requests
 

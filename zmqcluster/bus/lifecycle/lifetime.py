@@ -1,6 +1,7 @@
-"""When a Bus has a session: from its first use or block, until ``close`` or the end of its last block.
+"""``Lifetime``: when a Bus has an *attachment* to a node: from its first use or block, until ``close`` or the end of
+its last block.
 
-A forked child opens a session of its own. So does a Bus without a block whose node has ended, such as a test's.
+A forked child opens an attachment of its own. So does a Bus without a block whose node has ended, such as a test's.
 Rule: under its lock nobody logs or waits. A handler of logging may want that lock while it holds its own.
 """
 
@@ -19,6 +20,7 @@ from zmqcluster.bus.lifecycle.node_choice import NodeChoice
 from zmqcluster.bus.lifecycle.own_node import BusOptions
 from zmqcluster.errors import NoConnectionError, UsageError
 from zmqcluster.program.host.node_host import HOST
+from zmqcluster.program.settings import complete
 from zmqcluster.runtime.current_test import current_test
 
 __all__ = ["Lifetime"]
@@ -41,7 +43,9 @@ class Lifetime:
         check_history_bytes(history_bytes)
         self.scope = str.__str__(scope)
         self.current: BusAttachment | None = None
-        self._placement = NodeChoice(self.scope, options, shutdown_s, is_blocking=is_blocking)
+        self._node_choice = NodeChoice(self.scope, options, is_blocking=is_blocking)
+        self._name = options.get("name")
+        self._shutdown_s = shutdown_s
         self._history_bytes = history_bytes
         self._is_tool = False
         self._lock = threading.RLock()
@@ -57,46 +61,46 @@ class Lifetime:
         """Before its start: it is the Bus of a command, which ``watch_programs`` and ``subscribers`` leave out."""
         self._is_tool = True
 
-    def session(self) -> BusAttachment:
-        """Return the open session, after its start if necessary."""
-        session = self.started(will_block=True)
-        session.portal.check_may_block()
-        if session.is_placed_by_caller():
+    def attachment(self) -> BusAttachment:
+        """Return the open attachment, after its start if necessary."""
+        attachment = self.started(will_block=True)
+        attachment.portal.check_may_block()
+        if attachment.is_placed_by_caller():
             raise UsageError(INTERRUPTED)
-        if not session.is_open:
-            session.portal.wait_for(session.opened)
-            self._check_start(session)
-        return session
+        if not attachment.is_open:
+            attachment.portal.wait_for(attachment.opened)
+            self._check_start(attachment)
+        return attachment
 
-    async def async_session(self) -> BusAttachment:
-        session = self.started(will_block=False)
-        if not session.is_open:
-            await session.portal.until_done(session.opened)
-            self._check_start(session)
-        return session
+    async def async_attachment(self) -> BusAttachment:
+        attachment = self.started(will_block=False)
+        if not attachment.is_open:
+            await attachment.portal.until_done(attachment.opened)
+            self._check_start(attachment)
+        return attachment
 
     @property
     def has_closed(self) -> bool:
         """Whether it is closed, and that has finished."""
-        session = self.current
-        return self._is_closed and self._test is current_test() and (session is None or session.has_ended)
+        attachment = self.current
+        return self._is_closed and self._test is current_test() and (attachment is None or attachment.has_ended)
 
     def running(self) -> BusAttachment | None:
-        """Return the session that is open or starting, if any."""
-        session = self.current
-        if session is None:
+        """Return the attachment that is open or starting, if any."""
+        attachment = self.current
+        if attachment is None:
             return None
-        session.check()
-        return None if session.has_ended else session
+        attachment.check()
+        return None if attachment.has_ended else attachment
 
     def started(self, *, will_block: bool) -> BusAttachment:
-        """Return the session that is open or starting, after beginning a start if necessary."""
-        session = self.current
-        if session is not None and session.is_open and not session.portal.has_lost_loop:
-            return session
+        """Return the attachment that is open or starting, after beginning a start if necessary."""
+        attachment = self.current
+        if attachment is not None and attachment.is_open and not attachment.portal.has_lost_loop:
+            return attachment
         HOST.end_daemon_thread()
         self.running()
-        new = self._placement.new_session(self._history_bytes, is_tool=self._is_tool)
+        new = self._new_attachment()
         with new.being_placed():
             with self._lock:
                 ended = self.current
@@ -110,20 +114,27 @@ class Lifetime:
                 self._is_closed = False
                 self.current = new
                 has_block = self.blocks_count > 0
-            self._placement.place(new, has_block=has_block, will_block=will_block)
+            self._node_choice.place(new, has_block=has_block, will_block=will_block)
         if not was_closed:
             self._warn_of_lost_state(ended)
         return new
+
+    def _new_attachment(self) -> BusAttachment:
+        shutdown_s = self._shutdown_s
+        if shutdown_s is None:
+            _, settings = complete({})
+            shutdown_s = settings.shutdown_s
+        return BusAttachment(self.scope, shutdown_s, self._history_bytes, self._name, is_tool=self._is_tool)
 
     def _warn_of_lost_state(self, ended: BusAttachment | None) -> None:
         if ended is not None and ended.was_opened and ended.endpoint.has_state and ended.failure is not None:
             log.warning(REOPENED, self.scope)
 
-    def _check_start(self, session: BusAttachment) -> None:
+    def _check_start(self, attachment: BusAttachment) -> None:
         """Raise what the start has raised. The next use tries again."""
-        if not session.was_opened:
-            HOST.wait_if_idle(session.shutdown_s)
-            session.opened.result()
+        if not attachment.was_opened:
+            HOST.wait_if_idle(attachment.shutdown_s)
+            attachment.opened.result()
 
     def begin_block(self) -> None:
         self.running()
@@ -144,30 +155,30 @@ class Lifetime:
             self.blocks_count -= 1
             if self.blocks_count:
                 return None
-            session = self._mark_closed()
-        if session is not None:
-            session.close()
-        return session
+            attachment = self._mark_closed()
+        if attachment is not None:
+            attachment.close()
+        return attachment
 
     def begin_close(self) -> BusAttachment | None:
-        """Return the session to wait for. Until its services have drained, it can still be used."""
+        """Return the attachment to wait for. Until its services have drained, it can still be used."""
         with self._lock:
-            session = self._mark_closed()
-        if session is not None:
-            session.close()
-        return session
+            attachment = self._mark_closed()
+        if attachment is not None:
+            attachment.close()
+        return attachment
 
     def _mark_closed(self) -> BusAttachment | None:
         self._is_closed = True
         self._test = current_test()
         return self.current
 
-    def finish_close(self, session: BusAttachment, *, may_raise: bool) -> None:
+    def finish_close(self, attachment: BusAttachment, *, may_raise: bool) -> None:
         with self._lock:
-            if self.current is session:
+            if self.current is attachment:
                 self.current = None
-        HOST.wait_if_idle(session.shutdown_s)
-        unreached = session.closed.result()
+        HOST.wait_if_idle(attachment.shutdown_s)
+        unreached = attachment.closed.result()
         if unreached and may_raise:
             raise NoConnectionError(", ".join(unreached), "the bus has ended before its messages were confirmed")
 

@@ -1,7 +1,9 @@
-"""Which node a Bus uses, and in which thread that runs. In each row the first that applies is taken.
+"""``NodeChoice``: which node a Bus uses, and on which loop that runs. In each row the first that applies is taken.
 
     node    the test's ── the caller's, without arguments ── that of a Bus with equal arguments ── a new one
     loop    the one that has the nodes of this OS process ── that of an AsyncBus ── the host's thread
+
+The *host* has a thread for the nodes of programs without an event loop: see program/host/node_host.py.
 """
 
 from __future__ import annotations
@@ -20,7 +22,6 @@ from zmqcluster.core import Scheduler, current_scheduler
 from zmqcluster.errors import SeveralNodes, UsageError
 from zmqcluster.program.host.node_host import HOST
 from zmqcluster.program.node_arguments import NodeArguments
-from zmqcluster.program.settings import complete
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.current_test import CurrentTest, current_test
 from zmqcluster.runtime.node_loop import loop_of_nodes, nodes_on
@@ -38,29 +39,23 @@ NO_NETWORK = (
 class NodeChoice:
     """The arguments of one Bus for its node. Raises ConfigError."""
 
-    def __init__(self, scope: str, options: BusOptions, shutdown_s: float | None, *, is_blocking: bool) -> None:
+    def __init__(self, scope: str, options: BusOptions, *, is_blocking: bool) -> None:
         check_options(options)
         HOST.expect_use()
         self._scope = scope
         self._given = NodeArguments(options)
-        self._name = options.get("name")
         self._key = comparable(options)
-        self._shutdown_s = shutdown_s
         self._is_blocking = is_blocking
 
-    def new_session(self, history_bytes: int, *, is_tool: bool) -> BusAttachment:
-        shutdown_s = complete({})[1].shutdown_s if self._shutdown_s is None else self._shutdown_s
-        return BusAttachment(self._scope, shutdown_s, history_bytes, self._name, is_tool=is_tool)
-
-    def place(self, session: BusAttachment, *, has_block: bool, will_block: bool) -> None:
-        """Give a new session its node, and begin to open it.
+    def place(self, attachment: BusAttachment, *, has_block: bool, will_block: bool) -> None:
+        """Give a new attachment its node, and begin to open it.
 
         Raises:
             UsageError: the caller ``will_block`` for the start, and would thereby stop the node's loop.
         """
         test = self._given.hosting_test(is_client=True)
         if test is not None:
-            self._place_in_test(session, test, has_block)
+            self._place_in_test(attachment, test, has_block)
             return
         has_arguments = any(each is not None for each in self._given.options.values())
         is_simulated = getattr(asyncio._get_running_loop(), "is_virtual", False)
@@ -68,20 +63,20 @@ class NodeChoice:
         if is_simulated or not (has_arguments or current_test()):
             scheduler = _scheduler_of_caller()
         if scheduler is None:
-            self._place_on_own_node(session, will_block)
+            self._place_on_own_node(attachment, will_block)
             return
         if will_block:
             _check_may_block_for(scheduler.loop)
         with HOST.lock:
             for each in SHARED_NODES:
                 if each.node is scheduler.owner and not each.is_stopping:  # the caller is a served function
-                    each.add(session)
+                    each.add(attachment)
                     return
-        session.open_on(scheduler)
+        attachment.open_on(scheduler)
         if BROADCAST_DRIVER not in scheduler.node_local and not scheduler.virtual:
             log.warning(NO_NETWORK, self._scope)
 
-    def _place_on_own_node(self, session: BusAttachment, will_block: bool) -> None:
+    def _place_on_own_node(self, attachment: BusAttachment, will_block: bool) -> None:
         self._given.check_client()
         options = cast(BusOptions, self._given.options)
         if self._choose_loop() is None:
@@ -93,9 +88,9 @@ class NodeChoice:
             on_loop = [each for each in SHARED_NODES if each.loop_of_program is loop]
             equal = [each for each in on_loop if each.key == self._key or each.options == options]
             if equal and not equal[-1].is_stopping:
-                equal[-1].add(session)
+                equal[-1].add(attachment)
             else:
-                SharedNode(options, self._key, session.shutdown_s, loop).start(session, equal)
+                SharedNode(options, self._key, attachment.shutdown_s, loop).start(attachment, equal)
 
     def _choose_loop(self) -> asyncio.AbstractEventLoop | None:
         """Return the loop of the program on which a new node runs; None for the host's thread."""
@@ -104,16 +99,16 @@ class NodeChoice:
             return asyncio.get_running_loop()
         return loop
 
-    def _place_in_test(self, session: BusAttachment, test: CurrentTest, has_block: bool) -> None:
+    def _place_in_test(self, attachment: BusAttachment, test: CurrentTest, has_block: bool) -> None:
         scheduler = _scheduler_in_context()
         if scheduler is None or self._is_blocking or not test.is_on_loop():
             loop = test.loop_with(NodeChoice, partial(test.client, ()))  # from now on, a blocking wait runs the loop
             scheduler = scheduler or asyncio.run_coroutine_threadsafe(_current_scheduler(), loop).result()
-        session.open_on(scheduler)
+        attachment.open_on(scheduler)
 
         async def close() -> None:
-            session.close()
-            await session.until_closed()
+            attachment.close()
+            await attachment.until_closed()
 
         if not has_block:
             test.call_at_end(close)

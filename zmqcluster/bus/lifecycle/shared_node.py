@@ -1,4 +1,4 @@
-"""``SharedNode``: a node that Buses have started. It has a lease from the host, and stops with its last session."""
+"""``SharedNode``: a node that Buses have started. It has a lease from the host, and stops with its last attachment."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ NOT_CLOSED = (
 )
 FORK_WAIT_S_MAX = 10.0  # the start may need a lock of the thread that forks
 
-SHARED_NODES: list[SharedNode] = []  # the host's lock guards it, and the sessions of each
+SHARED_NODES: list[SharedNode] = []  # the host's lock guards it, and the attachments of each
 os.register_at_fork(after_in_child=SHARED_NODES.clear)
 
 
@@ -55,7 +55,7 @@ class SharedNode:
         self.node: Node | None = None
         self._lease = Lease(self._run, shutdown_s, is_of_bus=True)
         self._earlier: list[SharedNode] = []
-        self._sessions: list[BusAttachment] = []
+        self._attachments: list[BusAttachment] = []
         self._joined: Scheduler | None = None
         self._unreached: list[str] = []
 
@@ -64,29 +64,29 @@ class SharedNode:
         return self._lease.is_released
 
     def openings(self) -> list[Future[None]]:
-        return [session.opened for session in list(self._sessions)]
+        return [attachment.opened for attachment in list(self._attachments)]
 
-    def start(self, session: BusAttachment, earlier: list[SharedNode]) -> None:
+    def start(self, attachment: BusAttachment, earlier: list[SharedNode]) -> None:
         """Start it after the ``earlier`` ones have stopped, which may have its name. The caller holds the lock."""
         _delay_forks()
         self._earlier = earlier
-        self.add(session)
+        self.add(attachment)
         HOST.start(self._lease, self.loop_of_program)
         SHARED_NODES.append(self)
         self._lease.ended.add_done_callback(self._on_ended)
 
-    def add(self, session: BusAttachment) -> None:
+    def add(self, attachment: BusAttachment) -> None:
         """The caller holds the lock."""
-        self._sessions.append(session)
-        session.use_own_node(self, self.loop_of_program or self._lease.loop)
+        self._attachments.append(attachment)
+        attachment.use_own_node(self, self.loop_of_program or self._lease.loop)
         if self._joined is not None:
-            session.open_on(self._joined)
+            attachment.open_on(self._joined)
 
-    def release(self, session: BusAttachment, left_s: float, on_released: Callable[[list[str]], None]) -> None:
-        """On the loop: a session has ended. After the last, stop within ``left_s``, and name who was not reached."""
+    def release(self, attachment: BusAttachment, left_s: float, on_released: Callable[[list[str]], None]) -> None:
+        """On the loop: a Bus has ended. After the last, stop within ``left_s``, and name who was not reached."""
         with HOST.lock:
-            self._sessions.remove(session)
-            is_last = not self._sessions
+            self._attachments.remove(attachment)
+            is_last = not self._attachments
             if is_last:
                 self._lease.release()
         if is_last:
@@ -95,10 +95,10 @@ class SharedNode:
         else:
             on_released([])
 
-    def abandon(self, session: BusAttachment) -> None:
-        """A session has given up on the blocked loop. If it is the only one, the exit need not wait once more."""
+    def abandon(self, attachment: BusAttachment) -> None:
+        """An attachment has given up on the blocked loop. If it is the only one, the exit need not wait once more."""
         with HOST.lock:
-            is_last = self._sessions == [session]
+            is_last = self._attachments == [attachment]
             if is_last:
                 self._lease.release()
         if is_last:
@@ -120,36 +120,36 @@ class SharedNode:
             await wait_until(lambda: not stopping.is_joining(), JOIN_S_MAX)
             with HOST.lock:
                 self._joined = node.scheduler
-                for session in self._sessions:
-                    session.open_on(node.scheduler)
+                for attachment in self._attachments:
+                    attachment.open_on(node.scheduler)
             with suppress(asyncio.CancelledError):  # the loop ends, and waits for this task
                 await lease.until_released()
-            await self._close_sessions()
+            await self._close_attachments()
         self._unreached = stopping.unreached
 
-    async def _close_sessions(self) -> None:
+    async def _close_attachments(self) -> None:
         with HOST.lock:
             self._lease.release()
-            sessions = list(self._sessions)
-        for session in sessions:
-            session.close_for_node()
-        await wait_until(lambda: not self._sessions, None)
+            attachments = list(self._attachments)
+        for attachment in attachments:
+            attachment.close_for_node()
+        await wait_until(lambda: not self._attachments, None)
 
     def _on_ended(self, ended: Future[None]) -> None:
-        """Sessions are left if the start has failed, or if the host has given up on the loop."""
+        """Attachments are left if the start has failed, or if the host has given up on the loop."""
         with HOST.lock:
             SHARED_NODES.remove(self)
-            sessions = list(self._sessions)
+            attachments = list(self._attachments)
         error = ended.exception()
         if self._joined is None:
             error = error or UsageError("the event loop has ended during the start of the bus")
         elif error is not None:
             log.error("the node of a Bus has failed", exc_info=error)
-        for session in sessions:
-            session.fail(error or session.portal.node_ended())
-            settle(session.closed, [])
+        for attachment in attachments:
+            attachment.fail(error or attachment.portal.node_ended())
+            settle(attachment.closed, [])
             if self._joined is not None and self._joined.loop.is_closed():
-                log.warning(NOT_CLOSED, session.scope)
+                log.warning(NOT_CLOSED, attachment.scope)
 
 
 @cache

@@ -37,29 +37,29 @@ class Requester(BaseRequester):
             return self._wait_through_outbox(request, lifetime)
 
     def _wait_through_outbox(self, request: PendingRequest, lifetime: Lifetime) -> Any:
-        session = lifetime.session()
-        if session.request_route is None:
+        attachment = lifetime.attachment()
+        if attachment.request_route is None:
             REQUESTS.wait()
         waiter = ThreadWaiter()
         queued = None
         try:
-            queued = _put_in_outbox(request, session, waiter.wake)
-            waiter.wait(_limit_s(request), session.portal.check_of_wait())
+            queued = _put_in_outbox(request, attachment, waiter.wake)
+            waiter.wait(_limit_s(request), attachment.portal.check_of_wait())
         finally:
-            _withdraw(request, session.portal, queued)
+            _withdraw(request, attachment.portal, queued)
         return self.decoder.decode(request.result())
 
     async def await_through_outbox(self, request: PendingRequest, lifetime: Lifetime) -> Any:
-        session = await lifetime.async_session()
-        if session.request_route is None:
+        attachment = await lifetime.async_attachment()
+        if attachment.request_route is None:
             await REQUESTS.until_done()
         waiter = TaskWaiter()
         queued = None
         try:
-            queued = _put_in_outbox(request, session, waiter.wake)
-            await waiter.wait(_limit_s(request), session.portal.check_of_wait())
+            queued = _put_in_outbox(request, attachment, waiter.wake)
+            await waiter.wait(_limit_s(request), attachment.portal.check_of_wait())
         finally:
-            _withdraw(request, session.portal, queued)
+            _withdraw(request, attachment.portal, queued)
         return self.decoder.decode(request.result())
 
     def checked(self, name: object, timeout_s: object) -> str:
@@ -75,10 +75,10 @@ class Requester(BaseRequester):
 REQUESTER = Requester(PlainDecoder(exact=None, record=None, fields={}), AWAIT_CHECKS)
 
 
-def _put_in_outbox(request: PendingRequest, session: BusAttachment, wake: Callable[[], None]) -> Future[None] | None:
+def _put_in_outbox(request: PendingRequest, attachment: BusAttachment, wake: Callable[[], None]) -> Future[None] | None:
     request.call_when_settled(wake)
-    session.portal.requests[request] = None
-    return session.portal.outbox.put(session.start_request, (request,))
+    attachment.portal.requests[request] = None
+    return attachment.portal.outbox.put(attachment.start_request, (request,))
 
 
 def _limit_s(request: PendingRequest) -> float:

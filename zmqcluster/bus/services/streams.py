@@ -33,10 +33,10 @@ class StreamBlock:
         pending: the start, or the next batch. It outlasts a wait that is cancelled, so that no item is lost.
     """
 
-    def __init__(self, session: BusAttachment, request: PendingRequest) -> None:
+    def __init__(self, attachment: BusAttachment, request: PendingRequest) -> None:
         from zmqcluster.bus.services.reading import ServiceReading  # see bus/late_imports.py
 
-        self.portal = session.portal
+        self.portal = attachment.portal
         self.items: deque[bytes] = deque()
         self.is_complete = False
         self.limit_s = inf if request.timeout_s is None else request.timeout_s + GRACE_S
@@ -44,12 +44,12 @@ class StreamBlock:
         self._reading = ServiceReading(request)
         self._reader = threading.Lock()
         self._error: Exception | None = None
-        self.pending: Future[Any] | None = self.portal.submit(partial(self._open, session))
+        self.pending: Future[Any] | None = self.portal.submit(partial(self._open, attachment))
         self._cleanup = ExitStack()
         self._cleanup.enter_context(self.portal.calling_at_end(self._reading.close_soon))
 
-    async def _open(self, session: BusAttachment) -> None:
-        await self._reading.open(session.endpoint.start_services().caller)
+    async def _open(self, attachment: BusAttachment) -> None:
+        await self._reading.open(attachment.endpoint.start_services().caller)
 
     @contextmanager
     def waiting(self) -> Iterator[Future[Any]]:
@@ -123,11 +123,11 @@ class BaseServiceStream:
         block = f"{self._PREFIX}with bus.stream({self._request.name!r}, ...) as items:"
         return f"write `{block}`, and in that block `{self._PREFIX}for item in items:`"
 
-    def _begin_block(self, session: BusAttachment) -> StreamBlock:
+    def _begin_block(self, attachment: BusAttachment) -> StreamBlock:
         if self._was_opened:
             raise UsageError(f"a stream has only one block. For another one, {self._usage()}")
         self._was_opened = True
-        self._block = StreamBlock(session, self._request)
+        self._block = StreamBlock(attachment, self._request)
         return self._block
 
     def _current_block(self) -> StreamBlock:
@@ -155,9 +155,9 @@ class ServiceStream(BaseServiceStream):
     _PREFIX = ""
 
     def __enter__(self) -> Self:
-        session = self._lifetime.session()
-        session.portal.check_may_block()
-        block = self._begin_block(session)
+        attachment = self._lifetime.attachment()
+        attachment.portal.check_may_block()
+        block = self._begin_block(attachment)
         try:
             self._wait(block)
         except BaseException:
@@ -194,9 +194,9 @@ class AsyncServiceStream(BaseServiceStream):
     _PREFIX = "async "
 
     async def __aenter__(self) -> Self:
-        session = await self._lifetime.async_session()
+        attachment = await self._lifetime.async_attachment()
         await STREAMS.until_done()
-        block = self._begin_block(session)
+        block = self._begin_block(attachment)
         try:
             await self._wait(block)
         except BaseException:

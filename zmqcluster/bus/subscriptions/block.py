@@ -37,9 +37,9 @@ EXPLANATIONS = {
 class SubscriptionBlock:
     """The core calls these methods, in the reader's thread."""
 
-    def __init__(self, session: BusAttachment, backlog: Backlog, on_lagged: OnLagged | None) -> None:
-        self.session = session
-        self.portal = session.portal
+    def __init__(self, attachment: BusAttachment, backlog: Backlog, on_lagged: OnLagged | None) -> None:
+        self.session = attachment
+        self.portal = attachment.portal
         self.backlog = backlog
         self._on_lagged = on_lagged
         self._rejections = RateLimit(1000, REJECTIONS_LOGGED_MAX)

@@ -53,14 +53,14 @@ class BaseSubscription(Generic[R]):
         if self._reader is not None:
             raise UsageError(f"this subscription is open already. For another one, {self._usage()}")
 
-    def _subscribe(self, session: BusAttachment, reader_class: type[R]) -> Future[None]:
+    def _subscribe(self, attachment: BusAttachment, reader_class: type[R]) -> Future[None]:
         plan = self._plan
         backlog = plan.new_backlog()
-        self._reader = reader_class(SubscriptionBlock(session, backlog, plan.on_lagged), plan.decoder, Message)
+        self._reader = reader_class(SubscriptionBlock(attachment, backlog, plan.on_lagged), plan.decoder, Message)
         self._has_ended = False
         if backlog.queue is not None:
             self._holders = Holders()
-        return session.portal.submit(partial(session.endpoint.subscribe, backlog, self._holders))
+        return attachment.portal.submit(partial(attachment.endpoint.subscribe, backlog, self._holders))
 
     def _unsubscribe(self, reader: R, error_type: object = None) -> Future[None]:
         block: SubscriptionBlock = reader.block
@@ -107,10 +107,10 @@ class Subscription(BaseSubscription[ThreadReader], Generic[T]):
     _PREFIX = ""
 
     def __enter__(self) -> Self:
-        session = self._lifetime.session()
+        attachment = self._lifetime.attachment()
         self._check_unused()
         try:
-            session.portal.result(self._subscribe(session, ThreadReader))
+            attachment.portal.result(self._subscribe(attachment, ThreadReader))
         except BaseException:
             if self._reader is not None:
                 self._unsubscribe(self._reader)
@@ -147,10 +147,10 @@ class AsyncSubscription(BaseSubscription[TaskReader], Generic[T]):
     _PREFIX = "async "
 
     async def __aenter__(self) -> Self:
-        session = await self._lifetime.async_session()
+        attachment = await self._lifetime.async_attachment()
         self._check_unused()
         try:
-            await session.portal.outcome(self._subscribe(session, TaskReader))
+            await attachment.portal.outcome(self._subscribe(attachment, TaskReader))
         except BaseException:
             if self._reader is not None:
                 self._unsubscribe(self._reader)
