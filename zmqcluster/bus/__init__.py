@@ -6,7 +6,7 @@
 
     lifecycle/        when a Bus starts and closes, and which node it uses
     portal.py         connects callers in any thread with the node's loop, through outbox.py
-    endpoint.py       one open Bus, as its node sees it
+    endpoint.py       one open Bus, as its node sees it; scope.py has all Buses of one scope there
 
     publisher.py      the caller of ``publish``; headers.py checks and encodes its headers
     log_calls.py      recognises a handler of logging, which must not wait

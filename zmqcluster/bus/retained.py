@@ -6,14 +6,18 @@ Source: the latched topics of ROS, which also end with their publisher.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import NamedTuple
 
-from zmqcluster.core import Delivery
+from zmqcluster.cluster.pubsub.topics import Topics
+from zmqcluster.core import Delivery, running_sender
 from zmqcluster.errors import UsageError
 from zmqcluster.native.long_payload import Payload
+from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.protocol.notices import RetainedWanted, Retaining
 from zmqcluster.runtime.broadcasts.protocol.topic_index import TopicIndex
 
-__all__ = ["RETAINED_MAX", "Retained", "RetainedValues"]
+__all__ = ["RETAINED_MAX", "RetainedValues", "Retainer"]
 
 RETAINED_MAX = 50_000  # topics of one scope on one node
 RETAINED_BYTES_MAX = 16 * 1024 * 1024
@@ -29,7 +33,6 @@ class RetainedValues:
     """Those of one scope on one node."""
 
     def __init__(self) -> None:
-        self.is_used = False
         self._values: dict[str, Retained] = {}
         self._index = TopicIndex()
         self._size_bytes = 0
@@ -77,3 +80,29 @@ class RetainedValues:
         if text in self._values:
             return {text: self._values[text]}
         return {}
+
+
+class Retainer(RetainedValues):
+    """Publishes them, and gives them to the peers that ask. ``is_used`` stays true after the first one."""
+
+    def __init__(self, topics: Topics, on_first_use: Callable[[], None]) -> None:
+        super().__init__()
+        self.is_used = False
+        self._topics = topics
+        self._on_first_use = on_first_use
+
+    def publish(self, message: Delivery, owner: object) -> None:
+        self.check_room(message.topic, message.payload)
+        if not self.is_used:
+            self.is_used = True
+            self._topics.addressing.tell_all(Retaining(self._topics.scope))
+            self._on_first_use()
+        self._topics.publish(message)
+        self.put(message, running_sender(), owner)
+
+    def answer(self, link: Link, wanted: RetainedWanted) -> None:
+        values = self.matching(wanted.topic, is_pattern=wanted.is_pattern)
+        link.send_held(lambda scope, topic: scope == wanted.scope and topic in values)  # they are not newer
+        for value in values.values():
+            link.send_retained(wanted.scope, wanted.subscription, value.message, value.sender)
+        self._topics.addressing.review_if_behind(link)

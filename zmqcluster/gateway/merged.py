@@ -63,18 +63,18 @@ class MergedSubscription:
         During a cut it has one, because the new pattern is not replayed from where the old one had got.
         """
         portal = self._attachment.portal
-        endpoint = self._attachment.endpoint
+        subscriptions = self._attachment.endpoint.subscriptions
         changes = []
         for pattern in patterns - self.sources.keys():
-            changes.append(portal.submit(partial(endpoint.subscribe, self._add_source(pattern))))
+            changes.append(portal.submit(partial(subscriptions.subscribe, self._add_source(pattern))))
         while changes:
             await portal.outcome(changes.pop())
         if patterns and self.sources.keys() - patterns:
-            may_lack = portal.submit(partial(endpoint.may_lack_messages, list(self.sources.values())))
+            may_lack = portal.submit(partial(subscriptions.may_lack_messages, list(self.sources.values())))
             if await portal.outcome(may_lack):
                 self._merged.put_gap(Gap(0, "lost"))
         for pattern in self.sources.keys() - patterns:
-            changes.append(portal.clean_up(partial(endpoint.unsubscribe, self._remove_source(pattern))))
+            changes.append(portal.clean_up(partial(subscriptions.unsubscribe, self._remove_source(pattern))))
         while changes:
             await portal.outcome(changes.pop())
 

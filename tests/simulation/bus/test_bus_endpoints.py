@@ -40,7 +40,7 @@ class Endpoints:
 
     def subscribe(self, name, topic="t", **options):
         backlog = Backlog("bus", topic, is_pattern=topic.endswith(("*", ">")), **options)
-        self.cluster.run_on(name, lambda: self.of[name].subscribe(backlog))
+        self.cluster.run_on(name, lambda: self.of[name].subscriptions.subscribe(backlog))
         return backlog
 
     def publish(self, *values, name="a", topic="t", then_ms=50, **options):
@@ -314,7 +314,7 @@ def test_held_value_does_not_outlast_its_filter(world):
     world.publish(0)
     world.links.bytes_per_s["b"] = 1e6
     world.publish(bytes(8_000_000), 1)
-    world.cluster.run_on("b", lambda: world.of["b"].unsubscribe(frames))
+    world.cluster.run_on("b", lambda: world.of["b"].subscriptions.unsubscribe(frames))
     world.cluster.weather(latency_ms=(100, 100))
     world.cluster.run_ms(5_000)
     world.publish(2)
@@ -386,7 +386,7 @@ def test_reconnect_without_a_gap_repeats_no_retained_value(world):
 
 def test_many_subscriptions_at_once_get_more_retained_bytes_than_a_link_holds(world):
     async def subscribe_all():
-        await asyncio.gather(*map(world.of["b"].subscribe, backlogs))
+        await asyncio.gather(*map(world.of["b"].subscriptions.subscribe, backlogs))
 
     world.start("a", "b")
     world.publish(bytes(1_000_000), retain=True)
@@ -462,7 +462,7 @@ def test_member_that_leaves_hands_over_what_is_unread_or_on_its_way(world, end):
     if end == "stop":
         world.cluster.stop("b")
     else:
-        world.cluster.run_on("b", lambda: world.of["b"].unsubscribe(leaving))
+        world.cluster.run_on("b", lambda: world.of["b"].subscriptions.unsubscribe(leaving))
     world.cluster.run_ms(1_000)
     assert sorted(value[0] for value in world.read(staying)) == list(range(60))
     assert leaving.is_closed and leaving.take() is None

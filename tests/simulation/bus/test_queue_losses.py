@@ -30,7 +30,8 @@ class QueueWorld(EndpointWorld):
         assert self.cluster.full_name("a") in self.cluster.node("c").nodes()
 
     def leave(self, name, member, in_hand=InHand.HANDLED):
-        self.cluster.run_on(name, lambda: self.endpoints[name, "bus"].unsubscribe(member, in_hand), 20_000)
+        subscriptions = self.endpoints[name, "bus"].subscriptions
+        self.cluster.run_on(name, lambda: subscriptions.unsubscribe(member, in_hand), 20_000)
 
     def values(self, member):
         return [zc.decode(each.payload) if isinstance(each, Delivery) else "gap" for each in self.read(member)]
@@ -83,7 +84,7 @@ def test_member_that_starts_with_its_publisher_gets_the_first_messages(world):
     world.cluster.weather(latency_ms=(5, 20))
     world.start("c", "d")
     member = Backlog("bus", "t", is_pattern=False, queue="q")
-    world.cluster.spawn("c", world.endpoints["c", "bus"].subscribe, member)
+    world.cluster.spawn("c", world.endpoints["c", "bus"].subscriptions.subscribe, member)
     world.cluster.run_ms(25)
     assert not world.cluster.node("d").nodes()
     world.cluster.at("d", lambda: world.endpoints["d", "bus"].topics.publish(Delivery("t", zc.encode(1))))

@@ -29,7 +29,7 @@ class EndpointWorld:
 
     def subscribe(self, name, topic="t", scope="bus", **options):
         backlog = Backlog(scope, topic, is_pattern=topic.endswith(">"), **options)
-        self.cluster.run_on(name, lambda: self.endpoints[name, scope].subscribe(backlog))
+        self.cluster.run_on(name, lambda: self.endpoints[name, scope].subscriptions.subscribe(backlog))
         return backlog
 
     def publish(self, value, topic="t", scope="bus"):

@@ -64,6 +64,7 @@ class MessageHandler(BackgroundCalls):
         name = f"the handler of {plan.topic!r}"
         super().__init__(attachment.scope, name, attachment.portal, loop, attachment.endpoint.stop_s)
         self._attachment = attachment
+        self._subscriptions = attachment.endpoint.subscriptions
         self._plan = plan
         self._function = function
         self._backlog = plan.new_backlog()
@@ -79,7 +80,7 @@ class MessageHandler(BackgroundCalls):
         else:
             self._reading = callback.threads.submit(self._read_in_thread)
         self._reading.add_done_callback(lambda _: self._attachment.portal.call_soon(self._on_reading_ended))
-        await self._attachment.endpoint.subscribe(self._backlog)
+        await self._subscriptions.subscribe(self._backlog)
 
     def workload(self) -> tuple[str, Sized]:
         return self._backlog.topic, self._backlog
@@ -139,7 +140,7 @@ class MessageHandler(BackgroundCalls):
         if self._attachment.has_ended:
             self._callback.close()
         else:
-            self._attachment.endpoint.end_subscription(self._backlog, InHand.FAILED)
+            self._subscriptions.end(self._backlog, InHand.FAILED)
             self.start_stopping()
 
     # --- stopping
@@ -149,7 +150,7 @@ class MessageHandler(BackgroundCalls):
         return self._backlog.put_count if self._stopping is None else 0
 
     async def refuse_other_nodes(self, limit_s: float) -> None:
-        if self._stopping is None and not await self._attachment.endpoint.refuse_other_nodes(self._backlog):
+        if self._stopping is None and not await self._subscriptions.refuse_other_nodes(self._backlog):
             self.start_stopping(limit_s)
 
     def backlog_check(self) -> Callable[[], bool]:
@@ -171,7 +172,7 @@ class MessageHandler(BackgroundCalls):
     async def _drain(self, limit_s: float) -> None:
         loop = self._scheduler.loop
         until_s = loop.time() + limit_s
-        await self._attachment.endpoint.unsubscribe(self._backlog, InHand.BUSY, limit_s)
+        await self._subscriptions.unsubscribe(self._backlog, InHand.BUSY, limit_s)
         self._backlog.close()
         await wait_until(self._has_ended, until_s - loop.time())
 
@@ -188,7 +189,7 @@ class MessageHandler(BackgroundCalls):
         if self._callback.running is not None or len(self._backlog):
             log.warning(CUT_OFF, self._callback.name, len(self._backlog))
         if not self._attachment.has_ended:
-            self._attachment.endpoint.end_subscription(self._backlog, InHand.FAILED)
+            self._subscriptions.end(self._backlog, InHand.FAILED)
         if not self._callback.loop.is_closed():
             self._reading.cancel()
 

@@ -301,7 +301,7 @@ class BusAttachment:
         self.is_open = False
         unsent_count = sum(self.outbox.abandon(error).values())
         if was_open:
-            self.endpoint.close_backlogs(self.failure)
+            self.endpoint.subscriptions.close_backlogs(self.failure)
         self.portal.end(error)
         settle(self.opened, error=error)
         if unsent_count:

@@ -26,7 +26,7 @@ log = logging.getLogger("zmqcluster.bus")
 async def finish_work(endpoint: Endpoint, closer: Holder, failure: Exception | None, deadline: ShutdownTime) -> None:
     """Stop the handlers, the servers and the members of queues. With a ``failure``, the readers of those raise it."""
     limit_s = DRAIN_SHARE * deadline.left_s
-    drains = endpoint.end_queues(closer, failure, limit_s)
+    drains = endpoint.subscriptions.end_queues(closer, failure, limit_s)
     if handlers := endpoint.stop_handlers(limit_s):  # before the services, because a handler may make requests
         await _wait_for(asyncio.gather(*handlers), endpoint, limit_s)
         limit_s = DRAIN_SHARE * deadline.left_s

@@ -48,11 +48,13 @@ class Receiver(BacklogSink):
         self.program: str | None = None  # the name that ``bus.subscribers`` gives it, from its beginning to its end
 
     def attach(self) -> None:
+        self._topics.addressed[self.number] = self
         self.backlog.observe(self)
         self._budget.receivers[self] = None
         self._topics.add_sink(self)
 
     def detach(self) -> None:
+        del self._topics.addressed[self.number]
         del self._budget.receivers[self]
         self._topics.remove_sink(self)
         if self._topics.driver is not None:

@@ -60,7 +60,7 @@ class BaseSubscription(Generic[R]):
         self._has_ended = False
         if backlog.queue is not None:
             self._holders = Holders()
-        return attachment.portal.submit(partial(attachment.endpoint.subscribe, backlog, self._holders))
+        return attachment.portal.submit(partial(attachment.endpoint.subscriptions.subscribe, backlog, self._holders))
 
     def _unsubscribe(self, reader: R, error_type: object = None) -> Future[None]:
         block: SubscriptionBlock = reader.block
@@ -72,7 +72,7 @@ class BaseSubscription(Generic[R]):
         reader.end()
         self._has_ended = True
         self._reader = None
-        return block.portal.clean_up(partial(block.session.endpoint.unsubscribe, block.backlog, in_hand))
+        return block.portal.clean_up(partial(block.session.endpoint.subscriptions.unsubscribe, block.backlog, in_hand))
 
     def _current_reader(self) -> R:
         reader = self._reader

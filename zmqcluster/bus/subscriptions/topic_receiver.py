@@ -14,7 +14,7 @@ from functools import partial
 from math import inf
 from weakref import WeakSet
 
-from zmqcluster.bus.retained import RETAINED_MAX, RetainedValues
+from zmqcluster.bus.retained import RETAINED_MAX, Retainer
 from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.bus.subscriptions.receiver import Receiver
 from zmqcluster.cluster.pubsub.topics import Topics
@@ -32,7 +32,7 @@ ASK_AGAIN_S = 1.0  # a reader that keeps losing messages asks at most this often
 class TopicReceiver(Receiver):
     """``own`` are the retained values of its node."""
 
-    def __init__(self, topics: Topics, backlog: Backlog, own: RetainedValues) -> None:
+    def __init__(self, topics: Topics, backlog: Backlog, own: Retainer) -> None:
         super().__init__(topics, backlog)
         self._own = own
         self._takes_only_own = False

@@ -87,15 +87,15 @@ class ScopeCounts:
         self.is_partial = False
         self._node = node
         self.rows_max = rows_max
-        # The BusScope of bus/endpoint.py, which lies in a higher layer; None without a Bus.
+        # The BusScope of bus/scope.py, which lies in a higher layer; None without a Bus.
         self.bus: Any = node.scheduler.node_local[ADDRESSING].addressees.get(topics.scope)
 
     def report(self) -> ScopeTraffic:
         """Unlike the other methods, this is only for the node's loop."""
-        for services in () if self.bus is None else self.bus.services():
+        for services in self._services():
             services.caller.count_searches()
         published = self.published()
-        retained = tuple(each.name for each in published if self.bus is not None and each.name in self.bus.retained)
+        retained = tuple(each.name for each in published if self.bus is not None and each.name in self.bus.retainer)
         lists = (published, self.received(), self.requested(), self.subscribed(), self.served())
         return ScopeTraffic(self.name, *lists, retained, self.is_partial)
 
@@ -112,10 +112,8 @@ class ScopeCounts:
         return self._of_callers(lambda caller: caller.timeouts)
 
     def _of_callers(self, tallies_of: Callable[[Any], Tallies]) -> tuple[Count, ...]:
-        if self.bus is None:
-            return ()
         merged: dict[tuple[str, str], Count] = {}
-        for services in self.bus.services():
+        for services in self._services():
             for each in self._busiest(tallies_of(services.caller)):
                 merged[each.name, each.node] = _sum(each, merged.get((each.name, each.node)))
         self._note_length(len(merged))
@@ -126,24 +124,24 @@ class ScopeCounts:
 
     def members(self) -> list[tuple[str, Any]]:
         """Return the service and the ServiceMember of each server."""
-        if self.bus is None:
-            return []
-        servers = [each for services in self.bus.services() for each in services.servers()]
+        servers = [each for services in self._services() for each in services.servers()]
         self._note_length(len(servers))
         members = [(brief(each.name), each.member()) for each in servers[: self.rows_max]]
         return [(name, member) for name, member in members if member is not None]
 
     def background_calls(self) -> list[Any]:
         """Return the BackgroundCalls of each function of ``on`` and ``watch_programs``, also while it is stopping."""
-        if self.bus is None:
-            return []
-        return [each for handlers in self.bus.handlers() for each in handlers.running()]
+        return [calls for each in self._endpoints() if each.handlers is not None for calls in each.handlers.running()]
+
+    def _services(self) -> list[Any]:
+        return [each.services for each in self._endpoints() if each.services is not None]
+
+    def _endpoints(self) -> list[Any]:
+        return [] if self.bus is None else list(self.bus.endpoints)
 
     def backlogs(self) -> list[tuple[int, Any, tuple[tuple[str, bool], ...]]]:
         """Return the number, the Backlog and the filters after the first of each subscription of a Bus."""
-        if self.bus is None:
-            return []
-        backlogs = list(self.bus.backlogs().items())
+        backlogs = [(number, receiver.backlog) for number, receiver in self.topics.addressed.copy().items()]
         self._note_length(sum(len(backlog.filters) for _, backlog in backlogs))
         backlogs.sort(key=lambda item: -item[1].put_count)
         backlogs.sort(key=lambda item: -(len(item[1]) + item[1].dropped_count + item[1].rejected_count))

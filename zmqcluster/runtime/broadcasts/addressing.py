@@ -53,7 +53,7 @@ SILENT_REASONS = (nodedown_reasons.SILENCE, nodedown_reasons.CUT_OFF, nodedown_r
 
 
 class AddressedScope(Protocol):
-    """The Buses of one scope on this node: see bus/endpoint.py."""
+    """The Buses of one scope on this node: see bus/scope.py."""
 
     @property
     def subscriptions_count(self) -> int: ...

@@ -1,0 +1,128 @@
+"""``BusScope``: the open Buses of one scope on one node. It is used only on that node's loop.
+
+They share their retained values and one history of recent messages, and with the PubSub of that scope its routes.
+While one is open, the node passes the notices of its peers to it, and has it drain before a stop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, Protocol, cast
+
+from zmqcluster.bus.retained import Retainer
+from zmqcluster.bus.subscriptions.open_subscriptions import OpenSubscriptions
+from zmqcluster.bus.subscriptions.queue_receiver import QueueReceiver
+from zmqcluster.bus.subscriptions.receiver import Receiver
+from zmqcluster.bus.subscriptions.topic_receiver import TopicReceiver
+from zmqcluster.cluster.pubsub.topics import KIND, topics_of
+from zmqcluster.cluster.replica_keys import replica_name
+from zmqcluster.core import Gap, Scheduler
+from zmqcluster.runtime.broadcasts.addressing import addressing_of
+from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.protocol.notices import RetainedWanted
+from zmqcluster.runtime.lifecycle.shutdown import DRAINS
+
+__all__ = ["bus_scope_of"]
+
+
+class OpenBus(Protocol):
+    """An ``Endpoint``."""
+
+    program: str | None
+    history_bytes: int
+    subscriptions: OpenSubscriptions
+
+    def stop_handlers(self, limit_s: float) -> list[asyncio.Task[None]]: ...
+
+    def drain_services(self, limit_s: float) -> list[asyncio.Task[None]]: ...
+
+
+def bus_scope_of(scheduler: Scheduler, scope: str) -> BusScope:
+    name = replica_name(f"{KIND}:", scope, "a Bus")
+    return cast(BusScope | None, addressing_of(scheduler).addressees.get(name)) or BusScope(scheduler, name)
+
+
+class BusScope:
+    """monitoring/traffic reads its attributes, in any thread."""
+
+    def __init__(self, scheduler: Scheduler, name: str) -> None:
+        self.topics = topics_of(scheduler, name)
+        self.retainer = Retainer(self.topics, self._on_first_retained)
+        self.endpoints: list[OpenBus] = []
+        self.changed_s = self.topics.published.now_s()  # when its first Bus was opened, or one was last closed
+        self._name = name
+        self._scheduler = scheduler
+        self._addressing = addressing_of(scheduler)
+
+    def add(self, endpoint: OpenBus) -> None:
+        if not self.endpoints:
+            self._addressing.addressees[self._name] = self
+            self._scheduler.node_local.setdefault(DRAINS, {})[self._name] = self._drain
+            self.topics.set_bus(is_open=True)
+        self.endpoints.append(endpoint)
+        self._on_endpoints_changed()
+
+    def remove(self, endpoint: OpenBus) -> None:
+        if endpoint not in self.endpoints:
+            return
+        self.endpoints.remove(endpoint)
+        self.changed_s = self.topics.published.now_s()
+        self.retainer.remove_those_of(endpoint)
+        self._on_endpoints_changed()
+        if not self.endpoints:
+            del self._addressing.addressees[self._name]
+            del self._scheduler.node_local[DRAINS][self._name]
+            self.topics.set_bus(is_open=False)
+            self.topics.remove_if_unused()
+
+    def _on_endpoints_changed(self) -> None:
+        self.topics.keep_history(max((each.history_bytes for each in self.endpoints), default=None))
+        self._addressing.on_attendance_changed(self._name)
+
+    def _drain(self, limit_s: float) -> asyncio.Future[Any]:
+        drains = [drain for each in self.endpoints for drain in each.subscriptions.leave_queues(limit_s)]
+        drains += [drain for each in self.endpoints for drain in each.stop_handlers(limit_s)]
+        drains += [drain for each in self.endpoints for drain in each.drain_services(limit_s)]
+        if drains:
+            return asyncio.gather(*drains)
+        drained = self._scheduler.loop.create_future()
+        drained.set_result(None)
+        return drained
+
+    def _on_first_retained(self) -> None:
+        for receiver in self.topics.addressed.values():
+            if isinstance(receiver, TopicReceiver):
+                receiver.backlog.remember()
+
+    # --- the ``AddressedScope`` of runtime/broadcasts/addressing.py
+
+    @property
+    def subscriptions_count(self) -> int:
+        return len(self.topics.addressed)
+
+    @property
+    def is_retaining(self) -> bool:
+        return self.retainer.is_used
+
+    def attendees(self, topic: str | None) -> list[str]:
+        """Return the program of each subscription to ``topic``; for None, that of each Bus."""
+        if topic is None:
+            names = [each.program for each in self.endpoints]
+        else:
+            names = [each.program for each in self.topics.find_sinks(topic) if isinstance(each, Receiver)]
+        return [name for name in names if name is not None]
+
+    def on_retaining(self, link: Link) -> None:
+        """A peer has retained values, for which each subscription asks."""
+        for receiver in self.topics.addressed.values():
+            if isinstance(receiver, TopicReceiver):
+                receiver.ask(link)
+
+    def on_retained_wanted(self, link: Link, wanted: RetainedWanted) -> None:
+        self.retainer.answer(link, wanted)
+
+    def on_member_lost(self, queue: str, cause: str) -> None:
+        """Another member of ``queue`` may have taken messages with it."""
+        for receiver in self.topics.addressed.values():
+            if isinstance(receiver, QueueReceiver) and receiver.queue == queue:
+                receiver.report_gap(Gap(0, cause))

@@ -1,0 +1,153 @@
+"""``OpenSubscriptions``: those of one Bus, on its node's loop. Each is known by its backlog, and has a receiver.
+
+A subscription to a topic ends at once. The member of a queue first *drains*: a task hands its unread messages to the
+other members, and waits for the message that a reader has *in hand*. See queue_receiver.py and holders.py.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine, Iterable
+from typing import Any
+
+from zmqcluster.bus.retained import Retainer
+from zmqcluster.bus.subscriptions.backlog import Backlog
+from zmqcluster.bus.subscriptions.holders import Holder, Holders, InHand
+from zmqcluster.bus.subscriptions.queue_receiver import QueueReceiver
+from zmqcluster.bus.subscriptions.topic_receiver import TopicReceiver
+from zmqcluster.cluster.pubsub.topics import Topics
+from zmqcluster.core import current_scheduler
+from zmqcluster.errors import UsageError
+
+__all__ = ["OpenSubscriptions", "start_on_node"]
+
+
+class OpenSubscriptions:
+    """``bus.subscribers`` counts each as ``program``. A drain takes at most ``shutdown_s``, unless it gets a limit."""
+
+    def __init__(self, scope: str, topics: Topics, retainer: Retainer, program: str | None, shutdown_s: float) -> None:
+        self._scope = scope
+        self._topics = topics
+        self._retainer = retainer
+        self._program = program
+        self._shutdown_s = shutdown_s
+        self._is_closed = False
+        self._receivers: dict[Backlog, TopicReceiver | QueueReceiver] = {}
+        self._holders: dict[Backlog, Holders] = {}
+        self._drains: dict[Backlog, asyncio.Task[None]] = {}
+
+    async def subscribe(self, backlog: Backlog, holders: Holders | None = None) -> None:
+        """Return when every later broadcast of a connected node reaches ``backlog``, or its queue."""
+        if self._is_closed:  # the close has sent the outbox, in which this has waited
+            raise UsageError(f"the Bus {self._scope!r} is closed, so it cannot subscribe to {backlog.topic!r}")
+        receiver: TopicReceiver | QueueReceiver
+        if backlog.queue is None:
+            receiver = TopicReceiver(self._topics, backlog, self._retainer)
+        else:
+            receiver = QueueReceiver(self._topics, backlog, backlog.queue)
+        if holders is not None:
+            self._holders[backlog] = holders
+        self._receivers[backlog] = receiver
+        receiver.attach()
+        loop = asyncio.get_running_loop()
+        try:
+            await receiver.begin()
+        except BaseException:
+            if not loop.is_closed():
+                self.end(backlog, InHand.HANDLED)
+            raise
+        if not backlog.is_closed:
+            receiver.count_as(self._program)
+
+    async def unsubscribe(
+        self, backlog: Backlog, in_hand: InHand = InHand.HANDLED, limit_s: float | None = None
+    ) -> None:
+        """End a subscription. The member of a queue hands over what is unread, even if this is cancelled."""
+        self.end(backlog, in_hand, limit_s)
+        if backlog in self._drains:
+            await asyncio.wait([self._drains[backlog]])
+
+    async def refuse_other_nodes(self, backlog: Backlog) -> bool:
+        """Let a subscription get only the messages of this node. Return False if it had better end at once."""
+        receiver = self._receivers.get(backlog)
+        if receiver is None or (isinstance(receiver, QueueReceiver) and receiver.has_member_elsewhere()):
+            return False
+        receiver.count_as(None)
+        await receiver.refuse_other_nodes()
+        return True
+
+    async def may_lack_messages(self, backlogs: Iterable[Backlog]) -> bool:
+        """Return whether a replay, or the gap of an absent publisher, is still due for one of these subscriptions."""
+        driver = self._topics.driver
+        receivers = [self._receivers[each] for each in backlogs if each in self._receivers]
+        return driver is not None and any(map(driver.recoveries.may_lack_messages, receivers))
+
+    # --- the end. Each list has the drains that run
+
+    def leave_queues(self, limit_s: float) -> list[asyncio.Task[None]]:
+        """The node stops. Each member gets time for its message in hand."""
+        for backlog in self._queues():
+            self.end(backlog, InHand.BUSY, limit_s)
+        return list(self._drains.values())
+
+    def end_queues(self, closer: Holder, failure: Exception | None, limit_s: float) -> list[asyncio.Task[None]]:
+        """``closer`` closes the Bus. With a ``failure``, the readers of the queues raise it."""
+        for backlog, holders in list(self._holders.items()):
+            backlog.close(failure)
+            self.end(backlog, holders.verdict_at_close(closer, has_message=backlog.has_in_hand), limit_s)
+        return list(self._drains.values())
+
+    def close_backlogs(self, failure: Exception | None) -> None:
+        """In any thread: end the waits of all readers. With a ``failure``, they raise it."""
+        for backlog in list(self._receivers):
+            backlog.close(failure)
+
+    def close(self, failure: Exception | None) -> list[asyncio.Task[None]]:
+        """End all, and refuse later ones."""
+        self._is_closed = True
+        if failure is not None:
+            self.close_backlogs(failure)
+        for backlog in list(self._receivers):
+            self.end(backlog, InHand.HANDLED)
+        return list(self._drains.values())
+
+    def draining_names(self) -> list[str]:
+        """For the log."""
+        return [f"the queue {backlog.queue!r}" for backlog in self._drains]
+
+    def _queues(self) -> list[Backlog]:
+        """Without those of handlers, which leave when their handlers stop."""
+        return [backlog for backlog in self._receivers if backlog.queue is not None and backlog.callback is None]
+
+    def end(self, backlog: Backlog, in_hand: InHand, limit_s: float | None = None) -> None:
+        """``unsubscribe`` without the wait. A later call may settle a message in hand that was still busy."""
+        receiver = self._receivers.get(backlog)
+        if receiver is not None:
+            receiver.count_as(None)
+        if isinstance(receiver, QueueReceiver):
+            self._leave_queue(backlog, receiver, self._shutdown_s if limit_s is None else limit_s)
+            receiver.settle_in_hand(in_hand)
+        elif receiver is not None:
+            backlog.close()
+            self._remove(backlog, receiver)
+
+    def _leave_queue(self, backlog: Backlog, receiver: QueueReceiver, limit_s: float) -> None:
+        if backlog not in self._drains:
+            receiver.stop_reading()
+            drain = start_on_node(receiver.drain(limit_s))
+            context = current_scheduler().context.copy()
+            drain.add_done_callback(lambda _: self._remove(backlog, receiver), context=context)
+            self._drains[backlog] = drain
+
+    def _remove(self, backlog: Backlog, receiver: TopicReceiver | QueueReceiver) -> None:
+        self._drains.pop(backlog, None)
+        self._holders.pop(backlog, None)
+        backlog.observe(None)
+        del self._receivers[backlog]
+        receiver.detach()
+
+
+def start_on_node(work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    """Return a task with the node's context variables, whoever the caller is."""
+    scheduler = current_scheduler()
+    return scheduler.loop.create_task(work, context=scheduler.context.copy())
