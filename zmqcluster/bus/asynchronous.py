@@ -14,7 +14,7 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
 from zmqcluster.bus.awaits import Done, MustAwait, mark_async, require_await
-from zmqcluster.bus.checks import checked_service, checked_subscribers, checked_topic
+from zmqcluster.bus.checks import WantedSubscribers, checked_service, checked_subscribers, checked_topic
 from zmqcluster.bus.endpoint import HISTORY_BYTES
 from zmqcluster.bus.late_imports import HANDLERS, SERVERS, STREAMS, SUBSCRIBERS
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
@@ -267,15 +267,15 @@ class AsyncBus:
     ) -> Coroutine[Any, Any, list[str]]:
         """As ``Bus.subscribers``."""
         require_await("bus.subscribers(topic)")
-        finding = self._subscribers(*checked_subscribers(topic, min_count, timeout_s))
+        finding = self._subscribers(checked_subscribers(topic, min_count, timeout_s))
         return MustAwait(finding, "bus.subscribers(topic)")
 
-    async def _subscribers(self, topic: str, min_count: int, timeout_s: float) -> list[str]:
+    async def _subscribers(self, wanted: WantedSubscribers) -> list[str]:
         attachment = await self._lifetime.async_attachment()
         await SUBSCRIBERS.until_done()
         from zmqcluster.bus.subscriptions.subscribers import wait_for_subscribers
 
-        waiting = partial(wait_for_subscribers, attachment.endpoint.topics, topic, min_count, timeout_s)
+        waiting = partial(wait_for_subscribers, attachment.endpoint.topics, wanted)
         return await attachment.portal.outcome(attachment.portal.submit(waiting))
 
     @mark_async

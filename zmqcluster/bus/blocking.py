@@ -315,12 +315,12 @@ class Bus:
             TimeoutError: there are fewer after ``timeout_s``. Its text names them.
         """
         refuse_await("bus.subscribers(topic)")
-        arguments = checked_subscribers(topic, min_count, timeout_s)
+        wanted = checked_subscribers(topic, min_count, timeout_s)
         attachment = self._lifetime.attachment()
         SUBSCRIBERS.wait()
         from zmqcluster.bus.subscriptions.subscribers import wait_for_subscribers
 
-        waiting = attachment.portal.submit(partial(wait_for_subscribers, attachment.endpoint.topics, *arguments))
+        waiting = attachment.portal.submit(partial(wait_for_subscribers, attachment.endpoint.topics, wanted))
         return attachment.portal.result(waiting)
 
     def watch_programs(self, function: Callable[[str, bool], object]) -> Handler:

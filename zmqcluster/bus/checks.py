@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from functools import lru_cache
 from itertools import islice
 from math import inf
+from typing import NamedTuple
 
 from zmqcluster.cluster.pubsub.subscription import text_of
 from zmqcluster.cluster.replica_keys import replica_name
@@ -16,6 +17,8 @@ from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST, check_pat
 
 __all__ = [
     "TOPIC_LENGTH_MAX",
+    "TopicFilter",
+    "WantedSubscribers",
     "check_callback",
     "check_flag",
     "check_history_bytes",
@@ -37,6 +40,21 @@ FILTERS_MAX = 1_000  # of one subscription
 HISTORY_BYTES_MAX = 64 * 2**30
 NUMBERS = (float, int)
 MQTT_WILDCARDS = {"+": ONE, "#": REST}
+
+
+class TopicFilter(NamedTuple):
+    """One topic or pattern of a subscription."""
+
+    text: str
+    is_pattern: bool
+
+
+class WantedSubscribers(NamedTuple):
+    """The arguments of ``subscribers``."""
+
+    topic: str
+    min_count: int
+    timeout_s: float
 
 
 def checked_name(name: object, what: str) -> str:
@@ -128,8 +146,7 @@ def _checked_text(topic: str) -> str:
     return topic
 
 
-def checked_filter(topic: object) -> tuple[str, bool]:
-    """Return the text of a subscription, and whether it is a pattern."""
+def checked_filter(topic: object) -> TopicFilter:
     if isinstance(topic, str) and not topic:
         raise ConfigError("the empty topic is no prefix of the others. For all topics, write bus.subscribe('>')")
     text = checked_name(topic, "a topic")
@@ -140,11 +157,11 @@ def checked_filter(topic: object) -> tuple[str, bool]:
             f"rest: write bus.subscribe({translated!r})"
         )
     if _has_wildcard(text):
-        return check_pattern(text), True
-    return text, False
+        return TopicFilter(check_pattern(text), is_pattern=True)
+    return TopicFilter(text, is_pattern=False)
 
 
-def checked_filters(topics: object) -> tuple[tuple[str, bool], ...]:
+def checked_filters(topics: object) -> tuple[TopicFilter, ...]:
     """Return ``checked_filter`` of one topic, or of each of several."""
     if isinstance(topics, (str, bytes)) or not isinstance(topics, Iterable):
         return (checked_filter(topics),)
@@ -167,14 +184,13 @@ def _translated_from_mqtt(topic: str) -> str | None:
     return ".".join(MQTT_WILDCARDS.get(token, token) for token in tokens)
 
 
-def checked_subscribers(topic: object, min_count: object, timeout_s: object) -> tuple[str, int, float]:
-    """Return the arguments of ``subscribers``."""
+def checked_subscribers(topic: object, min_count: object, timeout_s: object) -> WantedSubscribers:
     text, is_pattern = checked_filter(topic)
     if is_pattern:
         raise ConfigError(f"subscribers takes the topic of a message, not a pattern such as {text!r}")
     if type(min_count) is not int or min_count < 0:
         raise ConfigError(f"min_count is a number of subscribers, at least 0, not {min_count!r:.100}")
-    return text, min_count, checked_timeout(timeout_s)
+    return WantedSubscribers(text, min_count, checked_timeout(timeout_s))
 
 
 def check_flag(value: object, name: str) -> None:

@@ -42,7 +42,7 @@ class Origin:
         doubtful_name: that of the function, if a replacement is to be logged because another one may have it too.
     """
 
-    key: tuple[object, ...]
+    key: Hashable
     code: CodeType
     doubtful_name: str | None
 
@@ -65,7 +65,7 @@ def origin_of(
 
 
 # By the key of their origin, the running servers and the code that has started each.
-RUNS: NodeKey[dict[tuple[object, ...], dict[Replaceable, CodeType]]] = NodeKey("bus.runs")
+RUNS: NodeKey[dict[Hashable, dict[Replaceable, CodeType]]] = NodeKey("bus.runs")
 
 
 async def replace_earlier(server: Replaceable, origin: Origin) -> None:

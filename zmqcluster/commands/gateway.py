@@ -93,7 +93,7 @@ def _perform(options: Options) -> None:
 
 
 def _check_pattern(pattern: str, option: str, frames: str) -> None:
-    _, has_wildcard = checked_filter(check_pattern(pattern))
+    has_wildcard = checked_filter(check_pattern(pattern)).is_pattern
     if frames == "bare" and option != "out" and has_wildcard:
         raise ConfigError(
             f"with --frames bare a message has no name, so --{option} takes one topic or service, "

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import NamedTuple
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.gateway.async_socket import AsyncSocket
@@ -27,20 +28,25 @@ class Curve:
                 await zap.send(envelope + zap_reply(request, key_refusal(request, self.client_keys)))
 
 
+class CertificateKeys(NamedTuple):
+    public: bytes
+    secret: bytes | None
+
+
 def load_curve(certificate: Path, clients: Path) -> Curve:
     """Read the gateway's secret certificate, and the public ones in a folder. Raises ConfigError."""
-    _, secret_key = _keys_of(certificate)
+    secret_key = _keys_of(certificate).secret
     if secret_key is None:
         raise ConfigError(f"{certificate} has no secret key: --curve-key takes the file that ends in .key_secret")
-    client_keys = frozenset(_keys_of(path)[0] for path in clients.glob("*.key"))
+    client_keys = frozenset(_keys_of(path).public for path in clients.glob("*.key"))
     if not client_keys:
         raise ConfigError(f"--curve-clients takes a folder with *.key files, but there are none in {clients}")
     return Curve(secret_key, client_keys)
 
 
-def _keys_of(path: Path) -> tuple[bytes, bytes | None]:
+def _keys_of(path: Path) -> CertificateKeys:
     try:
-        return read_certificate(path)
+        return CertificateKeys(*read_certificate(path))
     except OSError as error:
         raise ConfigError(f"the certificate {path} cannot be read: {error.strerror or 'no such file'}") from None
     except ValueError:

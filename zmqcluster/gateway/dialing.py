@@ -76,7 +76,8 @@ def _connect_ipc(path: str) -> socket.socket:
 
 
 async def _connect_tcp(address: tuple[str, int]) -> socket.socket:
-    family = socket.AF_INET6 if ":" in address[0] else socket.AF_INET
+    host, _ = address
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with ExitStack() as stack:
         outer = stack.enter_context(socket.socket(family))
         outer.setblocking(False)

@@ -49,9 +49,10 @@ def _endpoint_of(listener: socket.socket) -> str:
     address = listener.getsockname()
     if listener.family == socket.AF_UNIX:
         return f"ipc://{address}"
+    host, port = address[:2]
     if listener.family == socket.AF_INET6:
-        return f"tcp://[{address[0]}]:{address[1]}"
-    return f"tcp://{address[0]}:{address[1]}"
+        return f"tcp://[{host}]:{port}"
+    return f"tcp://{host}:{port}"
 
 
 def _bind_tcp(address: TcpAddress) -> socket.socket:

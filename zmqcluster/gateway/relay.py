@@ -71,7 +71,8 @@ class Relay:
                 return
             name = "a peer"
             if isinstance(address, tuple):
-                name = f"{address[0]}:{address[1]}"
+                host, port = address[:2]
+                name = f"{host}:{port}"
                 outer.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 outer.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             inner = stack.enter_context(socket.socket(socket.AF_UNIX))

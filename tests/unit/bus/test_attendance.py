@@ -88,7 +88,7 @@ def test_changes_are_bounded_and_end_in_the_present_state():
     random = Random(1)
     changes = Changes()
     changes.update({"driver"})
-    told = {changes.waiting.popleft()[0]}
+    told = {changes.waiting.popleft().name}
     running = set()
     for number in range(3 * CHANGES_MAX):
         running = {f"script {number}", *random.sample(["driver", "camera", "panel"], 2)}

@@ -11,13 +11,18 @@ from __future__ import annotations
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sized
-from typing import Any, Self
+from typing import Any, NamedTuple, Self
 
 from zmqcluster.bus.handlers.callbacks import BusCallback
 from zmqcluster.bus.portal import Portal
 from zmqcluster.core import current_scheduler
 
-__all__ = ["BackgroundCalls"]
+__all__ = ["BackgroundCalls", "WaitingWork"]
+
+
+class WaitingWork(NamedTuple):
+    subject: str  # what the function is called for, such as a topic
+    items: Sized
 
 
 class BackgroundCalls(ABC):
@@ -65,8 +70,8 @@ class BackgroundCalls(ABC):
         return 0
 
     @abstractmethod
-    def workload(self) -> tuple[str, Sized]:
-        """In any thread, for monitoring/traffic: return what its function is called for, and what waits for it."""
+    def waiting_work(self) -> WaitingWork:
+        """In any thread, for monitoring/traffic."""
 
     @property
     def callback(self) -> BusCallback:

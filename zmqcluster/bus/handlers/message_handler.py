@@ -9,14 +9,14 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
-from collections.abc import Awaitable, Callable, Coroutine, Sized
+from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import Future
 from contextvars import copy_context
 from functools import partial
 from typing import Any
 
 from zmqcluster.bus.checks import check_callback
-from zmqcluster.bus.handlers.background_calls import BackgroundCalls
+from zmqcluster.bus.handlers.background_calls import BackgroundCalls, WaitingWork
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.message import Message
 from zmqcluster.bus.reruns import origin_of
@@ -82,8 +82,8 @@ class MessageHandler(BackgroundCalls):
         self._reading.add_done_callback(lambda _: self._attachment.portal.call_soon(self._on_reading_ended))
         await self._subscriptions.subscribe(self._backlog)
 
-    def workload(self) -> tuple[str, Sized]:
-        return self._backlog.topic, self._backlog
+    def waiting_work(self) -> WaitingWork:
+        return WaitingWork(self._backlog.topic, self._backlog)
 
     # --- reading
 

@@ -11,11 +11,11 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Coroutine, Sized
-from typing import Any
+from collections.abc import Callable, Coroutine
+from typing import Any, NamedTuple
 
 from zmqcluster.bus.checks import check_callback
-from zmqcluster.bus.handlers.background_calls import BackgroundCalls
+from zmqcluster.bus.handlers.background_calls import BackgroundCalls, WaitingWork
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.reruns import origin_of
 from zmqcluster.runtime.broadcasts.attendance import Question
@@ -45,6 +45,11 @@ def prepare_watch(
     return start
 
 
+class ProgramChange(NamedTuple):
+    name: str
+    is_running: bool
+
+
 class Changes:
     """The changes that the function has yet to hear of, the oldest first.
 
@@ -53,21 +58,21 @@ class Changes:
     """
 
     def __init__(self) -> None:
-        self.waiting: deque[tuple[str, bool]] = deque()
+        self.waiting: deque[ProgramChange] = deque()
         self._running: set[str] = set()
 
     def update(self, running: set[str]) -> None:
         for name in sorted(self._running - running):
-            if len(self.waiting) >= CHANGES_MAX and (name, True) in self.waiting:
+            if len(self.waiting) >= CHANGES_MAX and ProgramChange(name, is_running=True) in self.waiting:
                 self._cancel_last_start(name)
             else:
-                self.waiting.append((name, False))
-        self.waiting.extend((name, True) for name in sorted(running - self._running))
+                self.waiting.append(ProgramChange(name, is_running=False))
+        self.waiting.extend(ProgramChange(name, is_running=True) for name in sorted(running - self._running))
         self._running = running
 
     def _cancel_last_start(self, name: str) -> None:
         self.waiting.reverse()
-        self.waiting.remove((name, True))
+        self.waiting.remove(ProgramChange(name, is_running=True))
         self.waiting.reverse()
 
 
@@ -90,8 +95,8 @@ class ProgramWatch(BackgroundCalls):
         self._on_change()
         await self._inquiries.refresh(self._question)
 
-    def workload(self) -> tuple[str, Sized]:
-        return "watch_programs", self._changes.waiting
+    def waiting_work(self) -> WaitingWork:
+        return WaitingWork("watch_programs", self._changes.waiting)
 
     def _on_change(self) -> None:
         self._changes.update(set(self._inquiries.attendees(self._question)))
@@ -105,7 +110,8 @@ class ProgramWatch(BackgroundCalls):
                 self.stop_calling()
                 self.start_stopping()
             else:
-                await self._callback.run(self._function, *self._changes.waiting.popleft())
+                change = self._changes.waiting.popleft()
+                await self._callback.run(self._function, change.name, change.is_running)
 
     # --- stopping
 

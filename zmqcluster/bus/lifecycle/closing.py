@@ -36,7 +36,10 @@ async def finish_work(endpoint: Endpoint, closer: Holder, failure: Exception | N
 async def _wait_for(finished: asyncio.Future[Any], endpoint: Endpoint, limit_s: float) -> None:
     """The work keeps ``limit_s`` itself. It is needed here for the log."""
     until_s = asyncio.get_running_loop().time() + limit_s
-    while not (await asyncio.wait([finished], timeout=REPORT_S))[0]:
+    while True:
+        done, _ = await asyncio.wait([finished], timeout=REPORT_S)
+        if done:
+            break
         if unfinished := endpoint.unfinished_work():
             log_waiting(unfinished, max(0.0, until_s - asyncio.get_running_loop().time()))
     await finished

@@ -71,7 +71,8 @@ def own_node(given: BusOptions) -> Node:
 
 def _client_node(given: NodeOptions, health: str | None) -> Node:
     label = given.pop("name", None)
-    options = _with_local_buses(client_options(given, label)[0])
+    options, _ = client_options(given, label)
+    options = _with_local_buses(options)
     if health:
         from zmqcluster.monitoring.health import health_service  # its HTTP server is slow to import
 
@@ -80,12 +81,13 @@ def _client_node(given: NodeOptions, health: str | None) -> Node:
 
 
 def _listening_node(given: NodeOptions, health: str | None) -> Node:
-    options = complete(given)[0]
+    options, _ = complete(given)
     if not options.get("topologies"):
         local = Local()
         local.any_port = is_of_this_host(NodeName.parse(str(given.get("name"))))  # other hosts know only its name
         options["topologies"] = [local]
-    return Node(**completed_options(_with_local_buses(options), health, None)[0])
+    options, _ = completed_options(_with_local_buses(options), health, None)
+    return Node(**options)
 
 
 def _with_local_buses(options: NodeOptions) -> NodeOptions:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
+from zmqcluster.bus.checks import TopicFilter
 from zmqcluster.bus.subscriptions.gap_counts import GapCounts
 from zmqcluster.core import BaseBacklog, Delivery, ReentrantLock
 
@@ -18,11 +19,20 @@ BACKLOG_BYTES_MAX = 64 * 1024 * 1024
 REPLAY_S = 10.0  # by default
 
 
+class RejectedMessage(NamedTuple):
+    """A message that a reader could not decode."""
+
+    topic: str
+    publisher: str
+    problem: str
+    time_s: float  # monotonic
+
+
 class Backlog(BaseBacklog):
     """The backlog of a subscription to ``topic``. It is safe in any thread.
 
     Attributes:
-        filters: that topic and the further ones, each with whether it is a pattern.
+        filters: that topic and the further ones.
         callback: calls the function of ``bus.on``. It is None if the program reads the messages itself.
     """
 
@@ -32,7 +42,7 @@ class Backlog(BaseBacklog):
         topic: str,
         *,
         is_pattern: bool,
-        further_filters: tuple[tuple[str, bool], ...] = (),
+        further_filters: tuple[TopicFilter, ...] = (),
         latest: bool = False,
         queue: str | None = None,
         backlog_max: int = BACKLOG_MAX,
@@ -42,22 +52,18 @@ class Backlog(BaseBacklog):
     ) -> None:
         super().__init__(topic, is_pattern, latest, queue, backlog_max, BACKLOG_BYTES_MAX, shared_lock)
         self.scope = scope
-        self.filters = ((topic, is_pattern), *further_filters)
+        self.filters = (TopicFilter(topic, is_pattern), *further_filters)
         self.callback: BusCallback | None = None
         self.replay_s = replay_s
         self.past_s = past_s
         self.gaps = GapCounts()
         self.rejected_count = 0
-        self._rejection: tuple[str, str, str, float] | None = None
+        self.last_rejection: RejectedMessage | None = None
 
     def on_rejected(self, delivery: Delivery, problem: str) -> None:
         """A reader cannot decode a message."""
-        rejection = (delivery.topic, delivery.publisher, problem, time.monotonic())
+        rejection = RejectedMessage(delivery.topic, delivery.publisher, problem, time.monotonic())
         with self.lock:
             self.rejected_count += 1
-            self._rejection = rejection
+            self.last_rejection = rejection
         self.reject(delivery)
-
-    def last_rejection(self) -> tuple[str, str, str, float] | None:
-        """Return the topic, the publisher, the problem and the monotonic time of the latest ``on_rejected``."""
-        return self._rejection

@@ -46,7 +46,7 @@ class SubscriptionPlan:
         past_s: float = 0.0,
     ) -> None:
         self.filters = checked_filters(topic)
-        self.topic, self._is_pattern = self.filters[0]
+        self.topic = self.filters[0].text
         check_flag(latest, "latest")
         if queue is not None:
             queue = checked_name(queue, "the name of a queue")
@@ -67,7 +67,7 @@ class SubscriptionPlan:
         return Backlog(
             self._scope,
             self.topic,
-            is_pattern=self._is_pattern,
+            is_pattern=self.filters[0].is_pattern,
             further_filters=self.filters[1:],
             latest=self._latest,
             queue=self.queue,

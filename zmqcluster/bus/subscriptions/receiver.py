@@ -39,7 +39,7 @@ class Receiver(BacklogSink):
         self._addressing = addressing_of(self._scheduler)
         self._topics = topics
         self._budget = _budget_of(self._scheduler)
-        filters = tuple((text, is_pattern, backlog.latest) for text, is_pattern in backlog.filters)
+        filters = tuple((each.text, each.is_pattern, backlog.latest) for each in backlog.filters)
         super().__init__(backlog, self._budget, filters)
         self.number = next(self._addressing.subscription_numbers)
         self.scope = topics.scope

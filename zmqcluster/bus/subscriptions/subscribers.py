@@ -6,6 +6,7 @@ import asyncio
 from collections import Counter
 from math import inf
 
+from zmqcluster.bus.checks import WantedSubscribers
 from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.runtime.broadcasts.attendance import Question
 from zmqcluster.runtime.fairness import wait_until
@@ -16,25 +17,25 @@ JOINING_S_MAX = 3.0  # after a node's start, a suspended program or a host that 
 NAMES_SHOWN_MAX = 20
 
 
-async def wait_for_subscribers(topics: Topics, topic: str, min_count: int, timeout_s: float) -> list[str]:
+async def wait_for_subscribers(topics: Topics, wanted: WantedSubscribers) -> list[str]:
     """Return the sorted names of at least ``min_count`` subscribers. Raises TimeoutError."""
     loop = asyncio.get_running_loop()
-    until_s = loop.time() + timeout_s
+    until_s = loop.time() + wanted.timeout_s
     inquiries = topics.addressing.start_inquiries()
-    question = Question(topics.scope, topic)
+    question = Question(topics.scope, wanted.topic)
     changed = asyncio.Event()
     inquiries.follow(question, changed.set)
     try:
-        await _meet_peers(topics, timeout_s, awaits_dials=min_count == 0)
+        await _meet_peers(topics, wanted.timeout_s, awaits_dials=wanted.min_count == 0)
         await inquiries.refresh(question)
-        while (found := inquiries.attendees(question)).total() < min_count:
+        while (found := inquiries.attendees(question)).total() < wanted.min_count:
             changed.clear()
             try:
                 async with asyncio.timeout_at(None if until_s == inf else until_s):
                     await changed.wait()
             except TimeoutError:
-                raise TimeoutError(_too_few(topic, min_count, timeout_s, inquiries.attendees(question))) from None
-            if inquiries.attendees(question).total() >= min_count:
+                raise TimeoutError(_too_few(wanted, inquiries.attendees(question))) from None
+            if inquiries.attendees(question).total() >= wanted.min_count:
                 await inquiries.refresh(question)  # an estimate may count a subscription that is not in effect yet
         return sorted(found.elements())
     finally:
@@ -53,8 +54,8 @@ async def _meet_peers(topics: Topics, limit_s: float, *, awaits_dials: bool) -> 
     await wait_until(lambda: not stopping.is_joining(), until_s - topics.now_s())
 
 
-def _too_few(topic: str, min_count: int, timeout_s: float, found: Counter[str]) -> str:
-    problem = f"{topic!r} has {found.total()} of {min_count} subscribers after {timeout_s:g} s"
+def _too_few(wanted: WantedSubscribers, found: Counter[str]) -> str:
+    problem = f"{wanted.topic!r} has {found.total()} of {wanted.min_count} subscribers after {wanted.timeout_s:g} s"
     if not found:
         return f"{problem}. `python -m zmqcluster topics` shows what the running programs subscribe to"
     names = [name if count == 1 else f"{name} ({count})" for name, count in sorted(found.items())]

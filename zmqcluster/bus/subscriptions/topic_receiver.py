@@ -63,8 +63,8 @@ class TopicReceiver(Receiver):
     def detach(self) -> None:
         super().detach()
         for link in self._addressing.links.values():
-            for topic, _ in self.backlog.filters:
-                link.questions.pop((self.number, topic), None)
+            for each in self.backlog.filters:
+                link.questions.pop((self.number, each.text), None)
 
     # --- arrivals
 
@@ -112,7 +112,8 @@ class TopicReceiver(Receiver):
             if link.account in self._answered or self._is_asking_again:
                 return
             on_answered = partial(self._on_answered, link, self._gaps_count)
-        *earlier, last = [RetainedWanted(self.scope, self.number, *each) for each in backlog.filters]
+        filters = backlog.filters
+        *earlier, last = [RetainedWanted(self.scope, self.number, each.text, each.is_pattern) for each in filters]
         for wanted in earlier:
             link.ask(wanted, lambda: None)
         link.ask(last, on_answered)
@@ -128,8 +129,8 @@ class TopicReceiver(Receiver):
             self._is_asking_again = False
         if self.backlog.is_closed:
             return
-        for text, is_pattern in self.backlog.filters:
-            for value in self._own.matching(text, is_pattern=is_pattern).values():
+        for each in self.backlog.filters:
+            for value in self._own.matching(each.text, is_pattern=each.is_pattern).values():
                 self.pass_on(value.message)
         for link in list(self._addressing.links.values()):
             if self.scope in link.retaining_scopes:

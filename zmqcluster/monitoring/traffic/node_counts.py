@@ -148,7 +148,7 @@ class ScopeCounts:
         found = []
         room = self.rows_max  # for the further filters of all
         for number, backlog in backlogs[: self.rows_max]:
-            further = tuple((brief(text), is_pattern) for text, is_pattern in backlog.filters[1 : 1 + room])
+            further = tuple((brief(each.text), each.is_pattern) for each in backlog.filters[1 : 1 + room])
             room -= len(further)
             found.append((number, backlog, further))
         return found
@@ -187,16 +187,18 @@ class ScopeCounts:
                 received=backlog.put_count,
                 missed=backlog.missed_count,
                 rejected=backlog.rejected_count,
-                rejection=self._rejection(backlog.last_rejection()),
+                rejection=self._rejection(backlog.last_rejection),
             )
 
-    def _rejection(self, fields: tuple[str, str, str, float] | None) -> Rejection | None:
-        if fields is None:
+    def _rejection(self, rejected: Any) -> Rejection | None:
+        """``rejected`` is the RejectedMessage of a Backlog, or None."""
+        if rejected is None:
             return None
-        topic, publisher, problem, time_s = fields
+        problem = rejected.problem
         if not self._node.inspect_values:
             problem = VALIDATOR_TEXT.sub(r"\1", problem)
-        return Rejection(brief(topic), publisher, brief(masked_text(problem)), time.monotonic() - time_s)
+        age_s = time.monotonic() - rejected.time_s
+        return Rejection(brief(rejected.topic), rejected.publisher, brief(masked_text(problem)), age_s)
 
     def _of_processes(self) -> Iterable[Subscribed]:
         index = self.topics.subscribers

@@ -133,12 +133,12 @@ class DetailCounts:
             running = callback.running
             if running is None:
                 continue
-            name, waiting = calls.workload()
+            work = calls.waiting_work()
             age_s = callback.clock() - running.began_s
-            evidence = evidence_of_handler(age_s, callback.longest_s, len(waiting))
+            evidence = evidence_of_handler(age_s, callback.longest_s, len(work.items))
             if evidence is not None:
                 number = numbers.get(callback, NO_SUBSCRIPTION)
-                hang = Hang(brief(name), number, age_s, evidence, callback.longest_s, len(waiting), None)
+                hang = Hang(brief(work.subject), number, age_s, evidence, callback.longest_s, len(work.items), None)
                 yield hang, partial(_runner_of_handler, running.runner)
 
 
