@@ -125,7 +125,7 @@ class DetectorDriver:
         self.on_work: Callable[[], None] = lambda: None
         self._quiet_nodes: dict[str, NodeDescription] = {}  # all quiet peers, also while they are watched like others
         self._dependants: set[str] = set()  # the peers that depend on this node to watch those
-        self._is_watching_all = False
+        self.is_watching_all = False
         self._can_watch = can_watch
         self._epochs: dict[str, int] = {}  # by peer, while its session is up
         self._udp_endpoints: dict[str, str] = {}  # by peer, while its session is up
@@ -149,7 +149,7 @@ class DetectorDriver:
     @property
     def has_only_quiet_peers(self) -> bool:
         """Whether nobody expects this node's heartbeats without asking for them."""
-        return not self._is_watching_all and self.core.peers.keys() <= self._quiet_nodes.keys()
+        return not self.is_watching_all and self.core.peers.keys() <= self._quiet_nodes.keys()
 
     @property
     def can_rest(self) -> bool:
@@ -177,7 +177,7 @@ class DetectorDriver:
         elif needs_relay or self._is_on_ring(node):
             self._dependants.add(peer)
             self._watch_quiet_peers(now_ms)
-        if is_quiet and not self._dependants and not self._is_watching_all:
+        if is_quiet and not self._dependants and not self.is_watching_all:
             self._quiet.add(peer, now_ms)
         else:
             self._watch_like_others(peer, node, now_ms)
@@ -205,7 +205,7 @@ class DetectorDriver:
         self.watch_list.on_node_down(peer, now_ms)
         self._quiet_nodes.pop(peer, None)
         self._quiet.remove(peer, now_ms)
-        if self._dependants == {peer} and not self._is_watching_all:
+        if self._dependants == {peer} and not self.is_watching_all:
             self._release_quiet_peers(now_ms)
         self._dependants.discard(peer)
 
@@ -213,7 +213,7 @@ class DetectorDriver:
 
     def watch_all(self) -> None:
         """Watch the quiet peers like all others from now on."""
-        self._is_watching_all = True
+        self.is_watching_all = True
         self._watch_quiet_peers(self._sessions.now_ms())
         self.on_work()
 

@@ -108,7 +108,6 @@ class GossipChannel:
         self._paced: set[str] = set()  # the other visible peers
         self._gossiping: set[str] = set()  # peers whose replicas of maps publish their digests by gossip
         self._eager_max = eager_max
-        self._is_watching_all = False
         self._incarnations: dict[str, int] = {}  # by peer
         self.blocked_ms = beat_ms  # a peer with a longer lag is blocked, and stalled for the failure detector
         self._watchers: dict[Pid, None] = {}  # the processes that get a BlockedHeartbeat
@@ -156,9 +155,8 @@ class GossipChannel:
 
     def watch_all(self) -> None:
         """Exchange heartbeats with quiet peers too from now on, and never rest: leases depend on both."""
-        self._is_watching_all = True
-        self._update_connections()
         self._detector.watch_all()
+        self._update_connections()
 
     def watch_blocked(self, pid: Pid) -> None:
         """Send ``pid`` a ``BlockedHeartbeat`` for each heartbeat of a peer whose loop is blocked. Idempotent."""
@@ -198,7 +196,7 @@ class GossipChannel:
         self._update_connections()
 
     def _needs_all_peers(self) -> bool:
-        return bool(self._subscribers) or self._is_watching_all
+        return bool(self._subscribers) or self._detector.is_watching_all
 
     def _update_connections(self) -> None:
         """Connect to the optional peers that are needed, and disconnect from the others."""
