@@ -15,12 +15,13 @@ from typing import Unpack
 from zmqcluster.discovery.address import Address, Host
 from zmqcluster.discovery.discovery import Discovery, DiscoveryOptions
 from zmqcluster.discovery.node_entries import NodeEntries
+from zmqcluster.ids import NodeName
 from zmqcluster.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.protocol.session import nodedown_reasons
 from zmqcluster.runtime.node_identity import is_client_name
-from zmqcluster.transport.run_directory import OTHER_USERS
+from zmqcluster.transport.run_directory import OTHER_USERS, is_of_this_host
 
-__all__ = ["AnnounceOnly", "Local", "LocalBuses"]
+__all__ = ["AnnounceOnly", "Local", "LocalBuses", "default_local"]
 
 MANY_NODES = 20  # with more, they are dialled one at a time
 RARE_INTERVALS = 120  # between two lookups while nothing changes
@@ -113,6 +114,13 @@ class Local(Discovery):
         if strangers := list(self._entries.strangers.items())[:STRANGERS_MAX]:
             return "; ".join(f"{name} runs on this host, but {reason}" for name, reason in strangers)
         return f"no other node has an entry in {self._entries.places}; {OTHER_USERS}" if self.expects_peers else ""
+
+
+def default_local(name: NodeName) -> Local:
+    """Return the topology of a listening Bus that has none. If other hosts can reach it, its name implies its port."""
+    local = Local()
+    local.any_port = is_of_this_host(name)
+    return local
 
 
 class LocalBuses(Local):

@@ -22,6 +22,9 @@ class Counts:
         self.problems: Counter[str] = Counter()
         self._unreported: dict[str, str] = {}
 
+    def add_passed(self, count: int) -> None:
+        self.passed += count
+
     def add(self, reason: str, detail: str, count: int = 1) -> None:
         self.problems[reason] += count
         self.note(reason, detail)

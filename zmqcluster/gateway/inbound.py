@@ -30,13 +30,17 @@ class Inbound(Bridge):
                 await self._publish(messages)
 
     async def _publish(self, messages: list[list[bytes]]) -> None:
-        for frames in messages:
-            try:
-                topic, payload = self._framing.split(frames, self._pattern)
-                await self._bus.publish(topic, self._format.decode(payload))
-            except MessageRefused as refusal:
-                self._counts.add(refusal.reason, refusal.detail)
-            except (EncodeError, FrameTooLarge) as error:
-                self._counts.add("malformed", str(error))
-            else:
-                self._counts.passed += 1
+        passed_count = 0
+        try:
+            for frames in messages:
+                try:
+                    topic, payload = self._framing.split(frames, self._pattern)
+                    await self._bus.publish(topic, self._format.decode(payload))
+                except MessageRefused as refusal:
+                    self._counts.add(refusal.reason, refusal.detail)
+                except (EncodeError, FrameTooLarge) as error:
+                    self._counts.add("malformed", str(error))
+                else:
+                    passed_count += 1
+        finally:
+            self._counts.add_passed(passed_count)

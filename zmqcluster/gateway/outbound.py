@@ -37,7 +37,7 @@ class Outbound(Bridge):
         self._subscribers: dict[RelayedConnection, GatewaySubscriber] = {}
         self._patterns: Counter[str] = Counter()
         self._changed = asyncio.Event()
-        self._relay.on_closed = self._on_closed
+        self._relay.call_when_connection_ends(self._on_closed)
         self._sequences = Sequences()
         attachment = await attachment_of(self._bus)
         self._subscription = MergedSubscription(attachment, self._bus.scope, self._settings.replay_s)
@@ -124,7 +124,7 @@ class Outbound(Bridge):
                 return
             messages = self._encode(batch)
             await self._socket.send(*messages)  # together, so that libzmq's thread is woken less often
-            self._counts.passed += len(messages)
+            self._counts.add_passed(len(messages))
 
     def _encode(self, batch: list[Delivery | Gap]) -> list[list[bytes]]:
         messages = []

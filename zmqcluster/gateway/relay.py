@@ -52,12 +52,15 @@ class Relay:
         self.limits = limits
         self.messages = messages
         self.is_closing = False
-        self.on_closed: Callable[[RelayedConnection], None] | None = None
+        self._on_ended: list[Callable[[RelayedConnection], None]] = []
         self._path = path
         self._connections: dict[RelayedConnection, asyncio.Task[None]] = {}
         self._by_inner_path: dict[str, RelayedConnection] = {}
         self._accepted_count = 0
         self._unchecked_bytes = 0
+
+    def call_when_connection_ends(self, callback: Callable[[RelayedConnection], None]) -> None:
+        self._on_ended.append(callback)
 
     async def admit(self, outer: socket.socket, address: object, tasks: asyncio.TaskGroup) -> None:
         """Take over the connection to the peer at ``address``, or close it. Raises OSError."""
@@ -102,8 +105,8 @@ class Relay:
     def _forget(self, inner_path: str) -> None:
         connection = self._by_inner_path.pop(inner_path)
         del self._connections[connection]
-        if self.on_closed is not None:
-            self.on_closed(connection)
+        for callback in self._on_ended:
+            callback(connection)
 
     async def receive(self) -> list[list[bytes]]:
         """Wait for messages, and return some."""

@@ -92,7 +92,7 @@ class GatewayRequests(Bridge):
             encoded = self._format.encode(result)
         except MessageRefused as refusal:
             return self._refuse(MessageRefused("unencodable", f"the result of {name!r}: {refusal.detail}"))
-        self._counts.passed += 1
+        self._counts.add_passed(1)
         return self._framing.join(b"ok", encoded)
 
     def _refuse(self, refusal: MessageRefused) -> list[bytes]:

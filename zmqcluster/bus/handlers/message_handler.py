@@ -67,8 +67,7 @@ class MessageHandler(BackgroundCalls):
         self._subscriptions = attachment.endpoint.subscriptions
         self._plan = plan
         self._function = function
-        self._backlog = plan.new_backlog()
-        self._backlog.callback = self._callback
+        self._backlog = plan.new_backlog(self._callback)
         self._reader: Reader | None = None
         self._reading: Future[None] | None = None
         self._is_cut_off = False

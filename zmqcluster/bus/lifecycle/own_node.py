@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from difflib import get_close_matches
 
 from zmqcluster.discovery.discovery import Discovery
-from zmqcluster.discovery.local import AnnounceOnly, Local, LocalBuses
+from zmqcluster.discovery.local import AnnounceOnly, Local, LocalBuses, default_local
 from zmqcluster.discovery.multicast import Multicast
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName
@@ -83,9 +83,7 @@ def _client_node(given: NodeOptions, health: str | None) -> Node:
 def _listening_node(given: NodeOptions, health: str | None) -> Node:
     options, _ = complete(given)
     if not options.get("topologies"):
-        local = Local()
-        local.any_port = is_of_this_host(NodeName.parse(str(given.get("name"))))  # other hosts know only its name
-        options["topologies"] = [local]
+        options["topologies"] = [default_local(NodeName.parse(str(given.get("name"))))]
     options, _ = completed_options(_with_local_buses(options), health, None)
     return Node(**options)
 

@@ -48,12 +48,13 @@ class Backlog(BaseBacklog):
         backlog_max: int = BACKLOG_MAX,
         replay_s: float = REPLAY_S,
         past_s: float = 0.0,
+        callback: BusCallback | None = None,
         shared_lock: ReentrantLock | None = None,
     ) -> None:
         super().__init__(topic, is_pattern, latest, queue, backlog_max, BACKLOG_BYTES_MAX, shared_lock)
         self.scope = scope
         self.filters = (TopicFilter(topic, is_pattern), *further_filters)
-        self.callback: BusCallback | None = None
+        self.callback = callback
         self.replay_s = replay_s
         self.past_s = past_s
         self.gaps = GapCounts()

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import inspect
-from typing import Any, TypedDict
+from typing import TYPE_CHECKING, Any, TypedDict
 
 from zmqcluster.bus.checks import check_flag, check_on_lagged, checked_filters, checked_name, checked_seconds
 from zmqcluster.bus.subscriptions.backlog import BACKLOG_MAX, REPLAY_S, Backlog
 from zmqcluster.bus.subscriptions.block import OnLagged
 from zmqcluster.bus.values import Decoder
 from zmqcluster.errors import ConfigError
+
+if TYPE_CHECKING:
+    from zmqcluster.bus.handlers.callbacks import BusCallback
 
 __all__ = ["SubscriptionOptions", "SubscriptionPlan"]
 
@@ -63,7 +66,7 @@ class SubscriptionPlan:
         self.queue = queue
         self._backlog_max = backlog_max
 
-    def new_backlog(self) -> Backlog:
+    def new_backlog(self, callback: BusCallback | None = None) -> Backlog:
         return Backlog(
             self._scope,
             self.topic,
@@ -74,6 +77,7 @@ class SubscriptionPlan:
             backlog_max=self._backlog_max,
             replay_s=self._replay_s,
             past_s=self._past_s,
+            callback=callback,
         )
 
     def _check_queue(self, queue: str, *, latest: bool, wants_replay: bool) -> None:
