@@ -1,6 +1,6 @@
 """Lazy imports: a package whose ``__getattr__`` imports the module of a name at its first use. Source: PEP 562.
 
-The *bus* is all of this package except durable workers. A program that uses only the bus never imports their code.
+A program that uses no durable workers never imports their code.
 
 Python does not optimise the attribute lookups of a module that has a ``__getattr__``: ``zc.send`` then takes 340 more
 instructions, a third of a local message. The function cannot simply be removed while some names are not imported.
@@ -31,7 +31,7 @@ __all__ = [
 
 DURABLE_PACKAGE = "zmqcluster.durable"
 
-# A program that uses one of these parts of the bus nearly always does so before its event loop begins.
+# A program that uses one of these parts nearly always does so before its event loop begins.
 RARE = (
     "zmqcluster.bus",
     "zmqcluster.cluster.strong_registry",
@@ -76,7 +76,7 @@ def import_all() -> None:
 
 
 def import_common() -> None:
-    """As ``import_all``, but only the common modules of the bus: without durable workers, and without ``RARE``."""
+    """As ``import_all``, but only the common modules: without durable workers, and without ``RARE``."""
     for importer in IMPORTERS:
         importer(False)
 

@@ -81,7 +81,7 @@ def run_folder() -> Iterator[Path]:
 
 
 PLANTED = {
-    "the bus imports durable workers": (
+    "the cluster imports durable workers": (
         {"zmqcluster/cluster/replica.py": "def run():\n    from zmqcluster.durable.jobs.host import name\n"},
         "zmqcluster/cluster/replica.py:2: cluster imports durable, a higher row",
     ),
@@ -94,15 +94,30 @@ PLANTED = {
         "zmqcluster/durable/jobs/host.py:1: zmqcluster.durable.jobs.host or zmqcluster.durable.extras is in no folder"
         " of DURABLE_FOLDERS",
     ),
-    "the bus imports a SQL store": (
+    "the node imports a SQL store": (
         {"zmqcluster/runtime/node.py": "from zmqcluster.stores.sqlite import SqliteStore\n"},
-        "zmqcluster/runtime/node.py:1: the bus imports zmqcluster.stores.sqlite, a SQL store",
+        "zmqcluster/runtime/node.py:1: runtime imports zmqcluster.stores.sqlite, a SQL store",
+    ),
+    **{
+        f"the Bus imports {module}": (
+            {"zmqcluster/bus/values.py": f"def decode():\n    from zmqcluster.{module} import name\n"},
+            f"zmqcluster/bus/values.py:2: the Bus imports zmqcluster.{module}, which does not lie below it",
+        )
+        for module in ("durable.jobs.record", "monitoring.metrics")
+    },
+    "the Bus imports the health endpoint at its start": (
+        {"zmqcluster/bus/scope.py": "from zmqcluster.monitoring.health import health_service\n"},
+        "zmqcluster/bus/scope.py:1: the Bus imports zmqcluster.monitoring.health, which does not lie below it",
+    ),
+    "durable workers import the Bus": (
+        {"zmqcluster/durable/jobs/host.py": "from zmqcluster.bus.blocking import Bus\n"},
+        "zmqcluster/durable/jobs/host.py:1: durable imports bus, a higher row",
     ),
     "the door to durable workers outside of a function": (
         {DOOR_FILE: f"from {DOOR_TARGET} import define_class\n"},
         f"{DOOR_FILE}:1: otp imports durable, a higher row",
     ),
-    "the bus imports Django": (
+    "the node imports Django": (
         {"zmqcluster/runtime/node.py": "def start():\n    from django.db import connections\n"},
         "zmqcluster/runtime/node.py:2: django.db is imported outside DJANGO_HOMES",
     ),

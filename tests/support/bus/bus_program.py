@@ -1,4 +1,4 @@
-"""A program that uses the bus and no durable workers, and then prints the names of the modules that it has imported.
+"""A program that uses a cluster and no durable workers, and then prints the names of the modules that it has imported.
 
 Its argument is the way in which it runs its node: run, Node, running, client or Background. "durable" is "run" after
 the definition of a durable class.

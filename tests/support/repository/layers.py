@@ -4,8 +4,11 @@ A row of ``ROWS`` imports lower rows only, siblings of a row never import each o
 functions and under ``if TYPE_CHECKING`` count. No module of the package is imported by a string. A folder named
 ``protocol`` holds protocol cores: it imports no I/O, clock or randomness, and nothing of its feature but such folders.
 
-The bus does not know about durability: no row below ``durable`` imports it or a SQL store. ``DURABLE_DOOR`` is the
-single exception. The folders of ``durable`` are ordered like the rows.
+No row below ``durable`` imports it or a SQL store. ``DURABLE_DOOR`` is the single exception. The folders of ``durable``
+are ordered like the rows.
+
+The Bus stands beside durable workers, although its row is higher, because it starts nodes through ``program``. Of the
+rows from ``durable`` up to that, it imports only ``HEALTH_ENDPOINT``, and that in a function.
 
 Django is imported only in ``DJANGO_HOMES``. The rest of the package reaches its integration through ``DJANGO_DOORS``,
 which do not import it.
@@ -60,6 +63,7 @@ ROW_OF = {group: row for row, groups in enumerate(ROWS) for group in groups}
 SQL_STORES = (f"{PACKAGE}.stores.sqlite", f"{PACKAGE}.stores.postgres", "sqlite3", "psycopg")
 # The one import of durable workers from below: in a function of this file, which runs where a class says ``durable=``.
 DURABLE_DOOR = (f"{PACKAGE}/otp/server/durability.py", f"{DURABLE_PACKAGE}.assembly.durable_class")
+HEALTH_ENDPOINT = f"{PACKAGE}.monitoring.health"
 IMPURE = {"asyncio", "socket", "time", "random"}
 HOME_OF = {
     "zmq": f"{PACKAGE}/transport/zeromq/sockets.py",
@@ -143,9 +147,13 @@ def broken_rules(each: Import) -> Iterator[str]:
         yield f"{each.target} is imported, not {PACKAGE}.{DOORS[each.target]}"
     if top == PACKAGE:
         yield from _broken_row_rules(importer, each.target)
-    is_bus = ROW_OF.get(importer, len(ROWS)) < ROW_OF["durable"]
-    if is_bus and importer != "stores" and is_sql_store(each.target):
-        yield f"the bus imports {each.target}, a SQL store"
+    is_below_durable = ROW_OF.get(importer, len(ROWS)) < ROW_OF["durable"]
+    if (is_below_durable or importer == "bus") and importer != "stores" and is_sql_store(each.target):
+        yield f"{importer} imports {each.target}, a SQL store"
+    if importer == "bus" and top == PACKAGE:
+        stands_on_durable = ROW_OF["durable"] <= ROW_OF.get(group_of(each.target), 0) < ROW_OF["program"]
+        if stands_on_durable and not (each.target == HEALTH_ENDPOINT and each.in_function):
+            yield f"the Bus imports {each.target}, which does not lie below it"
     if importer == "durable" and is_durable(each.target):
         yield from _broken_folder_rules(module_of(each.path), each.target)
     yield from _broken_django_rules(module_of(each.path), each.target)

@@ -4,7 +4,7 @@ Servers, supervisors and streams reach durability only through this object. Its 
 otp/server/durability.py, which documents each method. Here each method is passed on to the feature that implements it.
 The *kind* of a class is its argument ``durable=``: its name in the store.
 
-This is the only durable module that the bus imports, so it also passes on ``start_writer``, which assembles a node.
+This is the only durable module that lower layers import, so it also passes on ``start_writer``, which assembles a node.
 """
 
 from __future__ import annotations

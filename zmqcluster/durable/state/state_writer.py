@@ -78,7 +78,7 @@ def current_writer() -> StateWriter:
     if STATE_WRITER in node_local:
         return node_local[STATE_WRITER]  # type: ignore[no-any-return]
     # Any feature may be the first to use the store, such as a query of an index on a node without workers. The node
-    # must then run the background work of all features, which stand above this file, so the bus loads them.
+    # must then run the background work of all features, which stand above this file, so otp/ loads them.
     writer: StateWriter = start_state_writer()
     return writer
 
