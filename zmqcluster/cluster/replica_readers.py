@@ -7,7 +7,8 @@ from collections.abc import Callable
 from typing import Any
 
 from zmqcluster.core import message_bytes
-from zmqcluster.protocol.replication.reader_window import Patience, ReaderWindow
+from zmqcluster.protocol.patience import Patience
+from zmqcluster.protocol.replication.reader_window import LIMITS, ReaderWindow
 from zmqcluster.protocol.replication.replication_messages import ReadMarkReached, StreamDelta, StreamSnapshot
 
 __all__ = ["ReplicaReaders"]
@@ -27,7 +28,8 @@ class ReplicaReaders:
     def add(self, peer: str) -> None:
         """A new replica runs on ``peer``: nothing waits in its mailbox."""
         before = self._windows.get(peer)
-        self._windows[peer] = ReaderWindow(self._absent.pop(peer, Patience()) if before is None else before.patience)
+        patience = self._absent.pop(peer, Patience(LIMITS)) if before is None else before.patience
+        self._windows[peer] = ReaderWindow(patience)
 
     def remove(self, peer: str, now_ms: int) -> None:
         if (window := self._windows.pop(peer, None)) is not None:
@@ -39,11 +41,11 @@ class ReplicaReaders:
         windows = {peer: window for peer in readers if (window := self._windows.get(peer)) is not None}
         keeping_up_count = sum(window.keeps_up for window in windows.values())
         for peer, window in windows.items():
-            was_left_behind = window.is_left_behind
+            was_excused = window.patience.is_excused
             window.review(now_ms, do_others_keep_up=keeping_up_count > window.keeps_up)
-            if window.is_left_behind and not was_left_behind:
+            if window.patience.is_excused and not was_excused:
                 log.warning("%s: %s is too slow for the changes. Writers no longer wait for it", self._scope, peer)
-        return max([window.wait_left_ms(now_ms) for window in windows.values() if window.is_slow], default=0)
+        return max([window.patience.wait_left_ms(now_ms) for window in windows.values() if window.is_slow], default=0)
 
     def push(self, delta: StreamDelta, readers: tuple[str, ...], now_ms: int, *, are_few: bool) -> bool:
         """Send ``delta`` over the sessions if the readers ``are_few``; return False if it must go by gossip.
@@ -54,23 +56,23 @@ class ReplicaReaders:
         size_bytes = message_bytes(delta)
         windows = self._windows
         full = {peer: window for peer, window in windows.items() if window.is_full(len(windows), now_ms)}
-        by_session = are_few or not all(window.is_stalled(now_ms) for window in full.values())
+        by_session = are_few or not all(window.patience.is_stalled(now_ms) for window in full.values())
         receivers = [peer for peer in readers if peer in windows and peer not in full] if by_session else list(windows)
         for peer in receivers:
             window = windows[peer]
             if by_session:
                 self._send(peer, delta)
-                _note_sequence(window, delta)
-            window.pushed_bytes += size_bytes
-            self._mark(peer, window, now_ms)
+                window.on_sent_in_session(delta)
+            if (mark := window.on_pushed(size_bytes, now_ms)) is not None:
+                self._send(peer, mark)
         return by_session
 
     def count_answer(self, peer: str, part: StreamDelta | StreamSnapshot, now_ms: int) -> None:
         """Count a part of a snapshot or of a repair that was sent to ``peer``."""
         if (window := self._windows.get(peer)) is not None:
-            window.on_answer_sent(message_bytes(part), now_ms)
-            _note_sequence(window, part)
-            self._mark(peer, window, now_ms)
+            window.on_sent_in_session(part)
+            if (mark := window.on_answered(message_bytes(part), now_ms)) is not None:
+                self._send(peer, mark)
 
     def missed_after(self, peer: str, after: int) -> int | None:
         """Return from where to answer a fetch of the changes ``after`` that number; None if it must be ignored.
@@ -84,24 +86,9 @@ class ReplicaReaders:
             return None
         if after < 0:
             return after
-        window.sequence = max(window.sequence, after)
-        return window.sequence
+        return window.on_fetch(after)
 
     def on_mark_reached(self, peer: str, mark: ReadMarkReached, now_ms: int) -> None:
         """Record the progress of ``peer``."""
         if (window := self._windows.get(peer)) is not None:
             window.on_mark_reached(mark, now_ms)
-
-    def _mark(self, peer: str, window: ReaderWindow, now_ms: int) -> None:
-        if (mark := window.due_mark()) is not None:
-            self._send(peer, mark)
-            window.on_mark_sent(mark, now_ms)
-
-
-def _note_sequence(window: ReaderWindow, sent: StreamDelta | StreamSnapshot) -> None:
-    """Note how far the reader's copy gets with a message of the session, which cannot be lost."""
-    if isinstance(sent, StreamSnapshot):
-        if sent.part + 1 == sent.parts:
-            window.sequence = sent.sequence
-    elif sent.first <= window.sequence + 1:
-        window.sequence = max(window.sequence, sent.first + len(sent.changes) - 1)

@@ -7,6 +7,7 @@ happened, and returns *effects*, which its *driver* performs. The cores of a fea
     failure_detector/  decides that a peer is down
     replication/       a map that all nodes have, and in which each writes its own entries
     node_events.py     ``NodeUp``, ``NodeDown`` and ``Gossip``
+    patience.py        when a slow node stops slowing down those who write to it
     timing.py          ``Timing``: the intervals and timeouts of a node
     restart_policy.py  when a supervised child in the cluster is restarted
 

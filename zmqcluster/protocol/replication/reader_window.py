@@ -6,12 +6,12 @@
 A mark follows every ``MARK_BYTES``, and the reader returns it when it has handled everything before it. Pushed changes
 and answers to fetches are counted separately, so the snapshot for a new node slows nobody down.
 
-    pushed bytes wait    above SLOW_BYTES       the processes that write are paused, unless the reader is left behind
+    pushed bytes wait    above SLOW_BYTES       the processes that write are paused, unless the reader is excused
                          above its share        it gets no more; it notices the gap, and fetches what it missed
     answers wait         above SLOW_BYTES       its fetches are ignored; it retries them
 
-A reader is *left behind* when it has returned no mark for ``STALLED_MS``, or when writers have waited for it for
-``WAIT_MS_MAX`` in all while another reader kept up. That lasts until it has not been slow for ``FORGIVEN_MS``.
+protocol/patience.py says when a reader is *excused*. Here it is behind while more than ``SLOW_BYTES`` of pushed changes
+wait, and makes progress when it returns a mark.
 
 Invariant: whatever the writers do, a reader's mailbox holds at most its share of pushed changes, and one answer.
 Source: the receive window of TCP.
@@ -19,19 +19,21 @@ Source: the receive window of TCP.
 
 from __future__ import annotations
 
-from dataclasses import field
-
 from zmqcluster.frozen import mutable
-from zmqcluster.protocol.replication.replication_messages import ReadMark, ReadMarkReached
+from zmqcluster.protocol.patience import Patience, PatienceLimits
+from zmqcluster.protocol.replication.replication_messages import ReadMark, ReadMarkReached, StreamDelta, StreamSnapshot
 
-__all__ = ["MARK_BYTES", "PUSHED_BYTES_MAX", "SLOW_BYTES", "STALLED_MS", "Patience", "ReaderWindow", "share_bytes"]
+__all__ = ["LIMITS", "MARK_BYTES", "PUSHED_BYTES_MAX", "SLOW_BYTES", "ReaderWindow", "share_bytes"]
 
 MARK_BYTES = 256 * 1024  # about 1,000 changes; all sizes here are memory in the reader's mailbox
 SLOW_BYTES = 2 * 1024 * 1024  # a reader applies this much in a tenth of a second
 PUSHED_BYTES_MAX = 32 * 1024 * 1024  # from all writers together
-STALLED_MS = 1_000
-WAIT_MS_MAX = 750  # with the time that the other readers need to show that they keep up, less than a second
-FORGIVEN_MS = 60_000
+LIMITS = PatienceLimits(
+    stall_ms=1_000,
+    delay_ms_max=750,  # with the time that the other readers need to show that they keep up, less than a second
+    calm_ms=60_000,
+    stall_lasts_until_forgiven=True,
+)
 START = ReadMark(0, 0)
 
 assert 2 * MARK_BYTES < SLOW_BYTES < PUSHED_BYTES_MAX
@@ -43,27 +45,15 @@ def share_bytes(nodes_count: int) -> int:
 
 
 @mutable
-class Patience:
-    """How long writers have waited for one node. It outlasts a session, because a node may reconnect in a loop."""
-
-    waited_ms: int = 0
-    slow_ms: int = 0  # when the node was last seen to be slow
-
-    def is_forgiven(self, now_ms: int) -> bool:
-        return now_ms - self.slow_ms >= FORGIVEN_MS
-
-
-@mutable
 class ReaderWindow:
     """What was sent to one reader, how much of that is followed by a mark, and how much it has handled."""
 
-    patience: Patience = field(default_factory=Patience)
+    patience: Patience
     pushed_bytes: int = 0
     answered_bytes: int = 0
     sequence: int = -1  # the reader has the changes up to this one when it has handled all that was sent
     marked: ReadMark = START
     reached: ReadMark = START
-    progress_ms: int = 0  # when it returned the last mark, or got the first of those that it has not returned
     is_slow: bool = False  # whether writers must wait for it, as of the last ``review``
 
     @property
@@ -77,59 +67,62 @@ class ReaderWindow:
         return self.answered_bytes - self.reached.answered_bytes <= SLOW_BYTES
 
     @property
-    def is_left_behind(self) -> bool:
-        return self.patience.waited_ms >= WAIT_MS_MAX
-
-    @property
     def keeps_up(self) -> bool:
         """Whether the reader could take changes faster."""
-        return not self.is_left_behind and self.waiting_bytes <= SLOW_BYTES // 2
-
-    def wait_left_ms(self, now_ms: int) -> int:
-        """Return how soon this reader, which is slow, may be left behind."""
-        return min(WAIT_MS_MAX - self.patience.waited_ms, self.progress_ms + STALLED_MS - now_ms)
-
-    def on_answer_sent(self, size_bytes: int, now_ms: int) -> None:
-        self.answered_bytes += size_bytes
-        if self.is_left_behind:  # it is not forgiven while it still catches up
-            self.patience.slow_ms = now_ms
+        return not self.patience.is_excused and self.waiting_bytes <= SLOW_BYTES // 2
 
     def is_full(self, readers_count: int, now_ms: int) -> bool:
         """Whether the reader gets no more changes. A lastingly slow one gets few: its calls wait behind them."""
-        is_lastingly_slow = self.is_left_behind and not self.is_stalled(now_ms)
+        is_lastingly_slow = self.patience.is_excused and not self.patience.is_stalled(now_ms)
         return self.waiting_bytes > (2 * SLOW_BYTES if is_lastingly_slow else share_bytes(readers_count))
-
-    def is_stalled(self, now_ms: int) -> bool:
-        """Whether the reader, which has marks to return, has returned none for long."""
-        return now_ms - self.progress_ms >= STALLED_MS
 
     def review(self, now_ms: int, *, do_others_keep_up: bool) -> None:
         """Count the time that writers have waited since the last review, and update ``is_slow``."""
         patience = self.patience
         is_behind = self.waiting_bytes > SLOW_BYTES
         if patience.is_forgiven(now_ms) and not (self.is_slow and is_behind):
-            patience.waited_ms = 0
+            patience.forgive()
         elif self.is_slow and do_others_keep_up:
-            patience.waited_ms += now_ms - patience.slow_ms
+            patience.on_slower_than_others(now_ms - patience.behind_ms)
         if is_behind:
-            patience.slow_ms = now_ms
-            if self.is_stalled(now_ms):
-                patience.waited_ms = WAIT_MS_MAX
-        self.is_slow = is_behind and not self.is_left_behind
+            patience.on_behind(now_ms)
+        self.is_slow = is_behind and not patience.is_excused
 
-    def due_mark(self) -> ReadMark | None:
-        """Return the mark to send now, if any."""
+    def on_sent_in_session(self, sent: StreamDelta | StreamSnapshot) -> None:
+        """Note how far the reader's copy gets with a message of the session, which cannot be lost."""
+        if isinstance(sent, StreamSnapshot):
+            if sent.part + 1 == sent.parts:
+                self.sequence = sent.sequence
+        elif sent.first <= self.sequence + 1:
+            self.sequence = max(self.sequence, sent.first + len(sent.changes) - 1)
+
+    def on_fetch(self, after: int) -> int:
+        """The reader has the changes up to ``after``. Return the last one that it has, or that is on its way."""
+        self.sequence = max(self.sequence, after)
+        return self.sequence
+
+    def on_pushed(self, size_bytes: int, now_ms: int) -> ReadMark | None:
+        """Count pushed changes. Return the mark that must follow them, if any."""
+        self.pushed_bytes += size_bytes
+        return self._next_mark(now_ms)
+
+    def on_answered(self, size_bytes: int, now_ms: int) -> ReadMark | None:
+        """Count a part of an answer. Return the mark that must follow it, if any."""
+        self.answered_bytes += size_bytes
+        if self.patience.is_excused:  # it is not forgiven while it still catches up
+            self.patience.on_behind(now_ms)
+        return self._next_mark(now_ms)
+
+    def _next_mark(self, now_ms: int) -> ReadMark | None:
         if self.pushed_bytes + self.answered_bytes - sum(self.marked) < MARK_BYTES:
             return None
-        return ReadMark(self.pushed_bytes, self.answered_bytes)
-
-    def on_mark_sent(self, mark: ReadMark, now_ms: int) -> None:
-        if self.reached == self.marked:
-            self.progress_ms = now_ms
-        self.marked = mark
+        if self.reached == self.marked:  # it has had no mark to return until now
+            self.patience.on_progress(now_ms)
+        self.marked = ReadMark(self.pushed_bytes, self.answered_bytes)
+        return self.marked
 
     def on_mark_reached(self, mark: ReadMarkReached, now_ms: int) -> None:
         """Note the reader's progress. A mark that was never sent is from an earlier session, and is ignored."""
         if mark.pushed_bytes <= self.marked.pushed_bytes and mark.answered_bytes <= self.marked.answered_bytes:
             self.reached = ReadMark(*mark)
-            self.progress_ms = now_ms
+            self.patience.on_progress(now_ms)

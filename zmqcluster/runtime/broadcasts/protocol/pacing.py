@@ -1,12 +1,8 @@
 """Back pressure on publishers: which of the nodes that are behind may slow them down.
 
-A node that is behind *paces* the publishers, so that a burst loses nothing. It is *excused*, and paces nobody:
-
-    stalled     while it has acknowledged nothing for STALL_MS
-    outpaced    once it has kept publishers paused for DELAY_MS_MAX in all, while another receiver had nothing to do
-
+A node that is behind *paces* the publishers, until it is excused: protocol/patience.py has that rule and its terms.
+Here a node is behind while broadcasts wait in its queues, and makes progress when it acknowledges bytes.
 If all receivers on other nodes are outpaced, and there is none on this node, the fastest paces again.
-The delay that a node has caused is forgotten when it has not been behind for CALM_MS, and not at a reconnect.
 """
 
 from __future__ import annotations
@@ -15,6 +11,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from zmqcluster.frozen import mutable
+from zmqcluster.protocol.patience import Patience, PatienceLimits
 
 __all__ = ["REVIEW_MS", "ConnectionSample", "Pacing"]
 
@@ -22,6 +19,7 @@ REVIEW_MS = 50  # between two reviews, while any node is behind or excused
 STALL_MS = 900  # with a review before and after it, a stalled node delays publishers by at most a second
 DELAY_MS_MAX = 800
 CALM_MS = 10_000
+LIMITS = PatienceLimits(STALL_MS, DELAY_MS_MAX, CALM_MS, stall_lasts_until_forgiven=False)
 STEP_MS_MAX = 5 * REVIEW_MS  # a review that is later blames this node's own loop, which has read no acknowledgement
 
 
@@ -42,29 +40,17 @@ NOT_CONNECTED = ConnectionSample(0, is_behind=False, has_paused_publishers=False
 class Record:
     """What is known of a node that is behind, or was so within CALM_MS."""
 
+    patience: Patience
     acked_bytes: int
-    silent_ms: int = 0
-    delay_ms: int = 0
-    calm_ms: int = 0
-    is_outpaced: bool = False
 
-    @property
-    def is_excused(self) -> bool:
-        return self.is_outpaced or self.silent_ms >= STALL_MS
-
-    def update(self, sample: ConnectionSample, elapsed_ms: int, *, is_other_idle: bool) -> None:
-        has_progress = sample.acked_bytes != self.acked_bytes  # it begins at 0 in each session
+    def update(self, sample: ConnectionSample, now_ms: int, elapsed_ms: int, *, is_other_idle: bool) -> None:
+        if sample.acked_bytes != self.acked_bytes or not sample.is_behind:  # the count begins at 0 in each session
+            self.patience.on_progress(now_ms)
         self.acked_bytes = sample.acked_bytes
-        if not sample.is_behind:
-            self.silent_ms = 0
-            self.calm_ms += elapsed_ms
-            return
-        self.silent_ms = 0 if has_progress else self.silent_ms + elapsed_ms
-        self.calm_ms = 0
-        if is_other_idle and sample.has_paused_publishers:
-            self.delay_ms += elapsed_ms
-        if is_other_idle and self.delay_ms >= DELAY_MS_MAX:
-            self.is_outpaced = True
+        if sample.is_behind:
+            self.patience.on_behind(now_ms)
+            if is_other_idle:
+                self.patience.on_slower_than_others(elapsed_ms if sample.has_paused_publishers else 0)
 
 
 class Pacing:
@@ -72,6 +58,7 @@ class Pacing:
 
     def __init__(self) -> None:
         self._records: dict[str, Record] = {}
+        self._now_ms = 0  # the sum of the times that have counted
 
     @property
     def is_watching(self) -> bool:
@@ -80,39 +67,42 @@ class Pacing:
 
     @property
     def has_excused(self) -> bool:
-        return any(record.is_excused for record in self._records.values())
+        return any(record.patience.is_excused for record in self._records.values())
 
     @property
     def calm_left_ms(self) -> int:
         """While it is watching: the time after which a review forgets the delay of a node."""
-        return CALM_MS - max(record.calm_ms for record in self._records.values())
+        return min(record.patience.behind_ms for record in self._records.values()) + CALM_MS - self._now_ms
 
     def on_calm(self, elapsed_ms: int) -> None:
         """No node has been behind for ``elapsed_ms``, which no review counts."""
+        self._now_ms += elapsed_ms
         for record in self._records.values():
-            record.calm_ms += elapsed_ms
+            record.patience.on_progress(self._now_ms)
 
     def paces(self, node: str) -> bool:
         """Return whether publishers are paused when ``node`` is behind."""
         record = self._records.get(node)
-        return record is None or not record.is_excused
+        return record is None or not record.patience.is_excused
 
     def is_stalled(self, node: str) -> bool:
         record = self._records.get(node)
-        return record is not None and record.silent_ms >= STALL_MS
+        return record is not None and record.patience.is_stalled(self._now_ms)
 
     def review(self, samples: Mapping[str, ConnectionSample], has_local_receiver: bool, elapsed_ms: int) -> None:
         """Update the decisions, ``elapsed_ms`` after the last review. ``samples`` has all connected nodes."""
-        elapsed_ms = min(elapsed_ms, STEP_MS_MAX)
         for node, sample in samples.items():
             if sample.is_behind and node not in self._records:
-                self._records[node] = Record(sample.acked_bytes)
+                self._records[node] = Record(Patience(LIMITS, self._now_ms), sample.acked_bytes)
+        elapsed_ms = min(elapsed_ms, STEP_MS_MAX)
+        self._now_ms += elapsed_ms
         receivers = [node for node, sample in samples.items() if sample.is_receiver]
         idle = [node for node in receivers if samples[node].is_idle]
+        is_other_idle = has_local_receiver or bool(idle)
         for node, record in list(self._records.items()):
-            record.update(samples.get(node, NOT_CONNECTED), elapsed_ms, is_other_idle=has_local_receiver or bool(idle))
-            if record.calm_ms >= CALM_MS:
+            record.update(samples.get(node, NOT_CONNECTED), self._now_ms, elapsed_ms, is_other_idle=is_other_idle)
+            if record.patience.is_forgiven(self._now_ms):
                 del self._records[node]
         if not has_local_receiver and not any(map(self.paces, receivers)):
             for node in idle or receivers:
-                self._records[node].is_outpaced = False
+                self._records[node].patience.on_fastest()
