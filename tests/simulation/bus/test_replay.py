@@ -286,7 +286,7 @@ def test_peer_that_answers_no_mark_has_one_on_its_way(pair):
     publishing = driver_of(pair, "a").publishing
     for _ in range(100):
         pair.cluster.at("a", lambda: publishing.replays[pair.name_of("b")].on_position_wanted(ROUTES))
-    assert len(publishing.links[pair.name_of("b")]._marks) == 1
+    assert len(publishing.links[pair.name_of("b")].marks._unreached) == 1
 
 
 @pytest.mark.parametrize(("is_cut", "expected"), [(False, [1, 2, 3]), (True, [1, "gap", 3])])

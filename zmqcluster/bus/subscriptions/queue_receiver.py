@@ -53,13 +53,13 @@ class QueueReceiver(Receiver):
         await self._addressing.join(self._notice)
         if self._topics.driver is not None:
             self._topics.driver.on_joined(self._topics.scope)
-        awaited = [link for link in self._possible_publishers() if not link.is_overdue]
+        awaited = [link for link in self._possible_publishers() if not link.marks.is_overdue]
         marks = {link: self._mark(link, behind_queues=False) for link in list(self._addressing.links.values())}
         with Barrier({link.node: asyncio.shield(marks[link]) for link in awaited}) as barrier:
             await barrier.wait(CONFIRMATION_S_MAX)
         for link in awaited:
             if not marks[link].done():
-                link.on_overdue()
+                link.marks.on_overdue()
         for link, mark in marks.items():
             if not mark.done():
                 mark.add_done_callback(partial(self._on_late_answer, link))
@@ -76,7 +76,7 @@ class QueueReceiver(Receiver):
 
     def _mark(self, link: Link, *, behind_queues: bool) -> asyncio.Future[None]:
         reached = self._scheduler.loop.create_future()
-        link.mark(partial(reached.set_result, None), behind_queues=behind_queues)
+        link.marks.send(partial(reached.set_result, None), behind_queues=behind_queues)
         return reached
 
     # --- outstanding work

@@ -64,7 +64,7 @@ class TopicReceiver(Receiver):
         super().detach()
         for link in self._addressing.links.values():
             for each in self.backlog.filters:
-                link.questions.pop((self.number, each.text), None)
+                link.retained.withdraw(self.number, each.text)
 
     # --- arrivals
 
@@ -115,8 +115,8 @@ class TopicReceiver(Receiver):
         filters = backlog.filters
         *earlier, last = [RetainedWanted(self.scope, self.number, each.text, each.is_pattern) for each in filters]
         for wanted in earlier:
-            link.ask(wanted, lambda: None)
-        link.ask(last, on_answered)
+            link.retained.ask(wanted, lambda: None)
+        link.retained.ask(last, on_answered)
 
     def _on_answered(self, link: Link, gaps_count: int) -> None:
         """This is also called when the session ends."""
@@ -133,7 +133,7 @@ class TopicReceiver(Receiver):
             for value in self._own.matching(each.text, is_pattern=each.is_pattern).values():
                 self.pass_on(value.message)
         for link in list(self._addressing.links.values()):
-            if self.scope in link.retaining_scopes:
+            if self.scope in link.retained.scopes:
                 self.ask(link)
 
     # --- in the reader's thread, under the lock of the backlog

@@ -168,7 +168,7 @@ class Addressing(BaseAddressing):
             case QueueMember():
                 self._on_member(link, notice)
             case Retaining(scope):
-                link.retaining_scopes.add(scope)
+                link.retained.scopes.add(scope)
                 if scope in self.addressees:
                     self.addressees[scope].on_retaining(link)
             case RetainedWanted(scope) if scope in self.addressees:
@@ -248,7 +248,7 @@ class Addressing(BaseAddressing):
         for member in members:
             connection = self.links[member.node].connection
             if connection.paces_publishers:
-                self.links[member.node].on_refused()
+                self.links[member.node].pace.on_refused()
                 raise LinkBusy(member.node, f"{connection.broadcast_bytes} bytes of broadcasts wait")
 
     def with_room(self, members: list[QueueTableMember], sender: int) -> list[QueueTableMember]:
@@ -291,7 +291,7 @@ class Addressing(BaseAddressing):
         self._use_scope(member.notice.scope)
         self.assign(member.notice.scope, [member], gap, running_sender())
         if member.node in self.links:
-            self.links[member.node].mark(member.on_gap_arrived, after=running_sender())
+            self.links[member.node].marks.send(member.on_gap_arrived, after=running_sender())
         else:
             member.on_gap_arrived()
 

@@ -93,19 +93,19 @@ class Inquiries:
         marks: dict[Link, asyncio.Future[None]] = {}
         for link in list(self._links.values()):
             self._consult(link, question)
-            if _may_attend(link, question) and not link.is_overdue and self._is_up(link):
+            if _may_attend(link, question) and not link.marks.is_overdue and self._is_up(link):
                 marks[link] = self._scheduler.loop.create_future()
                 self._mark(link, marks[link], 1 if link.reads_stamps else RELEASED_ROUND_TRIPS)
         if marks:
             await asyncio.wait(marks.values(), timeout=ANSWER_S_MAX)
         for link, mark in marks.items():
             if not mark.done():
-                link.on_overdue()
+                link.marks.on_overdue()
                 self.on_peer_changed(link)
 
     def _mark(self, link: Link, reached: asyncio.Future[None], round_trips: int) -> None:
         if round_trips > 0 and self._is_up(link):
-            link.mark(partial(self._mark, link, reached, round_trips - 1))
+            link.marks.send(partial(self._mark, link, reached, round_trips - 1))
         else:
             reached.set_result(None)
 
@@ -132,7 +132,7 @@ class Inquiries:
         state = self._open.get(question)
         if state is None or link.is_hidden or not self._is_up(link):
             return
-        if link.is_overdue or not link.reads_stamps:
+        if link.marks.is_overdue or not link.reads_stamps:
             estimate = self._estimate(link, question)
             if estimate != state.estimates.get(link.node):
                 state.estimates[link.node] = estimate

@@ -22,6 +22,7 @@ from zmqcluster.protocol.session import nodedown_reasons
 from zmqcluster.protocol.session.handshake import HIDDEN, MESH, STAMPS, NodeDescription
 from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.broadcasts.addressing import ADDRESSING, Addressing
+from zmqcluster.runtime.broadcasts.greeting import end_kept, greet, send_kept
 from zmqcluster.runtime.broadcasts.interest import InterestDriver
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.local_nodes import LOCAL_NODES
@@ -174,7 +175,7 @@ class BroadcastDriver:
         self.stopping.on_up(node)
         self._perform([each for each in effects if isinstance(each, ReportGap)])  # of its last incarnation
         self.recoveries.on_up(link)
-        link.greet(self._greeting_for(link))
+        greet(link, self._greeting_for(link))
         self.addressing.greet(link)
         self.interest.send_updates()
         if link.account.gets_broadcasts:
@@ -245,12 +246,12 @@ class BroadcastDriver:
                 return
             self._scheduler.hooks.on_undecodable(node, DecodeError(0, "the head of a broadcast is malformed"))
             return
-        was_overdue = link.is_overdue
+        was_overdue = link.marks.is_overdue
         match notice:
             case Listening():
                 self._on_listening(link)
             case Discarding():
-                link.on_discarding(now_s)
+                link.pace.on_discarding(now_s)
             case Interest():
                 self.interest.on_interest(link, notice)
             case Confirmed():
@@ -273,16 +274,16 @@ class BroadcastDriver:
             case Departed():
                 self._perform(self._ledger.on_departed(notice, now_s))
             case Mark():
-                link.on_mark(notice)
+                link.marks.answer(notice)
             case MarkReached():
-                link.on_mark_reached(notice)
+                link.marks.on_reached(notice)
                 self.publishing.review_if_behind(link)
             case Inquiry() | Attendance():
                 self.addressing.start_inquiries().on_notice(link, notice)
             case _:
                 self.addressing.on_notice(link, notice)
         inquiries = self.addressing.inquiries
-        if inquiries is not None and (isinstance(notice, ATTENDANCE_NOTICES) or link.is_overdue != was_overdue):
+        if inquiries is not None and (isinstance(notice, ATTENDANCE_NOTICES) or link.marks.is_overdue != was_overdue):
             inquiries.on_peer_changed(link)
 
     def _on_replay_notice(self, link: Link, notice: Any) -> None:
@@ -296,7 +297,7 @@ class BroadcastDriver:
 
     def _on_listening(self, link: Link) -> None:
         """The node has a receiver. If it is hidden, it gets broadcasts from now on."""
-        link.on_listening(self.now_s())
+        link.pace.on_listening(self.now_s())
         if not link.account.gets_broadcasts:
             self._ledger.on_listening(link.node)
             self.publishing.on_links_changed()
@@ -314,9 +315,9 @@ class BroadcastDriver:
                 continue
             match effect:
                 case SendKept(_, broadcast, uptime_ms):
-                    link.send_kept(broadcast, uptime_ms)
+                    send_kept(link, broadcast, uptime_ms)
                 case EndOfKept(_, scope, uptime_ms):
-                    link.end_kept(scope, uptime_ms)
+                    end_kept(link, scope, uptime_ms)
                 case Tell(_, notice):
                     link.notify(notice)
 

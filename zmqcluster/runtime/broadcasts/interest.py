@@ -14,6 +14,7 @@ from collections.abc import Iterable
 from math import inf
 
 from zmqcluster.core import Gap, Scheduler
+from zmqcluster.runtime.broadcasts.greeting import release_held
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.local_nodes import LOCAL_NODES
 from zmqcluster.runtime.broadcasts.protocol.ledger import ReportGap
@@ -169,7 +170,7 @@ class InterestDriver:
         link.interest.on_greeting(greeting.scopes)
         self._publishing.on_links_changed()
         # Its filters follow the greeting, usually in the same frame.
-        self._scheduler.loop.call_soon(link.release, context=self._scheduler.context.copy())
+        self._scheduler.loop.call_soon(release_held, link, context=self._scheduler.context.copy())
 
     def on_interest(self, link: Link, interest: Interest) -> None:
         """Apply a change of a peer's interest, and confirm it before any broadcast that it asks for."""

@@ -4,35 +4,27 @@
 
 A publisher that floods loses only its own broadcasts. If all queues together are full, all publishers lose theirs.
 Invariant: ``totals`` counts each broadcast that was meant for this incarnation of the node, in any session.
+
+A link also carries the other state of its session, each part of which has its own file: ``interest``, ``marks``,
+``pace``, ``retained`` and ``conflation``.
 """
 
 from __future__ import annotations
 
-import itertools
-from collections import Counter, OrderedDict
-from collections.abc import Callable, Iterable, Sequence
-from functools import partial
-from math import inf
+from collections import Counter
+from collections.abc import Iterable, Sequence
 
 from zmqcluster.constants import BUFFER_BYTES_MAX, MESSAGE_BYTES_MAX
-from zmqcluster.core import BroadcastLink, Conflation, Delivery, PeerConnection, encode
+from zmqcluster.core import Delivery, PeerConnection, encode
 from zmqcluster.protocol.replication.keys import Key
 from zmqcluster.protocol.session.handshake import CLIENT, STAMPS
-from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import KeptBroadcast
+from zmqcluster.runtime.broadcasts.conflating_link import ConflatingLink
+from zmqcluster.runtime.broadcasts.link_pace import LinkPace
 from zmqcluster.runtime.broadcasts.protocol.ledger import PeerAccount
-from zmqcluster.runtime.broadcasts.protocol.notices import (
-    ALL_TOPICS,
-    Dropped,
-    Filter,
-    Greeting,
-    Mark,
-    MarkReached,
-    Notice,
-    RetainedWanted,
-)
-from zmqcluster.runtime.broadcasts.protocol.pacing import ConnectionSample
+from zmqcluster.runtime.broadcasts.protocol.notices import ALL_TOPICS, Dropped, Filter, Notice
 from zmqcluster.runtime.broadcasts.protocol.peer_interest import Filters, PeerInterest
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import ReplayNotice
+from zmqcluster.runtime.broadcasts.retained_questions import RetainedQuestions
 
 __all__ = ["Link"]
 
@@ -41,101 +33,47 @@ EXCUSED_BYTES_MAX = BUFFER_BYTES_MAX * 3 // 2  # of all publishers, for a node t
 PACING_BYTES_MAX = BUFFER_BYTES_MAX + MESSAGE_BYTES_MAX  # the same otherwise: many may be paused after a long message
 GAP_KEYS_MAX = 1_000  # topics or groups that one gap counts; the broadcasts to further ones are counted by scope
 ALL_PUBLISHERS = None
-BYSTANDER_S = 2.0  # after a node has said that it discards the broadcasts
 
-Gap = Counter[tuple[str, Key | None]]  # by scope and key, the number of dropped broadcasts that are not reported yet
+Unreported = Counter[tuple[str, Key | None]]  # by scope and key, the dropped broadcasts that are not reported yet
 
 
-class Link(BroadcastLink):
+class Link(ConflatingLink):
     """The broadcasts to one node, in the session that began at ``up_s``."""
 
     def __init__(
         self, account: PeerAccount, connection: PeerConnection, up_s: float, capabilities: Sequence[str]
     ) -> None:
+        super().__init__(connection, account.held_number)
         self.node = connection.node
         self.account = account
-        self.connection = connection
         self.up_s = up_s
         self.is_hidden = account.peer.is_hidden
         self.is_client = CLIENT in capabilities
         self.reads_stamps = STAMPS in capabilities
         self.safe_bytes = min(PUBLISHER_BYTES_MAX, EXCUSED_BYTES_MAX, PACING_BYTES_MAX)
         self.totals = account.sent
-        self.gaps: dict[int | None, Gap] = {}
+        self.gaps: dict[int | None, Unreported] = {}  # by publisher
         self.interest = PeerInterest()
+        self.pace = LinkPace(connection, is_hidden=self.is_hidden)
+        self.retained = RetainedQuestions(connection, self.marks)
         self.skipped_directly_s: dict[str, float] = {}  # by scope, the latest direct broadcast that it did not want
-        self.retaining_scopes: set[str] = set()  # in which the node has retained values
-        self.conflation = Conflation()
-        self.conflation.held_number = account.held_number
-        self.is_overdue = False  # it has not reached a mark in time, and is not waited for until it does
-        # By the number of the subscription, and its topic or pattern.
-        self.questions: OrderedDict[tuple[int, str], tuple[RetainedWanted, Callable[[], None]]] = OrderedDict()
-        self._is_asking = False
-        self._marks: dict[int, Callable[[], None]] = {}
-        self._reached_parts: Counter[int] = Counter()
-        self._mark_numbers = itertools.count(1)
-        self._has_refused = False  # since the last review
-        self._heard_s = -inf
-        self._discarded_s = -inf
         self._unwanted = Filters()  # withdrawn while the link was behind, so their broadcasts may still wait
 
-    def on_listening(self, now_s: float) -> None:
-        """The node has said that a broadcast had a receiver there."""
-        self._heard_s = now_s
-        self._discarded_s = -inf
+    def notify(self, notice: Notice | ReplayNotice, publisher: int | None = None) -> None:
+        """Send a notice after the waiting broadcasts of ``publisher``. Without one, no later broadcast passes it."""
+        self.connection.send_broadcast_notice(encode(notice), publisher)
 
-    def on_discarding(self, now_s: float) -> None:
-        self._discarded_s = now_s
+    def on_down(self) -> None:
+        self.connection.broadcast_source = None
+        self.account.held_number = self.drop_held()
+        self.retained.on_down()
+        self.marks.on_down()
 
-    def on_refused(self) -> None:
-        """A publisher waits for a queue's member on the node. That delays its other receivers as a pause does."""
-        self._has_refused = True
-
-    def is_bystander(self, now_s: float) -> bool:
-        """Return whether the node is behind with broadcasts that it only discards."""
-        return self.is_behind and now_s < self._discarded_s + BYSTANDER_S
-
-    def on_narrowed(self, removed: Iterable[Filter], now_s: float) -> None:
-        if self.is_behind:
-            for each in removed:
-                is_full = len(self._unwanted.topics) + len(self._unwanted.patterns) >= GAP_KEYS_MAX
-                self._unwanted.add(ALL_TOPICS if is_full else each, now_s)
-
-    def on_skipped_directly(self, scope: str, now_s: float) -> None:
-        self.skipped_directly_s[scope] = now_s
-
-    def report_behind_unwanted(self, scope: str, topic: str, skipped_s: float) -> None:
-        """A topic is wanted again. If its older broadcasts may still wait, report the skipped ones after those."""
-        if skipped_s >= self._unwanted.since_s(topic):
-            for publisher in self.connection.queued_senders():
-                self.notify(Dropped(scope, topic, 0), publisher)
-
-    @property
-    def can_pace(self) -> bool:
-        """A hidden node is a tool, and never slows a publisher down."""
-        return not self.is_hidden
+    # --- bounds
 
     @property
     def is_behind(self) -> bool:
         return self.connection.broadcast_bytes > 0 or bool(self.gaps)
-
-    def is_receiver(self, recent_s: float) -> bool:
-        """Return whether broadcasts have had a receiver on the node since ``recent_s``, and it counts for the pace."""
-        return self._heard_s >= recent_s and self.can_pace
-
-    def sample(self, recent_s: float) -> ConnectionSample:
-        """Return the state for a review."""
-        connection = self.connection
-        in_flight_bytes = connection.sent_bytes - connection.acked_bytes
-        has_delayed = connection.has_paused_publishers or self._has_refused
-        self._has_refused = False
-        return ConnectionSample(
-            connection.acked_bytes,
-            is_behind=self.is_behind,
-            has_paused_publishers=has_delayed,
-            is_receiver=self.is_receiver(recent_s),
-            is_idle=not self.is_behind and in_flight_bytes < connection.window_bytes // 2,
-        )
 
     @property
     def is_unconfirmed(self) -> bool:
@@ -158,6 +96,17 @@ class Link(BroadcastLink):
         limit_bytes = PACING_BYTES_MAX if self.connection.paces_publishers else EXCUSED_BYTES_MAX
         return self.connection.broadcast_memory_bytes > limit_bytes
 
+    def send_retained(self, scope: str, address: int, value: Delivery, publisher: int) -> None:
+        """Send a retained value that was asked for. It may exceed its publisher's bound, which a burst keeps filled."""
+        head = encode((scope, value.topic, None, address))
+        self.totals[scope] += 1
+        if self._is_full_for_all():
+            self.send_unless_full(scope, None, head, value, publisher)
+        else:
+            self.send(head, value, publisher)
+
+    # --- gaps
+
     def drops(self, publisher: int, scope: str, key: Key | None) -> bool:
         """Return whether the next broadcast of ``publisher`` is dropped. If so, count it."""
         self.close_gaps()
@@ -179,6 +128,13 @@ class Link(BroadcastLink):
         is_sent = self.send_unless_full(scope, key, encode(Dropped(scope, key, count)), Delivery("", b""), publisher)
         self.totals[scope] += count if is_sent else 1
 
+    def report_in_each_queue(self, scope: str, encoded_gap: bytes) -> None:
+        """Report a gap after the waiting broadcasts of each publisher. Each report counts as a broadcast."""
+        for publisher in [ALL_PUBLISHERS, *self.connection.queued_senders()]:
+            self.totals[scope] += 1
+            self.connection.send_broadcast_notice(encoded_gap, publisher)
+        self.last_count = self.connection.sent_count
+
     def close_gaps(self, *, at_once: bool = False) -> None:
         """Report the gaps before which all was sent. That puts each report at its place, and frees the whole queue."""
         for publisher in list(self.gaps):
@@ -195,137 +151,19 @@ class Link(BroadcastLink):
             return self.connection.broadcast_bytes
         return self.connection.broadcast_bytes_of(publisher)
 
-    # --- for a Bus
+    # --- broadcasts that were skipped, because the node did not want them
 
-    def ask(self, wanted: RetainedWanted, on_answered: Callable[[], None]) -> None:
-        """Ask for retained values after the earlier questions. The end of the session also calls ``on_answered``."""
-        self.questions[wanted.subscription, wanted.topic] = (wanted, on_answered)
-        self._ask_next()
+    def on_narrowed(self, removed: Iterable[Filter], now_s: float) -> None:
+        if self.is_behind:
+            for each in removed:
+                is_full = len(self._unwanted.topics) + len(self._unwanted.patterns) >= GAP_KEYS_MAX
+                self._unwanted.add(ALL_TOPICS if is_full else each, now_s)
 
-    def _ask_next(self) -> None:
-        if self.questions and not self._is_asking:
-            self._is_asking = True
-            wanted, on_answered = self.questions.popitem(last=False)[1]
-            self.notify(wanted)
-            self.mark(partial(self._on_answered, on_answered), behind_queues=True)
+    def on_skipped_directly(self, scope: str, now_s: float) -> None:
+        self.skipped_directly_s[scope] = now_s
 
-    def _on_answered(self, on_answered: Callable[[], None]) -> None:
-        self._is_asking = False
-        on_answered()
-        self._ask_next()
-
-    def send_retained(self, scope: str, address: int, value: Delivery, publisher: int) -> None:
-        """An answer may exceed the bound of its publisher, which a burst keeps filled: there is one at a time."""
-        head = encode((scope, value.topic, None, address))
-        self.totals[scope] += 1
-        if self._is_full_for_all():
-            self.send_unless_full(scope, None, head, value, publisher)
-        else:
-            self.send(head, value, publisher)
-
-    def send_held(self, is_due: Callable[[str, str], bool]) -> None:
-        """Send the held broadcasts of some scopes and topics now: see native/bus/conflation.pxi."""
-        self.send_all(self.conflation.take_matching(is_due))
-
-    def send_due(self) -> None:
-        due = self.conflation.take_due()
-        self.send_all(due)
-        if due and self.conflation.is_window_full:
-            self.mark_window(due[-1].sender)
-
-    def mark_window(self, last_sender: int) -> None:
-        self.mark(self._on_window_read, after=last_sender)
-
-    def _on_window_read(self) -> None:
-        self.conflation.on_mark_reached()
-        self.send_due()
-
-    def mark(self, on_reached: Callable[[], None], *, after: int | None = None, behind_queues: bool = False) -> None:
-        """Call ``on_reached`` when the node has read the earlier notices, or the session has ended.
-
-        Args:
-            after: a publisher whose broadcasts it must have read too.
-            behind_queues: all that it has broadcast until then must have arrived here.
-        """
-        number = next(self._mark_numbers)
-        self._marks[number] = on_reached
-        self.notify(Mark(number, behind_queues), after)
-
-    def on_mark(self, mark: Mark) -> None:
-        publishers: list[int | None] = [None]
-        if mark.behind_queues:
-            publishers += self.connection.queued_senders()
-        for publisher in publishers:
-            self.notify(MarkReached(mark.number, len(publishers)), publisher)
-
-    def on_mark_reached(self, reached: MarkReached) -> None:
-        self.is_overdue = False
-        if reached.number not in self._marks:
-            return
-        self._reached_parts[reached.number] += 1
-        if self._reached_parts[reached.number] >= reached.parts_count:
-            del self._reached_parts[reached.number]
-            self._marks.pop(reached.number)()
-
-    def on_overdue(self) -> None:
-        self.is_overdue = True
-
-    def on_down(self) -> None:
-        self.connection.broadcast_source = None
-        self.account.held_number = self.conflation.held_number
-        self.conflation = Conflation()
-        while self.questions:
-            _, on_answered = self.questions.popitem()[1]
-            on_answered()
-        while self._marks:
-            _, on_reached = self._marks.popitem()
-            on_reached()
-
-    # --- the start of a session
-
-    def greet(self, greeting: Greeting) -> None:
-        """Send the first notice, and hold the broadcasts that have to wait until ``release``."""
-        self.notify(greeting)
-        is_queued = bool(self.connection.queued_senders())  # two nodes must not hold their greetings for each other
-        self.connection.holds_broadcasts = not is_queued
-
-    def release(self) -> None:
-        """The node has said what it wants. Send the held broadcasts, but only a notice of the long unwanted ones."""
-        self.connection.release_broadcasts(self._notice_if_unwanted)
-
-    def release_if_heard(self) -> None:
-        """The greeting is the node's first data. If that has not ended the hold, it could not be read."""
-        if self.connection.holds_broadcasts and self.connection.received_bytes > 0:
-            self.release()
-
-    def _notice_if_unwanted(self, head: object) -> bytes | None:
-        """The notice is counted as the broadcast was, and is a gap for a subscriber that has begun meanwhile."""
-        match head:
-            case (str(scope), str(key), _):  # an addressed broadcast has a fourth field
-                topic = str.__str__(key)
-                if not self.interest.wants(scope, topic) and not self.interest.wants_latest(scope, topic):
-                    return encode(Dropped(scope, key, 1))  # the member of an enum has subscribers of its own
-        return None
-
-    # --- first broadcasts and notices
-
-    def send_kept(self, kept: KeptBroadcast, uptime_ms: int) -> None:
-        """Send one of the node's first broadcasts, after the direct messages that were sent before it.
-
-        The peer discards it unless it has run for ``uptime_ms``, which precedes the head.
-        """
-        self.totals[kept.scope] += 1
-        self.connection.send_pending(kept.number)
-        self.send(kept.head, kept.message, kept.sender, encode(uptime_ms))
-
-    def end_kept(self, scope: str, uptime_ms: int) -> None:
-        """Report a gap after the kept broadcasts of each publisher, if the peer has run for ``uptime_ms``."""
-        content = encode(uptime_ms) + encode(Dropped(scope, None, 1))
-        for publisher in [ALL_PUBLISHERS, *self.connection.queued_senders()]:
-            self.totals[scope] += 1
-            self.connection.send_broadcast_notice(content, publisher)
-        self.last_count = self.connection.sent_count
-
-    def notify(self, notice: Notice | ReplayNotice, publisher: int | None = None) -> None:
-        """Send a notice after the waiting broadcasts of ``publisher``. Without one, no later broadcast passes it."""
-        self.connection.send_broadcast_notice(encode(notice), publisher)
+    def report_behind_unwanted(self, scope: str, topic: str, skipped_s: float) -> None:
+        """A topic is wanted again. If its older broadcasts may still wait, report the skipped ones after those."""
+        if skipped_s >= self._unwanted.since_s(topic):
+            for publisher in self.connection.queued_senders():
+                self.notify(Dropped(scope, topic, 0), publisher)

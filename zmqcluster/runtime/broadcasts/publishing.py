@@ -20,6 +20,7 @@ from zmqcluster.core import Histories, Publisher, Route, Scheduler, encode, runn
 from zmqcluster.errors import LinkBusy
 from zmqcluster.node_log import RateLimit, log_fields
 from zmqcluster.protocol.replication.keys import Key
+from zmqcluster.runtime.broadcasts.greeting import release_if_heard
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import BYTES_MAX, SCOPE_BYTES_MAX, FirstBroadcasts
 from zmqcluster.runtime.broadcasts.protocol.ledger import Ledger
@@ -61,7 +62,7 @@ class Publishing(Publisher):
         self.links[link.node] = link
         if link.reads_stamps:
             self.replays[link.node] = ReplaySender(link, self.histories, self._scheduler, self.now_s)
-        link.connection.pace_publishers(link.can_pace and self.pacing.paces(link.node))
+        link.connection.pace_publishers(link.pace.can_pace and self.pacing.paces(link.node))
         if not link.is_hidden:
             self.has_published_alone = False
             self._warn_of_unkept()
@@ -162,7 +163,7 @@ class Publishing(Publisher):
         if busy is None:
             return
         recent_s = self.published_s - RECENT_S
-        receivers = [link for link in links if link.is_receiver(recent_s)]
+        receivers = [link for link in links if link.pace.is_receiver(recent_s)]
         if all(link.connection.buffered_bytes > BUSY_BYTES for link in receivers):
             raise LinkBusy(busy.node, f"{busy.connection.broadcast_bytes} bytes of broadcasts wait")
 
@@ -211,7 +212,7 @@ class Publishing(Publisher):
             self.pacing.on_calm(elapsed_ms)
             elapsed_ms = 0
         recent_s = self.published_s - RECENT_S
-        samples = {node: link.sample(recent_s) for node, link in self.links.items()}
+        samples = {node: link.pace.sample(recent_s, is_behind=link.is_behind) for node, link in self.links.items()}
         self.pacing.review(samples, self.heard_here_s >= recent_s, elapsed_ms)
         self.stop_reviews()
         if self.pacing.has_excused or any(sample.is_behind for sample in samples.values()):
@@ -219,13 +220,14 @@ class Publishing(Publisher):
         elif self.pacing.is_watching:
             self._review_after(max(REVIEW_MS, self.pacing.calm_left_ms))
         for link in list(self.links.values()):
-            paces = link.can_pace and self.pacing.paces(link.node)
+            paces = link.pace.can_pace and self.pacing.paces(link.node)
             waiting_bytes = link.connection.broadcast_bytes - link.conflation.unmarked_bytes
             if link.connection.paces_publishers and not paces and waiting_bytes > BUSY_BYTES:
                 self._warn_of_slow_node(link)
-            link.release_if_heard()
+            release_if_heard(link)
             link.close_gaps()
-            link.connection.pace_publishers(paces and not link.is_bystander(self.now_s()))
+            only_discards = link.is_behind and link.pace.is_bystander(self.now_s())
+            link.connection.pace_publishers(paces and not only_discards)
 
     def _warn_of_slow_node(self, link: Link) -> None:
         if self._warnings.allows(link.node, int(self.now_s() * 1000)):

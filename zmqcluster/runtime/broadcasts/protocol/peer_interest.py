@@ -1,7 +1,7 @@
 """The interest of one peer, as a publisher knows it. It ends with the session. See own_interest.py for the terms.
 
 A peer gets everything until it has said what it wants, so ignorance costs traffic, and never a message. Long broadcasts
-wait for its greeting instead: see ``Link.release``.
+wait for its greeting instead: see ../greeting.py.
 """
 
 from __future__ import annotations

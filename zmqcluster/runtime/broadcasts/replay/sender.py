@@ -129,7 +129,7 @@ class ReplaySender:
         self._is_awaiting = self._needs_mark and not self._is_down
         self._needs_mark = False
         if self._is_awaiting:
-            self._link.mark(self._mark_again, after=BUS_SENDER)
+            self._link.marks.send(self._mark_again, after=BUS_SENDER)
 
     # --- replays
 
@@ -162,7 +162,7 @@ class ReplaySender:
             self._link.notify(Replayed(*key, (), True), BUS_SENDER)
             self._await_question()
         elif parts:
-            self._link.mark(partial(self._step_later, 0.0, key), after=BUS_SENDER)
+            self._link.marks.send(partial(self._step_later, 0.0, key), after=BUS_SENDER)
         else:
             self._step_later(0.0, key)
 

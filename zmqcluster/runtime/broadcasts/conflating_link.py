@@ -1,0 +1,50 @@
+"""Conflation on a link: when the broadcasts are sent that were held for a peer that wants only the latest.
+
+    the window is full ──> a mark is sent, and broadcasts are held ──> the mark is reached ──> they are sent
+
+native/bus/conflation.pxi holds the broadcasts. It calls ``mark_window`` and ``send_due`` on the link itself, which is
+why this part of ``Link`` is a base class.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from zmqcluster.core import BroadcastLink, Conflation, PeerConnection
+from zmqcluster.runtime.broadcasts.marks import Marks
+
+__all__ = ["ConflatingLink"]
+
+
+class ConflatingLink(BroadcastLink):
+    """For ``held_number``, which is that of the previous session, see ``Conflation``."""
+
+    def __init__(self, connection: PeerConnection, held_number: int) -> None:
+        self.connection = connection
+        self.marks = Marks(connection)
+        self.conflation = Conflation()
+        self.conflation.held_number = held_number
+
+    def send_held(self, is_due: Callable[[str, str], bool]) -> None:
+        """Send the held broadcasts for which ``is_due(scope, topic)`` is true, whatever the window."""
+        self.send_all(self.conflation.take_matching(is_due))
+
+    def send_due(self) -> None:
+        """Send the held broadcasts that the window has room for."""
+        due = self.conflation.take_due()
+        self.send_all(due)
+        if due and self.conflation.is_window_full:
+            self.mark_window(due[-1].sender)
+
+    def mark_window(self, last_sender: int) -> None:
+        self.marks.send(self._on_window_read, after=last_sender)
+
+    def _on_window_read(self) -> None:
+        self.conflation.on_mark_reached()
+        self.send_due()
+
+    def drop_held(self) -> int:
+        """The session has ended. Return the ``held_number`` for the next one."""
+        held_number = self.conflation.held_number
+        self.conflation = Conflation()
+        return held_number
