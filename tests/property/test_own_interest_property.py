@@ -26,7 +26,7 @@ steps = st.sampled_from([*TOPICS, *["deliver", "answer"] * 3, "tick", "tick", "r
 
 
 def filter_of(topic: str) -> Filter:
-    return topic, False, False
+    return Filter(topic)
 
 
 class Pair:

@@ -8,6 +8,7 @@ from collections import deque
 
 from zmqcluster.commands.tap_lines import TappedBroadcast, TappedGap
 from zmqcluster.core import Delivery, Gap, Sink, current_scheduler
+from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.overload import report_overload
 
 __all__ = ["BACKLOG_MAX", "TapBacklog"]
@@ -22,8 +23,7 @@ class TapBacklog(Sink):
     """While it is full, further broadcasts are counted in one TappedGap."""
 
     def __init__(self, scope: str, pattern: str) -> None:
-        everything_matching = (pattern, True, False)
-        super().__init__((everything_matching,))
+        super().__init__((Filter(pattern, is_pattern=True),))
         self.scope = scope
         self.has_items = asyncio.Event()
         self._pattern = pattern

@@ -14,7 +14,7 @@ from zmqcluster.otp.registry_table import PartitionTable
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import FirstBroadcasts
 from zmqcluster.runtime.broadcasts.protocol.ledger import Ledger
-from zmqcluster.runtime.broadcasts.protocol.notices import LISTED, Dropped
+from zmqcluster.runtime.broadcasts.protocol.notices import LISTED, Dropped, Filter
 from zmqcluster.runtime.broadcasts.protocol.own_interest import OwnInterest, ToldInterest
 
 SEEDS_PER_BUG = 60  # at most
@@ -99,7 +99,7 @@ def restart_forgets_the_subscriptions(patch):
     def assume_that_it_has_them(interest, node, scope):
         on_publishes(interest, node, scope)
         if (interest, node, scope) in seen and scope in interest._scopes and interest._scopes[scope].is_routed:
-            interest._scopes[scope].told[node] = ToldInterest(LISTED, 0, {("any change", False, False): None})
+            interest._scopes[scope].told[node] = ToldInterest(LISTED, 0, {Filter("any change"): None})
         seen.add((interest, node, scope))
 
     patch.setattr(OwnInterest, "on_publishes", assume_that_it_has_them)
@@ -112,7 +112,7 @@ def one_that_leaves_cuts_off_the_rest(patch):
         remove(table, key, numbers)
         topics = table.on_change.func.__self__
         if topics.subscribers and topics.subscribers.is_routed and type(key) is str:
-            topics.driver.interest.release(topics.scope, (key, False, False))
+            topics.driver.interest.release(topics.scope, Filter(key))
 
     patch.setattr(PartitionTable, "_remove_numbers", release_at_once)
 

@@ -17,6 +17,7 @@ from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.core import BacklogSink, BaseBudget, Delivery, Gap, Scheduler, current_scheduler
 from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
+from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.overload import count_missed, report_overload
 
 __all__ = ["Receiver"]
@@ -39,7 +40,7 @@ class Receiver(BacklogSink):
         self._addressing = addressing_of(self._scheduler)
         self._topics = topics
         self._budget = _budget_of(self._scheduler)
-        filters = tuple((each.text, each.is_pattern, backlog.latest) for each in backlog.filters)
+        filters = tuple(Filter(each.text, each.is_pattern, backlog.latest) for each in backlog.filters)
         super().__init__(backlog, self._budget, filters)
         self.number = next(self._addressing.subscription_numbers)
         self.scope = topics.scope

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from zmqcluster.core import Sink
-from zmqcluster.runtime.broadcasts.protocol.notices import Filter
+from zmqcluster.runtime.broadcasts.protocol.notices import Filter, PlainFilter
 from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
 
 __all__ = ["Sinks"]
@@ -15,7 +15,7 @@ class Sinks:
     """The sinks of one scope on one node. One with several matching filters is returned once."""
 
     def __init__(self) -> None:
-        self._by_filter: dict[Filter, dict[Sink, None]] = {}
+        self._by_filter: dict[PlainFilter, dict[Sink, None]] = {}  # a plain tuple is quicker to make for a lookup
         self._patterns = PatternIndex()
 
     def __iter__(self) -> Iterator[Sink]:
@@ -27,10 +27,9 @@ class Sinks:
 
     def add(self, sink: Sink) -> None:
         for wanted in sink.filters:
-            text, is_pattern, _ = wanted
             self._by_filter.setdefault(wanted, {})[sink] = None
-            if is_pattern:
-                self._patterns.add(text)
+            if wanted.is_pattern:
+                self._patterns.add(wanted.text)
 
     def remove(self, sink: Sink) -> None:
         for wanted in sink.filters:
@@ -39,10 +38,9 @@ class Sinks:
                 self._forget(wanted)
 
     def _forget(self, wanted: Filter) -> None:
-        text, is_pattern, is_latest = wanted
         del self._by_filter[wanted]
-        if is_pattern and (text, True, not is_latest) not in self._by_filter:
-            self._patterns.remove(text)
+        if wanted.is_pattern and wanted._replace(is_latest=not wanted.is_latest) not in self._by_filter:
+            self._patterns.remove(wanted.text)
 
     def asking_for(self, wanted: Filter) -> Iterator[Sink]:
         return (sink for sink in self._by_filter.get(wanted, ()) if not sink.is_member)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from itertools import islice
+from typing import NamedTuple
 
 from zmqcluster.cluster.pubsub.subscription import MailboxSubscription, text_of
 from zmqcluster.ids import Pid
@@ -22,6 +23,11 @@ __all__ = ["SubscriberIndex"]
 log = logging.getLogger("zmqcluster.cluster")
 
 WARNINGS_MAX = 100  # about different topics
+
+
+class SubscribedTopic(NamedTuple):
+    subscription: MailboxSubscription  # that of the first subscriber
+    subscribers: list[Pid]
 
 
 class SubscriberIndex:
@@ -60,13 +66,13 @@ class SubscriberIndex:
     def filters(self) -> list[Filter]:
         return [next(iter(bag.values())).value.filter for bag in self._table.bags.values()]
 
-    def oldest(self, count: int) -> list[tuple[MailboxSubscription, list[Pid]]]:
+    def oldest(self, count: int) -> list[SubscribedTopic]:
         """Return at most ``count`` topics and patterns, each with at most as many subscribers. For any thread."""
         found = []
         for bag in list(islice(self._table.bags.values(), count)):
             entries = list(islice(bag.values(), count))
             if entries:
-                found.append((entries[0].value, [pid for pid, _ in entries]))
+                found.append(SubscribedTopic(entries[0].value, [pid for pid, _ in entries]))
         return found
 
     def topics_count(self) -> int:
@@ -79,10 +85,10 @@ class SubscriberIndex:
         return [self._subscribers_of(key) for key in self._keys_of(wanted)]
 
     def _keys_of(self, wanted: Filter) -> list[Key]:
-        text, is_pattern, is_latest = wanted
-        if is_latest:
+        text = wanted.text
+        if wanted.is_latest:
             return []
-        if not is_pattern:
+        if not wanted.is_pattern:
             return [key for key in (text, *self._enum_keys.get(text, ())) if key in self._table.bags]
         if text in self._pattern_keys:
             return [self._pattern_keys[text]]
@@ -108,11 +114,12 @@ class SubscriberIndex:
         self._subscribers.pop(key, None)
         decoded = decode_key(key)
         if type(decoded) is tuple:
-            self._on_pattern_change(decoded[1], key)
-            return decoded[1], True, False
+            _, pattern = decoded  # see ``MailboxSubscription.key``
+            self._on_pattern_change(pattern, key)
+            return Filter(pattern, is_pattern=True)
         if type(decoded) is not str:
             self._on_enum_change(text_of(decoded), key)
-        return text_of(decoded), False, False
+        return Filter(text_of(decoded))
 
     def _on_pattern_change(self, pattern: str, key: Key) -> None:
         if key in self._table.bags:
@@ -139,7 +146,7 @@ class SubscriberIndex:
             self._warn_once(f"the subscription to {subscription.topic!r:.100} is taken literally: {advice}")
 
     def _warn_of_near_miss(self, topic: str, own_key: Key) -> None:
-        for key in self._keys_of((text_of(topic), False, False)):
+        for key in self._keys_of(Filter(text_of(topic))):
             if key != own_key:
                 self._warn_once(
                     f"a broadcast to {topic!r:.100} does not reach the subscribers of {decode_key(key)!r:.100}, "

@@ -7,6 +7,7 @@ from typing import Any
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.frozen import frozen
+from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.broadcasts.protocol.patterns import check_pattern
 
 __all__ = ["MailboxSubscription", "check_topic", "text_of"]
@@ -55,9 +56,9 @@ class MailboxSubscription:
         return self.topic
 
     @property
-    def filter(self) -> tuple[str, bool, bool]:
+    def filter(self) -> Filter:
         """What the publishers are asked for."""
-        return text_of(self.topic), self.is_pattern, False
+        return Filter(text_of(self.topic), self.is_pattern)
 
     def likely_mistake(self) -> str | None:
         """Return advice, if this is written as for another message bus, and will probably never get a message."""

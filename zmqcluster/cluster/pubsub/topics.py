@@ -181,11 +181,10 @@ class Topics(ScopeRoutes):
             self._invalidate_matches(changed)
 
     def _cached_candidates(self, wanted: Filter) -> Collection[str]:
-        text, is_pattern, _ = wanted
-        if is_pattern:
-            return self._cached_topics.candidates(text)
-        if text in self.cache:
-            return [text]
+        if wanted.is_pattern:
+            return self._cached_topics.candidates(wanted.text)
+        if wanted.text in self.cache:
+            return [wanted.text]
         return []
 
     # --- called by the core
@@ -268,15 +267,14 @@ class Topics(ScopeRoutes):
                 subscribers.report_gap(gap)
 
     def latest_broadcasts(self, wanted: Filter) -> dict[str | None, float]:
-        text, is_pattern, _ = wanted
         topics = self._cached_candidates(wanted)
         if len(topics) > INVALIDATED_MAX:
             return {None: self._latest_s()}
-        if is_pattern:
-            topics = [topic for topic in topics if matches(text, topic)]
+        if wanted.is_pattern:
+            topics = [topic for topic in topics if matches(wanted.text, topic)]
         latest_s: dict[str | None, float] = {topic: self.cache[topic].published_s for topic in topics}
         for topic, time_s in self._members_s.items():
-            if topic == text or (is_pattern and matches(text, topic)):
+            if topic == wanted.text or (wanted.is_pattern and matches(wanted.text, topic)):
                 latest_s[topic] = max(time_s, latest_s.get(topic, -inf))
         latest_s[None] = self._uncached_s
         return latest_s

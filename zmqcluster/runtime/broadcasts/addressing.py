@@ -29,6 +29,7 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
     JOINED,
     LEAVING,
     LEFT,
+    Filter,
     Handled,
     QueueMember,
     RetainedWanted,
@@ -200,7 +201,7 @@ class Addressing(BaseAddressing):
         routes = self._scheduler.routes.get(member.scope)
         if routes is None:
             return self._publishing.latest_s.get(member.scope, -inf)
-        return max(routes.latest_broadcasts((member.topic, member.is_pattern, False)).values(), default=-inf)
+        return max(routes.latest_broadcasts(Filter(member.topic, member.is_pattern)).values(), default=-inf)
 
     def _catch_up(self, member: QueueTableMember, since_s: float) -> None:
         """A member is older than its session. Its queue gets the first broadcasts that it lacks, and then a gap."""

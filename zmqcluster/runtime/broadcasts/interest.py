@@ -68,7 +68,7 @@ class InterestDriver:
 
     def want(self, scope: str, wanted: Filter) -> None:
         now_s = self._now_s()
-        can_be_published = encodable(wanted[0]) == wanted[0]
+        can_be_published = encodable(wanted.text) == wanted.text
         if can_be_published and self._own.want(scope, wanted, now_s):
             self._ledger.on_widened(scope, now_s)
             self.send_updates()  # at once, so that it precedes a message that asks a publisher to broadcast
@@ -180,14 +180,16 @@ class InterestDriver:
         link.interest.on_interest(interest, now_s)
         link.send_held(link.interest.is_not_conflated)  # none may stay behind a newer broadcast, sent or skipped
         self._publishing.review_if_behind(link)
+        added = [Filter(*each) for each in interest.added]
+        removed = [Filter(*each) for each in interest.removed]
         widened: Iterable[Filter | None] = ()
         if before != EVERYTHING:
-            widened = (None,) if interest.extent == EVERYTHING else interest.added
+            widened = (None,) if interest.extent == EVERYTHING else added
         skipped = []
         for wanted in widened:
             skipped_s = self._skipped_s(link, scope, wanted)
             if skipped_s > -inf:
-                skipped.append((wanted, int((now_s - skipped_s) * 1000)))
+                skipped.append((None if wanted is None else wanted.plain, int((now_s - skipped_s) * 1000)))
         if NOTHING in (before, interest.extent):  # its scope starts with our filters, which precede the answer
             self._own.on_peer_scopes_changed(link.node)
             self.send_updates()
@@ -195,12 +197,12 @@ class InterestDriver:
             self._publishing.replays[link.node].on_widened(scope, has_skipped=bool(skipped))
         link.notify(Confirmed(scope, tuple(skipped)))
         is_narrower = before == EVERYTHING or interest.extent == NOTHING
-        link.on_narrowed([ALL_TOPICS] if is_narrower else interest.removed, now_s)
+        link.on_narrowed([ALL_TOPICS] if is_narrower else removed, now_s)
         routes = self._scheduler.routes.get(scope)
         if interest.extent != before:
             self._publishing.on_links_changed()
         elif routes is not None:
-            for changed in (*interest.added, *interest.removed):
+            for changed in added + removed:
                 routes.on_peer_filter_changed(changed)
 
     def _skipped_s(self, link: Link, scope: str, wanted: Filter | None) -> float:

@@ -21,10 +21,15 @@ __all__ = ["STARTING_S", "FirstSession", "plan_first_session", "uptime_to_report
 STARTING_S = 10.0
 
 
+class FirstSend(NamedTuple):
+    broadcast: KeptBroadcast
+    uptime_s: float
+
+
 class FirstSession(NamedTuple):
     """Each time is the uptime from which the peer takes a broadcast, or reports a gap in a scope."""
 
-    sends: list[tuple[KeptBroadcast, float]]
+    sends: list[FirstSend]
     gaps_before_s: dict[str, float]
     gaps_after_s: dict[str, float]  # after the broadcasts that are sent
 
@@ -56,8 +61,8 @@ def plan_first_session(
         # A flood is not sent in vain to a node that seems too young. If it is not, it reports the gap anyway.
         is_left_to_peer = each.scope not in gaps_s
         if is_left_to_peer or peer_uptime_s >= needed_s:
-            sends.append((each, needed_s))
-    sent_scopes = {each.scope for each, _ in sends}
+            sends.append(FirstSend(each, needed_s))
+    sent_scopes = {each.broadcast.scope for each in sends}
     gaps_after_s = {scope: gap_s for scope, gap_s in gaps_s.items() if scope in sent_scopes}
     gaps_before_s = {scope: gap_s for scope, gap_s in gaps_s.items() if scope not in sent_scopes}
     return FirstSession(sends, gaps_before_s, gaps_after_s)

@@ -227,7 +227,7 @@ class Ledger:
         ]
         return [
             *totals,
-            *(SendKept(node, each, _ms(needed_s)) for each, needed_s in plan.sends),
+            *(SendKept(node, each.broadcast, _ms(each.uptime_s)) for each in plan.sends),
             *(EndOfKept(node, scope, _ms(gap_s)) for scope, gap_s in plan.gaps_after_s.items()),
         ]
 

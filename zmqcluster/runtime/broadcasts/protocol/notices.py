@@ -5,6 +5,8 @@ The head of a broadcast itself is the tuple (name of the scope, key, skipped pid
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from zmqcluster.core import message
 from zmqcluster.frozen import frozen
 from zmqcluster.protocol.replication.keys import Key
@@ -12,12 +14,25 @@ from zmqcluster.protocol.replication.keys import Key
 __all__ = [
     "ALL_TOPICS", "ATTENDEES_MAX", "EVERYTHING", "FIRST_USE", "JOINED", "LEAVING", "LEFT", "LISTED", "NOTHING",
     "Attendance", "Confirmed", "Departed", "Discarding", "Dropped", "Filter", "Greeting", "Handled", "Inquiry",
-    "Interest", "Listening", "Mark", "MarkReached", "Notice", "QueueMember", "RetainedWanted", "Retaining", "Total",
-    "is_well_formed",
+    "Interest", "Listening", "Mark", "MarkReached", "Notice", "PlainFilter", "QueueMember", "RetainedWanted",
+    "Retaining", "Total", "is_well_formed",
 ]
 
-Filter = tuple[str, bool, bool]  # a text; whether it is a pattern; whether only the latest of each topic is wanted
-ALL_TOPICS: Filter = (">", True, False)
+
+class Filter(NamedTuple):
+    """A topic or a pattern that a node wants."""
+
+    text: str
+    is_pattern: bool = False
+    is_latest: bool = False  # only the latest broadcast of each topic is wanted
+
+    @property
+    def plain(self) -> PlainFilter:
+        return self.text, self.is_pattern, self.is_latest
+
+
+PlainFilter = tuple[str, bool, bool]  # in a notice, a Filter is a plain tuple
+ALL_TOPICS = Filter(">", is_pattern=True)
 
 # The states of the member of a queue.
 JOINED = "joined"
@@ -100,8 +115,8 @@ class Interest:
 
     scope: str
     extent: str
-    added: tuple[Filter, ...]
-    removed: tuple[Filter, ...]
+    added: tuple[PlainFilter, ...]
+    removed: tuple[PlainFilter, ...]
 
 
 @message(tag="broadcast.confirmed")
@@ -114,7 +129,7 @@ class Confirmed:
     """
 
     scope: str
-    skipped: tuple[tuple[Filter | None, int], ...]
+    skipped: tuple[tuple[PlainFilter | None, int], ...]
 
 
 @message(tag="broadcast.discarding")

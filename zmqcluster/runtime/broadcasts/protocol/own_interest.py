@@ -48,10 +48,9 @@ GREETED_SCOPES_MAX = 256  # with more, a greeting names none, so the peer sends 
 
 
 def filter_bytes(wanted: Filter) -> int:
-    text = wanted[0]
-    if len(text) > FILTER_LENGTH_MAX:
+    if len(wanted.text) > FILTER_LENGTH_MAX:
         return FILTERS_BYTES_MAX + 1
-    return FILTER_BYTES + len(text)
+    return FILTER_BYTES + len(wanted.text)
 
 
 class Wish(NamedTuple):
@@ -279,11 +278,12 @@ class OwnInterest:
         sent = told.unconfirmed.popleft()
         missed = []
         later = _later_filters(told) if confirmed.skipped else []
-        for wanted, ago_ms in confirmed.skipped:
+        for plain, ago_ms in confirmed.skipped:
             skipped_s = now_s - ago_ms / 1000  # never too early, because the answer has taken some time
-            if wanted is None:
+            if plain is None:
                 missed += _wishes_between(name, scope, told.confirmed, skipped_s)
                 continue
+            wanted = Filter(*plain)
             # The broadcasts now resume for later wishes too, so their gap is here, and not only at their own answer.
             for each in (wanted, *(other for other in later if _may_overlap(wanted, other))):
                 if each in scope.filters and scope.filters[each].time_s <= skipped_s:
@@ -339,20 +339,19 @@ def _may_update(told: ToldInterest, extent: str) -> bool:
 
 def _later_filters(told: ToldInterest) -> list[Filter]:
     """Return the first of the filters that the peer has yet to confirm."""
-    added = (each for sent in told.unconfirmed for each in sent.notice.added)
+    added = (Filter(*each) for sent in told.unconfirmed for each in sent.notice.added)
     return list(islice(chain(added, told.changed), UNCONFIRMED_MAX))
 
 
 def _may_overlap(one: Filter, other: Filter) -> bool:
-    (text, is_pattern, _), (other_text, is_other_pattern, _) = one, other
-    if is_pattern and is_other_pattern:
-        pairs = zip(text.split("."), other_text.split("."), strict=False)
-        return all(pair[0] == pair[1] or ONE in pair or REST in pair for pair in pairs)
-    if is_pattern:
-        return matches(text, other_text)
-    if is_other_pattern:
-        return matches(other_text, text)
-    return text == other_text
+    if one.is_pattern and other.is_pattern:
+        pairs = zip(one.text.split("."), other.text.split("."), strict=False)
+        return all(token == other_token or {token, other_token} & {ONE, REST} for token, other_token in pairs)
+    if one.is_pattern:
+        return matches(one.text, other.text)
+    if other.is_pattern:
+        return matches(other.text, one.text)
+    return one.text == other.text
 
 
 def _told(extent: str) -> ToldInterest:
@@ -383,6 +382,6 @@ def _parts(filters: Iterable[Filter]) -> Iterator[list[Filter]]:
 
 
 def _notice(name: str, extent: str, changed: list[Filter], filters: dict[Filter, Wish]) -> Interest:
-    added = tuple(each for each in changed if each in filters)
-    removed = tuple(each for each in changed if each not in filters)
+    added = tuple(each.plain for each in changed if each in filters)
+    removed = tuple(each.plain for each in changed if each not in filters)
     return Interest(name, extent, added, removed)

@@ -26,19 +26,17 @@ class Filters:
     index: PatternIndex = field(default_factory=PatternIndex)
 
     def add(self, wanted: Filter, since_s: float) -> None:
-        text, is_pattern, _ = wanted
-        if is_pattern:
-            self.patterns.setdefault(text, since_s)
-            self.index.add(text)
+        if wanted.is_pattern:
+            self.patterns.setdefault(wanted.text, since_s)
+            self.index.add(wanted.text)
         else:
-            self.topics.setdefault(text, since_s)
+            self.topics.setdefault(wanted.text, since_s)
 
     def remove(self, wanted: Filter) -> None:
-        text, is_pattern, _ = wanted
-        if not is_pattern:
-            self.topics.pop(text, None)
-        elif self.patterns.pop(text, None) is not None:
-            self.index.remove(text)
+        if not wanted.is_pattern:
+            self.topics.pop(wanted.text, None)
+        elif self.patterns.pop(wanted.text, None) is not None:
+            self.index.remove(wanted.text)
 
     def since_s(self, topic: str) -> float:
         since_s = self.topics.get(topic, inf)
@@ -61,8 +59,7 @@ class Wanted:
     latest: Filters = field(default_factory=Filters)
 
     def filters_for(self, wanted: Filter) -> Filters:
-        _, _, is_latest = wanted
-        return self.latest if is_latest else self.complete
+        return self.latest if wanted.is_latest else self.complete
 
 
 class PeerInterest:
@@ -82,9 +79,9 @@ class PeerInterest:
         if interest.extent == EVERYTHING and wanted.extent != EVERYTHING:
             wanted = Wanted(EVERYTHING, everything_since_s=now_s)
         since_s = wanted.everything_since_s if wanted.extent == EVERYTHING else now_s
-        for each in interest.removed:
+        for each in map(Filter._make, interest.removed):
             wanted.filters_for(each).remove(each)
-        for each in interest.added:
+        for each in map(Filter._make, interest.added):
             wanted.filters_for(each).add(each, since_s)
         wanted.extent = interest.extent
         self._scopes[interest.scope] = wanted

@@ -235,7 +235,7 @@ def replay_own_past(subscriber: ReplayTarget, history: History, node: str, now_s
         subscriber.scope, history.newest_number, history.newest_s, is_replayable=True, is_sent=False
     )
     hole.locate(position, now_s, Window(0.0, subscriber.past_s, subscriber.replay_s))
-    matcher = matcher_of([wanted[:2] for wanted in subscriber.filters])
+    matcher = matcher_of([(wanted.text, wanted.is_pattern) for wanted in subscriber.filters])
     for item in select_items(history, question_for(holes), matcher):
         if item is not None:
             take_item(item, node, holes, holes)

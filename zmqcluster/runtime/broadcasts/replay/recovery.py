@@ -20,7 +20,7 @@ from zmqcluster.core import Delivery, Gap
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.ledger import PeerAccount
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
-from zmqcluster.runtime.broadcasts.replay.protocol.hole import Held, Hole, Window
+from zmqcluster.runtime.broadcasts.replay.protocol.hole import Arrival, Hole, Window
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
     ANSWER,
     CONFIRMATION,
@@ -30,6 +30,7 @@ from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
     Positions,
     PositionWanted,
     Replayed,
+    ReplayKind,
     ReplayWanted,
 )
 
@@ -103,7 +104,7 @@ class Recovery:
         self._lost_place = 0  # of the end of the last session
         self._unconfirmed: dict[ReplayTarget, None] = {}
         self._locating: deque[list[ReplayTarget]] = deque()  # by unanswered PositionWanted
-        self._asked: dict[tuple[str, bool], dict[ReplayTarget, Hole]] = {}  # by scope and ``latest``
+        self._asked: dict[ReplayKind, dict[ReplayTarget, Hole]] = {}
         self._confirmation: Positions | None = None  # until the Confirmed that follows it
         self._arrivals_count = 0
         self._last_held: object = None
@@ -239,29 +240,29 @@ class Recovery:
 
     def _ask(self) -> None:
         """Ask for the holes that have a position, unless an earlier question of their kind is being answered."""
-        due: dict[tuple[str, bool], dict[ReplayTarget, Hole]] = {}
+        due: dict[ReplayKind, dict[ReplayTarget, Hole]] = {}
         for subscriber, hole in self.holes.items():
-            key = (subscriber.scope, _wants_latest(subscriber))
-            if hole.until_number is not None and key not in self._asked:
-                due.setdefault(key, {})[subscriber] = hole
-        for key, holes in due.items():
+            kind = ReplayKind(subscriber.scope, _wants_latest(subscriber))
+            if hole.until_number is not None and kind not in self._asked:
+                due.setdefault(kind, {})[subscriber] = hole
+        for kind, holes in due.items():
             if self.link is not None:  # an earlier question may have found the connection broken
-                self._asked[key] = holes
+                self._asked[kind] = holes
                 self.link.notify(question_for(holes))
 
     def on_replayed(self, notice: Replayed) -> None:
-        key = (notice.scope, notice.latest)
-        holes = self._asked.get(key)
+        kind = ReplayKind(notice.scope, notice.latest)
+        holes = self._asked.get(kind)
         if holes is None:
             return
         by_topic: dict[str, list[ReplayTarget]] = {"": list(holes)}
         for item in notice.items:
-            topic = item[0]
+            topic, _, _, _, _ = item
             if topic not in by_topic:
                 by_topic[topic] = [each for each in self._surroundings.sinks_of(notice.scope, topic) if each in holes]
             take_item(item, self._node, by_topic[topic], holes)
         if notice.is_last:
-            del self._asked[key]
+            del self._asked[kind]
             self._number = max([self._number, *(hole.until_number or 0 for hole in holes.values())])
             self._end(holes, Hole.close)
             self._ask()
@@ -299,13 +300,13 @@ class Recovery:
         """The publisher has ended."""
         self._end(self.holes, Hole.release)
 
-    def _end(self, subscribers: Iterable[ReplayTarget], take: Callable[[Hole], list[Held]]) -> None:
+    def _end(self, subscribers: Iterable[ReplayTarget], take: Callable[[Hole], list[Arrival]]) -> None:
         ended = list(subscribers)
         self._release(ended, take)
         for subscriber in ended:
             self._drop_hole(subscriber)
 
-    def _release(self, subscribers: Iterable[ReplayTarget], take: Callable[[Hole], list[Held]]) -> None:
+    def _release(self, subscribers: Iterable[ReplayTarget], take: Callable[[Hole], list[Arrival]]) -> None:
         """They get the held messages in the order of their arrival, as they would have got live ones."""
         subscribers = list(subscribers)
         has_held = any(self.holes[each].held for each in subscribers)
@@ -325,7 +326,7 @@ class Recovery:
 def question_for(holes: Mapping[ReplayTarget, Hole]) -> ReplayWanted:
     """Return the question that covers these holes, which are of one scope and kind."""
     first = next(iter(holes))
-    filters = tuple(dict.fromkeys(wanted[:2] for each in holes for wanted in each.filters))
+    filters = tuple(dict.fromkeys((wanted.text, wanted.is_pattern) for each in holes for wanted in each.filters))
     wanted = ReplayWanted(
         first.scope,
         _wants_latest(first),
@@ -356,8 +357,7 @@ def take_item(
 
 
 def _wants_latest(subscriber: ReplayTarget) -> bool:
-    _, _, latest = subscriber.filters[0]
-    return latest
+    return subscriber.filters[0].is_latest
 
 
 def _size_bytes(item: Delivery | Gap) -> int:

@@ -25,6 +25,7 @@ from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
     Item,
     Positions,
     Replayed,
+    ReplayKind,
     ReplayWanted,
 )
 from zmqcluster.runtime.broadcasts.replay.protocol.selection import matcher_of, select_items
@@ -53,7 +54,7 @@ class ReplaySender:
         self._histories = histories
         self._scheduler = scheduler
         self._now_s = now_s
-        self._replays: dict[tuple[str, bool], Replay] = {}  # by scope and ``latest``
+        self._replays: dict[ReplayKind, Replay] = {}
         self._is_awaiting = False  # a mark is on its way, before which the node may ask
         self._needs_mark = False
         self._progress_s = -inf
@@ -72,19 +73,19 @@ class ReplaySender:
 
     def open(self, *, sends_first: bool, doubted_scopes: Iterable[str] = ()) -> None:
         """The node gets broadcasts from now on. In ``doubted_scopes`` it has missed those of a third node."""
-        used = [(scope, each) for scope, each in self._histories.by_scope.items() if each.newest_number]
-        used.sort(key=lambda pair: pair[1].newest_number)
+        used = {scope: each for scope, each in self._histories.by_scope.items() if each.newest_number}
+        scopes = sorted(used, key=lambda scope: used[scope].newest_number)
         since_s = self._link.account.lost_s - UNNOTICED_S_MAX
         # A hidden node gets the first broadcasts one round trip later, and may discard some as older than itself.
         sends_all = sends_first and not self._link.is_hidden
         positions = [
             _position(
                 scope,
-                history,
-                is_replayable=history.unnumbered_s <= since_s and scope not in doubted_scopes,
-                is_sent=sends_all and history.is_complete,
+                used[scope],
+                is_replayable=used[scope].unnumbered_s <= since_s and scope not in doubted_scopes,
+                is_sent=sends_all and used[scope].is_complete,
             )
-            for scope, history in used[-SCOPES_MAX:]
+            for scope in scopes[-SCOPES_MAX:]
         ]
         will_follow = sends_first and self._histories.is_starting
         self._tell(OPENING, positions, is_in_order=not will_follow)
@@ -135,36 +136,36 @@ class ReplaySender:
 
     def on_wanted(self, wanted: ReplayWanted) -> None:
         """A node asks again only after the last part. So a question during a replay is ignored."""
-        key = (wanted.scope, wanted.latest)
-        if key not in self._replays and wanted.scope in self._histories.by_scope:
-            self._replays[key] = Replay(wanted)
+        kind = ReplayKind(wanted.scope, wanted.latest)
+        if kind not in self._replays and wanted.scope in self._histories.by_scope:
+            self._replays[kind] = Replay(wanted)
             self._progress_s = self._now_s()
-            self._step_later(0.0, key)
+            self._step_later(0.0, kind)
 
-    def _step_later(self, delay_s: float, key: tuple[str, bool]) -> None:
-        self._scheduler.loop.call_later(delay_s, self._step, key, context=self._scheduler.context.copy())
+    def _step_later(self, delay_s: float, kind: ReplayKind) -> None:
+        self._scheduler.loop.call_later(delay_s, self._step, kind, context=self._scheduler.context.copy())
 
-    def _step(self, key: tuple[str, bool]) -> None:
-        replay = self._replays.get(key)
+    def _step(self, kind: ReplayKind) -> None:
+        replay = self._replays.get(kind)
         if replay is None:
             return
         if self._link.connection.direct_bytes_before(BUS_SENDER) > BUFFERED_BYTES_MAX:
-            self._step_later(RETRY_S, key)
+            self._step_later(RETRY_S, kind)
             return
         self._progress_s = self._now_s()
         if replay.items is None:
             replay.items = self._select(replay.wanted)
         parts, is_complete = _next_window(replay.items)
         for part in parts:
-            self._link.notify(Replayed(*key, part, False), BUS_SENDER)
+            self._link.notify(Replayed(kind.scope, kind.latest, part, False), BUS_SENDER)
         if is_complete:
-            self._replays.pop(key, None)
-            self._link.notify(Replayed(*key, (), True), BUS_SENDER)
+            self._replays.pop(kind, None)
+            self._link.notify(Replayed(kind.scope, kind.latest, (), True), BUS_SENDER)
             self._await_question()
         elif parts:
-            self._link.marks.send(partial(self._step_later, 0.0, key), after=BUS_SENDER)
+            self._link.marks.send(partial(self._step_later, 0.0, kind), after=BUS_SENDER)
         else:
-            self._step_later(0.0, key)
+            self._step_later(0.0, kind)
 
     def _select(self, wanted: ReplayWanted) -> Iterator[Item | None]:
         scope = wanted.scope

@@ -17,7 +17,7 @@ from zmqcluster.runtime.broadcasts.protocol.own_interest import (
 
 
 def topic(text: str) -> Filter:
-    return text, False, False
+    return Filter(text)
 
 
 ORDERS = topic("orders.new")
@@ -249,7 +249,7 @@ def test_a_broadcast_that_was_skipped_after_the_start_of_a_scope_is_missed() -> 
 
 
 def test_a_later_filter_has_its_gap_where_its_broadcasts_resume(own: OwnInterest) -> None:
-    all_orders = ("orders.*", True, False)
+    all_orders = Filter("orders.*", is_pattern=True)
     for each in (all_orders, ORDERS, REFUNDS):
         own.want("shop", each, 5.0)
         flush(own, 5.0)

@@ -19,9 +19,12 @@ from typing import NamedTuple
 from zmqcluster.core import Delivery, Gap
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import HistoryPosition, ReplayWanted
 
-__all__ = ["Held", "Hole", "Window"]
+__all__ = ["Arrival", "Hole", "Window"]
 
-Held = tuple[int, Delivery | Gap]  # with its place among all arrivals from that publisher
+
+class Arrival(NamedTuple):
+    place: int  # among all arrivals from that publisher
+    item: Delivery | Gap
 
 
 class Window(NamedTuple):
@@ -55,7 +58,7 @@ class Hole:
         self.oldest_s = -inf
         self.began_s = -inf
         self.is_empty = False
-        self.held: list[Held] = []
+        self.held: list[Arrival] = []
         self._publisher = publisher
         self._numbered: deque[Delivery] = deque()  # of the held ones
         self._after_unknown: set[int] = set()  # the numbers of those before which a message may be missing
@@ -124,7 +127,7 @@ class Hole:
     # --- arrivals. These return what the subscription gets now
 
     def hold(self, place: int, item: Delivery | Gap) -> None:
-        self.held.append((place, item))
+        self.held.append(Arrival(place, item))
         if isinstance(item, Gap) or not _number_of(item):
             return
         self._numbered.append(item)
@@ -185,15 +188,15 @@ class Hole:
 
     # --- closing. These return what the subscription gets now, with the places by which several holes are merged
 
-    def close(self) -> list[Held]:
+    def close(self) -> list[Arrival]:
         """The replay has ended, or none is needed."""
         self.number = max(self.number, self.until_number or 0)
         return self.release()
 
-    def release(self) -> list[Held]:
+    def release(self) -> list[Arrival]:
         """Return all that it holds, apart from the messages that the subscription has had."""
-        items: list[Held] = [(0, gap) for gap in self._after_gap([])]
-        items += [(place, item) for place, item in self.held if not 0 < _number_of(item) <= self.number]
+        items: list[Arrival] = [Arrival(0, gap) for gap in self._after_gap([])]
+        items += [each for each in self.held if not 0 < _number_of(each.item) <= self.number]
         if self._numbered:
             self.number = max(self.number, self._numbered[-1].number)
         self.held = []
@@ -201,17 +204,17 @@ class Hole:
         self._after_unknown = set()
         return items
 
-    def give_up(self, gap: Gap) -> list[Held]:
+    def give_up(self, gap: Gap) -> list[Arrival]:
         """No replay will come in time. Return what it holds, with a gap wherever a message may be missing."""
         after_unknown = self._after_unknown
         has_open_end = self._run is not HeldRun.LIVE or not self._numbered
-        items: list[Held] = []
+        items: list[Arrival] = []
         for place, item in self.release():
             if _number_of(item) in after_unknown:
-                items.append((place, gap))
-            items.append((place, item))
+                items.append(Arrival(place, gap))
+            items.append(Arrival(place, item))
         if has_open_end:
-            items.append((items[-1][0] if items else 0, gap))
+            items.append(Arrival(items[-1].place if items else 0, gap))
         self.number = max(self.number, self.until_number or 0)
         self._run = None
         return items

@@ -6,6 +6,7 @@ All times in seconds are of the publisher's monotonic clock. The subscriber comp
 from __future__ import annotations
 
 from math import isfinite, isnan
+from typing import NamedTuple
 
 from zmqcluster.core import message
 from zmqcluster.frozen import frozen
@@ -19,6 +20,7 @@ __all__ = [
     "Item",
     "PositionWanted",
     "Positions",
+    "ReplayKind",
     "ReplayNotice",
     "ReplayWanted",
     "Replayed",
@@ -35,7 +37,15 @@ FILTERS_MAX = 64  # in one question
 # A topic, a number, the time of ``publish`` in nanoseconds, the time of routing, and one of these:
 # - the payload, which is empty if it was not kept;
 # - a count: this message of the topic is not sent, nor any earlier one. The empty topic stands for any.
+# It is a plain tuple, as on the wire, because a replay makes one for each message.
 Item = tuple[str, int, int, float, bytes | int]
+
+
+class ReplayKind(NamedTuple):
+    """A session has at most one replay of each kind at a time."""
+
+    scope: str
+    latest: bool
 
 
 @message(tag="replay.position")

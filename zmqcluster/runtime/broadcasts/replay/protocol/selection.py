@@ -14,6 +14,7 @@ from functools import lru_cache
 from operator import itemgetter
 
 from zmqcluster.core import Delivery, History
+from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.broadcasts.protocol.peer_interest import Filters
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import Item, ReplayWanted
 
@@ -27,7 +28,7 @@ def matcher_of(filters: Iterable[tuple[str, bool]]) -> Callable[[str], bool]:
     """Return a function that says whether a topic matches one of these texts and patterns."""
     known = Filters()
     for text, is_pattern in filters:
-        known.add((text, is_pattern, False), since_s=0.0)
+        known.add(Filter(text, is_pattern), since_s=0.0)
     return lambda topic: known.since_s(topic) == 0.0
 
 
@@ -72,6 +73,7 @@ def _item(message: Delivery, content: bytes | int) -> Item:
 
 
 def _count_of(item: Item | None) -> int:
-    if item is None or isinstance(item[4], bytes):
+    if item is None:
         return 0
-    return item[4]
+    _topic, _number, _time_ns, _routed_s, content = item
+    return 0 if isinstance(content, bytes) else content
