@@ -16,7 +16,6 @@ from zmqcluster.errors import ConfigError, ConnectionFailed
 from zmqcluster.ids import NodeName
 from zmqcluster.monitoring.peer_endpoints import endpoints_of
 from zmqcluster.own_command import own_command
-from zmqcluster.protocol.session.handshake import DIALS
 from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.run_node import run_in_new_loop
@@ -61,7 +60,7 @@ def run_hidden_node(
 
 def _dialling_node(**options: Any) -> Node:
     made = Node(**options)
-    made.capabilities = (*made.capabilities, DIALS)
+    made._become_dialling_only()
     return made
 
 

@@ -284,7 +284,7 @@ def _register_bytearray() -> None:
     register_declared(bytearray)
     shape = MESSAGE_TYPES[bytearray].shape
     assert isinstance(shape, LibraryShape)
-    shape.take = _bytearray_parts
+    shape.take_parts_with(_bytearray_parts)
 
 
 _register_bytearray()

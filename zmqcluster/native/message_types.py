@@ -19,7 +19,6 @@ from zmqcluster.frozen import frozen, has_deferred_init
 from zmqcluster.native.annotations import Scope, local_names, signature
 from zmqcluster.native.extension_types import TO_PAYLOAD
 from zmqcluster.native.json_number import NUMBER_SHAPE, NUMBER_TAG, Number
-from zmqcluster.native.notes import DETAIL, LAYOUT
 from zmqcluster.native.shapes.custom_shape import CustomShape, hook_advice
 from zmqcluster.native.shapes.dataclass_shape import DataclassShape
 from zmqcluster.native.shapes.library_shape import COLLECTIONS, EMPTY_WHEN_CALLED, FACTORIES, library_shape
@@ -308,8 +307,8 @@ def _message_type(cls: type, tag: str, is_declared: bool) -> MessageType | None:
     positional = None if is_declared else _positional_type(cls, tag)
     if shape is None:
         return positional
-    if positional is not None:  # values of this class can be read without their notes
-        shape.rank = DETAIL if shape.has_hooks else LAYOUT
+    if positional is not None:
+        shape.make_notes_optional()
     return MessageType(tag, cls, shape.names, shape=shape, is_declared=is_declared)
 
 

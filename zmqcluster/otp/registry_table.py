@@ -116,6 +116,9 @@ class PartitionTable:
     numbers: Iterator[int] = field(default_factory=count)
     on_change: Callable[[Key], None] | None = None  # called when the bag of a key has changed
 
+    def call_on_change(self, callback: Callable[[Key], None]) -> None:
+        self.on_change = callback
+
     def add_duplicate(self, key: Key, entry: Entry) -> None:
         """Add an entry of a process that is in ``owned``."""
         number, owned = next(self.numbers), self.owned[entry.pid]

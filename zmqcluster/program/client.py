@@ -30,7 +30,6 @@ from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.current_test import CurrentTest
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.node import Node
-from zmqcluster.runtime.node_identity import of_client
 from zmqcluster.runtime.node_options import NodeOptions
 
 if TYPE_CHECKING:
@@ -149,7 +148,7 @@ class Client(Background):
         self._given.check_client()
         options, shutdown_s = client_options(self._given.options)
         node = Node(**options)
-        node.capabilities = of_client(node.capabilities)
+        node._become_client()
         return self._joined(node, shutdown_s if self._shutdown_s is None else self._shutdown_s)
 
     @asynccontextmanager

@@ -34,6 +34,7 @@ from zmqcluster.protocol.session.handshake import (
     COPIES,
     DIALS,
     MEMORY,
+    QUIET,
     VERSION_MAX,
     VERSION_MIN,
     NodeDescription,
@@ -50,7 +51,7 @@ from zmqcluster.runtime.fairness import let_others_run
 from zmqcluster.runtime.isolation import Isolation
 from zmqcluster.runtime.log_escaping import escape_logs
 from zmqcluster.runtime.loop_lag import LoopLag
-from zmqcluster.runtime.node_identity import NO_NAME, capabilities_of, new_incarnation
+from zmqcluster.runtime.node_identity import NO_NAME, capabilities_of, new_incarnation, of_client
 from zmqcluster.runtime.node_loop import AFTER_STOP, check_main_guard, claim_thread, keep_node, release_node
 from zmqcluster.runtime.node_options import KeywordOptions, NodeOptions, checked_options, init_signature
 from zmqcluster.runtime.remote.callers import Callers
@@ -178,6 +179,18 @@ class Node:
         self._network: Network | None = None
         self._until_loop_ends: AsyncGenerator[None, None] | None = None
 
+    # The package gives its own nodes these roles, before ``start``. They are no options, because no user chooses them.
+
+    def _become_client(self) -> None:
+        self.capabilities = of_client(self.capabilities)
+
+    def _become_dialling_only(self) -> None:
+        self.capabilities += (DIALS,)
+
+    def _become_node_of_bus(self) -> None:
+        self.capabilities += (QUIET,)
+        self.is_of_bus = True
+
     vars(__init__)["__signature__"] = init_signature()
 
     def _sockets(self, options: NodeOptions) -> Transport:
@@ -300,8 +313,7 @@ class Node:
         from zmqcluster.transport.zeromq.transport import ZmqTransport
 
         if DIALS in self.capabilities and isinstance(transport, ZmqTransport):
-            transport.has_ports = False
-            transport.raises_fd_limit = CLIENT not in self.capabilities
+            transport.listen_without_ports(raises_fd_limit=CLIENT not in self.capabilities)
         network = Network(
             self.scheduler,
             transport,

@@ -46,7 +46,6 @@ from zmqcluster.runtime.lifecycle.first_process import run_tree, stop_remaining,
 from zmqcluster.runtime.lifecycle.run_node import stop_node
 from zmqcluster.runtime.lifecycle.shutdown import SHUTDOWN_S, ShutdownTime, drain
 from zmqcluster.runtime.node import Node
-from zmqcluster.runtime.node_identity import of_client
 from zmqcluster.runtime.process import receive, scheduler
 from zmqcluster.runtime.process import self as this_process
 from zmqcluster.runtime.wall_clock import wall_clock
@@ -500,7 +499,7 @@ class Simulation:
             seed=random.Random(f"{machine.cell} {self.seed}").getrandbits(32),
         )
         if machine.is_client:
-            node.capabilities = of_client(node.capabilities)
+            node._become_client()
         return node
 
     def _on_stopped(self, machine: Machine, task: asyncio.Task[None]) -> None:

@@ -16,7 +16,6 @@ from tests.support.node_process import free_port
 from zmqcluster.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.node import Node
-from zmqcluster.runtime.node_identity import of_client
 from zmqcluster.runtime.process import receive, send
 
 __all__ = ["SocketCluster", "Traffic", "cluster"]
@@ -43,7 +42,7 @@ class SocketCluster:
         """
         node = self._make(letter, over_ipc, options)
         if is_client:
-            node.capabilities = of_client(node.capabilities)
+            node._become_client()
         await node.start()
         self.nodes[letter] = node
         return node

@@ -14,9 +14,8 @@ from zmqcluster.ids import NodeName
 from zmqcluster.program.client_options import client_options
 from zmqcluster.program.run import completed_options
 from zmqcluster.program.settings import complete
-from zmqcluster.protocol.session.handshake import CLIENT, QUIET
+from zmqcluster.protocol.session.handshake import CLIENT
 from zmqcluster.runtime.node import Node
-from zmqcluster.runtime.node_identity import of_client
 from zmqcluster.runtime.node_options import OPTIONS, NodeOptions
 from zmqcluster.transport.run_directory import is_of_this_host
 
@@ -63,9 +62,8 @@ def own_node(given: BusOptions) -> Node:
         node = _listening_node(options, health)
     else:
         node = _client_node(options, health)
-        node.capabilities = of_client(node.capabilities)
-    node.capabilities += (QUIET,)
-    node.is_of_bus = True
+        node._become_client()
+    node._become_node_of_bus()
     return node
 
 

@@ -23,7 +23,7 @@ class Subscriptions(Partition):
         super().init(name, 0, 1)
         self._topics = topics_of(current_scheduler(), name)
         self._subscribers = SubscriberIndex(name.partition(":")[2], self._table, is_routed=is_routed)
-        self._table.on_change = partial(self._topics.on_change, self._subscribers)
+        self._table.call_on_change(partial(self._topics.on_change, self._subscribers))
         at_end(self._table.pid, Subscriptions, self._on_own_end)
         self._topics.set_subscribers(self._subscribers)
         await self._topics.take_effect()

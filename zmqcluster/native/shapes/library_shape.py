@@ -33,6 +33,9 @@ class LibraryShape(Shape):
         self.take = take
         self.make = make
 
+    def take_parts_with(self, take: Take) -> None:
+        self.take = take
+
     def values(self, value: Any) -> Sequence[object]:
         return self.take(value)
 

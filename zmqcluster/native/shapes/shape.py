@@ -96,6 +96,10 @@ class Shape:
         self.kept: dict[int, dict[str, object]] = {}  # by the id of a value: its fields that this class does not have
         self._reported: set[str] = set()
 
+    def make_notes_optional(self) -> None:
+        """Values of this class can be read without their notes."""
+        self.rank = DETAIL if self.has_hooks else LAYOUT
+
     # --- what a subclass knows of its kind of classes
 
     def values(self, value: Any) -> Sequence[object]:

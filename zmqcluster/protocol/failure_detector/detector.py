@@ -296,7 +296,7 @@ class FailureDetector:
         return [event, *self._answer_suspect(peer, watched.incarnation), *self._probe(peer, watched, suspicion, now_ms)]
 
     def _probe(self, peer: str, watched: WatchedPeer, suspicion: Suspicion, now_ms: int) -> list[Effect]:
-        suspicion.next_probe_ms = now_ms + self._limits.beat_ms - self._limits.tick_ms // 4  # ticks jitter
+        suspicion.on_probed(now_ms, self._limits.beat_ms - self._limits.tick_ms // 4)  # ticks jitter
         request = PingRequest(peer, watched.incarnation, suspicion.number)
         return [Send(peer, Ping(now_ms)), *(Send(helper, request) for helper in suspicion.helpers)]
 

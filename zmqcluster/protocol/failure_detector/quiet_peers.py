@@ -64,7 +64,7 @@ class QuietPeers:
         reported: returns the peers whose suspension the program wants to hear of.
     Attributes:
         members: the quiet peers, each with the time of its next inspection; the earliest first.
-        is_changed: set when the watched peers may have changed; the caller resets it.
+        is_changed: set when the watched peers may have changed, until ``on_change_handled``.
     """
 
     def __init__(
@@ -188,3 +188,6 @@ class QuietPeers:
         self._detector.unwatch(peer)
         self._unwatched.add(peer)
         self.is_changed = True
+
+    def on_change_handled(self) -> None:
+        self.is_changed = False

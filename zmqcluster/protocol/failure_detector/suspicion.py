@@ -46,6 +46,9 @@ class Suspicion:
         self._fresh_ms = fresh_ms
         self._alive_ms: dict[str, int | None] = {}
 
+    def on_probed(self, now_ms: int, interval_ms: int) -> None:
+        self.next_probe_ms = now_ms + interval_ms
+
     def on_alive(self, helper: str, number: int, now_ms: int) -> None:
         """Record that ``helper`` received the heartbeat ``number``. A stale one has no effect."""
         if helper in self.helpers and number > self.number:

@@ -83,7 +83,7 @@ class WatchList:
     Attributes:
         is_partial: whether the cluster is so large that some peers are not watched.
         is_active: whether some node may have thought so, now or earlier; ``on_tick`` is due only then.
-        is_changed: set when ``watched`` may have changed; the caller resets it.
+        is_changed: set when ``watched`` may have changed, until ``on_change_handled``.
         unwatched: the peers that are not watched; never iterated.
     """
 
@@ -121,6 +121,13 @@ class WatchList:
         """Return the peers whose heartbeats are needed; None: nearly all."""
         watched = [peer for peer, known in self._detector.peers.items() if known.is_watched]
         return watched if self.is_partial and 2 * len(watched) <= len(self._detector.peers) else None
+
+    def on_watched_changed(self) -> None:
+        """The detector has begun or stopped to watch a peer, which this list has not decided."""
+        self.is_changed = True
+
+    def on_change_handled(self) -> None:
+        self.is_changed = False
 
     def without_heartbeat(self) -> list[str]:
         """Return the watched peers of which no heartbeat has ever arrived, so probably no other gossip either."""

@@ -41,6 +41,12 @@ class DigestSchedule:
         self._sequence = -1  # of the last digest
         self._owed_count = 0  # digests that are due even without a change
 
+    def set_pace(self, gossiping: Collection[str], intervals_max: int, unheard: Collection[str]) -> None:
+        """Adapt the schedule to the peers that the node has now."""
+        self.gossiping = gossiping
+        self.intervals_max = intervals_max
+        self.unheard = unheard
+
     def interval_end_ms(self, now_ms: int, interval_ms: int) -> int:
         """Return when the interval that begins now ends. In a large cluster, those of all replicas end together."""
         return now_ms + (interval_ms if self.intervals_max == 1 else int(until_multiple(now_ms, interval_ms)))

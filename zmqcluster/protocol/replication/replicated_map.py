@@ -70,7 +70,7 @@ class ReplicatedMap:
         self.me = me
         self.backlog = WorkBacklog()
         self.digests = DigestSchedule()
-        self.has_slow_reader = False  # set by the driver while writing processes must be paused
+        self.has_slow_reader = False  # while writing processes must be paused
         self._own = ChangeStream(me)
         self._held = self._own.held  # the keys of each process of this node
         self.changed_holders = self._own.changed_holders
@@ -86,6 +86,9 @@ class ReplicatedMap:
         self._digest_ms = digest_ms
         self._interval_end_ms: int | None = 0  # None while it sleeps
         self._now_ms = 0
+
+    def on_readers_reviewed(self, *, must_writers_wait: bool) -> None:
+        self.has_slow_reader = must_writers_wait
 
     def parse(self, key: Key) -> Any:
         """Return what ``key`` stands for.
@@ -415,7 +418,7 @@ class ReplicatedMap:
         copy = self._copies.get(peer)
         if copy is None or copy.pid != digest.stream:
             return [Send(peer, StreamFetch(digest.stream, -1))] if self._may_fetch(peer, -1, now_ms) else []
-        copy.announced = digest.sequence
+        copy.on_digest(digest.sequence)
         if copy.sequence < digest.sequence:
             return self._fetch(peer, copy, now_ms)
         if copy.sequence == digest.sequence and copy.entries.checksum != digest.checksum:

@@ -43,3 +43,8 @@ class ConnectAttempt:
         """Dial the last endpoint again after the others, while there is time: it has neither connected nor refused."""
         if now_ms < self.ends_ms:
             self.add(self._dialled)
+
+    def renew(self, number: int, ends_ms: int) -> None:
+        """Become the next attempt, with the same half and on the same connection."""
+        self.number = number
+        self.ends_ms = ends_ms

@@ -199,8 +199,8 @@ class Session:
         Such a peer closes no connection, so each new one would cost it memory. The new Hello is a retry if the answer
         to the last one was lost. It also detects a dead peer: a connection whose data is not acknowledged breaks.
         """
-        self._attempt.number = self._next_attempt()
-        self._attempt.ends_ms = self._deadline_ms = self._now_ms + self._setup_ms
+        self._deadline_ms = self._now_ms + self._setup_ms
+        self._attempt.renew(self._next_attempt(), self._deadline_ms)
         return [ConnectFailed(NO_ANSWER), self._send_hello()]
 
     def _send_hello(self) -> Action:

@@ -219,7 +219,7 @@ class BroadcastDriver:
         """A lost node is known to have died. Unless it ``was_connected``, its session had been lost before."""
         account = self._ledger.lost_account(node)
         if account is not None and not account.has_died and not self._connections.is_leaving:
-            account.has_died = True
+            account.on_died()
             self._scheduler.context.copy().run(self.recoveries.on_died, account, was_connected=was_connected)
 
     def _set_timer(self) -> None:

@@ -65,7 +65,7 @@ class Link(ConflatingLink):
 
     def on_down(self) -> None:
         self.connection.broadcast_source = None
-        self.account.held_number = self.drop_held()
+        self.account.on_session_ended(held_number=self.drop_held())
         self.retained.on_down()
         self.marks.on_down()
 

@@ -90,9 +90,6 @@ class DetectorDriver:
         end_session: ends the session with a peer, for one of ``nodedown_reasons``.
         can_watch: whether this node has the capability WATCH.
         awaited, loop_lag_ms, reported: see ``QuietPeers``.
-    Attributes:
-        on_work: called when a node that rests must tick again, or publish heartbeats without being asked.
-        on_watched_changed: called with the peers whose heartbeats are needed; None: all.
     """
 
     def __init__(
@@ -121,8 +118,8 @@ class DetectorDriver:
         self.core = FailureDetector(timing.limits, sample)
         self.watch_list = WatchList(name, incarnation, self.core, timing.limits, sample, sessions.unacknowledged)
         self._quiet = QuietPeers(self.core, timing.limits, self.watch_list.unwatched, awaited, loop_lag_ms, reported)
-        self.on_watched_changed: Callable[[list[str] | None], None] = lambda _: None
-        self.on_work: Callable[[], None] = lambda: None
+        self._on_watched_changed: Callable[[list[str] | None], None] = lambda _: None
+        self._on_work: Callable[[], None] = lambda: None
         self._quiet_nodes: dict[str, NodeDescription] = {}  # all quiet peers, also while they are watched like others
         self._dependants: set[str] = set()  # the peers that depend on this node to watch those
         self.is_watching_all = False
@@ -133,6 +130,14 @@ class DetectorDriver:
         self._without_heartbeat: dict[str, tuple[int, str]] = {}  # by peer: when to log it, and its gossip endpoint
         self._first_heartbeat_ms_max = FIRST_HEARTBEAT_SILENCES_MAX * timing.silence_ms
         self._lost_frames = BroadcastQueue(TRANSMITS_MULT)
+
+    def call_on_watched_changed(self, callback: Callable[[list[str] | None], None]) -> None:
+        """From now on, call it with the peers whose heartbeats are needed; None: all."""
+        self._on_watched_changed = callback
+
+    def call_on_work(self, callback: Callable[[], None]) -> None:
+        """From now on, call it when a node that rests must tick again, or publish heartbeats without being asked."""
+        self._on_work = callback
 
     def state(self, peer: str) -> NodeState:
         """Return the state of ``peer``."""
@@ -191,7 +196,7 @@ class DetectorDriver:
         elif self._is_on_ring(node):
             self.watch_list.on_node_up(peer, now_ms)
         if self.watch_list.is_partial or self._quiet_nodes:
-            self.watch_list.is_changed = True
+            self.watch_list.on_watched_changed()
 
     def on_down(self, peer: str, reason: str, now_ms: int) -> None:
         """A session ended."""
@@ -215,7 +220,7 @@ class DetectorDriver:
         """Watch the quiet peers like all others from now on."""
         self.is_watching_all = True
         self._watch_quiet_peers(self._sessions.now_ms())
-        self.on_work()
+        self._on_work()
 
     def _watch_quiet_peers(self, now_ms: int) -> None:
         for peer in list(self._quiet.members):
@@ -232,7 +237,7 @@ class DetectorDriver:
     def _watch_if_quiet(self, peer: str, now_ms: int) -> None:
         if peer in self._quiet.members:
             self._quiet.watch(peer, now_ms)
-            self.on_work()
+            self._on_work()
 
     # --- messages of peers
 
@@ -303,8 +308,9 @@ class DetectorDriver:
         if self._quiet.members:
             self._quiet.on_tick(now_ms)
         if watch_list.is_changed or self._quiet.is_changed:
-            watch_list.is_changed = self._quiet.is_changed = False
-            self.on_watched_changed(self._watched())
+            watch_list.on_change_handled()
+            self._quiet.on_change_handled()
+            self._on_watched_changed(self._watched())
         if self._without_heartbeat:
             self._log_missing_heartbeats(now_ms)
         if self._lost_frames.keys:

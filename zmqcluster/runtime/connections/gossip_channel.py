@@ -113,7 +113,7 @@ class GossipChannel:
         self._watchers: dict[Pid, None] = {}  # the processes that get a BlockedHeartbeat
         self._heartbeats = [ALL_HEARTBEATS]  # the prefixes of those that the failure detector needs
         self._topics: dict[str, list[bytes]] = {}  # by peer, the prefixes of the topics that have subscribers here
-        detector.on_watched_changed = self._select_heartbeats
+        detector.call_on_watched_changed(self._select_heartbeats)
         transport.start_heartbeats(heartbeat_prefix(name, incarnation), beat_ms)
         self._select()
 
@@ -146,10 +146,10 @@ class GossipChannel:
 
     def pace(self, digests: DigestSchedule) -> None:
         """Say whose digests come by gossip. In a large cluster, a replica gets one in two intervals in total."""
-        digests.gossiping = self._gossiping
         is_slow = self._eager_max is not None and len(self._paced) >= self._eager_max and not self._eager
-        digests.intervals_max = 2 * len(self._paced) if is_slow else 1
-        digests.unheard = self._detector.watch_list.without_heartbeat() if is_slow and self._gossiping else ()
+        intervals_max = 2 * len(self._paced) if is_slow else 1
+        unheard = self._detector.watch_list.without_heartbeat() if is_slow and self._gossiping else ()
+        digests.set_pace(self._gossiping, intervals_max, unheard)
 
     # --- heartbeats of blocked loops
 

@@ -214,7 +214,7 @@ class Network:
         self._ticker = Ticker(self._scheduler.loop, tick_s, each, *checks, is_aligned=is_real)
         if may_rest:
             self._ticker.allow_rests(self._timing.resting_tick_ms / 1000, self._try_rest)
-            self.detector.on_work = self._on_detector_changed
+            self.detector.call_on_work(self._on_detector_changed)
             self._on_detector_changed()
         self._ticker()
 

@@ -184,14 +184,13 @@ class PeerConnections:
                 self._drop_until_answered(peer, now_ms)
                 self._start(peer, ())
                 return None
-            peer.connection = self._scheduler.open_connection(node)
-            peer.awaited_ms = now_ms if has_failed or peer.session.offers.connected is not None else None
+            peer.keep_messages(self._scheduler, now_ms, has_failed=has_failed)
             self._start(peer, ())
         return peer.connection  # None: the attempt failed at once
 
     def _drop_until_answered(self, peer: PeerRecord, now_ms: int) -> None:
         """Keep no messages for ``peer`` until it is back, or nobody has used it for the time of two attempts."""
-        peer.unanswered_until_ms = now_ms + 2 * self._timing.setup_ms
+        peer.drop_messages_until(now_ms + 2 * self._timing.setup_ms)
 
     def _drop_waiting(self, peer: PeerRecord, now_ms: int) -> None:
         """Drop the messages that wait for a lost node, if there are many and it was silent for ``beat_ms``."""
@@ -199,7 +198,7 @@ class PeerConnections:
         if connection is None or peer.awaited_ms is None or peer.name in self.up:
             return
         if now_ms - peer.awaited_ms >= self._timing.beat_ms and connection.buffered_bytes > WAITING_BYTES_MAX:
-            peer.connection = None
+            peer.take_connection()
             self._drop_until_answered(peer, now_ms)
             self._scheduler.connection_down(connection, "it does not answer")
 
@@ -238,7 +237,7 @@ class PeerConnections:
             self._driver.handle(peer, ConnectRequested(endpoints))
         else:
             self.peers.activate(peer)
-            peer.resolving = self._loop.create_task(self._resolve_and_connect(peer))
+            peer.on_resolving(self._loop.create_task(self._resolve_and_connect(peer)))
 
     def _dial_named(self, named: Neighbour) -> None:
         if self.is_wanted(named.name, named.incarnation) and (peer := self._peer(named.name)):
@@ -249,11 +248,11 @@ class PeerConnections:
         try:
             endpoints = await self._resolve(NodeName.parse(peer.name))
         except (OSError, ClusterError) as error:
-            peer.refusal = error.problem if isinstance(error, ConnectionFailed) else str(error)
+            peer.on_refused(error.problem if isinstance(error, ConnectionFailed) else str(error))
             if not self._driver.has_just_left(peer):  # the name of a container resolves only while it runs
                 self._driver.warn((peer.name, "resolve"), "%s can't dial %s: %s", self.own.name, peer.name, error)
         finally:
-            peer.resolving = None
+            peer.on_resolved()
         self._driver.handle(peer, ConnectRequested(endpoints))
 
     def disconnect(self, node: str, reason: str) -> bool:

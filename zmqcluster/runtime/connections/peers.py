@@ -15,7 +15,8 @@ from collections.abc import Callable, Container
 from itertools import count
 from operator import attrgetter
 
-from zmqcluster.core import PeerConnection
+from zmqcluster.constants import ACCEPTED
+from zmqcluster.core import PeerConnection, Scheduler
 from zmqcluster.protocol.session.handshake import RELAYED
 from zmqcluster.protocol.session.session import Session, State
 from zmqcluster.runtime.connections.relay.outbox import RelayOutbox
@@ -57,12 +58,78 @@ class PeerRecord:
     def is_relayed(self) -> bool:
         return self.dial is not None and self.dial.endpoint == RELAYED
 
+    # --- the attempt
+
+    def on_resolving(self, task: asyncio.Task[None]) -> None:
+        self.resolving = task
+
+    def on_resolved(self) -> None:
+        self.resolving = None
+
+    def open_dial(self, open_numbered: Callable[[int], Dial]) -> None:
+        """Dial with ``open_numbered(dial_number)``, and raise what that raises."""
+        self.dial_number += 1
+        self.dial = open_numbered(self.dial_number)
+
+    def take_dial(self) -> Dial | None:
+        """Give up the dial and the frames that wait for it. The caller closes it."""
+        dial, self.dial = self.dial, None
+        self.dial_number += 1
+        self.unsent.clear()
+        self.outbox = None
+        return dial
+
+    def on_refused(self, refusal: str) -> None:
+        self.refusal = refusal
+
+    def take_refusal(self) -> str | None:
+        """The attempt has failed. Return its refusal, which says nothing about the next one."""
+        refusal, self.refusal = self.refusal, None
+        return refusal
+
     def settle_waiters(self, is_up: bool) -> None:
         """Give all waiting ``connect`` their result."""
         waiters, self.waiters = self.waiters, []
         for waiter in waiters:
             if not waiter.done():
                 waiter.set_result(is_up)
+
+    # --- the messages that wait for a session
+
+    def keep_messages(self, scheduler: Scheduler, now_ms: int, *, has_failed: bool) -> None:
+        """Open the connection in which they wait. ``has_failed``: the last attempt did."""
+        self.connection = scheduler.open_connection(self.name)
+        self.awaited_ms = now_ms if has_failed or self.session.offers.connected is not None else None
+
+    def drop_messages_until(self, until_ms: int) -> None:
+        self.unanswered_until_ms = until_ms
+
+    def take_connection(self) -> PeerConnection | None:
+        """Give up the connection. The caller ends it."""
+        connection, self.connection = self.connection, None
+        return connection
+
+    # --- the session
+
+    def on_opening(self, scheduler: Scheduler) -> PeerConnection:
+        """A session begins on the dial. Return its connection: that in which messages wait, or a new one."""
+        assert self.dial is not None
+        self.outbox = RelayOutbox(self.dial)
+        if self.connection is None:
+            self.connection = scheduler.open_connection(self.name)
+        return self.connection
+
+    def on_up(self, *, is_transient: bool) -> None:
+        self.is_transient = is_transient
+        self.refusal = None
+        self.unanswered_until_ms = 0
+
+    def remember_route(self) -> None:
+        """Note whether the session is duplex or in a tunnel. That still matters when it has ended."""
+        self.only_dials = self.dial is not None and self.dial.endpoint in (ACCEPTED, RELAYED)
+
+    def on_down(self, now_ms: int) -> None:
+        self.left_ms = now_ms
 
 
 class PeerRecords:

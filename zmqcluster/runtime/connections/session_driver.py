@@ -41,7 +41,6 @@ from zmqcluster.protocol.session.handshake import (
 from zmqcluster.protocol.session.session_events import DialConnected, DialLost
 from zmqcluster.runtime.connections.advertised_endpoints import as_dialled, as_seen_from
 from zmqcluster.runtime.connections.peers import PeerRecord, PeerRecords
-from zmqcluster.runtime.connections.relay.outbox import RelayOutbox
 from zmqcluster.runtime.connections.relay.tunnels import TUNNEL_SOURCE, Tunnels
 from zmqcluster.transport.addresses import published_ports_advice
 from zmqcluster.transport.interface import Dial, DialEvent, Transport
@@ -153,6 +152,10 @@ class SessionDriver:
         self._lingering: dict[Dial, asyncio.TimerHandle] = {}
         self._warnings = RateLimit()
 
+    def dial_through(self, tunnels: Tunnels) -> None:
+        """This node only dials, so it reaches others of that kind through ``tunnels``."""
+        self.tunnels = tunnels
+
     def now_ms(self) -> int:
         return int(self._loop.time() * 1000)
 
@@ -233,35 +236,35 @@ class SessionDriver:
             self.handle(peer, DialLost("its handshake did not finish"))
         else:
             if event in (DialEvent.AUTH_FAILED, DialEvent.HANDSHAKE_FAILED):
-                peer.refusal = PROBLEMS[event]
+                refusal = PROBLEMS[event]
                 if event is DialEvent.HANDSHAKE_FAILED and _is_over_tcp(peer):  # a proxy accepts without a backend
-                    peer.refusal += f"; {published_ports_advice(peer.name)}"
-                self._report_refusal(peer, "%s can't connect to %s: %s", WRONG_COOKIE, peer.refusal, by_peer=True)
+                    refusal += f"; {published_ports_advice(peer.name)}"
+                peer.on_refused(refusal)
+                self._report_refusal(peer, "%s can't connect to %s: %s", WRONG_COOKIE, refusal, by_peer=True)
             self.handle(peer, DialLost(PROBLEMS[event]))
 
     # --- actions: connections and frames
 
     def _dial(self, peer: PeerRecord, dial: session_events.OpenDial) -> None:
-        peer.dial_number += 1
-        on_event = partial(self._on_dial_event, peer, peer.dial_number)
-        on_reply = partial(self._on_reply, peer, peer.dial_number)
         try:
-            if dial.endpoint == ACCEPTED:
-                peer.dial = self._transport.answer(peer.session.source, on_event, peer.name)
-            elif dial.endpoint == handshake.RELAYED and self.tunnels:
-                peer.dial = self.tunnels.dial(peer.name, on_event, on_reply)
-            elif (endpoint := self._transport.usable_endpoint((dial.endpoint,))) is not None:
-                peer.dial = self._transport.dial(endpoint, on_event, on_reply, peer.name, self._is_duplex(endpoint))
-            else:
-                raise ConfigError("not on this host")
+            peer.open_dial(partial(self._open_dial, peer, dial.endpoint))
         except (OSError, ClusterError) as error:
             self.handle(peer, DialLost(f"{dial.endpoint}: {error}"))
 
+    def _open_dial(self, peer: PeerRecord, endpoint: str, number: int) -> Dial:
+        on_event = partial(self._on_dial_event, peer, number)
+        on_reply = partial(self._on_reply, peer, number)
+        if endpoint == ACCEPTED:
+            return self._transport.answer(peer.session.source, on_event, peer.name)
+        if endpoint == handshake.RELAYED and self.tunnels:
+            return self.tunnels.dial(peer.name, on_event, on_reply)
+        usable = self._transport.usable_endpoint((endpoint,))
+        if usable is None:
+            raise ConfigError("not on this host")
+        return self._transport.dial(usable, on_event, on_reply, peer.name, self._is_duplex(usable))
+
     def _close_dial(self, peer: PeerRecord, close: session_events.CloseDial) -> None:
-        dial, peer.dial = peer.dial, None
-        peer.dial_number += 1
-        peer.unsent.clear()
-        peer.outbox = None
+        dial = peer.take_dial()
         if dial and close.lingers:
             self._lingering[dial] = self._loop.call_later(LINGER_S, self._close_after_linger, dial)
         elif dial:
@@ -316,24 +319,20 @@ class SessionDriver:
 
     def _up(self, peer: PeerRecord, up: session_events.SessionUp) -> None:
         assert peer.dial is not None
-        peer.outbox = RelayOutbox(peer.dial)
         if peer.dial.endpoint == ACCEPTED:  # nothing else reaches it from another host
             up = replace(up, node=replace(up.node, endpoints=handshake.local_endpoints(up.node.endpoints), gossip=()))
-        if peer.connection is None:
-            peer.connection = self._scheduler.open_connection(peer.name)
+        connection = peer.on_opening(self._scheduler)
         if self._shares_memory and handshake.MEMORY in up.node.capabilities:
-            peer.connection.sharing = Sharing(peer.name, self._loop, is_local=peer.dial.endpoint.startswith("ipc://"))
+            connection.sharing = Sharing(peer.name, self._loop, is_local=peer.dial.endpoint.startswith("ipc://"))
         on_opening = partial(self._observer.on_opening, peer.name, up.node)
         self._scheduler.connection_up(
-            peer.connection, peer.dial.frame_sender, up.epoch, up.source, up.node.incarnation, on_opening
+            connection, peer.dial.frame_sender, up.epoch, up.source, up.node.incarnation, on_opening
         )
         self.up[peer.name] = up.node
         self.all_down.clear()
         self.forget_problem(peer.name)
         self.forget_problem(other_spelling(peer.name) or peer.name)
-        peer.is_transient = HIDDEN in up.node.capabilities or CLIENT in up.node.capabilities
-        peer.refusal = None
-        peer.unanswered_until_ms = 0
+        peer.on_up(is_transient=HIDDEN in up.node.capabilities or CLIENT in up.node.capabilities)
         peer.dial.established(up.source if up.source.startswith(DIAL_SOURCE) else b"")
         self._log_up(peer, up)
         telemetry.emit("zmqcluster.node.up", node=self._name, peer=peer.name, node_type=_node_type(up.node))
@@ -343,7 +342,7 @@ class SessionDriver:
     def _down(self, peer: PeerRecord, down: session_events.SessionDown) -> None:
         described = self.up.pop(peer.name)
         node_type = _node_type(described)
-        peer.left_ms = self.now_ms()
+        peer.on_down(self.now_ms())
         # The peer may or may not have handled the unacknowledged messages; they are not sent again.
         unacked_count = peer.connection.unacked_count if peer.connection else 0
         fields = {"reason": down.reason, "unacked_count": unacked_count}
@@ -360,8 +359,8 @@ class SessionDriver:
             self.all_down.set()
 
     def _failed(self, peer: PeerRecord, failed: session_events.ConnectFailed) -> None:
-        problem, is_logged = peer.refusal or failed.problem, peer.refusal is not None
-        peer.refusal = None
+        refusal = peer.take_refusal()
+        problem, is_logged = refusal or failed.problem, refusal is not None
         since_ms = self._failing_ms.get(peer.name, self.now_ms())
         self.forget_problem(peer.name)
         self.problems[peer.name], self._failing_ms[peer.name] = problem, since_ms
@@ -389,7 +388,7 @@ class SessionDriver:
 
     def _drop_connection(self, peer: PeerRecord, reason: str) -> None:
         self._peers.unbind(peer)
-        connection, peer.connection = peer.connection, None
+        connection = peer.take_connection()
         if connection:
             self._scheduler.connection_down(connection, reason)
 
@@ -416,7 +415,7 @@ class SessionDriver:
         detail = action.refused.detail
         if action.by_peer:
             detail = _with_advice(action.refused, peer.name)
-            peer.refusal = f"refused: {detail or action.refused.reason}"
+            peer.on_refused(f"refused: {detail or action.refused.reason}")
         text = "%s was refused by %s: %s" if action.by_peer else "%s refused %s: %s"
         self._report_refusal(peer, text, action.refused.reason, detail, by_peer=action.by_peer)
 

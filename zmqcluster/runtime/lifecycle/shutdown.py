@@ -76,6 +76,9 @@ class ShutdownTime:
         self.next_report: asyncio.TimerHandle | None = None  # while the processes shut down gracefully
         self._began_s: float | None = None
 
+    def on_signal(self) -> None:
+        self.was_told = True
+
     def begin(self, limit_s: float | None = None) -> None:
         """Start the countdown, with another limit if one is given. Only the first call counts."""
         if self._began_s is None:

@@ -85,7 +85,7 @@ class StopSignals:
 
     def _on_arrival(self, number: int, frame: FrameType | None) -> None:
         """The plain signal handler of Python, which also runs while a callback blocks the loop."""
-        self._time.was_told = True  # the program may end before the loop handles the signal
+        self._time.on_signal()  # the program may end before the loop handles the signal
         self._arrived[number] += 1
         if self._arrived[number] < 2 or (frame and is_idle(frame)):  # an idle loop calls ``_on_signal``
             return
@@ -105,7 +105,7 @@ class StopSignals:
             self._end_at_once(number)
             return
         log.info("%s: shutting down gracefully, within %.0f s", number.name, self._time.limit_s)
-        self._time.was_told = True
+        self._time.on_signal()
         if self._first is None:
             self._time.begin()
             self._cancel_start()

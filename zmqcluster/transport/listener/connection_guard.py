@@ -55,6 +55,7 @@ class ConnectionGuard:
         mechanism: the authentication that the socket requires.
         networks: the allowed networks, as text; empty: all.
         token_problem: returns why the last auth token was refused.
+        after_disconnect: called when an accepted connection has ended.
     """
 
     def __init__(
@@ -66,8 +67,9 @@ class ConnectionGuard:
         mechanism: Mechanism,
         networks: str = "",
         token_problem: Callable[[], str] | None = None,
+        after_disconnect: Callable[[], None] = lambda: None,
     ) -> None:
-        self.on_disconnected: Callable[[], None] = lambda: None
+        self._after_disconnect = after_disconnect
         self._loop = loop
         self._open_monitor = open_monitor
         self._events = ACCEPT_EVENTS | (MonitorEvent.ACCEPT_FAILED if networks else 0)
@@ -123,7 +125,7 @@ class ConnectionGuard:
                 self._check_later()
             case MonitorEvent.DISCONNECTED:
                 self._on_disconnected(self._connections.on_closed(value))
-                self.on_disconnected()
+                self._after_disconnect()
             case MonitorEvent.HANDSHAKE_SUCCEEDED:
                 self._connections.on_handshake_succeeded()
             case MonitorEvent.HANDSHAKE_FAILED_AUTH:

@@ -24,7 +24,7 @@ class MemoryAnswer:
         self._connection: MemoryConnection | None = transport.incoming.get(source)
         self._is_closed = self._is_full = False
         if self._connection is not None:
-            self._connection.on_changed = self._on_changed
+            self._connection.call_on_change(self._on_changed)
         self._report_soon(DialEvent.DISCONNECTED if self._connection is None else DialEvent.CONNECTED)
 
     def established(self, source: bytes = b"") -> None:

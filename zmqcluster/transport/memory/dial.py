@@ -87,7 +87,7 @@ class MemoryConnection:
         self.source = network.next_source()
         self.forward = Pipe(network.loop, network.faults, route, self._deliver, acceptor.context)
         self.backward = Pipe(network.loop, network.faults, route_back, self._deliver_replies, dial.context)
-        self.on_changed: Callable[[], None] = lambda: None  # for its MemoryAnswer
+        self._on_changed: Callable[[], None] = lambda: None  # for its MemoryAnswer
         self.has_timed_out = False  # in a cut. The dialler's kernel sends nothing then
         self._dial = dial
         self._acceptor = acceptor
@@ -98,6 +98,9 @@ class MemoryConnection:
         self._unacked_timer: asyncio.TimerHandle | None = None
         acceptor.incoming[self.source] = self
         network.connections[self] = None
+
+    def call_on_change(self, callback: Callable[[], None]) -> None:
+        self._on_changed = callback
 
     def push(self, frame: bytes) -> None:
         """Send to the acceptor."""
@@ -124,7 +127,7 @@ class MemoryConnection:
     def _forget(self) -> None:
         self._acceptor.incoming.pop(self.source, None)
         self._network.connections.pop(self, None)
-        self.on_changed()
+        self._on_changed()
 
     def _deliver_replies(self, frames: list[bytes]) -> None:
         for frame in frames:
@@ -133,7 +136,7 @@ class MemoryConnection:
                 self._dial.on_disconnected(self)
             else:
                 self._dial.on_reply(frame)
-        self.on_changed()
+        self._on_changed()
 
     def dialler_left(self, kept: Callable[[int], int]) -> None:
         """The dial was closed, or its node killed. The acceptor gets no event."""
@@ -191,7 +194,7 @@ class MemoryConnection:
         delay_ms = self._network.faults.notice_ms()
         self.forward.release(delay_ms)
         self.backward.release(delay_ms)
-        self.on_changed()
+        self._on_changed()
         self._dial.on_acked()
 
     def _break_after(self, ms: float | None) -> asyncio.TimerHandle | None:

@@ -78,7 +78,7 @@ class ListeningSocket:
 
     def renew(self, credentials: Credentials) -> None:
         """Require ``credentials`` from new connections."""
-        self.server.credentials = credentials
+        self.server.require(credentials)
         self.listener.renew()
 
 
@@ -178,10 +178,15 @@ class TransportBuilder:
         return acceptor
 
     def open_frame_socket(
-        self, token_handler: TokenZapHandler | None, acceptor: DirectAcceptor | None
+        self,
+        token_handler: TokenZapHandler | None,
+        acceptor: DirectAcceptor | None,
+        after_disconnect: Callable[[], None],
     ) -> ListeningSocket:
         """Open the ROUTER. Its listener is not open yet."""
-        return self._open_listening_socket(ROUTER, FRAMES_DOMAIN, FRAMES_SUFFIX, token_handler, acceptor)
+        return self._open_listening_socket(
+            ROUTER, FRAMES_DOMAIN, FRAMES_SUFFIX, token_handler, acceptor, after_disconnect
+        )
 
     def open_gossip_socket(self, token_handler: TokenZapHandler | None) -> ListeningSocket:
         """Open the PUB. Its listener is not open yet."""
@@ -194,6 +199,7 @@ class TransportBuilder:
         suffix: str,
         token_handler: TokenZapHandler | None,
         acceptor: DirectAcceptor | None,
+        after_disconnect: Callable[[], None] = lambda: None,
     ) -> ListeningSocket:
         """Open a socket with its connection guard."""
         socket = self.open_socket(kind)
@@ -208,6 +214,7 @@ class TransportBuilder:
             mechanism=self._security.mechanism,
             networks=", ".join(map(str, self._security.networks)),
             token_problem=(lambda: token_handler.last_problem) if token_handler else None,
+            after_disconnect=after_disconnect,
         )
         self.resources.callback(guard.close)
         return ListeningSocket(socket, server, listener, guard)

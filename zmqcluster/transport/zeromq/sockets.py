@@ -362,23 +362,31 @@ class ServerSocket:
     """See ``listener.Bindable``: a socket that accepts connections, and authenticates them.
 
     Args:
-        credentials: required from connections to the endpoints that are bound after it is set.
+        credentials: required from connections, until ``require`` replaces them.
         domain: the ZAP domain of the socket.
     """
 
     def __init__(self, socket: Socket, credentials: Credentials, domain: bytes) -> None:
-        self.credentials = credentials
-        self.exclusive: Callable[[], contextlib.AbstractContextManager[None]] = contextlib.nullcontext  # around a bind
+        self._credentials = credentials
+        self._exclusive: Callable[[], contextlib.AbstractContextManager[None]] = contextlib.nullcontext
         self._socket = socket
         self._domain = domain
 
+    def require(self, credentials: Credentials) -> None:
+        """Require other credentials at the endpoints that are bound from now on."""
+        self._credentials = credentials
+
+    def share_with_thread(self, paused: Callable[[], contextlib.AbstractContextManager[None]]) -> None:
+        """Another thread uses the socket from now on, so each bind takes place within ``paused()``."""
+        self._exclusive = paused
+
     def bind(self, endpoint: str, fd: int) -> None:
         """Bind ``endpoint``. ``fd`` is a listening socket for libzmq, which closes it, or -1."""
-        with self.exclusive():
+        with self._exclusive():
             self._bind(endpoint, fd)
 
     def _bind(self, endpoint: str, fd: int) -> None:
-        authenticate_server(self._socket, self.credentials.for_endpoint(endpoint), self._domain)
+        authenticate_server(self._socket, self._credentials.for_endpoint(endpoint), self._domain)
         self._socket.set(zmq.IPV6, int("[" in endpoint))
         self._socket.set(zmq.USE_FD, fd)
         try:

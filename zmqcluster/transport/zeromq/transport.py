@@ -103,9 +103,6 @@ class ZmqTransport:
         allow: the networks that may connect; empty: all.
         incarnation: the node's incarnation; peers verify it if the connection is not encrypted.
         direct_ipc: exchange frames with nodes of this host without libzmq, see ``direct_ipc``.
-    Attributes:
-        has_ports: set it to False before ``open``, and the transport listens at no TCP or UDP port, only over ipc.
-        raises_fd_limit: set it to False before ``open``, and the limit of open files rises only for many peers.
     Raises:
         ConfigError: the cookie is empty, or ``encryption`` or ``allow`` is malformed.
     """
@@ -147,6 +144,14 @@ class ZmqTransport:
         self._has_raised_fd_limit = False
         self._count_fds_s = 0.0  # when to count the free descriptors again
         self._keep_s = 0.0  # when to check the files in the run directories again
+
+    def listen_without_ports(self, *, raises_fd_limit: bool) -> None:
+        """Before ``open``: listen at no TCP or UDP port, only over ipc.
+
+        Without ``raises_fd_limit``, the limit of open files rises only for many peers.
+        """
+        self.has_ports = False
+        self.raises_fd_limit = raises_fd_limit
 
     # --- open and close
 
@@ -208,9 +213,8 @@ class ZmqTransport:
         zap_socket = builder.open_zap_socket()  # before a peer can connect
         token_handler = builder.open_token_handler(zap_socket)
         acceptor = builder.open_acceptor() if self._direct_ipc else None
-        frames = builder.open_frame_socket(token_handler, acceptor)
+        frames = builder.open_frame_socket(token_handler, acceptor, after_disconnect=self._check_answers_soon)
         gossip = builder.open_gossip_socket(token_handler)
-        frames.guard.on_disconnected = self._check_answers_soon
         if self._unacked_ms_max is not None:
             limit_unacked(frames.socket, self._unacked_ms_max)
         frame_endpoints = frames.listener.open(ports)
@@ -219,7 +223,7 @@ class ZmqTransport:
         endpoints = Endpoints(frame_endpoints, gossip_endpoints, builder.address.bound in ALL_ADDRESSES)
         builder.names.write_holder(" ".join(frame_endpoints), has_cookie=self._security.keyring is not None)
         gossip_sockets, acks = builder.open_gossip(gossip.socket, None if token_handler else zap_socket)
-        gossip.server.exclusive = gossip_sockets.paused
+        gossip.server.share_with_thread(gossip_sockets.paused)
         router = builder.open_router(frames.socket)
         udp = None if ports is None else builder.open_udp_socket(frame_endpoints)
         if keyring := self._security.keyring:

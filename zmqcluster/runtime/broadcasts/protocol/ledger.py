@@ -136,6 +136,12 @@ class PeerAccount:
     def gets_broadcasts(self) -> bool:
         return self.is_listening or not self.peer.is_hidden
 
+    def on_session_ended(self, held_number: int) -> None:
+        self.held_number = held_number
+
+    def on_died(self) -> None:
+        self.has_died = True
+
 
 @frozen
 class DepartedPublisher:

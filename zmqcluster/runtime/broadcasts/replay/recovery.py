@@ -221,7 +221,7 @@ class Recovery:
             position = positions.get(subscriber.scope)
             is_first = notice.occasion == OPENING and hole.is_new and not self._has_earlier_past(subscriber)
             if _wants_latest(subscriber) and notice.held_number:
-                hole.number = min(hole.number, notice.held_number - 1)
+                hole.reach_back_to(notice.held_number)
             window = Window(self._surroundings.subscribers[subscriber].age_s(), subscriber.past_s, subscriber.replay_s)
             hole.locate(position, notice.now_s, window)
             if notice.occasion == OPENING:

@@ -6,7 +6,6 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable
 
-from zmqcluster.constants import ACCEPTED
 from zmqcluster.core import Scheduler
 from zmqcluster.errors import DecodeError
 from zmqcluster.protocol.session import nodedown_reasons
@@ -44,7 +43,9 @@ class RelayDriver:
         self._observer, self._timing, self._counters, self._dial = observer, timing, counters, dial
         self._switchboard = Switchboard(own, driver.up, self._send_packet)
         tunnels = Tunnels(own, self._send_packet, scheduler.feed_bytes, observer.on_gossip, self._on_routes_lost)
-        self.tunnels = driver.tunnels = tunnels if DIALS in own.capabilities else None
+        self.tunnels = tunnels if DIALS in own.capabilities else None
+        if self.tunnels is not None:
+            driver.dial_through(self.tunnels)
         self._mesh_ms = 0
 
     def endpoints_of(self, peer: PeerRecord) -> tuple[str, ...] | None:
@@ -52,13 +53,12 @@ class RelayDriver:
         if self.tunnels and (known := self.tunnels.neighbour(peer.name)) and RELAYED in known.endpoints:
             return known.endpoints
         if peer.only_dials:
-            peer.refusal = NO_ROUTE if self.tunnels else ONLY_DIALS
+            peer.on_refused(NO_ROUTE if self.tunnels else ONLY_DIALS)
             return ()
         return None
 
     def on_up(self, node: NodeDescription) -> None:
-        peer = self._peers.get_or_add(node.name)
-        peer.only_dials = peer.dial is not None and peer.dial.endpoint in (ACCEPTED, RELAYED)
+        self._peers.get_or_add(node.name).remember_route()
         if self.tunnels is None:
             self._switchboard.on_up(node)
 

@@ -93,6 +93,10 @@ class Hole:
         self._is_opening = True
         self._run = HeldRun.FIRST if begins_with_first else None
 
+    def reach_back_to(self, number: int) -> None:
+        """The subscription may lack the message ``number``, although it has had later ones."""
+        self.number = min(self.number, number - 1)
+
     def locate(self, position: HistoryPosition | None, now_s: float, window: Window) -> None:
         """Set both ends of the hole. It ends at ``position``.
 
