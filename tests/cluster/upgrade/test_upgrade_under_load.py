@@ -1,5 +1,6 @@
-"""The steps of the upgrade guide and its rollback, with broadcasts, jobs, permits, calls and letters in flight.
+"""The steps of the upgrade guide and its rollback, with work of every kind in flight.
 
+That is messages and requests of a Bus, broadcasts, jobs, permits, calls and letters.
 Three nodes and a web server run tests/support/upgrade/orders_node.py. The test's own node stays up, and hosts
 no workers.
 ``make test-upgrade ARGS="-m soak -k hard"`` runs the hard case, which takes minutes.
@@ -26,6 +27,7 @@ from tests.support.node_process import free_name
 from tests.support.releases import NEW, OLD, needs_release
 from tests.support.upgrade import orders_node
 from tests.support.upgrade.orders_node import (
+    CHANNELS,
     JOURNAL,
     KIND,
     LEDGERS,
@@ -35,7 +37,9 @@ from tests.support.upgrade.orders_node import (
     buy,
     insist,
     note,
+    on_the_bus,
     repeat,
+    request_quote,
 )
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900), needs_release]
@@ -52,7 +56,7 @@ class Journal:
         self.offset = 0
         self.lines: list[list[Any]] = []  # all but the broadcasts, in order
         self.events: dict[str, list[list[Any]]] = defaultdict(list)  # each begins with the pid of its process
-        self.heard: dict[tuple[int, int], list[int]] = defaultdict(list)  # by subscriber and publisher
+        self.heard: dict[tuple[str, int, int], list[int]] = defaultdict(list)  # by channel, subscriber and publisher
         Path(JOURNAL).touch()
 
     def read(self) -> None:
@@ -62,7 +66,8 @@ class Journal:
         self.offset += len(whole_lines + newline)
         for event, pid, *values in map(json.loads, whole_lines.splitlines()):
             if event == "heard":
-                self.heard[pid, values[0]].append(values[1])
+                channel, publisher, number = values
+                self.heard[channel, pid, publisher].append(number)
             else:
                 self.lines.append([event, pid, *values])
                 self.events[event].append([pid, *values])
@@ -71,14 +76,14 @@ class Journal:
         await until(lambda: self.read() or is_true())
 
     def killed(self) -> set[int]:
-        return {victim for _, victim in self.events["killing"]}
+        return {victim for _, victim, _ in self.events["killing"]}
 
 
 class Deploy:
     """Replaces one process at a time, each while work of every kind is in flight."""
 
-    def __init__(self, site: Site, purchases: asyncio.TaskGroup, journal: Journal) -> None:
-        self.site, self.purchases, self.journal = site, purchases, journal
+    def __init__(self, site: Site, bus: zc.AsyncBus, purchases: asyncio.TaskGroup, journal: Journal) -> None:
+        self.site, self.bus, self.purchases, self.journal = site, bus, purchases, journal
 
     async def start(self, name: str, python: str) -> None:
         if name == WEB:
@@ -91,14 +96,14 @@ class Deploy:
         journal = self.journal
         journal.read()
         pids = [os.getpid(), *(process.pid for process in self.site.processes.values())]
-        counts = {pair: len(journal.heard[pair]) for pair in itertools.product(pids, pids)}
+        counts = {path: len(journal.heard[path]) for path in itertools.product(CHANNELS, pids, pids)}
         web_pid = self.site.processes[WEB].pid
 
         def count_purchases() -> int:
             return sum(pid == web_pid for pid, *_ in journal.events["bought"])
 
         purchases_count = count_purchases()
-        await journal.wait_for(lambda: all(len(journal.heard[pair]) > count for pair, count in counts.items()))
+        await journal.wait_for(lambda: all(len(journal.heard[path]) > count for path, count in counts.items()))
         await journal.wait_for(lambda: count_purchases() > purchases_count)
 
     async def find_key(self, pid: int, prefix: str) -> str:
@@ -134,12 +139,20 @@ class Deploy:
         assert await self.has_letters()
         return [call, *permits], [retry, sleep, signal, letter]
 
+    async def hold_request(self, pid: int) -> str:
+        """Hold a request in the served function of that process, and return its order."""
+        order = f"request {pid}"
+        self.purchases.create_task(request_quote(self.bus, f"quote.{pid}", order))
+        await self.journal.wait_for(lambda: [pid, order] in self.journal.events["held"])
+        return order
+
     async def replace(self, name: str, python: str, signal: Signals) -> None:
         process = self.site.processes[name]
         host = self.site.processes[self.site.names[0]] if name == WEB else process
         running, waiting = await self.hold_orders(host.pid, str(process.pid))
+        running.append(await self.hold_request(process.pid))
         if signal is SIGKILL:
-            note("killing", process.pid)
+            note("killing", process.pid, name)
         process.send_signal(signal)
         open_gates(running)  # a graceful shutdown waits for them
         await until(lambda: process.poll() is not None)
@@ -152,6 +165,7 @@ class Deploy:
     def check(self) -> None:
         self.journal.read()
         check_broadcasts(self.journal)
+        check_requests(self.journal)
         check_limit(self.journal)
         check_steps(self.journal)
 
@@ -172,14 +186,27 @@ def open_gates(orders: list[str]) -> None:
 
 def check_broadcasts(journal: Journal) -> None:
     """Between its first and its last, a subscriber has got each broadcast of a publisher once, and in order."""
-    for (subscriber, publisher), numbers in journal.heard.items():
-        assert numbers == [*range(numbers[0], numbers[-1] + 1)], (subscriber, publisher)
+    for path, numbers in journal.heard.items():
+        assert numbers == [*range(numbers[0], numbers[-1] + 1)], path
     assert not any(count for _, count in journal.events["lagged"])  # a count of 0 is the precaution after a kill
 
 
 def check_last_broadcasts(journal: Journal) -> None:
-    for publisher, count in journal.events["published"]:
-        assert journal.heard[os.getpid(), publisher][-1] == count - 1
+    for publisher, channel, count in journal.events["published"]:
+        assert journal.heard[channel, os.getpid(), publisher][-1] >= count - 1
+
+
+def check_requests(journal: Journal) -> None:
+    """No request has run twice, and one has failed only if it was sent to a server that was killed."""
+    servers = {order: pid for pid, order in journal.events["quoting"]}
+    assert len(servers) == len(journal.events["quoting"])
+    for _, order, reply in journal.events["quoted"]:
+        assert reply == f"quote for {order}"
+    for _, order, error in journal.events["unquoted"]:
+        if order in servers:
+            assert servers[order] in journal.killed(), (order, error)
+        else:  # the server was killed before it began the request
+            assert any(name in error for _, _, name in journal.events["killing"]), (order, error)
 
 
 def check_limit(journal: Journal) -> None:
@@ -247,8 +274,8 @@ def test_an_upgrade_and_a_rollback_lose_nothing_in_flight(site: Site, monkeypatc
 
     async def main() -> None:
         await zc.Supervisor.start_link([orders_node.feed, site.client, orders_node.Radio])
-        async with asyncio.TaskGroup() as purchases:
-            deploy = Deploy(site, purchases, journal)
+        async with on_the_bus() as bus, asyncio.TaskGroup() as purchases:
+            deploy = Deploy(site, bus, purchases, journal)
             await asyncio.gather(*(deploy.start(name, OLD) for name in site.names))
             await deploy.start(WEB, OLD)
             await deploy.wait_for_traffic()
@@ -260,12 +287,13 @@ def test_an_upgrade_and_a_rollback_lose_nothing_in_flight(site: Site, monkeypatc
                     await deploy.replace(name, python, SIGKILL if name == killed_name else SIGTERM)
             await site.stop(WEB)
             assert site.processes[WEB].returncode == 0
+            journal.read()
+            check_last_broadcasts(journal)
         await deploy.wait_for_permits(lambda holders, backlog: holders == backlog == 0)
         async with asyncio.timeout(WITHIN_S):
             while await deploy.has_letters():
                 await asyncio.sleep(0.1)
         deploy.check()
-        check_last_broadcasts(journal)
         await check_orders(site, journal)
         has_ended.set()
 

@@ -1,7 +1,8 @@
 """A shop for this release and the last one: nodes that run the jobs of orders, and a web server that places them.
 
-Every process also publishes numbered broadcasts, and subscribes to those of all. It appends what it does to one
-journal in its folder, so the lines of all processes are in the order of their events.
+Every process also publishes numbered messages, through a PubSub and through a Bus, and subscribes to those of all. On
+the Bus it serves quotes, and requests them. It appends what it does to one journal in its folder, so the lines of all
+processes are in the order of their events.
 
 An order can be *held* at one stage. It then stays there until the test creates a file, the order's *gate*.
 """
@@ -15,7 +16,8 @@ import os
 import signal
 import sys
 import uuid
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -24,6 +26,7 @@ import zmqcluster as zc
 
 KIND, JOURNAL, WITHIN_S = "test upgrade orders", "journal", 120.0
 RUNNING, RUNNING_PER_GROUP = 3, 2
+CHANNELS = ("pubsub", "bus")
 LANES_COUNT = int(os.environ.get("ORDER_LANES", "2"))
 BROADCAST_EVERY_S = float(os.environ.get("BROADCAST_EVERY_S", "0.2"))
 
@@ -157,18 +160,67 @@ async def subscribe() -> None:
             if isinstance(message, zc.Lagged):
                 note("lagged", message.count)
             else:
-                note("heard", *message)
+                note("heard", "pubsub", *message)
 
 
-async def publish() -> None:
+async def broadcast(message: tuple[int, int]) -> None:
+    feed.broadcast("numbers", message)
+
+
+async def publish(channel: str = "pubsub", send: Callable[[tuple[int, int]], Awaitable[object]] = broadcast) -> None:
     count = 0
     try:
         while True:
-            feed.broadcast("numbers", (os.getpid(), count))
+            await send((os.getpid(), count))
             count += 1
             await asyncio.sleep(BROADCAST_EVERY_S)
     finally:
-        note("published", count)
+        note("published", channel, count)
+
+
+async def quote(order: str) -> str:
+    note("quoting", order)
+    await wait_at(order, "request")
+    await asyncio.sleep(0.05)  # the work, during which the server may be replaced
+    return f"quote for {order}"
+
+
+async def request_quote(bus: zc.AsyncBus, service: str, order: str) -> None:
+    try:
+        note("quoted", order, await bus.request(service, order, timeout_s=WITHIN_S))
+    except zc.ClusterError as error:
+        note("unquoted", order, repr(error))
+
+
+@asynccontextmanager
+async def on_the_bus() -> AsyncIterator[zc.AsyncBus]:
+    """Publish, subscribe, serve and request during the block. One service is shared, and one is this process's own."""
+
+    async def keep_reading() -> None:
+        async for message in messages:
+            note("heard", "bus", *message.value)
+
+    async def keep_requesting() -> None:
+        for number in itertools.count():
+            await request_quote(bus, "quote", f"order {os.getpid()} {number}")
+            await asyncio.sleep(BROADCAST_EVERY_S)
+
+    async with zc.AsyncBus("shop") as bus:
+        await bus.serve("quote", quote)
+        await bus.serve(f"quote.{os.getpid()}", quote)
+        async with bus.subscribe("numbers", on_lagged=lambda gap: note("lagged", gap.count)) as messages:
+            work = (keep_reading(), keep_requesting(), publish("bus", partial(bus.publish, "numbers")))
+            async with running_beside(*work):
+                yield bus
+
+
+@asynccontextmanager
+async def running_beside(*coroutines: Coroutine[Any, Any, None]) -> AsyncIterator[None]:
+    async with asyncio.TaskGroup() as group:
+        tasks = [group.create_task(each) for each in coroutines]
+        yield
+        for task in tasks:
+            task.cancel()
 
 
 class Radio(zc.GenServer):
@@ -181,7 +233,8 @@ class Radio(zc.GenServer):
 
 async def serve() -> None:
     await zc.Supervisor.start_link([feed, customers, bank, Radio])
-    await asyncio.Event().wait()
+    async with on_the_bus():
+        await asyncio.Event().wait()
 
 
 async def serve_web(store: str, nodes: list[str]) -> None:
@@ -195,13 +248,8 @@ async def serve_web(store: str, nodes: list[str]) -> None:
             await buy(customers, key, f"order {os.getpid()} {lane} {number}", f"tenant {number % 2}")
 
     client = zc.client(customers, feed, store=store, topologies=[zc.Static(nodes)])
-    async with client(), asyncio.TaskGroup() as group:
-        broadcasts = [group.create_task(subscribe()), group.create_task(publish())]
-        for lane in range(LANES_COUNT):
-            group.create_task(keep_buying(lane))
-        await is_stopping.wait()
-        for task in broadcasts:
-            task.cancel()
+    async with client(), on_the_bus(), running_beside(subscribe(), publish()):
+        await asyncio.gather(*map(keep_buying, range(LANES_COUNT)))
 
 
 def main() -> None:
