@@ -153,13 +153,15 @@ def test_cleanup_of_a_child_then_it_has_the_time_that_its_supervisor_gives() -> 
     run(main)
 
 
-def test_task_group_cleans_up_before_its_process_exits() -> None:
+@pytest.mark.parametrize("body_s", [0, 100], ids=["at its end", "in its body"])
+def test_task_group_cleans_up_before_its_process_exits(caplog: pytest.LogCaptureFixture, body_s: float) -> None:
     async def main() -> None:
         log: list[str] = []
 
         async def group() -> None:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(part())
+                await asyncio.sleep(body_s)
 
         async def part() -> None:
             try:
@@ -175,6 +177,7 @@ def test_task_group_cleans_up_before_its_process_exits() -> None:
         assert log == ["part ends"]
 
     run(main)
+    assert "raised while it was exiting" not in caplog.text
 
 
 def test_process_without_links_when_its_node_tells_it_to_end_then_it_ends(network: SchedulerNetwork) -> None:
