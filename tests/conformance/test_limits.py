@@ -177,7 +177,7 @@ def figures() -> dict[str, list[float]]:
             of("constants.KEEP_FAILED_JOBS_S") / 86_400,
             of("durable.jobs.record.ERRORS_MAX"),
         ],
-        "wake-ups of such jobs": [of("durable.workers.call.IN_FLIGHT_MAX")],
+        "wake-ups that one node": [of("durable.workers.call.IN_FLIGHT_MAX")],
         "holders of a": [of("durable.limits.settings.HOLDERS_MAX"), of("durable.limits.settings.SHOWN_HOLDERS_MAX")],
         "jobs that keep their group": [of("durable.limits.settings.HOLDERS_MAX")],
         "the terms of a": [of("durable.limits.limit.GROUP_LENGTH_MAX"), of("durable.limits.backlog.PRIORITY_MAX")],
