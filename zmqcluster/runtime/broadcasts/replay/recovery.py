@@ -20,7 +20,7 @@ from zmqcluster.core import Delivery, Gap
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.ledger import PeerAccount
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
-from zmqcluster.runtime.broadcasts.replay.protocol.hole import Arrival, Hole, Window
+from zmqcluster.runtime.broadcasts.replay.protocol.hole import HeldItem, Hole, Window
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
     ANSWER,
     CONFIRMATION,
@@ -158,7 +158,7 @@ class Recovery:
         if self.holes.pop(subscriber, None) is not None:
             subscriber.holds.pop(self._node, None)
             self._unconfirmed.pop(subscriber, None)
-            self._asked.get((subscriber.scope, _wants_latest(subscriber)), {}).pop(subscriber, None)
+            self._asked.get(ReplayKind(subscriber.scope, _wants_latest(subscriber)), {}).pop(subscriber, None)
 
     # --- positions
 
@@ -300,13 +300,13 @@ class Recovery:
         """The publisher has ended."""
         self._end(self.holes, Hole.release)
 
-    def _end(self, subscribers: Iterable[ReplayTarget], take: Callable[[Hole], list[Arrival]]) -> None:
+    def _end(self, subscribers: Iterable[ReplayTarget], take: Callable[[Hole], list[HeldItem]]) -> None:
         ended = list(subscribers)
         self._release(ended, take)
         for subscriber in ended:
             self._drop_hole(subscriber)
 
-    def _release(self, subscribers: Iterable[ReplayTarget], take: Callable[[Hole], list[Arrival]]) -> None:
+    def _release(self, subscribers: Iterable[ReplayTarget], take: Callable[[Hole], list[HeldItem]]) -> None:
         """They get the held messages in the order of their arrival, as they would have got live ones."""
         subscribers = list(subscribers)
         has_held = any(self.holes[each].held for each in subscribers)

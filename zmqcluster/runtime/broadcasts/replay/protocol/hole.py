@@ -19,10 +19,10 @@ from typing import NamedTuple
 from zmqcluster.core import Delivery, Gap
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import HistoryPosition, ReplayWanted
 
-__all__ = ["Arrival", "Hole", "Window"]
+__all__ = ["HeldItem", "Hole", "Window"]
 
 
-class Arrival(NamedTuple):
+class HeldItem(NamedTuple):
     place: int  # among all arrivals from that publisher
     item: Delivery | Gap
 
@@ -58,7 +58,7 @@ class Hole:
         self.oldest_s = -inf
         self.began_s = -inf
         self.is_empty = False
-        self.held: list[Arrival] = []
+        self.held: list[HeldItem] = []
         self._publisher = publisher
         self._numbered: deque[Delivery] = deque()  # of the held ones
         self._after_unknown: set[int] = set()  # the numbers of those before which a message may be missing
@@ -131,7 +131,7 @@ class Hole:
     # --- arrivals. These return what the subscription gets now
 
     def hold(self, place: int, item: Delivery | Gap) -> None:
-        self.held.append(Arrival(place, item))
+        self.held.append(HeldItem(place, item))
         if isinstance(item, Gap) or not _number_of(item):
             return
         self._numbered.append(item)
@@ -192,14 +192,14 @@ class Hole:
 
     # --- closing. These return what the subscription gets now, with the places by which several holes are merged
 
-    def close(self) -> list[Arrival]:
+    def close(self) -> list[HeldItem]:
         """The replay has ended, or none is needed."""
         self.number = max(self.number, self.until_number or 0)
         return self.release()
 
-    def release(self) -> list[Arrival]:
+    def release(self) -> list[HeldItem]:
         """Return all that it holds, apart from the messages that the subscription has had."""
-        items: list[Arrival] = [Arrival(0, gap) for gap in self._after_gap([])]
+        items: list[HeldItem] = [HeldItem(0, gap) for gap in self._after_gap([])]
         items += [each for each in self.held if not 0 < _number_of(each.item) <= self.number]
         if self._numbered:
             self.number = max(self.number, self._numbered[-1].number)
@@ -208,17 +208,17 @@ class Hole:
         self._after_unknown = set()
         return items
 
-    def give_up(self, gap: Gap) -> list[Arrival]:
+    def give_up(self, gap: Gap) -> list[HeldItem]:
         """No replay will come in time. Return what it holds, with a gap wherever a message may be missing."""
         after_unknown = self._after_unknown
         has_open_end = self._run is not HeldRun.LIVE or not self._numbered
-        items: list[Arrival] = []
+        items: list[HeldItem] = []
         for place, item in self.release():
             if _number_of(item) in after_unknown:
-                items.append(Arrival(place, gap))
-            items.append(Arrival(place, item))
+                items.append(HeldItem(place, gap))
+            items.append(HeldItem(place, item))
         if has_open_end:
-            items.append(Arrival(items[-1].place if items else 0, gap))
+            items.append(HeldItem(items[-1].place if items else 0, gap))
         self.number = max(self.number, self.until_number or 0)
         self._run = None
         return items
