@@ -321,7 +321,7 @@ class Supervisor(SystemServer):
             if entry.spec.restart == "temporary":
                 self._children.remove(entry)
         else:
-            self._children.set_running(entry, pid)
+            self._children.set_running(entry, pid, now_s())
             report_progress(entry)
 
     async def _stop(self, entry: ChildEntry, *, leaves_exit: bool = False) -> None:

@@ -19,7 +19,7 @@ from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.otp.child_spec import ChildSpec
-from zmqcluster.runtime.process import cancel_timer, now_s, start_timer
+from zmqcluster.runtime.process import cancel_timer, start_timer
 
 __all__ = [
     "ChildEntry",
@@ -135,9 +135,9 @@ class ChildTable:
     def find_pid(self, pid: Pid) -> ChildEntry | None:
         return self._running.get(pid)
 
-    def set_running(self, entry: ChildEntry, pid: Pid) -> None:
+    def set_running(self, entry: ChildEntry, pid: Pid, now_s: float) -> None:
         entry.pid, entry.restarting = pid, False
-        entry.started_s = now_s()
+        entry.started_s = now_s
         self._running[pid] = entry
 
     def set_ended(self, entry: ChildEntry) -> Pid | None:

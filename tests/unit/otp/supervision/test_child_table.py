@@ -15,7 +15,7 @@ def test_child_table_finds_entries_by_pid_exactly_while_they_run() -> None:
     entries = [children.add(zc.ChildSpec(id, Worker)) for id in "abc"]
     pids = [zc.Pid("a@h", 1, number) for number in range(3)]
     for entry, pid in zip(entries, pids, strict=True):
-        children.set_running(entry, pid)
+        children.set_running(entry, pid, now_s=0.0)
     assert [children.find_pid(pid) for pid in pids] == entries
     assert children.set_ended(entries[1]) == pids[1]
     assert children.set_ended(entries[1]) is None
