@@ -126,6 +126,16 @@ def test_a_worker_with_an_alarm_is_paused(caplog):
         check_paused_until_fixed(cluster, caplog, "lost caches", SERVED)
 
 
+def test_a_start_fails_if_its_pause_is_long(caplog):
+    with cluster_of(Cache, killers=["mallet"]) as (cluster, caches):
+        cluster.run_on("a", caches["mallet"].use.enqueue)
+        while "with its node 6 times" not in caplog.text:  # the next pause is 16 s or more
+            restart_doomed(cluster, 1)
+            assert cluster.loop.time() < 120
+        with pytest.raises(zc.StartFailed, match="StartPaused"):
+            cluster.run_on("a", caches["mallet"].use)
+
+
 def test_a_listed_worker_is_paused(caplog):
     with cluster_of(Cache, killers=["mallet"], start=["mallet", *INNOCENTS]) as (cluster, _):
         check_paused_until_fixed(cluster, caplog, "lost caches", STARTED)

@@ -73,6 +73,20 @@ class Order(zc.GenServer, durable=KIND):
             raise zc.Refusal(ValueError("enough"))
         orders["ada"].bounce.on_commit(count - 1)
 
+    @zc.cast
+    async def bounce_through(self, key: str, count: int) -> None:
+        note("bounce")
+        if count:
+            await orders[key].send_back(count - 1)
+
+    @zc.call
+    def send_back(self, count: int) -> None:
+        orders["ada"].bounce_through.on_commit(zc.own_key(), count)
+
+    @zc.call
+    def where(self) -> str:
+        return zc.self().node
+
     @zc.call
     def arm(self, *names: str, **time: Any) -> None:
         for name in names:
@@ -310,6 +324,16 @@ def test_chain_of_letters_begins_a_new_trace_at_the_hop_limit(shop: Shop) -> Non
     (following,) = seen["undelivered"]
     assert following not in (0, trace_id)
     assert seen["bounce"] == [trace_id] * work_tracer.HOPS_MAX + [following] * 2
+
+
+def test_call_to_another_node_resets_the_hop_limit(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    def home_of(key: str) -> str:
+        return shop.simulation.run_on("web", orders[key].where)
+
+    monkeypatch.setattr(work_tracer, "HOPS_MAX", 2)
+    remote = next(key for key in "uvwxyz" if home_of(key) != home_of("ada"))
+    trace_id = shop.request(lambda: ada.bounce_through.enqueue(remote, 4), 1)
+    assert seen["bounce"] == [trace_id] * 5
 
 
 @pytest.mark.parametrize(("length", "is_stored"), [(10, True), (250, False)])

@@ -194,6 +194,15 @@ def test_call_with_an_unknown_outcome_is_no_false_alarm_and_no_pass() -> None:
         check_faults(scenario, accounts, invariant=lambda: True, seeds=seeds, kill_at_commits=False)
 
 
+def test_other_exception_of_the_scenario_fails_the_test() -> None:
+    async def scenario() -> None:
+        await deposit()
+        raise KeyError("of the scenario")
+
+    with pytest.raises(KeyError, match="of the scenario"):
+        check_faults(scenario, accounts, invariant=lambda: True, **FEW)
+
+
 def test_fake_that_is_not_reset_is_named() -> None:
     sent.clear()
     with pytest.raises(AssertionError, match="reset your fakes"):

@@ -104,3 +104,15 @@ def outcome(body: str, is_stopped: bool) -> tuple[Any, list[str]]:
 @pytest.mark.parametrize("body", BODIES)
 def test_a_graceful_stop_changes_no_result_and_no_effect(body):
     assert outcome(body, True) == outcome(body, False)
+
+
+def test_an_exception_during_a_stop_is_not_saved(monkeypatch):
+    async def fail_in_first_attempt() -> None:
+        await asyncio.sleep(1)
+        if zc.current_job().attempt == 1:
+            raise ConnectionError("the pool is closed")
+
+    monkeypatch.setitem(BODIES, "failing", lambda: zc.step("query", fail_in_first_attempt))
+    with pytest.raises(zc.JobFailed):
+        outcome("failing", False)
+    assert outcome("failing", True) == (None, [])

@@ -138,6 +138,24 @@ def test_a_period_is_counted_over_restarts(jump_s: int) -> None:
     assert is_saved == [True, True, True, True, False]
 
 
+def test_a_running_worker_exits_as_expired() -> None:
+    class Cart(zc.GenServer, durable="steady carts"):
+        forget_after_s = 5
+        total: int = 0
+
+        @zc.call
+        def add(self) -> zc.Pid:
+            self.total += 1
+            return zc.self()
+
+    async def main() -> None:
+        await start(carts := zc.Workers(Cart))
+        zc.monitor(await carts["ada"].add())
+        assert (await zc.receive(zc.Down, timeout_s=6)).reason == zc.Shutdown("expired")
+
+    run(main, store=MemoryStore())
+
+
 def test_a_server_that_was_started_by_name_exits_as_after_forget() -> None:
     class Named(zc.GenServer, durable="steady named"):
         forget_after_s = 5

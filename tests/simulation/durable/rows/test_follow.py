@@ -173,6 +173,19 @@ def test_readers_share_reads_and_pushed_items_need_none(cluster: Cluster) -> Non
     assert cluster.store.reads_count == reads_count <= 4
 
 
+def test_item_is_pushed_once_to_a_node_however_many_readers_it_has(cluster: Cluster) -> None:
+    def sent_to_readers() -> int:
+        return sum(cluster.node(name).scheduler.connection_to(cluster.full_name("c")).sent_count for name in "ab")
+
+    cluster.say("first")
+    readers = [cluster.follow("c") for _ in range(5)]
+    cluster.run_ms(PROMPT_MS)
+    before = sent_to_readers()
+    cluster.say("second")
+    cluster.run_ms(PROMPT_MS)
+    assert readers == [["first", "second"]] * 5 and sent_to_readers() - before == 1
+
+
 def test_one_request_checks_all_quiet_logs(cluster: Cluster) -> None:
     for number in range(20):
         cluster.say("x", key=f"k{number}")

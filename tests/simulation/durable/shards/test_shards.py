@@ -162,6 +162,23 @@ def test_failed_init_reaches_callers_and_start(cluster: Simulation, caller: str,
     assert sum(counts(cluster).values()) == len(KEYS)
 
 
+@pytest.mark.parametrize(("shards", "nodes_count"), [(None, 3), (4, 1)])
+def test_failing_init_is_tried_on_three_nodes_or_on_that_of_its_shard(shards: int | None, nodes_count: int) -> None:
+    tried = set()
+
+    class Broken(zc.GenServer, durable="test/broken"):
+        total: int = 0
+
+        def init(self) -> None:
+            tried.add(zc.node().name)
+            raise ValueError("no such meter")
+
+    broken = zc.Workers(Broken, shards=shards)
+    with running(broken, names="abcd") as cluster, pytest.raises(zc.StartFailed):
+        cluster.run_on("a", lambda: broken.start("k"))
+    assert len(tried) == nodes_count
+
+
 def test_bad_addresses_start_nothing(cluster: Simulation) -> None:
     here, elsewhere, prefix = key_on(cluster, "a"), key_on(cluster, "c"), address_prefix(KIND)
     for name in (prefix, f"{prefix}/", f"{prefix}/{elsewhere}", f"{prefix}x/{here}", f"zmqcluster.worker:/{here}", "/"):
@@ -321,6 +338,17 @@ def test_casts_keep_their_order_through_crashes_and_stops(cluster: Simulation, c
         return await meters[key].read.within(30)()
 
     assert cluster.run_on(caller, send, 60_000) == list(range(120))
+
+
+def test_burst_of_casts_waits_at_its_sender_until_the_first_is_committed(cluster: Simulation) -> None:
+    key = key_on(cluster, "a")
+    pid = cluster.run_on("a", meters[key].instance)
+    cluster.store.away = {"a"}
+    cluster.run_on("b", lambda: [meters[key].note(number) for number in range(5)])
+    cluster.run_ms(500)
+    assert cluster.node("a").scheduler.server_of(pid).entries == [0]
+    cluster.store.away = set()
+    assert cluster.run_on("b", meters[key].read) == list(range(5))
 
 
 def test_crash_restarts_the_worker_up_to_its_limit_and_spares_its_shard(cluster: Simulation, caplog) -> None:

@@ -284,6 +284,14 @@ async def test_a_failing_alarm_backs_off_and_logs_once(caplog: pytest.LogCapture
     assert not [name for name in saved_state() if name.startswith("zc.alarms")]
 
 
+async def test_a_class_logs_each_type_of_error_once_a_minute(caplog: pytest.LogCaptureFixture) -> None:
+    script.on_ring = lambda: {}["fee"] if zc.own_key() == "cem" else fail()
+    for key, after_s in {"ada": 1, "bob": 2, "cem": 3, "dan": 59, "eve": 63}.items():
+        await accounts[key].set("fee", {"after_s": after_s})
+    await asyncio.sleep(70)
+    assert [text.split("'")[1] for text in errors(caplog)] == ["ada", "cem", "eve"]
+
+
 async def test_many_failing_alarms_do_not_lock_their_worker(caplog: pytest.LogCaptureFixture) -> None:
     script.on_ring = fail
     for name in ["fee", *"abcdefghi"]:
@@ -360,6 +368,14 @@ async def test_other_failures_of_a_handler_back_off_too(failure: Callable[[], ob
     await asyncio.sleep(20)
     assert script.seconds == [1, 1, 3, 7, 15]
     assert await accounts["ada"].read() == (0, 31)
+
+
+async def test_a_supervisor_counts_an_exit_signal_in_the_handler_of_an_alarm() -> None:
+    script.on_ring = crash_of_a_linked_process
+    supervisor = await zc.Supervisor.start([zc.ChildSpec("ada", Account, name="ada")], max_restarts=0)
+    await Account.at("ada").set("fee", {"after_s": 1})
+    await asyncio.sleep(4)
+    assert (len(script.alarms), zc.is_alive(supervisor.pid)) == (1, False)
 
 
 async def test_max_restarts_applies_if_each_start_sets_the_failing_alarm_afresh(shards: int | None) -> None:

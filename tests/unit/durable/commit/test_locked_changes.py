@@ -23,6 +23,7 @@ class LockingStore(MemoryStore):
         super().__init__(delay_s=0.001)
         self.names: set[str] = set()
         self.is_restored = False
+        self.refusals_count = 0
 
     async def save(self, changes):
         if self.is_restored:
@@ -30,6 +31,7 @@ class LockingStore(MemoryStore):
             raise RevisionsWentBack("a backup")
         if self.names & {each.key.name for each in changes}:
             await asyncio.sleep(0.02)
+            self.refusals_count += 1
             raise RowLocked("locked")
         return await super().save(changes)
 
@@ -81,6 +83,17 @@ async def test_casts_wait_for_their_row_while_other_workers_commit(node, caplog)
         store.names.remove(name)
         await asyncio.sleep(1)
         assert saved_fields(store, KIND, name)["total"] == 101
+
+
+async def test_a_node_retries_about_four_locked_changes_a_second(node) -> None:
+    store, purses = await start(node, *"abcdef")
+    for name in "abcdef":
+        purses[name].tip()
+    await asyncio.sleep(2)
+    store.refusals_count = 0
+    await asyncio.sleep(10)
+    assert 35 <= store.refusals_count <= 40
+    store.names.clear()
 
 
 async def test_a_read_of_rows_waits_for_the_change_before_it(node) -> None:

@@ -170,6 +170,17 @@ async def test_a_timeout_at_the_end_of_an_outage_is_retried(node) -> None:
     assert await add_to(purses, "a") == {"a": 2}
 
 
+async def test_quick_timeouts_are_retried_for_two_seconds_unless_another_was_just_given_up(node) -> None:
+    store, purses = await start(node)
+    await add_to(purses, "abc")
+    store.names, store.timeout_s, loop = set("abc"), 0.1, asyncio.get_running_loop()
+    for name, pause_s, is_patient in ("a", 0, True), ("b", 5, False), ("c", 11, True):
+        await asyncio.sleep(pause_s)
+        began_s = loop.time()
+        assert is_timeout((await add_to(purses, name))[name])
+        assert (loop.time() - began_s >= 2) == is_patient
+
+
 async def test_a_caller_that_keeps_trying_leaves_others_most_of_the_time(node) -> None:
     store, purses = await start(node)
     store.names, store.timeout_s, loop = {"slow"}, 10.0, asyncio.get_running_loop()

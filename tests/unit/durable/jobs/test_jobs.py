@@ -419,6 +419,36 @@ async def test_a_sleep_beside_other_work_keeps_the_attempt_and_its_time(desk):
     assert asyncio.get_running_loop().time() - began_s == pytest.approx(300, abs=0.1)
 
 
+async def test_a_sleep_of_the_main_task_suspends_the_job_despite_other_tasks(desk):
+    async def body(_):
+        other = asyncio.create_task(asyncio.sleep(500))
+        try:
+            await zc.sleep("long", 300)
+        finally:
+            other.cancel()
+        return zc.current_job().attempt
+
+    assert await run(body) == 2
+
+
+async def test_a_job_without_workers_stays_in_memory_while_it_waits_for_another(desk):
+    class LoneDesk(Desk, durable="lone_job_desks"):
+        pass
+
+    async def body(_):
+        if zc.own_key() == "d":
+            return await zc.sleep("long", 200)
+        await zc.step("wait", desk.work.result, await zc.step("start", desk.work.start))
+        return zc.current_job().attempt
+
+    BODIES.append(body)
+    alone = await LoneDesk.start_link(name="alone")
+    job_id = await alone.begin()
+    await asyncio.sleep(150)
+    assert [job.status for job in await alone.work.list()] == ["running"]
+    assert await alone.work.result(job_id) == 1
+
+
 @pytest.mark.parametrize("is_outside", [True, False])
 async def test_a_cancelled_job_stops_with_its_steps_and_cannot_write(desk, node, is_outside):
     async def stubborn(desk):

@@ -90,6 +90,22 @@ async def test_a_long_job_lingers_as_suspended_without_a_slot_and_then_leaves(tr
     assert await listed(signal="next") == ["suspended"]
 
 
+async def test_a_lingering_job_keeps_its_worker_awake(node):
+    class Sleepy(Radio, durable="sleepy looping radios"):
+        sleep_after_s = 2
+
+    sleepy = zc.Workers(Sleepy)
+    await zc.Supervisor.start_link([sleepy])
+    await sleepy["a"].rounds.start(99)
+    for _ in range(10):
+        await asyncio.sleep(1)
+        assert await sleepy["a"].rounds.signal("next")
+    await asyncio.sleep(15)
+    assert sleepy.names.whereis("a") is not None
+    await asyncio.sleep(15)
+    assert sleepy.names.whereis("a") is None
+
+
 async def test_a_lingering_job_delays_no_stop_and_does_not_linger_after_it(tree):
     job_id = await radios["a"].rounds.start(21)
     await send(20)

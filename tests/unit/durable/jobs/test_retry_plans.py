@@ -309,6 +309,28 @@ async def test_a_compensation_is_noticed_in_a_task_that_a_typo_has_cancelled(pay
     assert await retried(pay, job_id, from_step="charge") == ["charge", "ship"]
 
 
+async def test_a_compensation_is_noticed_in_a_task_that_a_timeout_has_cancelled_before_a_typo(pay):
+    async def label():
+        await step("address", 2)
+        if DOWN:
+            raise KeyError("adress")
+
+    async def order():
+        await step("charge")
+        with suppress(TimeoutError):
+            async with asyncio.timeout(1):
+                try:
+                    await step("ship", 9)
+                except asyncio.CancelledError:
+                    await step("refund")
+                    raise
+        await step("notify", 9)
+
+    job_id = await fail(pay, lambda: in_group(label(), order()), "the release")
+    with pytest.raises(zc.UsageError, match="has finished 'refund', which"):
+        await pay.retry(job_id)
+
+
 async def test_steps_in_other_tasks_before_a_typo_are_no_compensation(pay):
     async def body():
         try:

@@ -188,3 +188,8 @@ async def test_a_limit_that_is_in_no_tree_holds_the_job():
 async def test_bad_settings_are_refused(settings):
     with pytest.raises(zc.ConfigError):
         await models.set(**settings)
+
+
+async def test_set_cannot_change_the_order():
+    with pytest.raises(zc.ConfigError, match="ordered"):
+        await models.set(running_per_group=1, ordered=True)

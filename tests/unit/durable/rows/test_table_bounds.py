@@ -91,5 +91,6 @@ async def test_the_type_of_some_key_is_accepted(name: str, keys: list[Any], boun
     assert await results(name, keys, bounds) == [keys[:count]] * 3
 
 
-async def test_a_union_allows_a_type_that_no_key_has_yet() -> None:
-    assert (await results("mixed", [(1, 1)], {"prefix": ("a",)}))[:2] == [[], []]
+async def test_a_union_allows_a_type_that_no_key_has_yet_except_in_a_view() -> None:
+    *in_handler, in_view = await results("mixed", [(1, 1)], {"prefix": ("a",)})
+    assert in_handler == [[], []] and "prefix has a str" in in_view
