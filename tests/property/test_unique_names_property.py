@@ -98,8 +98,7 @@ class Names(MapModel):
 
     def start(self, node: str) -> None:
         core = self.network.start(node)
-        core.choose = greatest_value if self.is_choosing else None
-        core.has_listeners = self.is_watched
+        core.attach_driver(greatest_value if self.is_choosing else None, has_listeners=self.is_watched)
         self.held[node] = {}
 
     def flush(self, node: str) -> None:

@@ -60,8 +60,7 @@ class RegistryServer(MapReplica):
         self._unsent_values: dict[str, UnsentValues] = {}  # by peer
         self._names = UniqueNames(current_pid(), digest_ms=node().timing.digest_ms)
         self._names = self.run_map(PREFIX + scope, self._names)
-        self._names.choose = None if resolve is None else self._choose
-        self._names.has_listeners = bool(self._listeners)
+        self._names.attach_driver(None if resolve is None else self._choose, has_listeners=bool(self._listeners))
         self._names.meta.set_first(meta or {})
         self._names.make_registrar(self._node.scheduler.is_alive, self.register_now)
 
@@ -108,7 +107,7 @@ class RegistryServer(MapReplica):
         notify_replica(self._name)
 
     def _on_own_end(self, pid: Pid) -> None:
-        self._names.registrar = None
+        self._names.drop_registrar()
         super()._on_own_end(pid)
 
     @call
@@ -155,8 +154,7 @@ class RegistryServer(MapReplica):
 
     def _announce(self) -> None:
         """Notify the listeners of this node of changed names, and wake the processes in ``wait_for``."""
-        changes, self._names.changes = self._names.changes, []
-        for name, before, after in changes:
+        for name, before, after in self._names.take_changes():
             key = decode_key(name)
             if before is not None:
                 notify(self._listeners, Unregistered(self._scope, key, before[PID]))

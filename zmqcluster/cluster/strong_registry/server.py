@@ -270,10 +270,11 @@ class StrongRegistryServer(MapReplica):
         if scheduler.virtual:
             raise UsageError("no etcd can be reached in virtual time: leave out backend= there")
         if self._etcd is None:
-            etcd = self._strong.leases.outside_voter = EtcdVoter(
+            etcd = EtcdVoter(
                 *(backend, self._scope, self._me.node, self._limits),
                 lambda answer: scheduler.deliver(dest, EtcdAnswer(answer)),
             )
+            self._strong.leases.attach_outside_voter(etcd)
             if self._lease.table is not None:
                 etcd.renew_while_blocked(self._lease.table, partial(self._lease.acks_of, ETCD))
         self._act(self._strong.on_node_up(ETCD, self.now_ms()))
@@ -290,7 +291,8 @@ class StrongRegistryServer(MapReplica):
         return self._close_etcd() if is_expected(reason) else None
 
     def _close_etcd(self) -> Awaitable[None] | None:
-        etcd, self._strong.leases.outside_voter = self._etcd, None
+        etcd = self._etcd
+        self._strong.leases.detach_outside_voter()
         return None if etcd is None else etcd.close(self._node.scheduler.is_alive)
 
     def _abandon_core(self, _: Pid | None = None) -> None:

@@ -35,7 +35,7 @@ class ThreadLease:
         self._bits = {voter: 1 << number for number, voter in enumerate(strong.leases.voters)}
         self._lenders: set[tuple[str, ...]] = set()  # sets of voters that granted names held here
         self._has_held = False  # until then no acks are needed
-        strong.renewed_by_heartbeats = self.renewed_ms
+        strong.count_heartbeats(self.renewed_ms)
 
     @property
     def table(self) -> LeaseTable | None:
@@ -45,7 +45,7 @@ class ThreadLease:
     def update(self) -> None:
         """Update the thread's table: once per renewal, and when a voter has acknowledged a new lease."""
         leases = self._strong.leases
-        leases.is_changed = False
+        leases.mark_seen()
         if (table := self.table) is not None:
             table.blocked_ms_max = self._node.timing.hung_ms
             voters = [(self.acks_of(voter), max(0, leases.renewed_ms(voter))) for voter in leases.voters]

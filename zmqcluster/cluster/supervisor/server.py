@@ -175,10 +175,10 @@ class SupervisorServer(Replica):
             redistributes=host.redistribute,
             backoff=host.backoff,
             revives=host.revives,
+            may_spread=host.max_children is None,  # only a first start tells its caller that all nodes are full
+            is_busy=lambda number: self._processes.is_busy(number),  # ``_processes`` is made below
         )
         self._max_children = host.max_children
-        if host.max_children is not None:  # only a first start tells its caller that all nodes are full
-            self._supervisor.selection.spreads_shards = False
         self._revives = host.revives
         self._stale_after_s = timing.suspect_ms / 1000
         is_virtual = current_scheduler().virtual  # in virtual time the event loop is never blocked
@@ -190,7 +190,6 @@ class SupervisorServer(Replica):
         if before is not None:
             node_local[PROCESSES[scope]].kill_all()  # a child that traps exits would keep running
         self._processes = node_local[PROCESSES[scope]] = ChildProcesses(name, self._is_to_move)
-        self._supervisor.moves.is_busy = self._processes.is_busy
         self._digests = self._supervisor.digests
         self.run_core(name, self._supervisor)
         if before is not None:

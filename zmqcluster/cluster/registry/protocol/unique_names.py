@@ -93,6 +93,18 @@ class UniqueNames(ReplicatedMap):
         self._winners: dict[Key, Pid] = {}  # the winner that was reported to a local child that lost the name
         self._stopping: dict[Pid, None] = {}  # local children with names that their supervisor is stopping
 
+    # --- the driver
+
+    def attach_driver(self, choose: Choose | None, *, has_listeners: bool) -> None:
+        """Take the settings of the driver that runs this core from now on. It may follow one that has crashed."""
+        self.choose = choose
+        self.has_listeners = has_listeners
+
+    def take_changes(self) -> list[ViewChange]:
+        """Return the changes of the view since the last call."""
+        changes, self.changes = self.changes, []
+        return changes
+
     # --- requests of processes
 
     def register(self, key: Any, pid: Pid, value: Any, now_ms: int, rank: int = 0) -> None:
@@ -123,6 +135,10 @@ class UniqueNames(ReplicatedMap):
         self.registrar = Registrar(
             self._own, self.view, self.hidden, self.awaited, self._clock, self.has_listeners, is_alive, register_now
         )
+
+    def drop_registrar(self) -> None:
+        """Let no process register by ``registrar`` any more, because the driver has ended."""
+        self.registrar = None
 
     def _present_entry(self, name: Key) -> Entry | None:
         """Return the entry that holds ``name``. The view may still have one whose process or node is gone."""

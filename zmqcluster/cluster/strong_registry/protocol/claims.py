@@ -230,7 +230,7 @@ class Claims:
             if len(claim.granted) >= majority and self._voters.ends_ms(claim.granted) > now_ms:
                 claim.state = ClaimState.GRANTED
                 claim.token = max(claim.granted.values())
-                self._voters.token = max(self._voters.token, claim.token)
+                self._voters.observe_token(claim.token)
                 confirmation = GrantConfirmation(claim.id, claim.token)
                 self._effects += [Send(each, confirmation) for each in claim.granted]
             elif claim.refused and not claim.waits and (holder := self._holder_for(claim)) is not None:

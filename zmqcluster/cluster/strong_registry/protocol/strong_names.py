@@ -98,7 +98,11 @@ class StrongNames:
             self.leases.set_up(me.node, True)
         self._peers: dict[str, None] = {}
         self.other_voters: dict[str, tuple[str, ...]] = {}  # by peer, lists with which this node can't work
-        self.renewed_by_heartbeats: Callable[[], dict[str, int]] = dict  # the driver sets it; by voter, ``sent_ms``
+        self._renewed_by_heartbeats: Callable[[], dict[str, int]] = dict
+
+    def count_heartbeats(self, renewed_ms: Callable[[], dict[str, int]]) -> None:
+        """Let heartbeats renew the lease too. ``renewed_ms`` returns, by voter, when the last acked one was sent."""
+        self._renewed_by_heartbeats = renewed_ms
 
     # --- requests of this node
 
@@ -248,7 +252,7 @@ class StrongNames:
     def end_leases(self, now_ms: int) -> list[Effect]:
         """Stop the holders whose lease is about to expire, after the renewals by heartbeats are counted."""
         if self.claims.may_end(now_ms):
-            for voter, sent_ms in self.renewed_by_heartbeats().items():
+            for voter, sent_ms in self._renewed_by_heartbeats().items():
                 if voter != self.node or (self.voter and self.voter.count_own_heartbeats(self.me, sent_ms)):
                     self.leases.on_renewed(voter, sent_ms)
         return self.claims.end_leases(now_ms)
@@ -262,7 +266,7 @@ class StrongNames:
                 return []
             return self.voter.on_message(peer, message, now_ms)
         if kind is LastToken:
-            self.leases.token = max(self.leases.token, message.token)
+            self.leases.observe_token(message.token)
             return [] if self.voter is None else self.voter.on_message(peer, message, now_ms)
         if kind is VoterList:
             return self._on_voter_list(peer, message.voters)

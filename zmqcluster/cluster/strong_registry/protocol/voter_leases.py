@@ -62,12 +62,27 @@ class VoterLeases:
         self._up: list[str] = []  # those that are connected; who answered the last renewal first comes first
         self._left_behind: list[str] = []  # connected too, but not in ``_up``
         self._requests_count = 0
-        self.is_changed = True  # the lease is renewed, or a voter was connected or knows another; the driver resets it
+        self.is_changed = True  # since ``mark_seen``: the lease is renewed, or a voter was connected or knows another
         self.token = 0  # the greatest fencing token that this node knows; it is sent to every voter
-        self.outside_voter: OutsideVoter | None = None  # the driver sets it; the next driver inherits it
+        self.outside_voter: OutsideVoter | None = None
 
     def __contains__(self, node: str) -> bool:
         return node in self._leases
+
+    def mark_seen(self) -> None:
+        """Note that the driver has acted on all changes so far."""
+        self.is_changed = False
+
+    def observe_token(self, token: int) -> None:
+        """Note that a claim has got the fencing token ``token``."""
+        self.token = max(self.token, token)
+
+    def attach_outside_voter(self, voter: OutsideVoter) -> None:
+        """Keep ``voter`` with this core, so that the next driver inherits it if this one crashes."""
+        self.outside_voter = voter
+
+    def detach_outside_voter(self) -> None:
+        self.outside_voter = None
 
     def set_up(self, voter: str, is_up: bool) -> None:
         """Note whether ``voter`` is connected. When it is not, its grants count until their lease ends."""
@@ -178,8 +193,7 @@ class VoterLeases:
         error = NoQuorum(*fields)
         if self.outside_voter is not None:
             error = EtcdUnavailable(*fields, problem or self.outside_voter.problem)
-        error.maybe = maybe
-        return Refusal(error)
+        return Refusal(error.with_details(maybe=maybe))
 
 
 def majorities_meet(some: tuple[str, ...], others: tuple[str, ...]) -> bool:

@@ -33,12 +33,14 @@ class ChildMoves:
     """The children that leave this node.
 
     Attributes:
-        is_busy: whether an exit signal would interrupt the process of a run, given its number. The driver sets it.
+        is_busy: whether an exit signal would interrupt the process of a run, given its number.
         is_vacating: whether all children move, because this node is about to stop.
     """
 
-    def __init__(self, hosted: HostedChildren, table: ReplicatedTable, selection: HostSelection) -> None:
-        self.is_busy: Callable[[int], bool] = lambda _: False
+    def __init__(
+        self, hosted: HostedChildren, table: ReplicatedTable, selection: HostSelection, is_busy: Callable[[int], bool]
+    ) -> None:
+        self.is_busy = is_busy
         self._hosted = hosted
         self._runs = hosted.runs
         self._me = hosted.me.node

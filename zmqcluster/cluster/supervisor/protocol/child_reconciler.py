@@ -94,10 +94,12 @@ class ChildReconciler:
         hosted: HostedChildren,
         restarts: ChildRestarts,
         moves: ChildMoves,
+        *,
+        has_quorum: bool,
     ) -> None:
         self.runs = hosted.runs
         self.is_leaving = False
-        self.is_suspended = False  # without a quorum no child runs here
+        self.is_suspended = not has_quorum  # without a quorum no child runs here
         self._gone: dict[Pid, int] = {}  # owners that are gone, and since when
         self._given_up: set[Pid] = set()  # those of them whose temporary children have ended
         self._pending: deque[str] = deque()  # children to reconcile in the next steps

@@ -60,6 +60,11 @@ class ChildRestarts:
         self._backoff = backoff
         self._revives = revives
 
+    def take_new_problems(self) -> dict[str, str]:
+        """Return the problems of this node since the last call."""
+        problems, self.new_problems = self.new_problems, {}
+        return problems
+
     def retry_first(self, run: ChildRun, reason: Any, now_ms: int) -> bool:
         """Schedule a retry of a failed first start, and return whether it did: only for a recent name conflict.
 

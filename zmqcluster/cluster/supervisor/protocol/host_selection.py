@@ -60,14 +60,16 @@ class HostSelection:
         "_members", "_placement", "_ring", "_table", "expected", "fallbacks", "is_steady", "profiles", "spreads_shards",
     )
 
-    def __init__(self, placement: Placement, members: SupervisorMembers, table: ReplicatedTable) -> None:
+    def __init__(
+        self, placement: Placement, members: SupervisorMembers, table: ReplicatedTable, *, may_spread: bool
+    ) -> None:
         self.is_steady = is_steady(placement)
         self.fallbacks = fallbacks_of(placement)
         self.expected: Counter[str] = Counter()
         self.profiles: dict[str, HostProfile] = {}
         self._placement = placement
         self._ring = placement if isinstance(placement, Uniform) else None  # needs nothing but names
-        self.spreads_shards = self._ring is not None
+        self.spreads_shards = may_spread and self._ring is not None
         self._members = members
         self._table = table
 

@@ -21,7 +21,7 @@ Source: Horde.DynamicSupervisor, whose children have random ids, so that both si
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from itertools import chain
 from typing import Any
 
@@ -77,6 +77,8 @@ class ReplicatedSupervisor:
         profile: what the placement strategies of all nodes may use of this one.
         redistributes: whether running children move to a node that has joined.
         revives: whether ``ensure`` starts a child again that exceeded its restart limit.
+        may_spread: whether shards may be spread evenly, if the strategy is the hash ring.
+        is_busy: whether an exit signal would interrupt the process of a run, given its number.
     """
 
     def __init__(
@@ -92,6 +94,8 @@ class ReplicatedSupervisor:
         redistributes: bool = False,
         backoff: RestartBackoff | None = None,
         revives: bool = False,
+        may_spread: bool = True,
+        is_busy: Callable[[int], bool] = lambda _: False,
     ) -> None:
         self.me = me
         self.table = ReplicatedTable()
@@ -103,18 +107,23 @@ class ReplicatedSupervisor:
         self._updates = UpdateSender()
         self._recent = RecentUpdates(recent_ms)
         self._recent_ends = RecentUpdates(recent_ms)  # relayed if their senders are gone soon
-        self.selection = HostSelection(placement, self.members, self.table)
+        self.selection = HostSelection(placement, self.members, self.table, may_spread=may_spread)
         self.selection.profiles[me.node] = profile
         self._hosted = HostedChildren(self.table, self.members, self._updates)
         self.restarts = ChildRestarts(self._hosted, self.selection, backoff, revives)
-        self.moves = ChildMoves(self._hosted, self.table, self.selection)
-        self.reconciler = ChildReconciler(
-            self.table, self.members, self.selection, self._hosted, self.restarts, self.moves
-        )
+        self.moves = ChildMoves(self._hosted, self.table, self.selection, is_busy)
         majority = quorum_of(placement)
         self.quorum = None if majority is None else Quorum(me.node, majority.size)
         self.has_quorum = self.quorum is None or self.quorum.holds([me.node])
-        self.reconciler.is_suspended = not self.has_quorum
+        self.reconciler = ChildReconciler(
+            self.table,
+            self.members,
+            self.selection,
+            self._hosted,
+            self.restarts,
+            self.moves,
+            has_quorum=self.has_quorum,
+        )
         self.on_started = self._hosted.on_started
         self.on_ended = self.reconciler.on_ended
         self.continue_reconciling = self.reconciler.continue_reconciling
@@ -209,7 +218,7 @@ class ReplicatedSupervisor:
         self.table.limit_tombstones()
         if not self.restarts.new_problems:
             return self._updates.flush(self.members.peers)
-        problems, self.restarts.new_problems = ChildProblems(self.restarts.new_problems), {}
+        problems = ChildProblems(self.restarts.take_new_problems())
         reports = [Send(peer, problems) for peer in self.members.peers]
         return [*self._updates.flush(self.members.peers), *reports]  # a problem without its record is forgotten
 
