@@ -27,6 +27,10 @@ class WallClock:
         self._is_virtual = scheduler.virtual
         self.offset_s = 0.0
 
+    def set_ahead(self, offset_s: float) -> None:
+        """Let the clock of a simulated node jump to ``offset_s`` after virtual time."""
+        self.offset_s = offset_s
+
     def epoch_s(self) -> float:
         """Return the Unix time at which the clock of the event loop was 0.
 

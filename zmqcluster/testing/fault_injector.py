@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from dataclasses import replace
 from typing import TypeVar
 
 from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import STABLE_DIGESTS
@@ -64,7 +63,7 @@ class FaultInjector:
                         self._simulation.set_clock(name, abs(fault.size))
         absent = [fault.nodes[0] for fault in self.planned if fault.kind == "join"]
         if absent:
-            self._simulation.timing = replace(self._simulation.timing, round_trip_ms=JOIN_ROUND_TRIP_MS)
+            self._simulation.change_timing(round_trip_ms=JOIN_ROUND_TRIP_MS)
         return [name for name in self._simulation.names if name not in absent]
 
     def begin(self) -> None:
@@ -77,7 +76,7 @@ class FaultInjector:
     def end(self) -> None:
         """Withdraw the faults that have not begun."""
         self._waiting.clear()
-        self._store.loss_share = 0.0
+        self._store.lose_requests(0.0)
         for each in self._armed:
             each.cancel()
 
@@ -295,14 +294,15 @@ class FaultInjector:
 
     def lossy_store(self, fault: Fault) -> None:
         self._report(fault, f"the store loses {fault.size:.0%} of its answers, and gets as many requests too late")
-        self._store.loss_share = fault.size
+        self._store.lose_requests(fault.size)
 
     def _lose_store(self, fault: Fault, names: Sequence[str]) -> Steps[None]:
         self._outages.append(names)
         self._store.away.update(names)
         yield fault.size
         self._outages.remove(names)
-        self._store.away = {name for each in self._outages for name in each}
+        self._store.away.clear()
+        self._store.away.update(*self._outages)
 
 
 def _is_of_idle_node(commit: Commit) -> bool:

@@ -66,6 +66,14 @@ class FaultProxy:
         for connection in self._open():
             _shut(connection.client)
 
+    def begin_outage(self) -> None:
+        """Cut all connections, and close new ones until ``end_outage``."""
+        self.is_down = True
+        self.cut()
+
+    def end_outage(self) -> None:
+        self.is_down = False
+
     def release(self, timeout_s: float) -> None:
         """Deliver the held requests; block until the server has read them and closed their connections."""
         for connection in self._open():

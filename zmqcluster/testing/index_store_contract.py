@@ -7,7 +7,15 @@ from collections.abc import Awaitable, Callable
 from functools import wraps
 
 from zmqcluster.stores.index_store import Hit, IndexedState, IndexRange, IndexRepair, IndexStore
-from zmqcluster.stores.row_store import PAGE_BYTES_MAX, Entries, IndexedChange, RowChange, RowWrites, Stage
+from zmqcluster.stores.row_store import (
+    PAGE_BYTES_MAX,
+    Entries,
+    IndexedChange,
+    RowChange,
+    RowWrites,
+    Stage,
+    with_entries,
+)
 from zmqcluster.stores.store import Key, Saved, Store
 from zmqcluster.testing.row_store_contract import END, LIFE, THIRD_KEY, all_of, put
 from zmqcluster.testing.store_contract import (
@@ -36,9 +44,7 @@ def at(*keys: bytes, index_name: str = WHOLE.index_name, columns: bytes = b"{}")
 
 
 def indexed(entries: Entries, key: Key = KEY, *, writer: str = "a", state: bytes = b"state") -> IndexedChange:
-    made = IndexedChange(*change(writer, 0, state, key))
-    made.entries = entries
-    return made
+    return with_entries(change(writer, 0, state, key), entries)
 
 
 async def entries_of(store: IndexStore, key: Key = KEY) -> Entries:

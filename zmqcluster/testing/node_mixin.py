@@ -42,6 +42,6 @@ class NodeMixin(Base):
             test = IsolatedTest(functions, lambda: (environment, WITHIN_S), lambda _: False, set())
             stack.callback(test.close)
             environment = stack.enter_context(closing(NodeEnvironment()))
-            test.loop = environment.loop
+            test.use_loop(environment.loop)
             self.addCleanup(test.stop_application)  # as a cleanup, so that an error fails this test and not the run
             yield

@@ -221,7 +221,7 @@ def _provide(request: pytest.FixtureRequest, environment: Environment, value: T)
         raise pytest.UsageError("a test runs on a node or in a cluster: take one of the fixtures")
     stash[ENVIRONMENT] = environment
     if ISOLATION in request.config.stash:
-        request.config.stash[ISOLATION].loop = environment.loop
+        request.config.stash[ISOLATION].use_loop(environment.loop)
     try:
         yield value
         if not environment.has_run or _has_application(request.node):  # the leaks were not checked yet

@@ -5,7 +5,8 @@ from __future__ import annotations
 import random
 from collections.abc import Sequence
 from copy import copy
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from typing import Any
 
 from zmqcluster.errors import ConfigError
 
@@ -48,6 +49,9 @@ class SeededFaults:
         self._chance = chance
         # Whether a cut ends a connection shows in NodeDown, so it must not depend on how many frames were sent before.
         self._chance_of_cuts = random.Random(copy(chance).getrandbits(64))
+
+    def change_conditions(self, **changes: Any) -> None:
+        self.conditions = replace(self.conditions, **changes)
 
     def passes(self, source: str, target: str) -> bool:
         return (source, target) not in self.routes_cut

@@ -134,14 +134,13 @@ class ServerStoreContract(StoreContract, ServerContractBase):
         store, proxy = self._open_behind_proxy()
         identity = await direct.identity()
         for state in (b"1", b"2"):
-            proxy.is_down = True
-            proxy.cut()
+            proxy.begin_outage()
             assert await _unless_unreachable(store.identity()) in (None, identity)  # it may be cached
             for request in (load, listed, due):
                 assert await _unless_unreachable(request(store)) is None, f"{request.__name__} hides the outage"
             for write in (check, save):
                 assert await _unless_unreachable(write(store, change("a", 0, state))) is None, "it hides the outage"
-            proxy.is_down = False
+            proxy.end_outage()
             assert await retry(partial(save, store, change("a", 0, state))) == [True]
             assert (await load(store)).state == state
 

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterable
-from dataclasses import replace
 from typing import Any
 
 from zmqcluster.testing.seeded_faults import Conditions, SeededFaults
@@ -59,7 +58,7 @@ class SimulatedNetwork:
     def change_conditions(self, **changes: Any) -> None:
         """Replace fields of the current ``Conditions``."""
         self._trace.add(WHOLE_NETWORK, " ".join(["weather", *(f"{name}={value}" for name, value in changes.items())]))
-        self.faults.conditions = replace(self.faults.conditions, **changes)
+        self.faults.change_conditions(**changes)
 
     def reset(self, dialler: str, acceptor: str) -> None:
         """Break the connections that one node has dialled to another."""

@@ -28,7 +28,7 @@ import shlex
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextvars import Context
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from types import TracebackType
 from typing import Any, TypeVar, overload
@@ -240,13 +240,21 @@ class Simulation:
         self._nodes.append(node)
         self._finish(machine, machine.context.copy().run(self.loop.create_task, node.start()), START_MS_MAX)
         if machine.clock_offset_s:
-            self.at(name, wall_clock).offset_s = machine.clock_offset_s
+            self.at(name, wall_clock).set_ahead(machine.clock_offset_s)
         node.scheduler.node_local[NOTE] = partial(self.trace.add, short_name(name))
         self._spawn(machine, self._trace_node_events(short_name(name), node))
         self.on_start(node)
         if machine.main is not None:
             self.spawn(name, machine.main)
         return node
+
+    def watch_starts(self, on_start: Callable[[Node], object]) -> None:
+        """Call ``on_start`` with each node that starts from now on, instead of the function before."""
+        self.on_start = on_start
+
+    def change_timing(self, **changes: Any) -> None:
+        """Replace fields of the ``Timing`` of the nodes that start from now on."""
+        self.timing = replace(self.timing, **changes)
 
     def restart(self, name: str) -> Node:
         """Restart a stopped node with its last ``main``, as the next incarnation."""
@@ -343,7 +351,7 @@ class Simulation:
         machine.clock_offset_s = offset_s
         self.trace.add(short_name(name), f"clock {offset_s:+g} s")
         if machine.node is not None:
-            self.at(name, wall_clock).offset_s = offset_s
+            self.at(name, wall_clock).set_ahead(offset_s)
 
     def run_ms(self, ms: float) -> None:
         """Run the cluster for ``ms`` of virtual time."""

@@ -138,13 +138,12 @@ def test_unreachable_store_and_its_return(tmp_path: Path, seconds: float, reply_
     ):
         awake = pair.caller.ask("find", kind="workers", count=9)
         targets = [key for number in range(int(seconds * 10)) for key in (*awake, f"asleep{number}")]
-        proxy.is_down = True
-        proxy.cut()
+        proxy.begin_outage()
         load = {"per_s": 1_000, "seconds": seconds, "timeout_s": 1.0, "arguments": [reply_bytes]}
         flood = pair.caller.ask("calls", targets=targets, method="change", **load)
         assert "a" not in flood["outcomes"], "a change was acknowledged without the store"
         during = pair.check_health()
-        proxy.is_down = False
+        proxy.end_outage()
         keys = sorted(set(targets))
         states = await_value(lambda: pair.caller.ask("states", targets=keys), bool)
         pair.check_outcomes(flood["outcomes"])

@@ -48,7 +48,7 @@ class IsolatedTest:
         shared_variables: set[tuple[str, str]],
     ) -> None:
         _stop_backgrounds()  # an import or an earlier test has started them with the real settings
-        self.loop: VirtualLoop | None = None  # set by the fixture
+        self.loop: VirtualLoop | None = None
         self.warnings: set[tuple[str, str, int]] = set()
         self._codes = [getattr(inspect.unwrap(each), "__code__", None) for each in functions]
         self._environment = environment
@@ -56,14 +56,17 @@ class IsolatedTest:
         self._attaching = threading.RLock()
         self._shared_fixture = ""
         self._patches = ExitStack()
-        self._settings = OwnSettings(self._patches, self.is_among, is_temporary)
-        self._settings.written |= shared_variables
+        self._settings = OwnSettings(self._patches, self.is_among, is_temporary, shared_variables)
         self._bridge = ThreadBridge(self._patches)
         if find_spec("anyio") is not None:
             from zmqcluster.testing.isolation.portal import patch_anyio  # AnyIO is no dependency of ours
 
             patch_anyio(self._patches, self._loop_of_portal, self._bridge.pool_threads)
         CURRENT.append(self)
+
+    def use_loop(self, loop: VirtualLoop) -> None:
+        """Note the loop of the test's node, which its fixture has made."""
+        self.loop = loop
 
     @property
     def has_application(self) -> bool:

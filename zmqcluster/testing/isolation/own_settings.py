@@ -27,10 +27,14 @@ ENVIRON_MODULES = ("os", MutableMapping.update.__globals__["__name__"])  # with 
 
 class OwnSettings:
     def __init__(
-        self, patches: ExitStack, is_test: Callable[[Callers], bool], is_temporary: Callable[[Path], bool]
+        self,
+        patches: ExitStack,
+        is_test: Callable[[Callers], bool],
+        is_temporary: Callable[[Path], bool],
+        shared_variables: set[tuple[str, str]],
     ) -> None:
         self._is_test, self._is_temporary = is_test, is_temporary
-        self.written: set[tuple[str, str]] = set()
+        self.written = set(shared_variables)
         self._foreign = set(os.environ.items())
         self._putenv = os.putenv
         patches.enter_context(patch.object(os, "putenv", self._on_putenv))
