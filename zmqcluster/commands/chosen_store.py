@@ -54,8 +54,8 @@ def run_with_store(action: Action, options: Options, *, may_create: bool = False
     path = getattr(store, "path", None)  # of a SQLite file, which would be created
     if not may_create and isinstance(path, Path) and not path.exists():
         raise ConfigError(f"there is no file {path}: name the one that the program uses")
-    if isinstance(store, SqlStore):
-        store.only_reads = only_reads
+    if only_reads and isinstance(store, SqlStore):
+        store.restrict_to_reading()
     return asyncio.run(_with_store(action, store, options))
 
 

@@ -19,7 +19,7 @@ def present_catalogs(store_name: str) -> dict[str, str]:
     """Return the catalogs of the store that is replaced; none if it cannot be read, which the restore then reports."""
 
     async def read(store: Any) -> dict[str, str]:
-        store.only_reads = True
+        store.restrict_to_reading()
         try:
             return dict(await store.catalogs())
         except (OSError, ConfigError):

@@ -72,10 +72,11 @@ class BusHistory:
         return self._view
 
     def _new_view(self) -> BusView:
-        flows = list(_flows(self._summary))
         troubled = self._troubled_nodes()
-        for flow in flows:
-            flow.troubled = tuple(sorted(troubled.get((flow.scope, flow.name), ())))
+        flows = [
+            replace(flow, troubled=tuple(sorted(troubled.get((flow.scope, flow.name), ()))))
+            for flow in _flows(self._summary)
+        ]
         drawn = _drawn(flows)
         services = service_lines(self._summary)
         gaps = gap_lines(self._summary)

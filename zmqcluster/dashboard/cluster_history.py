@@ -73,7 +73,7 @@ class ClusterHistory:
         self._nodes: dict[str, _Node] = {}
         self._queues: dict[Pid, deque[int]] = {}
         self._calls = CallHistory()
-        self.work: list[WorkRow] = []  # of the last poll
+        self._work: list[WorkRow] = []  # of the last poll
         self._kinds = KindHistory()
         self.bus = BusHistory()
         self._had_workers = False  # it stays set when their nodes are lost
@@ -121,6 +121,10 @@ class ClusterHistory:
         self._kinds.add(clock_ms, self._stores)
         self._had_workers |= any(each.children or each.overview.workers for each in answers)
 
+    def add_work(self, rows: list[WorkRow]) -> None:
+        """Add the open work of the last poll, which replaces that of the poll before."""
+        self._work = rows
+
     def add_traffic(self, snapshot: Snapshot) -> None:
         """Add the traffic of the last poll. A silent node that the others have lost counts as gone."""
         running = {name for name, node in self._nodes.items() if node.state != "down"}
@@ -150,7 +154,7 @@ class ClusterHistory:
         ]
         stores, kinds = self._store_rows(), self._kinds.rows(lambda name: self._short.get(name, name))
         bus = self.bus.view()
-        has_workers = self._had_workers or bool(kinds or self.work)
+        has_workers = self._had_workers or bool(kinds or self._work)
         said = sentences(
             nodes,
             edges,
@@ -161,7 +165,7 @@ class ClusterHistory:
             self._clock_ms,
             stores,
             kinds,
-            self.work,
+            self._work,
             clients,
             bus=bus,
             has_workers=has_workers,
@@ -179,7 +183,7 @@ class ClusterHistory:
             self._cluster,
             stores,
             kinds,
-            self.work,
+            self._work,
             clients,
             bus,
             has_workers,

@@ -139,7 +139,7 @@ class ClusterWatch:
         else:
             self._history.bus.skip()
         self.open_work.add(dict(zip(names, stores, strict=True)))
-        self._history.work = await self.open_work.rows(ANSWER_S_MAX)
+        self._history.add_work(await self.open_work.rows(ANSWER_S_MAX))
 
     async def _connect_to_others(self) -> None:
         """Connect to the nodes that the others see and this one does not, as a hidden node has to.

@@ -51,7 +51,7 @@ def trace_calls(provider: TracerProvider | None = None, *, enabled: bool = True)
             from zmqcluster.monitoring.bus_tracer import BusTracer
             from zmqcluster.monitoring.work_tracer import WorkTracer
         set_tracer(BusTracer(provider))
-        tracing.tracer = WorkTracer(provider)
+        tracing.trace_with(WorkTracer(provider))
     else:
         set_tracer(None)
-        tracing.tracer = None
+        tracing.trace_with(None)

@@ -193,6 +193,11 @@ class Node:
 
     vars(__init__)["__signature__"] = init_signature()
 
+    @classmethod
+    def replace_transport_type(cls, transport_type: type[ZmqTransport]) -> None:
+        """Give this subclass of ZmqTransport to all nodes that the program makes from now on, as ``chaos`` does."""
+        cls.transport_type = transport_type
+
     def _sockets(self, options: NodeOptions) -> Transport:
         from zmqcluster.transport.zeromq.transport import ZmqTransport  # a node without a name is spared this import
 

@@ -53,7 +53,11 @@ class Schema(NamedTuple):
 class SqlStore(ABC):
     """A store that creates its tables at the first use, and has an older schema until ``migrate`` is called."""
 
-    only_reads = False  # set it before the first use: then nothing is created
+    only_reads = False
+
+    def restrict_to_reading(self) -> None:
+        """Let the store create nothing. Call this before its first use."""
+        self.only_reads = True
 
     @abstractmethod
     async def schema(self) -> Schema:

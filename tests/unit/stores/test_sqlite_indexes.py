@@ -187,7 +187,7 @@ def test_older_file_has_no_catalogs_and_keeps_entries_before_its_migration(tmp_p
         old.executescript(OLD_TABLES)
 
     async def read(store: SqliteStore) -> None:
-        store.only_reads = True
+        store.restrict_to_reading()
         assert (await store.catalogs(), await store.catalogs([KIND]), await store.has_indexes()) == ({}, {}, False)
 
     async def write(store: SqliteStore) -> None:

@@ -12,7 +12,7 @@ from typing import Any, Literal, NamedTuple, Protocol
 
 from zmqcluster.stores.store import Key
 
-__all__ = ["Destination", "Tracer", "tracer"]
+__all__ = ["Destination", "Tracer", "trace_with", "tracer"]
 
 
 class Destination(NamedTuple):
@@ -46,3 +46,9 @@ class Tracer(Protocol):
 
 
 tracer: Tracer | None = None
+
+
+def trace_with(new_tracer: Tracer | None) -> None:
+    """Trace the stored work of all nodes of the program from now on; None switches that off."""
+    global tracer
+    tracer = new_tracer

@@ -26,12 +26,6 @@ class Flow:
     per_s: float = 0.0
     bytes_per_s: float = 0.0
 
-    def add(self, other: Flow) -> None:
-        self.count += other.count
-        self.size_bytes += other.size_bytes
-        self.per_s += other.per_s
-        self.bytes_per_s += other.bytes_per_s
-
 
 @dataclass(slots=True)
 class SharedFlow(Flow):

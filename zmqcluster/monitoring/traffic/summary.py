@@ -126,7 +126,7 @@ class Rows:
 
     def _add_publisher(self, count: Count, flow: Flow) -> TopicRow:
         topic = self._topics.setdefault((flow.scope, flow.name), TopicRow(flow.scope, flow.name))
-        topic.add(flow)
+        _add_flow(topic, flow)
         _add_rate(topic.sent_per_s, count.node, flow)
         topic.idle_s = min(topic.idle_s, count.idle_s)
         if count.node in self._running:
@@ -176,7 +176,7 @@ class Rows:
             if count.node in self._snapshot.silent:
                 _include(service.servers, count.node)
             if count.node:
-                service.add(flow)
+                _add_flow(service, flow)
                 _add_rate(service.sent_per_s, interval.node, flow)
                 _add_rate(service.received_per_s, count.node, flow)
                 self._add_to_link(interval.node, count.node, flow)
@@ -296,3 +296,10 @@ def _include(nodes: list[str], node: str) -> None:
 
 def _heaviest_first(flow: Flow) -> tuple[float, float, int, str, str]:
     return -flow.bytes_per_s, -flow.per_s, -flow.size_bytes, flow.scope, flow.name
+
+
+def _add_flow(total: Flow, flow: Flow) -> None:
+    total.count += flow.count
+    total.size_bytes += flow.size_bytes
+    total.per_s += flow.per_s
+    total.bytes_per_s += flow.bytes_per_s
