@@ -224,14 +224,17 @@ reference: $(venv)/.built  ## write the generated tables of docs/reference, and 
 picture: $(venv)/.built  ## take the README's picture of the dashboard again; needs chromium
 	@$(python) docs/site/dashboard_picture.py docs/images/dashboard.png
 
+# The examples and tests/typing use the cache that the check of the package has filled.
+mypy_of_examples := $(CURDIR)/$(python) -m mypy --strict --cache-dir $(CURDIR)/.mypy_cache
+
 lint: $(venv)/.built $(venv)/.lint  ## mypy --strict, pyright, ruff, cython-lint, and what Cython has warned of
 	@failed=0; \
 	$(python) -m mypy || failed=1; \
-	(cd examples && $(CURDIR)/$(python) -m mypy --strict *.py agent/*.py bank/*.py bus/*.py factory/*.py finance/*.py from_elixir/*.py shop/*.py) || failed=1; \
-	(cd examples/recorder && $(CURDIR)/$(python) -m mypy --strict *.py) || failed=1; \
-	(cd examples/laboratory && $(CURDIR)/$(python) -m mypy --strict *.py) || failed=1; \
+	(cd examples && $(mypy_of_examples) *.py agent/*.py bank/*.py bus/*.py factory/*.py finance/*.py from_elixir/*.py shop/*.py) || failed=1; \
+	(cd examples/recorder && $(mypy_of_examples) *.py) || failed=1; \
+	(cd examples/laboratory && $(mypy_of_examples) *.py) || failed=1; \
 	$(python) -m pyright --pythonpath $(python) || failed=1; \
-	$(python) -m pytest --timeout 0 -k pyright tests/typing || failed=1; \
+	$(python) -m pytest --timeout 0 tests/typing || failed=1; \
 	$(python) -m ruff check . || failed=1; \
 	PATH="$(CURDIR)/$(venv)/bin:$$PATH" cython-lint zmqcluster && echo "cython-lint: no findings" || failed=1; \
 	! grep '^warning: ' $(venv)/build.log || failed=1; \
