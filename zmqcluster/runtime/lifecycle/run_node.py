@@ -88,7 +88,7 @@ def run_in_new_loop(
         new_runner(loop_factory or fastest_loop()) as runner,
         paced_collections(runner.get_loop()) if pace_collector else contextlib.nullcontext(),
     ):
-        return runner.run(_run_to_the_end(node_factory(**node), main, arguments, shutdown_s, raises_on_signal))
+        return runner.run(_run_to_the_end(node_factory(**node), main, arguments, shutdown_s, raises_on_signal, freeze))
 
 
 def fastest_loop() -> LoopFactory | None:
@@ -113,12 +113,12 @@ async def run_node(node: Node, main: Main, *arguments: Any, shutdown_s: float = 
 
 
 async def _run_to_the_end(
-    node: Node, main: Main, arguments: tuple[Any, ...], shutdown_s: float, raises_on_signal: bool
+    node: Node, main: Main, arguments: tuple[Any, ...], shutdown_s: float, raises_on_signal: bool, has_frozen: bool
 ) -> Any:
     """``run_node`` in a loop of its own, whose tasks and threads are stopped with it."""
     threads, time = use_daemon_threads(), ShutdownTime(shutdown_s)
     try:
-        result = await _run(node, main, arguments, time)
+        result = await _run(node, main, arguments, time, has_frozen)
     finally:
         await end_tasks_and_threads(time, threads)
     if raises_on_signal and time.was_told:
@@ -126,7 +126,7 @@ async def _run_to_the_end(
     return result
 
 
-async def _run(node: Node, main: Main, arguments: tuple[Any, ...], time: ShutdownTime) -> Any:
+async def _run(node: Node, main: Main, arguments: tuple[Any, ...], time: ShutdownTime, has_frozen: bool = False) -> Any:
     async with contextlib.AsyncExitStack() as end:
         with StopSignals(time) as signals:
             try:
@@ -136,7 +136,7 @@ async def _run(node: Node, main: Main, arguments: tuple[Any, ...], time: Shutdow
                     return None
                 raise
             end.push_async_callback(stop_node, node, time)
-            node.scheduler.hides_processes = gc.get_freeze_count() > 0
+            node.scheduler.hides_processes = has_frozen or gc.get_freeze_count() > 0  # which visits each object
             first, ended = start_first_process(node, main, *arguments, time=time)
             signals.send_to(node.scheduler, first)
             time.stop_now.add_done_callback(lambda _: ended.cancel())
