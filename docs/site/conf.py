@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import gc
 from pathlib import Path
 
 from docstrings import replace_docstring
 from signatures import replace_signature, shorten_types
 
 import zmqcluster
+
+gc.set_threshold(100_000)  # at the default, searching the trees of the pages for garbage takes a third of the time
 
 project = html_title = "zmqcluster"
 version = zmqcluster.__version__
