@@ -26,9 +26,9 @@ cdef class PendingRows:
     cdef object _state, _writer
     cdef readonly WriteSet _settled, _sent
     cdef long long _number
-    cdef public WriteSet unsettled
-    cdef public object delivered, reads, created
-    cdef public bint is_collecting
+    cdef readonly WriteSet unsettled
+    cdef readonly object delivered, reads, created
+    cdef readonly bint is_collecting
     cdef readonly double began_s
     cdef readonly object life, instance_name
     cdef readonly Py_ssize_t sent_bytes, settled_count
@@ -37,6 +37,8 @@ cdef class PendingRows:
 
     @cython.locals(added_bytes=Py_ssize_t)
     cpdef WriteSet reserve(self, Py_ssize_t size_bytes, what, name)
+
+    cpdef on_delivered(self, delivery)
 
     @cython.locals(writes=WriteSet)
     cpdef settle(self)

@@ -15,7 +15,8 @@ Compiled as a part of the path of a letter: see docs/internals/decisions/compile
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
 from typing import Any, TypeVar
 
 from zmqcluster.constants import COMMIT_BYTES_MAX
@@ -220,6 +221,38 @@ class PendingRows:
     def discard(self) -> None:
         """Drop what the running handler has written."""
         self.unsettled = self.delivered = None
+
+    def on_delivered(self, delivery: Any) -> None:
+        """Keep the InboxLetter whose handler has returned, which has failed after all if its change cannot be saved."""
+        self.delivered = delivery
+
+    # --- for Logs and Tables
+
+    def check_handlers_with(self, reads: Any) -> None:
+        """Have the core call ``reads.check`` after each handler."""
+        self.reads = reads
+
+    @contextmanager
+    def during_code_change(self, created: list[str]) -> Generator[None]:
+        """Surrounds a ``code_change``, for which ``created`` are new. If it raises, its writes are dropped."""
+        earlier = self.unsettled
+        if earlier is not None:
+            self.unsettled = WriteSet()
+            self.unsettled.extend(earlier)
+        self.created = created
+        try:
+            yield
+        except BaseException:
+            self.unsettled = earlier
+            raise
+        finally:
+            self.created = None
+
+    def begin_collecting(self) -> None:
+        self.is_collecting = True
+
+    def end_collecting(self) -> None:
+        self.is_collecting = False
 
     # --- called by the core
 

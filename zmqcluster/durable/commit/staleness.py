@@ -64,8 +64,8 @@ class Staleness:
         """Start or extend a period in which any server may be stale."""
         now_s = self._loop.time()
         gone_s = (since_s + MISSING_S_MAX for since_s in self._missing_since_s.values())
-        self._queue.trusted_from_s = max([now_s + SETTLE_S, *gone_s])
-        self._queue.awake_until_s = now_s + self._pause_s
+        self._queue.distrust_until(max([now_s + SETTLE_S, *gone_s]))
+        self._queue.expect_tick_by(now_s + self._pause_s)
 
     def _on_node(self, event: NodeUp | NodeDown | None) -> None:
         assert self._node.links is not None
@@ -89,7 +89,7 @@ class Staleness:
         return True
 
     def _tick_later(self) -> asyncio.TimerHandle:
-        self._queue.awake_until_s = self._loop.time() + self._pause_s
+        self._queue.expect_tick_by(self._loop.time() + self._pause_s)
         scheduler = self._node.scheduler
         interval_s = self._pause_s / 2
         delay_s = interval_s if scheduler.virtual else until_multiple(time.time(), interval_s)

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from zmqcluster.core import current_scheduler, hash64
 from zmqcluster.durable.indexes.catalog import Catalog, Definition
-from zmqcluster.durable.indexes.server_entries import JOBS_DEFINITION, job_entries_in, rewrite_entries
+from zmqcluster.durable.indexes.server_entries import JOBS_DEFINITION, IndexingState
 from zmqcluster.durable.jobs.host import ServerJobs
 from zmqcluster.durable.jobs.record import JOBS
 from zmqcluster.durable.state.peer_requests import ask_all, ask_any
@@ -73,11 +73,8 @@ def rewrite_here(kind: str, names: list[str], dropped: list[str]) -> None:
     """Have the next change of each of these servers write its entries, and delete those of the dropped indexes."""
     if kind in hosted_classes():
         for state in filter(None, map(awake_servers(kind).find, names)):
-            rewrite_entries(state)
-            own = {index.name for index in state.fields.indexes}  # the request may be older than a deploy
-            state.entries = {**{name: {} for name in dropped if name not in own}, **(state.entries or {})}
-            job_entries = job_entries_in(state.encoded)
-            state.entries[JOBS] = job_entries
+            assert isinstance(state, IndexingState)
+            job_entries = state.rewrite_all_entries(dropped)
             jobs = state.find(ServerJobs)
             if jobs is not None:
                 jobs.on_index_rewritten(job_entries)

@@ -29,15 +29,15 @@ from zmqcluster.durable.indexes.catalog import Definition
 from zmqcluster.durable.indexes.keys import json_of
 from zmqcluster.durable.jobs.record import FAILED, JOBS, Job, all_just_run, listed_jobs
 from zmqcluster.durable.jobs.row_format import encode_name
+from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_format import entry_of, split_entries
 from zmqcluster.errors import DecodeError
-from zmqcluster.stores.row_store import IndexedChange
+from zmqcluster.stores.row_store import IndexedChange, with_entries
 from zmqcluster.stores.store import Change
 
 __all__ = [
-    "HASH_BYTES", "JOBS_DEFINITION", "JobEntries",
-    "assume_entries", "attach_entries", "entry_key", "job_entries", "job_entries_in", "name_hash", "rewrite_entries",
-    "status_prefix", "surplus_of", "surplus_prefix", "update_entries",
+    "HASH_BYTES", "JOBS_DEFINITION", "IndexingState", "JobEntries",
+    "entry_key", "job_entries", "job_entries_in", "name_hash", "status_prefix", "surplus_of", "surplus_prefix",
 ]
 
 MUTABLE = (list, dict, tuple)
@@ -60,60 +60,67 @@ class MutableValue(NamedTuple):
     text: object
 
 
-def rewrite_entries(state: CommitTracker) -> None:
-    """Have the next change write all entries of the class's own indexes."""
-    before = state.indexed or {}
-    state.indexed = {JOBS: before[JOBS]} if JOBS in before else {"": UNKNOWN}
+class IndexingState(SavedState):
+    """The state of a server, with its entries. The core calls ``update_entries`` and ``attach_entries``."""
 
+    __slots__ = ()
 
-def assume_entries(state: CommitTracker, server: Any, loaded: bytes) -> None:
-    """Remember the attributes as they were loaded."""
-    fields, attributes = state.fields, vars(server)
-    made = fields.factories.keys() & fields.indexed_names
-    if not made or made <= split_entries(loaded).keys():  # else the backfill has had another default
-        state.indexed = {name: _remembered(attributes.get(name)) for name in fields.indexed_names}
+    def rewrite_entries(self) -> None:
+        """Have the next change write all entries of the class's own indexes."""
+        before = self.indexed or {}
+        self.indexed = {JOBS: before[JOBS]} if JOBS in before else {"": UNKNOWN}
+
+    def rewrite_all_entries(self, dropped: Iterable[str]) -> dict[bytes, bytes]:
+        """As ``rewrite_entries``, also for the index of jobs and the dropped ones. Return the entries of the jobs."""
+        self.rewrite_entries()
+        own = {index.name for index in self.fields.indexes}  # the request may be older than a deploy
+        self.entries = {**{name: {} for name in dropped if name not in own}, **(self.entries or {})}
+        self.entries[JOBS] = job_entries_in(self.encoded)
+        return self.entries[JOBS]
+
+    def assume_entries(self, server: Any, loaded: bytes) -> None:
+        """Remember the attributes as they were loaded."""
+        fields, attributes = self.fields, vars(server)
+        made = fields.factories.keys() & fields.indexed_names
+        if not made or made <= split_entries(loaded).keys():  # else the backfill has had another default
+            self.indexed = {name: _remembered(attributes.get(name)) for name in fields.indexed_names}
+            for index in fields.indexes:
+                for name in index.sources:
+                    self.indexed[name] = attributes[name]
+
+    def update_entries(self, server: Any) -> None:
+        """Add the entries that have changed to the next commit. If it raises StateNotEncodable, it has added none."""
+        fields, attributes, before = self.fields, vars(server), self.indexed or {}
+        now, changed = {}, set()
+        for name in fields.indexed_names:
+            old, value = before.get(name, UNKNOWN), attributes[name]
+            if old is not value:
+                if isinstance(value, MUTABLE):
+                    value = _remembered(value)
+                if type(old) is not type(value) or not _is_same(old, value):
+                    changed.add(name)
+            now[name] = value
+        if changed:
+            entries = dict(self.entries or ())
+            for index in fields.indexes:
+                if not changed.isdisjoint(index.names):
+                    entries[index.name] = index.entries_of(attributes)
+            self.entries = entries
         for index in fields.indexes:
             for name in index.sources:
-                state.indexed[name] = attributes[name]
+                now[name] = attributes[name]
+                if before.get(name, UNKNOWN) is not now[name] and name not in changed:
+                    self.entries = {**(self.entries or {}), index.name: index.entries_of(attributes)}
+                    changed.update(index.sources)
+        if JOBS in before:  # a job has changed, and this is the JobEntries
+            before[JOBS].on_settled(self)
+        self.indexed = now or None
 
-
-def update_entries(state: CommitTracker, server: Any) -> None:
-    """Add the entries that have changed to the next commit. If it raises StateNotEncodable, it has added none."""
-    fields, attributes, before = state.fields, vars(server), state.indexed or {}
-    now, changed = {}, set()
-    for name in fields.indexed_names:
-        old, value = before.get(name, UNKNOWN), attributes[name]
-        if old is not value:
-            if isinstance(value, MUTABLE):
-                value = _remembered(value)
-            if type(old) is not type(value) or not _is_same(old, value):
-                changed.add(name)
-        now[name] = value
-    if changed:
-        entries = dict(state.entries or ())
-        for index in fields.indexes:
-            if not changed.isdisjoint(index.names):
-                entries[index.name] = index.entries_of(attributes)
-        state.entries = entries
-    for index in fields.indexes:
-        for name in index.sources:
-            now[name] = attributes[name]
-            if before.get(name, UNKNOWN) is not now[name] and name not in changed:
-                state.entries = {**(state.entries or {}), index.name: index.entries_of(attributes)}
-                changed.update(index.sources)
-    if JOBS in before:  # a job has changed, and this is the JobEntries
-        before[JOBS].on_settled(state)
-    state.indexed = now or None
-
-
-def attach_entries(state: CommitTracker, change: Change) -> IndexedChange:
-    """Return the change for the next request, with the entries that have waited for it."""
-    made = tuple.__new__(IndexedChange, change)
-    entries: dict[str, Any] = state.entries or {}
-    if OUTDATED in entries:
-        entries.pop(OUTDATED).add_to(entries, change.state)
-    made.entries, state.entries = entries, None
-    return made
+    def attach_entries(self, change: Change, entries: dict[str, Any]) -> IndexedChange:
+        """Return the change for the next request, with the entries that have waited for it."""
+        if OUTDATED in entries:
+            entries.pop(OUTDATED).add_to(entries, change.state)
+        return with_entries(change, entries)
 
 
 def _remembered(value: object) -> object:

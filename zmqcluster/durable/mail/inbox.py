@@ -576,11 +576,10 @@ class Inbox(Feature):
         if not delivery.is_counted and not self._may_run(delivery, server.max_delivery_attempts):
             return None
         agenda = self._state.agenda
-        # As ``agenda.on_attempt``, without the cost of a call into Python for each letter.
-        agenda.attempting = self
-        agenda.has_attempted = True
+        if agenda.attempting is not self:  # saves a call into Python for each further letter
+            agenda.on_attempt(self)
         self.running = delivery
-        self._state.is_in_once = True  # nothing is settled before ``_finish``
+        self._state.pause_settling()  # until ``_finish``
         try:
             tracer = tracing.tracer
             result = handler() if tracer is None else delivery.run_traced(tracer, handler)
@@ -631,7 +630,7 @@ class Inbox(Feature):
         if isinstance(result, Refusal):
             if self._state.has_changed(server):
                 delivery.refusal = result
-                self._state.is_in_once = True  # ``call_once`` has reset it
+                self._state.pause_settling()  # ``call_once`` has resumed it
                 raise result  # the restart undoes the change, see ``on_failure``
             if delivery.refuse(result):
                 self._held[delivery.letter.sender] = delivery.body.retry_ms
@@ -641,8 +640,8 @@ class Inbox(Feature):
         rows = self._state.rows
         assert rows is not None
         self.running = None
-        rows.delivered = delivery
-        self._state.is_in_once = False
+        rows.on_delivered(delivery)
+        self._state.resume_settling()
         return NoReply(timeout_s=result.timeout_s) if type(result) is Reply else result
 
     # --- the end of the server
@@ -654,7 +653,7 @@ class Inbox(Feature):
         if delivery is None:
             return reason
         self.running = None
-        state.is_in_once = True  # replies that may show the handler's change fail
+        state.pause_settling()  # replies that may show the handler's change fail
         settled = state.agenda.roll_back(server)
         state.extra_fields.pop(DELIVERING, None)  # the cause is known
         crash = reason if isinstance(reason, Crashed) else Crashed("ProcessExit", repr(reason), "")

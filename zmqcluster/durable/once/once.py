@@ -177,8 +177,8 @@ def _run(
     name = call.method
     if name not in calls:
         raise Refusal(NoSuchMethod(type(server).__qualname__, "call", name))
-    is_letter = state.is_in_once  # the inbox has set it
-    state.is_in_once = True  # only a reply or a refusal resets it, so nothing is saved after a crash
+    # Only a reply or a refusal resumes it, so nothing is saved after a crash. For a letter, the inbox has paused it.
+    is_letter = state.pause_settling()
     try:
         reply = calls[name](server, *arguments, **keywords)
     except Refusal as refusal:
@@ -233,7 +233,7 @@ def refuse_misfit(server: Any, function: Any, error: TypeError) -> None:
     # Without a further frame in the traceback, no code has run. Otherwise a decorator may have changed the server.
     has_run_nothing = error.__traceback__ is not None and error.__traceback__.tb_next is None
     if has_run_nothing or (is_misfit_error(error, function) and not server._saved.has_changed(server)):
-        server._saved.is_in_once = False
+        server._saved.resume_settling()
         raise Refusal(error.with_traceback(None)) from None
 
 
@@ -244,7 +244,7 @@ def _keep_reply(state: SavedState, call: OnceCall, reply: Any, is_letter: bool) 
         reply = _keep_action(state, call, reply, is_letter)
     else:
         raise UsageError(f"a method that is called with once() must return its reply, not {reply!r}")
-    state.is_in_once = False
+    state.resume_settling()
     return reply
 
 
@@ -285,7 +285,7 @@ def _keep_refusal(server: Any, call: OnceCall, refusal: Refusal) -> None:
     if state.has_changed(server):
         refused = failure_code(refusal.error, True, is_declared=refusal.is_declared)
         _keep(state, call._replace(key=call.key + REFUSED), refused)
-    state.is_in_once = False
+    state.resume_settling()
 
 
 def _keep(state: SavedState, call: OnceCall, reply: Any) -> None:

@@ -533,7 +533,7 @@ def rows_of(state: SavedState) -> ServerRows:
     """Return the source of a server. From now on each of its handlers is checked."""
     rows = state.pending_rows()
     if rows.reads is None:
-        rows.reads = ServerRows(state)
+        rows.check_handlers_with(ServerRows(state))
     reads: ServerRows = rows.reads
     return reads
 

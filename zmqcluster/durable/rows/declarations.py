@@ -25,7 +25,7 @@ from types import GenericAlias, SimpleNamespace
 from typing import Annotated, Any, Final, get_args, get_origin
 from uuid import UUID
 
-from zmqcluster.durable.commit.pending_rows import LIFE, WriteSet
+from zmqcluster.durable.commit.pending_rows import LIFE
 from zmqcluster.durable.rows.collection import Collection, CollectionAttribute, KeyType, rows_of
 from zmqcluster.durable.rows.garbage import drop
 from zmqcluster.durable.rows.log import Log
@@ -165,20 +165,16 @@ def changing_code(server: Any) -> Generator[None]:
         return
     rows = state.pending_rows()
     before = {name: copy.deepcopy(state.extra_fields.get(name)) for name in (ROWS, GARBAGE, DROPPED, LIFE)}
-    earlier = rows.unsettled
-    state.is_in_once = True  # so that nothing is settled half way
-    if earlier is not None:
-        rows.unsettled = WriteSet()
-        rows.unsettled.extend(earlier)
+    state.pause_settling()
     try:
-        rows.created = _create_missing(state, fields)
-        undeclared = _show_undeclared(server)
-        yield
-        _check_moved(state, fields, vars(server))
-        _drop_deleted(server, undeclared)
-        rows_of(state).check(None)
+        created = _create_missing(state, fields)
+        with rows.during_code_change(created):
+            undeclared = _show_undeclared(server)
+            yield
+            _check_moved(state, fields, vars(server))
+            _drop_deleted(server, undeclared)
+            rows_of(state).check(None)
     except BaseException:
-        rows.unsettled = earlier
         rows_of(state).discard_reads()
         for name, entry in before.items():
             if entry is None:
@@ -187,8 +183,7 @@ def changing_code(server: Any) -> Generator[None]:
                 state.extra_fields[name] = entry
         raise
     finally:
-        rows.created = None
-        state.is_in_once = False
+        state.resume_settling()
 
 
 def _create_missing(state: SavedState, fields: Any) -> list[str]:

@@ -51,7 +51,7 @@ def collect_garbage(state: SavedState) -> None:
     """Begin a step, if there is garbage: ask the store where its next rows end."""
     rows = state.pending_rows()
     if GARBAGE in state.extra_fields and not rows.is_collecting and _server_of(state) is not None:
-        rows.is_collecting = True
+        rows.begin_collecting()
         collection, (start, end) = next(iter(state.extra_fields[GARBAGE].items()))
         answer = asyncio.ensure_future(reader_of(state).page(collection, start, end, DELETED_ROWS_MAX))
         answer.add_done_callback(partial(_on_answer, state, collection, start, end))
@@ -59,7 +59,7 @@ def collect_garbage(state: SavedState) -> None:
 
 def _on_answer(state: SavedState, collection: str, start: bytes, end: bytes, answer: asyncio.Future[Page[Row]]) -> None:
     """Delete the rows that the store has returned, now or after the running handler."""
-    state.pending_rows().is_collecting = False
+    state.pending_rows().end_collecting()
     if answer.cancelled() or answer.exception() is not None or _server_of(state) is None:
         return  # the writer has logged an error, and the idle round retries
     step = partial(_delete, state, collection, start, unread_range(answer.result(), start, end)[0])

@@ -42,12 +42,7 @@ from zmqcluster.core import (
 )
 from zmqcluster.durable.alarms.alarms import TRACES, Alarms
 from zmqcluster.durable.cleanup.retention import Retention
-from zmqcluster.durable.indexes.server_entries import (
-    assume_entries,
-    attach_entries,
-    rewrite_entries,
-    update_entries,
-)
+from zmqcluster.durable.indexes.server_entries import IndexingState
 from zmqcluster.durable.jobs.attempt import AttemptEnded
 from zmqcluster.durable.jobs.cancelled_starts import CUTOFFS, CancelledStarts, SweepDue
 from zmqcluster.durable.jobs.commands import sweep_starts
@@ -196,19 +191,15 @@ class StateLoad:
         self.promise.fail(error)
 
 
-class ServerState(SavedState):
+class ServerState(IndexingState):
     """The state of one running server, in its attribute ``_saved``.
 
-    Its base classes settle changes, hold replies, and serve the features. This class adds the start and the end.
+    Its base classes settle changes, hold replies, and serve features and indexes. This one adds the start and the end.
     """
 
     __slots__ = ("_before_init", "_marked_start")
     fields: DurableFields
     writer: StateWriter  # pyright: ignore[reportIncompatibleVariableOverride]
-
-    # The core calls these two methods for a class with indexes.
-    update_entries = update_entries
-    attach_entries = attach_entries
 
     def __init__(self, fields: DurableFields, key: Key, writer: StateWriter) -> None:
         CommitTracker.__init__(self, fields, key, writer)
@@ -248,7 +239,7 @@ class ServerState(SavedState):
             if fields.collections or ROWS in self.extra_fields:
                 open_collections(self, fields)
             if fields.indexes and not is_placeholder(state):  # a placeholder has no entries in the indexes
-                assume_entries(self, server, state)
+                self.assume_entries(server, state)
         if fields.has_init:
             self._before_init = fields.encoded_fields(server)
 
@@ -257,7 +248,7 @@ class ServerState(SavedState):
         self.writer.indexes.host(fields)
         if fields.indexes:
             self.writer.indexes.store_for(fields.indexes[0].place, is_open=True)
-            rewrite_entries(self)
+            self.rewrite_entries()
 
     async def convert(self, server: Any, saved: Saved) -> None:
         """Run ``code_change`` on a state that an older version of the class has saved."""
@@ -582,7 +573,7 @@ def begin_to_end(server: Any, message: Any, reason: Any) -> Any:
     if state._agenda is not None:
         reason = state._agenda.on_end(server, reason)
     if not is_expected(reason):
-        state.has_crashed = True
+        state.on_crashed()
     is_ordered = isinstance(reason, Shutdown | Superseded)
     is_own_work = isinstance(reason, TimerFailed) or isinstance(message, AgendaDue | InboxTurn)
     state.ends_by_itself = not is_ordered and not is_own_work

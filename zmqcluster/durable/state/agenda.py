@@ -275,7 +275,7 @@ class Agenda:
         Return the exit reason. That of a crash is replaced by one that no supervisor counts as a restart.
         """
         self._state.take_state(settled)
-        self._state.has_crashed = True
+        self._state.on_crashed()
         if type(reason) is Crashed:
             return TimerFailed(reason.kind, reason.text, reason.trace, reason.exception)
         return reason

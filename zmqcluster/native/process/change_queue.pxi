@@ -25,6 +25,14 @@ cdef class ChangeQueue:
             self.on_pause()
         return now_s
 
+    def distrust_until(self, double until_s):
+        """Until then, have each reply wait for the store, because any server may be stale."""
+        self.trusted_from_s = until_s
+
+    def expect_tick_by(self, double due_s):
+        """Count the node as paused if the clock passes ``due_s`` before the next call."""
+        self.awake_until_s = due_s
+
     cpdef save(self, CommitTracker state):
         """Save ``state`` with the next transaction."""
         self.queue.append(state)
@@ -63,7 +71,8 @@ cdef class ChangeQueue:
                 change = CommitTracker.last_change(state, change_type)
                 bytes_max -= len(state.encoded)
             if state.entries is not None:
-                change = state.attach_entries(change)
+                change = state.attach_entries(change, state.entries)
+                state.entries = None
             if state.rows is not None:
                 change = state.rows.attach(change)
                 bytes_max -= state.rows.sent_bytes

@@ -45,8 +45,8 @@ cdef class CommitTracker(UseEntry):
     cdef readonly Flag is_awake         # it is in that order
     cdef Flag is_sealed                 # see select_unsealed
     cdef public Flag has_begun          # its ``init`` has returned
-    cdef public Flag has_crashed        # its attributes may be half changed: the last settled state stays
-    cdef public Flag is_in_once         # a ``once`` call is running: nothing is settled until it has its reply
+    cdef readonly Flag has_crashed      # its attributes may be half changed: the last settled state stays
+    cdef readonly Flag is_in_once       # a ``once`` call is running: nothing is settled until it has its reply
     cdef readonly Flag only_checks      # it is queued for a revision check, not for a change
     cdef Flag may_skip_check            # it waits for nothing but the check of ``check_if_due``
     cdef Flag is_change_sent            # ``sent_number`` is a change, not a revision check
@@ -109,6 +109,23 @@ cdef class CommitTracker(UseEntry):
             if self.withheld is not None:
                 self.release_withheld()
         return call is not None and self.hold(call, reply)
+
+    def pause_settling(self):
+        """Begin a change that must be saved whole or not at all: a ``once`` call, a letter or a ``code_change``.
+
+        Return whether one had begun already. Nothing is settled until ``resume_settling``, so a crash saves no part.
+        """
+        cdef bint was_in_once = self.is_in_once
+        self.is_in_once = 1
+        return was_in_once
+
+    def resume_settling(self):
+        """The change is whole, and the next ``settle`` takes it."""
+        self.is_in_once = 0
+
+    def on_crashed(self):
+        """The attributes may be half changed, so the last settled state stays."""
+        self.has_crashed = 1
 
     cdef inline int mark_used(self) except -1:
         self.used_s = self.writer.read_clock()
