@@ -138,6 +138,39 @@ def test_blocked_sole_receiver_pauses_a_publisher_for_at_most_a_second(world):
     assert [first, rest] == [zc.Lagged("pubsub", "bus", "t", count) for count in (1, BURST - len(numbers) - 1)]
 
 
+def test_losses_of_further_topics_of_one_gap_have_no_count(world, monkeypatch):
+    async def publish():
+        await world.burst(size=30)
+        bus.broadcast("second", (0,))
+        bus.broadcast("third", (0,))
+
+    monkeypatch.setattr(link, "PUBLISHER_BYTES_MAX", 1_000_000)
+    monkeypatch.setattr(link, "GAP_KEYS_MAX", 2)
+    world.start("a", "b", subscribers="ab")
+    for topic in ("second", "third"):
+        world.subscribe("b", topic, label=topic)
+    world.cluster.block("b")
+    world.cluster.run_on("a", publish)
+    world.cluster.resume("b")
+    world.cluster.run_ms(2_000)
+    assert sum(each.count for each in world.got["second"]) == 1
+    assert world.got["third"] == [zc.Lagged("pubsub", "bus", "third", 0)]
+
+
+def test_call_of_a_plain_task_waits_behind_the_broadcasts_of_another(world):
+    async def numbers_before_reply():
+        await zc.erpc.call(world.cluster.full_name("b"), pong)
+        return list(world.got["b"])
+
+    async def in_two_tasks():
+        await asyncio.create_task(world.burst(size=30))
+        return await asyncio.create_task(numbers_before_reply())
+
+    world.start("a", "b", subscribers="b")
+    world.links.bytes_per_s["b"] = 3e6
+    assert world.cluster.run_on("a", in_two_tasks) == list(range(30))
+
+
 def test_others_pass_the_broadcasts_of_a_flooding_publisher(world):
     """Its own direct message stays behind them, and behind a report of the gap."""
 
@@ -356,6 +389,18 @@ def test_hidden_node_gets_broadcasts_once_it_listens_and_never_paces(world, monk
     world.cluster.run_on("a", world.burst, 100)
 
 
+def test_hidden_node_that_reads_too_slowly_is_told_what_it_lost(world, monkeypatch):
+    monkeypatch.setattr(link, "PUBLISHER_BYTES_MAX", 1_000_000)
+    world.start("a")
+    start_with(world, "c", monkeypatch, lambda _: capabilities_of(hidden=True, connect_all=False))
+    world.subscribe("c")
+    world.links.bytes_per_s["c"] = 3e6
+    world.cluster.run_on("a", lambda: world.burst(size=50), 100)
+    world.cluster.run_ms(3_000)
+    assert world.lagged("c")
+    assert sum(each.count if type(each) is zc.Lagged else 1 for each in world.got["c"]) == 50
+
+
 def test_member_on_a_hidden_node_gets_the_broadcasts_of_its_group(world, monkeypatch):
     world.start("a")
     start_with(world, "c", monkeypatch, lambda _: capabilities_of(hidden=True, connect_all=False))
@@ -404,6 +449,16 @@ def test_script_is_told_of_a_running_node_that_it_cannot_reach(world):
     world.start("a", "b", subscribers="ab")
     world.cluster.cut(["web"], ["b"])
     assert script(world, lambda: bus.broadcast("t", (0,))) == ["b"]
+    assert world.got["a"] == [0]
+
+
+def test_script_is_not_told_of_a_node_that_the_others_count_as_down(world):
+    world.start("a", "b", subscribers="ab")
+    world.cluster.cut(["b"], ["a", "web"])
+    world.cluster.run_ms(5_000)
+    assert script(world, lambda: bus.broadcast("t", (0,))) == []
+    world.cluster.heal()
+    world.cluster.eventually(lambda: world.lagged("b"), 15_000)
     assert world.got["a"] == [0]
 
 

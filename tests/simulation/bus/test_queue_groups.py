@@ -268,6 +268,30 @@ def test_a_long_call_on_the_way_is_answered(monkeypatch):
         assert answers == [4_000_000]
 
 
+def test_a_member_of_a_cluster_supervisor_is_drained():
+    members = zc.ClusterSupervisor("members")
+
+    async def host():
+        await zc.Supervisor.start_link([pricers, members])
+        await members.ensure("member", Pricer)
+        await zc.forever()
+
+    async def ask():
+        pricer = Pricer.at(pricers.pick("all"))
+        answers.extend(await asyncio.gather(*(pricer.price(1.0) for _ in range(3))))
+
+    answers = []
+    with started(a=host, b=partial(program, 0)) as cluster:
+        cluster.spawn("b", ask)
+        cluster.run_ms(100)
+        cluster.stop("a", wait=False)
+        cluster.run_ms(500)
+        with pytest.raises(zc.NoMember, match="stopping"):
+            picks(cluster, "b", 1)
+        cluster.eventually(lambda: "a" not in cluster.running, 5_000)
+    assert answers == [b""] * 3
+
+
 def test_a_plain_process_works_off_its_mailbox():
     async def member():
         pricers.join("all")

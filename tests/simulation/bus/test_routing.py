@@ -262,6 +262,18 @@ def test_plain_pubsub_that_starts_late_subscribes_at_once(world):
     assert world.got["b"] == [0]
 
 
+def test_pubsub_that_starts_late_waits_a_second_for_a_blocked_node(world):
+    async def seconds_to_start():
+        began_s = world.cluster.loop.time()
+        await bus.start_link()
+        return world.cluster.loop.time() - began_s
+
+    world.cluster.start("b")
+    world.start("a")
+    world.cluster.block("a")
+    assert world.cluster.run_on("b", seconds_to_start) == pytest.approx(1, abs=0.05)
+
+
 def test_ten_thousand_listeners_enter_within_a_few_round_trips(world):
     async def enter_all():
         async with AsyncExitStack() as stack:

@@ -261,6 +261,15 @@ def test_a_selective_receive_behind_a_full_mailbox_gets_its_message(cluster: Sim
 
 
 @from_both
+def test_a_selective_receive_that_finds_nothing_refuses_its_sender_soon(cluster: Simulation, sender: str) -> None:
+    flood = Flood([cluster.spawn("b", zc.receive, str)])
+    cluster.spawn(sender, flood.run)
+    cluster.run_ms(6_000)
+    assert flood.error is None
+    cluster.eventually(lambda: flood.error is not None, 3_000)
+
+
+@from_both
 def test_a_pipeline_passes_the_pressure_to_its_source(cluster: Simulation, sender: str) -> None:
     seen: list[int] = []
     last = start_slow(cluster, seen)
@@ -508,6 +517,34 @@ def test_a_call_to_a_full_mailbox_fails_when_it_is_awaited(cluster: Simulation, 
         return await asyncio.gather(*(zc.call(pid, payload(number)) for number in range(3)), return_exceptions=True)
 
     assert [type(outcome) for outcome in cluster.run_on(sender, call_all)] == [zc.Overloaded] * 3
+
+
+@from_both
+def test_a_call_does_not_pause_its_caller_where_a_send_does(cluster: Simulation, sender: str) -> None:
+    """The mailbox is above its threshold, or for the other node the connection."""
+    pid = cluster.spawn("b", never_reads)
+
+    def pauses() -> tuple[bool, bool]:
+        zc.call(pid, payload(0)).cancel()
+        by_call = _core.is_paused()
+        zc.send(pid, payload(1))
+        return by_call, _core.is_paused()
+
+    if sender == "a":
+        cluster.block("b")
+    cluster.at(sender, lambda: [zc.send(pid, payload(number)) for number in range(FITTING_COUNT // 2)])
+    assert cluster.run_on(sender, pauses) == (False, True)
+
+
+def test_a_message_that_a_handler_has_taken_counts_no_longer(cluster: Simulation) -> None:
+    seen: list[int] = []
+    pid = start_slow(cluster, seen, each_s=1)
+    scheduler = cluster.node("b").scheduler
+    cluster.at("b", lambda: [zc.cast(pid, payload(number)) for number in range(20)])
+    cluster.run_ms(500)
+    assert scheduler.mailbox_bytes(pid) > 0
+    cluster.run_ms(19_000)
+    assert (len(seen), scheduler.mailbox_bytes(pid)) == (19, 0)
 
 
 def test_mailboxes_that_have_drained_without_pressure_count_no_longer(cluster: Simulation) -> None:

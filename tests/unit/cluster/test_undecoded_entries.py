@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from enum import StrEnum
 from typing import Any
@@ -110,6 +111,33 @@ def test_entries_appear_when_their_class_is_imported(
     pair.run_ms(1_000)
     assert pair.at("b", seen) == (20, 1, 2)
     assert pair.at("b", lambda: online.get_by_key("room", "3"))[0].meta == [status.BUSY]
+
+
+def test_subscribers_see_such_an_update_as_a_leave(pair: Simulation, unknown: Undecoded) -> None:
+    chat = zc.PubSub("chat")
+    present = zc.Presence("present", pubsub=chat)
+    diffs = []
+
+    async def write() -> None:
+        await zc.Supervisor.start_link([chat, present])
+        await asyncio.sleep(1)
+        present.track("room", "ada", "here")
+        for meta in ([unknown], "back"):
+            await asyncio.sleep(1)
+            present.update("room", "ada", meta)
+        await zc.forever()
+
+    async def read() -> None:
+        await zc.Supervisor.start_link([chat, present])
+        chat.subscribe("room")
+        while True:
+            diff = await zc.receive()
+            diffs.append((list(diff.joins), list(diff.leaves)))
+
+    pair.spawn("a", write)
+    pair.spawn("b", read)
+    pair.run_ms(4_000)
+    assert diffs == [(["ada"], []), ([], ["ada"]), (["ada"], [])]
 
 
 def test_metadata_is_passed_on_by_a_node_that_lacks_its_class(

@@ -12,6 +12,7 @@ from tests.support.postgres_server import new_database
 from tests.support.running import run
 from zmqcluster.commands import chosen_store, forget, limits, repair_letters
 from zmqcluster.durable.limits.settings import key_of_limit
+from zmqcluster.monitoring.open_work import unasked_backlog
 from zmqcluster.runtime.wall_clock import wall_clock
 
 
@@ -57,6 +58,12 @@ def test_holders_and_jobs_show_the_limit_for_which_they_wait(command, terminal):
     holder = json.loads(terminal.out)["oldest_holders"][0]
     assert (holder["key"], holder["group"], holder["job"]["limits"]) == (KEY, GROUP, ["printers"])
     assert terminal.run("jobs", KIND, store="shop") == 0 and terminal.out.count("waits for the limit 'desks'") == 3
+
+
+def test_only_the_first_holders_are_shown(command, terminal, monkeypatch):
+    monkeypatch.setattr(limits, "SHOWN_HOLDERS_MAX", 1)
+    assert command("desks") == 0 and terminal.out.count("permit for") == 1
+    assert "the first 1 holders are shown" in terminal.err
 
 
 def test_a_holder_that_waits_for_a_result_says_so(command, terminal):
@@ -122,3 +129,13 @@ def test_work_that_is_still_a_letter_counts_for_the_backlog_without_a_node(comma
     assert rows(terminal)[0] == "desks active 2 6"
     assert command(after_s=60) == 0 and (rows(terminal)[0], terminal.err) == ("desks active 2 6", "")
     assert command(children=[], first=enqueue, store="new") == 0 and rows(terminal) == ["desks stalled 0 3"]
+
+
+def test_only_so_many_letters_are_read_for_the_backlog(command, terminal, monkeypatch):
+    async def enqueue():
+        for key in "abc":
+            await reports[key].write.start.enqueue()
+
+    monkeypatch.setattr(unasked_backlog, "READ_MAX", 2)
+    assert command(children=[], first=enqueue, store="new") == 0 and rows(terminal) == ["desks stalled 0 2"]
+    assert "a backlog may be longer" in terminal.err

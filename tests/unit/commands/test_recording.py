@@ -43,6 +43,12 @@ def test_very_long_integer_is_shown_and_replayed() -> None:
     assert read(json_line(sent))[0].payload == sent.payload
 
 
+def test_long_message_is_cut_on_a_terminal_only() -> None:
+    sent = arrival("a word " * 1_000)
+    assert 4_000 < len(text_line(sent)) < 4_100
+    assert json.loads(json_line(sent))["message"] == "a word " * 1_000
+
+
 def test_message_that_cannot_be_read_is_a_line_too() -> None:
     sent = TappedBroadcast(0.0, "t", "a@host", b"\xc7\x01\x63\x00")
     assert "unreadable" in json.loads(json_line(sent))
@@ -60,6 +66,12 @@ def test_long_bytes_are_spared_the_slow_search_for_secrets(monkeypatch: pytest.M
 def test_object_becomes_a_dict_and_a_loss_has_no_payload() -> None:
     text = '{"topic": "t", "message": {"$class": "m:Tick", "price": 1}}\n\n' + exact_line(TappedGap(0.0, ">", 3))
     assert read(text) == [RecordedLine(1, "t", encode({"price": 1})), RecordedLine(3)]
+
+
+def test_replay_reports_a_loss_and_continues(capsys: pytest.CaptureFixture[str]) -> None:
+    lines = read(json_line(TappedGap(0.0, ">", 3)) + "\n" + exact_line(arrival(1)))
+    assert [line.number for line in pub._with_remarks(lines)] == [2]
+    assert "line 1: the tap may have lost broadcasts here" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

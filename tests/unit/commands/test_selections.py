@@ -123,6 +123,7 @@ def test_key_selects_one_worker_or_is_refused(shop: Terminal, capsys: pytest.Cap
         (("jobs", "--retry", KIND, "--"), "no key follows"),
         (("mail", "", "--drop", "all"), "the kind is empty"),
         (("restore", "backup.db", "--replace", "--store", ""), "the store is empty"),
+        (("states", KIND, "--node", ""), "the node is empty"),
     ]:
         code, keys, remarks = command(capsys, *words)
         assert (code, keys) == (2, []) and problem in remarks, words

@@ -18,7 +18,7 @@ from tests.support.durable.accounts import KIND, LATER_S, Entry, accounts, balan
 from tests.support.postgres_server import new_database
 from tests.support.running import run
 from tests.unit.commands.stored_business import Terminal
-from zmqcluster.commands import state_import
+from zmqcluster.commands import state_export, state_import
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.row_store import Stage
 from zmqcluster.stores.store import Change, Key
@@ -296,6 +296,23 @@ def test_the_one_line_of_a_plain_class_keeps_replies_and_alarms_through_an_edit(
     assert line["state"] == {"total": 1} and terminal.load([line | {"state": {"total": 5}}]) == 0
     assert terminal.stores["new"].alarms == terminal.stores["first"].alarms != {}
     assert [run(add, key, store=terminal.stores["new"]) for key in ("card 1", "card 2")] == [1, 6]
+
+
+@pytest.mark.parametrize("reason", ["terminal", "size"])
+def test_the_one_line_omits_replies_on_a_terminal_and_above_a_bound(
+    terminal: Terminal, monkeypatch: pytest.MonkeyPatch, reason: str
+) -> None:
+    async def add() -> int:
+        return await (await Counter.start(name="ada")).add.once("card 1")()
+
+    terminal.stores["first"].present_stage = Stage.UPGRADED
+    run(add, store=terminal.stores["first"])
+    if reason == "terminal":
+        monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    else:
+        monkeypatch.setattr(state_export, "INLINE_BYTES_MAX", 0)
+    (line,) = terminal.lines("states", "state_rows.counters", store="first")
+    assert line["omitted"] == "replies of once"
 
 
 def test_json_for_a_terminal_has_no_control_characters(terminal: Terminal, monkeypatch: pytest.MonkeyPatch) -> None:

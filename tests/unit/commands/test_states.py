@@ -13,6 +13,7 @@ from decimal import Decimal
 from pathlib import Path
 from zoneinfo import ZoneInfo
 
+import numpy as np
 import pytest
 from pydantic import BaseModel, SecretStr
 
@@ -107,6 +108,16 @@ def test_values_of_classes_are_shown_by_field_without_the_classes_and_secrets(
             "logins": [{"$class": "test.other", "word": "**********", "since": f"{login.since}[Asia/Dubai]"}],
             "last": {"$class": "test.known"},
         }
+
+
+def test_an_array_is_shown_by_its_dtype_shape_and_bytes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    state = encode_state({"image": np.array([[1, 2]], "u1")})
+    line = {"kind": "donors", "name": "aisha", "version": 1, "encoded": b64encode(state).decode()}
+    (tmp_path / "states.jsonl").write_text(json.dumps(line))
+    assert main(["states", "--import", str(tmp_path / "states.jsonl"), "--store", str(tmp_path / "s.db")]) == 0
+    assert main(["states", "donors", "--store", str(tmp_path / "s.db")]) == 0
+    image = json.loads(capsys.readouterr().out)["state"]["image"]
+    assert image == {"$class": "numpy.ndarray", "dtype": "|u1", "shape": [1, 2], "bytes": repr(bytes([1, 2]))}
 
 
 def test_alarms_of_imported_states_ring(tmp_path: Path) -> None:

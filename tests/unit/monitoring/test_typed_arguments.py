@@ -102,6 +102,7 @@ def typed(annotation: str, text: str) -> Any:
         ("Optional[str]", "true", "true"),
         ("int", "007", 7),
         ("Decimal | str", "1.10", Decimal("1.10")),
+        ("Decimal | str", '"1.10"', "1.10"),
         ("Cents", "0.10000000000000000001", Decimal("0.10000000000000000001")),
         ("Annotated[list[Decimal], 'net']", "[1.10, 2]", [Decimal("1.10"), Decimal(2)]),
         ("Pair[Decimal]", "[1, 2.0]", (Decimal(1), Decimal("2.0"))),

@@ -303,6 +303,22 @@ def test_reading_a_cached_property_does_not_change_the_bytes(codec: Any) -> None
     assert codec.encode(values) == before
 
 
+def test_a_cached_property_that_cannot_be_sent_is_left_out_silently(caplog: pytest.LogCaptureFixture) -> None:
+    @zc.message(tag="test.shapes.picture")
+    @dataclass
+    class Picture:
+        content: bytes
+
+        @cached_property
+        def view(self) -> memoryview:
+            return memoryview(self.content)
+
+    picture = Picture(b"ab")
+    assert picture.view == b"ab"
+    assert vars(zc.decode(zc.encode(picture))) == {"content": b"ab"}
+    assert caplog.messages == []
+
+
 def test_date_that_has_passed_is_not_refused(codec: Any) -> None:
     booking = Booking(at=datetime.now(UTC) + timedelta(days=1))
     booking.at = datetime(2001, 1, 1, tzinfo=UTC)

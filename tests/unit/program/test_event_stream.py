@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import signal
+import socket
+import sys
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import dataclass
@@ -188,6 +190,21 @@ def test_changed_frames_of_gunicorn_are_named(monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.delattr(Arbiter, "setup")
     with pytest.raises(zc.ConfigError, match=changed):
         web_server.is_preloading()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports that the peer has closed")
+def test_body_under_gunicorn_fails_when_its_reader_has_left() -> None:
+    def handle_request(check: Callable[[], None], environ: object, respiter: object) -> None:
+        check()
+
+    read_body = as_code_of("gunicorn.workers.sync", handle_request)
+    check = partial(web_server.check_wsgi_response, web_server.ServerShutdown())
+    connection, reader = socket.socketpair()
+    with connection:
+        with reader:
+            read_body(check, {"gunicorn.socket": connection}, [])
+        with pytest.raises(BrokenPipeError, match="has closed its connection"):
+            read_body(check, {"gunicorn.socket": connection}, [])
 
 
 def test_uvicorn_without_its_handler_is_logged(background: zc.Background, caplog: pytest.LogCaptureFixture) -> None:

@@ -11,7 +11,7 @@ from zmqcluster.core import encode
 from zmqcluster.errors import EncodeError
 from zmqcluster.protocol.node_events import Gossip
 from zmqcluster.runtime.node import Node
-from zmqcluster.wire.frames import delta_frame
+from zmqcluster.wire.frames import HEARTBEAT_TRAILER, delta_frame, heartbeat_prefix
 
 
 def test_publish_then_received_by_subscribers_of_the_topic_on_other_nodes(
@@ -45,6 +45,14 @@ def test_gossip_of_an_unknown_incarnation_then_dropped_and_counted(
     assert inbox == [] and other.counters["gossip_foreign"] == 1
     other._network.on_gossip(b"\x63nonsense")
     assert other.counters["gossip_malformed"] == 1
+
+
+def test_heartbeat_of_an_earlier_incarnation_then_dropped_and_counted(pair: tuple[Node, Node]) -> None:
+    one, other = pair
+    assert other._network
+    for incarnation, foreign_count in ((one.incarnation, 0), (one.incarnation - 1, 1)):
+        other._network.on_gossip(heartbeat_prefix(one.name, incarnation) + HEARTBEAT_TRAILER.pack(1_000, 0))
+        assert other.counters["gossip_foreign"] == foreign_count
 
 
 def test_subscriber_that_has_ended_then_removed(cluster: MemoryCluster, pair: tuple[Node, Node]) -> None:
