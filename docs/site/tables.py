@@ -147,7 +147,9 @@ def _node_options() -> dict[str, tuple[str, str]]:
     described = _described_arguments(zc.Node) | _described_arguments(zc.run)
     own = [each for each in inspect.signature(zc.run).parameters.values() if each.kind is each.KEYWORD_ONLY]
     others = [each for source in (zc.Node, ProgramSettings) for each in inspect.signature(source).parameters.values()]
-    return {each.name: (f"`{each.default!r}`", described[each.name]) for each in [*own, *others]}
+    defaults = {each.name: f"`{each.default!r}`" for each in [*own, *others]}
+    defaults["services"] = "the inspector"  # the signature has the default of Node, which zc.run replaces
+    return {name: (default, described[name]) for name, default in defaults.items()}
 
 
 def _described_arguments(function: object) -> dict[str, str]:
