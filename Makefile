@@ -167,7 +167,7 @@ build/%/$(venv)/.ready: | $(venv)/.test
 bench: $(venv)/.built  ## measure the headline rows against their baselines, in about two minutes: [ARGS="--only link"]
 	@$(python) -m benchmarks.run $(ARGS)
 
-bench-all: $(venv)/.built  ## measure all rows, in an hour: ARGS=--check judges the floors, ARGS=--record writes the figures
+bench-all: $(venv)/.built  ## measure all rows, within 45 minutes: ARGS=--check judges the floors, ARGS=--record writes the figures
 	@$(python) -m benchmarks.run --all $(ARGS)
 
 bench-scale: $(venv)/.built  ## measure up to 8 nodes and a million workers: ARGS=--record writes the figures
@@ -189,7 +189,7 @@ bench-peers: $(venv)/.built  ## install the optional baselines of `make bench`, 
 	@python=$$(.ci/python python3.12) && "$$python" -m venv .venv-casty \
 		&& .venv-casty/bin/python -m pip install --quiet --disable-pip-version-check casty
 
-bench-install: $(venv)/.required  ## time pip and uv installing HEAD and 0.5.0 from source, by turns; a quarter of an hour
+bench-install: $(venv)/.required  ## time pip and uv installing HEAD and 0.5.0 from source; a quarter of an hour: ARGS=--record writes the figures
 	@echo "installing uv" && $(pip) uv
 	@$(python) -m benchmarks.core.install_time $(ARGS)
 

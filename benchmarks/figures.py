@@ -1,8 +1,8 @@
 """Write the recorded figures into the pages that quote them: ``python -m benchmarks.figures``, as ``--record`` does.
 
-A table is found by the beginning of its header. A row that was not recorded is left out.
+It writes all of RESULTS.md, draws the README's chart, and replaces the README's table and the chart's alt text.
 A peer that was measured in several ways is quoted with its best figure.
-With ``--check`` nothing is written, and the exit code is 1 if a table differs.
+With ``--check`` nothing is written, and the exit code is 1 if a file differs.
 """
 
 from __future__ import annotations
@@ -12,29 +12,46 @@ import re
 import runpy
 import statistics
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 Row = dict[str, Any]
+Limits = dict[tuple[str, str], float]
 ROOT = Path(__file__).parents[1]
+# No imports: the package refuses them on a development build, where the pages are checked as well.
+plan = SimpleNamespace(**runpy.run_path(str(ROOT / "benchmarks/plan.py")))
+chart = SimpleNamespace(**runpy.run_path(str(ROOT / "benchmarks/chart.py")))
+
+CHART_FILE = "docs/images/bus-comparison.svg"
+CHARTED = {  # name: the title of its panel, and what the figure is
+    "shapes.bursts_cpu_us": ("Bursts of 500 messages", "µs of CPU per message"),
+    "shapes.flood_rate": ("A flood of messages", "messages per second"),
+    "shapes.bursts_latest_cpu_us": ("Bursts, newest message only", "µs of CPU per message"),
+    "shapes.bursts_queue_cpu_us": ("Bursts to a queue group", "µs of CPU per message"),
+    "shapes.steady_cpu_us": ("Steady single messages", "µs of CPU per message"),
+    "shapes.frames_cpu_us": ("Frames of 6 MB", "µs of CPU per frame"),
+    "shapes.request_100_rate": ("Requests of 100 callers", "requests per second"),
+    "shapes.request_p50_us": ("One request at a time", "µs of latency, median"),
+    "shapes.tcp_bursts_cpu_us": ("Encrypted bursts", "µs of CPU per message"),
+    "shapes.tcp_frames_cpu_us": ("Encrypted frames", "µs of CPU per frame"),
+    "shapes.idle_cpu": ("16 idle programs", "% of a core"),
+    "shapes.script_cpu_ms": ("A short script", "ms of CPU, with one request"),
+}
 ON_ONE_HOST = "ours a Unix socket, the others plain TCP"
-FROM_A_CLIENT = "ours a Unix socket to a node on PostgreSQL, Restate HTTP; DBOS has no client"
+FROM_A_CLIENT = "ours a Unix socket, Restate HTTP; DBOS has no client"
 HEADLINES = {  # name: its text, the format of a figure, and the transports
-    "shapes.bursts_cpu_us": ("CPU time for a message of a `Bus`, in bursts", "{} µs", "Unix sockets"),
-    "shapes.steady_cpu_us": ("the same for 500 single messages a second", "{} µs", "Unix sockets"),
-    "shapes.frames_cpu_us": ("the same for a frame of 6 MB", "{} µs", "shared memory; pyzmq a Unix socket"),
-    "shapes.flood_rate": ("a flood of dataclasses between two plain scripts", "{}/s", "Unix sockets"),
-    "shapes.request_100_rate": ("requests of a `Bus`, by 100 callers", "{}/s", "Unix sockets; NATS plain TCP"),
-    "bus.broadcast": ("broadcasts of a dataclass to another node", "{}/s", "ours encrypted TCP, the others plain TCP"),
-    "bus.call_100": ("calls with a dataclass to another node, by 100 callers", "{}/s", "encrypted TCP for both"),
-    "link.one_way": ("messages to another node of the same host", "{}/s", ON_ONE_HOST),
-    "link.call_p50_us": ("a single call to such a node, p50", "{} µs", ON_ONE_HOST),
-    "served.transfers": ("exactly-once transfers between workers", "{}/s", FROM_A_CLIENT),
+    "bus.broadcast": ("broadcasts to another node", "{}/s", "ours encrypted TCP, the others plain TCP"),
+    "bus.call_100": ("calls to another node, by 100 callers", "{}/s", "encrypted TCP for both"),
+    "link.one_way": ("messages to a node of the same host", "{}/s", ON_ONE_HOST),
+    "link.call_p50_us": ("a single call to such a node, median", "{} µs", ON_ONE_HOST),
+    "served.transfers": ("exactly-once transfers between workers, on PostgreSQL", "{}/s", FROM_A_CLIENT),
     "served.jobs": ("jobs of three steps", "{}/s", "as for the transfers"),
-    "tasks.backlog": ("Django tasks, ten at once", "{}/s", "a Unix socket to PostgreSQL; Celery plain TCP to Redis"),
+    "tasks.backlog": ("Django tasks, ten at once", "{}/s", "a Unix socket to PostgreSQL; Celery plain TCP"),
     "workers.failover_ms": ("from a `kill -9` of its node to a worker's next answer", "{} ms", "a Unix socket"),
 }
+QUOTED = CHARTED.keys() | HEADLINES.keys()
 PEERS = {  # title: its baselines, each with what the README says about its method
     "Restate": {"restate": ""},
     "DBOS": {"dbos": ""},
@@ -54,6 +71,39 @@ PEERS = {  # title: its baselines, each with what the README says about its meth
 }
 COST_MAX = 1.05  # see releases.py
 CUT_OVERRUN_S_MAX = 0.2  # a cut that lasted longer than it should by more than this is marked
+RESULTS_PAGE = """\
+# Recorded figures
+
+`python -m benchmarks.figures` writes this page from [latest.json](latest.json), [cuts.json](cuts.json) and
+[releases.json](releases.json). The first two also have the versions of the peers.
+[The benchmarks](README.md) explain the rows.
+
+## Against earlier releases
+
+Each figure is our time or size over that of the release, so above 1 is worse. Each release runs with its own defaults.
+
+{releases}
+## Network cuts
+
+Each cell has the messages that were lost, what the subscriber was told of them, and the time from the end of the cut
+until it had caught up. Duplicates and messages out of order are named where there were any. A count includes what is
+lost after the cut, until the connection works again.
+
+The figures are from one run of `make bench-cuts`. The times depend on when the next retransmission or connection
+attempt happens to fall, so a difference of a second or two means nothing.
+[The method](README.md#network-cuts) has the settings of each contender.
+
+{cuts}
+## All rows
+
+{runs}
+
+The ratio is zmqcluster over its baseline. A host's speed varies, so compare figures only within a row.
+A [floor](README.md#floors-and-goals) guards against regression, and a goal is an ambition; each miss is marked in bold.
+A row has **no figure** if a contender has failed or was not installed. The last column has the number of rounds, and
+the time that they took with their set-up, which all figures of one measurement share.
+
+{rows}"""
 
 
 def rounded(value: float) -> str:
@@ -87,14 +137,35 @@ def quoted_peers(rows: list[Row], form: str) -> Iterator[str]:
             yield f"{peer} {figure} ({method})" if method else f"{peer} {figure}"
 
 
+def joined_versions(versions: Iterable[str]) -> str:
+    return " and ".join(sorted(set(versions)))
+
+
 def our_title(rows: list[Row]) -> str:
-    """Return the heading of our column, which names each version that the rows were recorded with."""
-    versions = sorted({row["versions"]["zmqcluster"] for row in rows})
-    return f"zmqcluster {' and '.join(versions)}"
+    """Return our name with each version that the rows were recorded with."""
+    return f"zmqcluster {joined_versions(row['versions']['zmqcluster'] for row in rows)}"
+
+
+def panel_of(name: str, rows: list[Row]) -> Any:
+    """Return the chart's panel for one figure: our bar and one for each peer, or no bars if it was not recorded."""
+    figures = {}
+    if own := [row for row in rows if row["name"] == name]:
+        best_rows = {peer: best_of_peer(peer, own) for peer in chart.PEERS}
+        if peers := {peer: row["baseline"] for peer, row in best_rows.items() if row}:
+            figures = {chart.OURS: own[0]["value"], **peers}
+    bars = [chart.Bar(contender, value, rounded(value)) for contender, value in figures.items()]
+    return chart.Panel(*CHARTED[name], plan.KINDS[name] == plan.RATE, bars)
+
+
+def chart_and_alt_text(rows: list[Row]) -> tuple[str, str]:
+    panels = [panel_of(name, rows) for name in CHARTED]
+    title = our_title([row for row in rows if row["name"] in CHARTED])
+    caption = f"{title}, with all programs on one host. A message is a dataclass. Each panel has its own scale."
+    return chart.draw(panels, caption), chart.description(panels)
 
 
 def headline_table(rows: list[Row]) -> str:
-    lines = [["", our_title(rows), "others", "transport"]]
+    lines = [["", our_title([row for row in rows if row["name"] in HEADLINES]), "others", "transport"]]
     for name, (text, form, transport) in HEADLINES.items():
         if own := [row for row in rows if row["name"] == name]:
             others = "; ".join(quoted_peers(own, form))
@@ -102,33 +173,53 @@ def headline_table(rows: list[Row]) -> str:
     return table(*lines)
 
 
-def detail_table(rows: list[Row]) -> str:
-    # Not an import: the package refuses that on a development build, where the tables are checked as well.
-    plan = runpy.run_path(str(ROOT / "benchmarks/plan.py"))
-
-    def limit_cell(limits: dict[tuple[str, str], float], row: Row) -> str:
-        pair = (row["name"], row["baseline_name"])
-        if pair not in limits:
-            return ""
-        bound = "≥" if plan["KINDS"][row["name"]] == plan["RATE"] else "≤"
-        mark = "" if plan["holds"](limits, *pair, row["ratio"]) else " **missed**"
-        return f"{bound} {limits[pair]:.3g}{mark}"
-
-    lines = [["recorded row", our_title(rows), "baseline", "ratio", "floor", "goal"]]
+def runs_text(rows: list[Row]) -> str:
+    """Return a sentence for each run that has recorded some of the rows."""
+    rows_by_run: dict[str, list[Row]] = {}
     for row in rows:
-        ours = f"{rounded(row['value'])} {row['unit']}"
-        baseline = f"{row['baseline_name']}: {shown_baseline(row)}"
-        limits = [limit_cell(plan[name], row) for name in ("FLOORS", "GOALS")]
-        lines.append([f"`{row['name']}`", ours, baseline, f"{row['ratio']:.3g}", *limits])
-    return table(*lines)
+        host = f"with {our_title([row])} and Python {row['python']}"
+        if run := row.get("run"):
+            host += f" on {run['cores']} cores, in a run that began {run['began']}"
+            host += f" and took {run['took_s'] / 60:.1f} minutes"
+        rows_by_run.setdefault(host, []).append(row)
+    return "\n".join(
+        f"{len(own)} of the {len(rows)} recorded rows were measured {host}." for host, own in rows_by_run.items()
+    )
+
+
+def limit_cell(limits: Limits, name: str, baseline: str, row: Row | None) -> str:
+    if (name, baseline) not in limits:
+        return ""
+    bound = "≥" if plan.KINDS[name] == plan.RATE else "≤"
+    is_missed = row is not None and not plan.holds(limits, name, baseline, row["ratio"])
+    return f"{bound} {limits[name, baseline]:.3g}{' **missed**' if is_missed else ''}"
+
+
+def detail_line(name: str, baseline: str, row: Row | None, floors: Limits) -> list[str]:
+    limits = [limit_cell(each, name, baseline, row) for each in (floors, plan.GOALS)]
+    if row is None:
+        return [f"`{name}`", "**no figure**", baseline, "", *limits, ""]
+    ours = f"{rounded(row['value'])} {row['unit']}"
+    rounds = f"{row['runs']} in {row['took_s']:.0f} s" if "took_s" in row else str(row["runs"])
+    return [f"`{name}`", ours, f"{baseline}: {shown_baseline(row)}", f"{row['ratio']:.3g}", *limits, rounds]
+
+
+def detail_table(rows: list[Row]) -> str:
+    """Return a line for each figure and baseline of the plan, also where none was recorded."""
+    recorded = {(row["name"], row["baseline_name"]): row for row in rows}
+    pairs = [(name, baseline) for each in plan.MEASURES for name in each.figures() for baseline in each.baselines]
+    header = ["row", "zmqcluster", "baseline", "ratio", "floor", "goal", "rounds"]
+    floors = plan.recorded_floors()  # floors.py may just have written them
+    return table(header, *(detail_line(*pair, recorded.get(pair), floors) for pair in pairs))
 
 
 def release_table(releases: dict[str, dict[str, Row]]) -> str:
-    lines = [["release", "rows compared", "median", f"rows in which zmqcluster is above {COST_MAX}"]]
+    lines = [["zmqcluster", "against", "rows compared", "median", f"rows above {COST_MAX}"]]
     for version, rows in releases.items():
+        ours = joined_versions(row["zmqcluster"] for row in rows.values())
         costs = sorted(((row["cost"], name) for name, row in rows.items()), reverse=True)
         worse = ", ".join(f"`{name}` {cost:.2f}" for cost, name in costs if cost > COST_MAX)
-        lines.append([version, str(len(costs)), f"{statistics.median(cost for cost, _ in costs):.2f}", worse])
+        lines.append([ours, version, str(len(costs)), f"{statistics.median(cost for cost, _ in costs):.2f}", worse])
     return table(*lines)
 
 
@@ -157,29 +248,31 @@ def cut_table(results: Row) -> str:
     return table(*lines)
 
 
+def replaced(text: str, pattern: str, new: str) -> str:
+    """Raises ValueError unless exactly one part of ``text`` matches."""
+    before, after = re.split(pattern, text, flags=re.MULTILINE)
+    return before + new + after
+
+
 def updated_pages() -> dict[Path, str]:
-    """Return the text of each page with the recorded figures."""
-    rows = json.loads((ROOT / "benchmarks/latest.json").read_text(encoding="utf-8"))
-    releases = json.loads((ROOT / "benchmarks/releases.json").read_text(encoding="utf-8"))
-    cuts = json.loads((ROOT / "benchmarks/cuts.json").read_text(encoding="utf-8"))
-    front = ROOT / "README.md"
-    results = ROOT / "benchmarks/RESULTS.md"
-    pages = {path: path.read_text(encoding="utf-8") for path in (front, results)}
-    tables = [
-        (front, headline_table(rows)),
-        (results, detail_table(rows)),
-        (results, release_table(releases)),
-        (results, cut_table(cuts)),
-    ]
-    for path, new in tables:
-        start = re.escape(new.partition("zmqcluster")[0])
-        before, after = re.split(rf"(?m)^{start}zmqcluster .*\n(?:\|.*\n)+", pages[path])
-        pages[path] = before + new + after
-    return pages
+    """Return the text of each page and of the chart with the recorded figures."""
+    rows, releases, cuts = (
+        json.loads((ROOT / f"benchmarks/{name}.json").read_text(encoding="utf-8"))
+        for name in ("latest", "releases", "cuts")
+    )
+    picture, alt_text = chart_and_alt_text(rows)
+    readme = (ROOT / "README.md").read_text(encoding="utf-8")
+    readme = replaced(readme, rf"^!\[.*\]\({CHART_FILE}\)$", f"![{alt_text}]({CHART_FILE})")
+    readme = replaced(readme, r"^\| \| zmqcluster .*\n(?:\|.*\n)+", headline_table(rows))
+    results = RESULTS_PAGE.format(
+        releases=release_table(releases), cuts=cut_table(cuts), runs=runs_text(rows), rows=detail_table(rows)
+    )
+    return {ROOT / "README.md": readme, ROOT / "benchmarks/RESULTS.md": results, ROOT / CHART_FILE: picture}
 
 
 def outdated_pages() -> dict[Path, str]:
-    return {path: text for path, text in updated_pages().items() if text != path.read_text(encoding="utf-8")}
+    pages = updated_pages().items()
+    return {path: text for path, text in pages if not path.exists() or text != path.read_text(encoding="utf-8")}
 
 
 def write_pages() -> None:

@@ -19,7 +19,7 @@ from benchmarks.harness import releases
 from benchmarks.plan import FLOORS, FLOORS_FILE, KINDS, RATE, Measure, Pair
 
 RUNS_COUNT = 3
-NEW_ROWS_PACE = run.Pace(run.ROUNDS_COUNT, row_s=25.0, is_careful=False)
+NEW_ROWS_PACE = run.Pace(rounds_count=5, row_s=25.0, is_careful=False)
 NOISE_FACTOR = 4 / 3  # a few runs do not show the worst that a healthy build does
 SLOWDOWN_MAX = 2.0  # however noisy a row is, this much is a regression
 RECORDED_FILE = "benchmarks/latest.json"
@@ -134,7 +134,7 @@ def add_new_rows(measures: list[Measure], options: argparse.Namespace) -> int:
         pair = (row["name"], row["baseline_name"])
         ratios[pair] = [rounded(ratio) for ratio in (*summary.round_ratios[pair], row["ratio"])]
     if options.record:
-        run.record(rows)
+        run.record(measures, rows)
     set_floors(ratios, is_recorded=options.record)
     print(summary)
     return 1 if summary.failed else 0

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from benchmarks.harness.contender import serve
-from benchmarks.plan import AGES, BACKLOGS, BUSY, BYSTANDERS, GROWTH, MEASURES, STORES
+from benchmarks.plan import AGES, BACKLOGS, BUSY, GROWTH, MEASURES, STORES
 
 INDEX_GOALS = {
     "backfill_memory": 1.5,
@@ -11,8 +11,6 @@ INDEX_GOALS = {
     "find_growth": 2.0,
     "find_plain": 5.0,
     "moved": 1.0,
-    "unmoved": 1.1,
-    "unused": 1.05,  # nothing, but for the noise between two runs
 }
 FIXED_GOALS = {
     **{f"index.{name}_{store}": goal for name, goal in INDEX_GOALS.items() for store in STORES},
@@ -27,6 +25,7 @@ FIXED_GOALS = {
     "follow.many_logs_mb": 200.0,
     "follow.one_log_mb": 200.0,
     "index.find_thread_sqlite": INDEX_GOALS["find_plain"],
+    "index.unmoved_sqlite": 1.1,
     "jobs.signal_commits": 4.0,
     "jobs.waiting_cpu": 1.0,
     **dict.fromkeys(BUSY, 0.9),
@@ -38,15 +37,12 @@ FIXED_GOALS = {
     "overload.starts_10x": 0.8,
     "overload.starts_10x_shards": 0.8,
     **dict.fromkeys(AGES, 100.0),
-    **dict.fromkeys(BYSTANDERS, 1.15),
     "routing.listeners": 10.0,
     "routing.subscriptions": 1.3,
-    "shapes.idle_8_wakeups": 3.0,
     "strong.idle_messages": 10.0,
     "strong.takeover_leases": 1.25,
     "using.handler_commits": 10.0,
     "workers.change_handles": 1.25,
-    "workers.change_handles_shards": 1.25,
     "workers.read_calls": 2.5,
     "workers.read_calls_shards": 2.5,
 }

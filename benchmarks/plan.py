@@ -7,7 +7,7 @@ This file imports nothing of the package, because figures.py reads it also where
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 RATE, TIME, SIZE = "rate", "time", "size"  # of a rate more is better, of times and sizes less
@@ -78,7 +78,6 @@ MEASURES += [  # with direct_ipc
     Measure("direct.one_way", RATE, "messages/s", ("beam",), like="link"),
     Measure("direct.call", TIME, "us", ("epoll_echo", "beam"), names=DIRECT_CALLS, like="link"),
     Measure("direct.call_100", RATE, "calls/s", ("beam",), like="link"),
-    Measure("direct.payload_64k", RATE, "MB/s", ("zmq_blocking", "beam"), like="link"),
     Measure("direct.payload_1m", RATE, "MB/s", ("zmq_blocking", "beam"), like="link"),
     Measure("direct.spawn_awaited", RATE, "processes/s", ("beam",), like="remote"),
 ]
@@ -87,7 +86,6 @@ MEASURES += [  # as between two hosts: what encryption costs
     Measure("tcp.one_way", RATE, "messages/s", ("plain",)),
     Measure("tcp.call", TIME, "us", ("plain",), names=("tcp.call_p50_us", "tcp.call_p99_us")),
     Measure("tcp.call_100", RATE, "calls/s", ("plain",)),
-    Measure("tcp.payload_64k", RATE, "MB/s", ("plain",)),
     Measure("tcp.payload_1m", RATE, "MB/s", ("plain",)),
 ]
 
@@ -115,25 +113,17 @@ CPU_GOALS = {  # on one host, over the better of BROKERLESS
     "bursts": 0.6,
     "bursts_bystanders": 0.6,
     "bursts_blocking": 0.5,
-    "blocking_bystanders": 0.5,
     "bursts_queue": 0.8,
     "bursts_latest": 0.6,
     "steady": 1.45,
     "steady_bystanders": 1.45,
     "steady_blocking": 1.45,
     "frames": 0.8,
-    "frames_bystanders": 0.8,
     "frames_4": 0.5,
     "direct_steady": 1.1,
-    "direct_bystanders": 1.1,
-    "direct_blocking": 1.1,
 }
 FLOOD_GOALS = {"flood": 2, "flood_bytes": 3}  # likewise, of rates
 REQUEST_GOALS = {"request_100": 6, "request_100_servers": 4}  # over the better of WITH_REQUESTS
-ALSO_ENCRYPTED = (
-    *("bursts", "bursts_bystanders", "bursts_blocking", "steady", "steady_bystanders"),
-    *("frames", "frames_bystanders", "frames_4"),
-)
 WITH_LIMIT = dict.fromkeys(("bursts", "bursts_blocking", "direct_steady", "frames", "frames_4"), (*BROKERLESS, LIMIT))
 
 
@@ -144,6 +134,11 @@ def shape(
     return Measure(f"shapes.{name}", kind, unit, baselines, names, needs="Linux", row_s=20.0)
 
 
+def idle_shape(name: str, baseline: str, figures: tuple[str, ...]) -> Measure:
+    """Such a row has fresh contenders, so that its many programs have ended before the next row begins."""
+    return replace(shape(name, (baseline,), figures, unit="% of a core"), fresh=True)
+
+
 MEASURES += [  # Bus and AsyncBus; shapes/driver.py has the loads
     *(shape(name, WITH_LIMIT.get(name, BROKERLESS)) for name in CPU_GOALS),
     *(shape(name, BROKERLESS, ("rate",), RATE, "messages/s") for name in FLOOD_GOALS),
@@ -151,20 +146,17 @@ MEASURES += [  # Bus and AsyncBus; shapes/driver.py has the loads
     shape("request_100_servers", (*WITH_REQUESTS, "pyzmq"), ("rate", *COSTS), RATE, "requests/s"),
     shape("request", WITH_REQUESTS),
     shape("request_thread", WITH_REQUESTS),
-    shape("script", ("nats", LIMIT), ("cpu_ms", "elapsed_ms"), unit="ms"),
-    shape("idle_8", ("goal",), ("wakeups",), SIZE, "wake-ups/s"),
-    shape("idle", ("zenoh",), ("cpu",), unit="% of a core"),
-    shape("crowd", ("released",), ("idle_cpu", "script_cpu_ms"), unit="% of a core"),
-    *(shape(f"tcp_{name}", BROKERLESS) for name in ALSO_ENCRYPTED),
+    shape("tcp_bursts", BROKERLESS),
+    shape("tcp_frames", BROKERLESS),
     shape("tcp_request_100", WITH_REQUESTS, ("rate", *COSTS), RATE, "requests/s"),
-    shape("tcp_request", WITH_REQUESTS),
+    shape("script", ("nats", *BROKERLESS, LIMIT), ("cpu_ms", "elapsed_ms"), unit="ms"),
+    idle_shape("idle", "zenoh", ("cpu",)),
+    idle_shape("crowd", "released", ("idle_cpu", "script_cpu_ms")),
 ]
 
-BYSTANDERS = tuple(f"routing.{shape}{part}" for shape in ("bursts", "steady", "frames") for part in ("", "_later"))
 AGES = ("routing.age_ms", "routing.age_later_ms")
 
 MEASURES += [  # with routed=True
-    Measure("routing.bystanders", TIME, "x", ("goal",), names=BYSTANDERS),
     Measure("routing.age", TIME, "ms", ("goal",), names=AGES),
     Measure("routing.listeners", TIME, "round trips", ("goal",)),
     Measure("routing.subscriptions", TIME, "x", ("goal",)),
@@ -185,12 +177,10 @@ UVLOOP_CALLS = ("uvloop.call_p50_us", "uvloop.call_p99_us")
 
 MEASURES += [  # what uvloop is good for, on which the others run where it is installed, as programs do
     Measure("uvloop.call", TIME, "us", ("asyncio",), names=UVLOOP_CALLS, needs="uvloop"),
-    Measure("uvloop.call_100", RATE, "calls/s", ("asyncio",), needs="uvloop"),
 ]
 
 MEASURES += [  # sleeping: busy_poll=False
     Measure("polling.call", TIME, "us", ("sleeping",), names=("polling.call_p50_us", "polling.call_p99_us")),
-    Measure("polling.call_100", RATE, "calls/s", ("sleeping",)),
 ]
 
 MEASURES += [
@@ -230,7 +220,6 @@ MEASURES += [
 MEASURES += [  # from the start of the nodes, all at once, until the last one has joined the others
     Measure("join.static_ms", TIME, "ms", MACHINE),
     Measure("join.local_ms", TIME, "ms", MACHINE),
-    Measure("join.multicast_3_ms", TIME, "ms", MACHINE),
     Measure("join.multicast_10_ms", TIME, "ms", MACHINE),
     Measure("join.dns_after_poll_ms", TIME, "ms", MACHINE),  # without the interval between two searches
 ]
@@ -267,17 +256,15 @@ MEASURES += [
 MEASURES += [  # plain: a loop that commits the same rows, 1,000 at a time; for a take-over, workers that are not saved
     Measure("durable.sqlite", RATE, "changes/s", ("plain",)),
     Measure("durable.postgres", RATE, "changes/s", ("plain",), needs="initdb"),
-    Measure("durable.takeover_ms", TIME, "ms", ("plain",), row_s=25.0),
+    Measure("durable.takeover_ms", TIME, "ms", ("plain",), row_s=15.0),
 ]
 
 MEASURES += [  # casty: an actor by its key; beam: a gen_server by its name in the module global
     Measure("workers.call", RATE, "calls/s", ("beam", "casty")),
-    Measure("workers.call_shards", RATE, "calls/s", ("beam", "casty")),
     Measure("workers.call_task", RATE, "calls/s", ("casty",)),
     Measure("workers.read_calls", TIME, "x", ("goal",)),  # over a plain local call
     Measure("workers.read_calls_shards", TIME, "x", ("goal",)),
     Measure("workers.change_handles", TIME, "x", ("goal",)),  # over a change by handle
-    Measure("workers.change_handles_shards", TIME, "x", ("goal",)),
     Measure("workers.failover_ms", TIME, "ms", MACHINE, row_s=10.0),
 ]
 
@@ -306,13 +293,15 @@ MEASURES += [  # from the commit of a user's transaction to the handler
 
 STORES = {"sqlite": "", "postgres": "initdb"}  # with what each needs
 
+MEASURES += [  # such a change writes no entry, so one store is enough
+    Measure("index.unmoved_sqlite", TIME, "x", ("goal",)),
+]
+
 for store, needs in STORES.items():
     finds = (f"index.find_growth_{store}", f"index.find_plain_{store}")
     finds += ("index.find_thread_sqlite",) if store == "sqlite" else ()
     MEASURES += [
-        Measure(f"index.unmoved_{store}", TIME, "x", ("goal",), needs=needs),
         Measure(f"index.moved_{store}", TIME, "x", ("goal",), needs=needs),
-        Measure(f"index.unused_{store}", TIME, "x", ("goal",), needs=needs, row_s=10.0),
         Measure(f"index.backfill_rate_{store}", RATE, "states/s", MACHINE, needs=needs),
         Measure(f"index.backfill_share_{store}", RATE, "x", ("goal",), needs=needs),
         Measure(f"index.backfill_memory_{store}", SIZE, "x", ("goal",), needs=needs),
@@ -328,7 +317,7 @@ MEASURES += [  # durable: the row durable.takeover_ms, measured again beside thi
     Measure("jobs.repair", RATE, "jobs/s", MACHINE, needs="initdb"),
 ]
 
-LIMITED = ("jobs", "steps", "jobs_asleep", "steps_asleep")
+LIMITED = ("jobs", "steps_asleep")
 QUEUES, BUSY = (tuple(f"limits.{row}_{each}" for each in LIMITED) for row in ("queue", "busy"))
 BACKLOGS = {name: (f"{name}_grant", f"{name}_memory") for name in ("limits.one_group", "limits.many_groups")}
 
@@ -340,15 +329,15 @@ MEASURES += [
 ]
 
 MEASURES += [  # from a client process, on PostgreSQL
-    Measure("served.changes", RATE, "changes/s", ("restate",), needs="initdb", row_s=30.0),
-    Measure("served.transfers", RATE, "transfers/s", ("restate", "dbos"), needs="initdb", row_s=40.0),
-    Measure("served.jobs", RATE, "jobs/s", ("restate", "dbos"), needs="initdb", row_s=40.0),
+    Measure("served.changes", RATE, "changes/s", ("restate",), needs="initdb", row_s=15.0),
+    Measure("served.transfers", RATE, "transfers/s", ("restate", "dbos"), needs="initdb", row_s=25.0),
+    Measure("served.jobs", RATE, "jobs/s", ("restate", "dbos"), needs="initdb", row_s=25.0),
     Measure("served.lone_job_ms", TIME, "ms", ("restate",), needs="initdb", row_s=10.0),
 ]
 
 MEASURES += [  # empty tasks of Django on PostgreSQL, ten at once
-    Measure("tasks.backlog", RATE, "tasks/s", ("celery", "procrastinate"), needs="initdb", row_s=60.0),
-    Measure("tasks.lone_ms", TIME, "ms", ("celery", "procrastinate"), needs="initdb", row_s=30.0),
+    Measure("tasks.backlog", RATE, "tasks/s", ("celery", "procrastinate"), needs="initdb"),
+    Measure("tasks.lone_ms", TIME, "ms", ("celery", "procrastinate"), needs="initdb"),
 ]
 
 MEASURES += [
@@ -377,8 +366,8 @@ MEASURES += [
 ]
 
 MAIN_SHAPES = (
-    *("bursts", "bursts_bystanders", "bursts_blocking", "blocking_bystanders", "bursts_queue", "bursts_latest"),
-    *("steady", "steady_blocking", "direct_steady", "direct_blocking", "tcp_bursts", "tcp_frames"),
+    *("bursts", "bursts_bystanders", "bursts_blocking", "bursts_queue", "bursts_latest"),
+    *("steady", "steady_blocking", "direct_steady", "tcp_bursts", "tcp_frames"),
     *FLOOD_GOALS,
     *REQUEST_GOALS,
 )
@@ -403,9 +392,14 @@ KINDS = {name: each.kind_of(name) for each in MEASURES for name in each.figures(
 # Floors and goals are ratios to a baseline: the least for a rate, the greatest for a time or a size.
 Pair = tuple[str, str]  # a figure and a baseline
 FLOORS_FILE = Path(__file__).with_name("floors.json")
-FLOORS: dict[Pair, float] = {
-    (each["name"], each["baseline"]): each["floor"] for each in json.loads(FLOORS_FILE.read_text(encoding="utf-8"))
-}
+
+
+def recorded_floors() -> dict[Pair, float]:
+    entries = json.loads(FLOORS_FILE.read_text(encoding="utf-8"))
+    return {(each["name"], each["baseline"]): each["floor"] for each in entries}
+
+
+FLOORS = recorded_floors()
 GOALS: dict[Pair, float] = {
     **{(name, "goal"): 1 for each in MEASURES if "goal" in each.baselines for name in each.figures()},  # see goals.py
     ("local.ping_pong", "asyncio_queue"): 10,
@@ -429,7 +423,6 @@ GOALS: dict[Pair, float] = {
     ("direct.call_100", "beam"): 14,
     ("direct.call_p50_us", "epoll_echo"): 0.5,
     ("direct.call_p50_us", "beam"): 0.6,
-    ("direct.payload_64k", "beam"): 1.2,
     ("direct.payload_1m", "beam"): 1.5,
     ("direct.spawn_awaited", "beam"): 1.1,
     ("link.payload_64k", "beam"): 1.1,
@@ -437,7 +430,6 @@ GOALS: dict[Pair, float] = {
     ("link.payload_1m", "beam"): 1.1,
     ("link.payload_1m", "zmq_blocking"): 1,
     ("polling.call_p50_us", "sleeping"): 1,
-    ("polling.call_100", "sleeping"): 1,
     ("remote.spawn_awaited", "epoll_echo"): 1,
     ("tcp.one_way", "plain"): 0.75,  # of payloads it costs more, see docs/internals/decisions/security.md
     ("tcp.call_p50_us", "plain"): 1.25,
@@ -479,8 +471,6 @@ GOALS: dict[Pair, float] = {
     ("durable.takeover_ms", "plain"): 1.41,
     ("workers.call", "beam"): 1,
     ("workers.call", "casty"): 10,
-    ("workers.call_shards", "beam"): 1,
-    ("workers.call_shards", "casty"): 10,
     ("workers.call_task", "casty"): 5,
     ("workers.failover_ms", "queue_calls"): 10,
     ("commit.appends_sqlite", "plain"): 0.6,
@@ -519,7 +509,6 @@ GOALS: dict[Pair, float] = {
     ("otp.task_among_200k_ms", "queue_calls"): 0.35,
     ("join.static_ms", "queue_calls"): 35,
     ("join.local_ms", "queue_calls"): 35,
-    ("join.multicast_3_ms", "queue_calls"): 35,
     ("join.multicast_10_ms", "queue_calls"): 93,
     ("join.dns_after_poll_ms", "queue_calls"): 35,
     ("names.register", "queue_calls"): 1.3,

@@ -4,8 +4,8 @@ Each measure is asked of zmqcluster and of its baselines in turn, round after ro
 up; so a slow phase of the machine slows all of them. The median of the rounds counts; quote the ratios. ``Pace``
 decides how many rounds a row gets. No file is written without ``--record``.
 With ``--against FOLDER`` the only baseline is another checkout of this project: was a change slower or faster?
-A baseline that fails is left out of its row, with a line. If zmqcluster fails, the other rows are measured, nothing is
-written, and the exit code is 1.
+A baseline that fails is left out of its row, with a line. If zmqcluster fails, its row is left out, and the exit code
+is 1. In both cases the other rows are measured and recorded.
 BENCH_QUICK=1 shows that everything works, not how fast it is.
 """
 
@@ -33,7 +33,7 @@ from pathlib import Path
 from typing import Any
 
 import zmqcluster as zc
-from benchmarks.figures import rounded, shown_baseline, write_pages
+from benchmarks.figures import QUOTED, rounded, shown_baseline, write_pages
 from benchmarks.harness import beam, releases
 from benchmarks.harness.contender_process import ContenderError, ContenderProcess
 from benchmarks.plan import FLOORS, GOALS, GROUPS, HEADLINES, MEASURES, Measure, Pair, holds
@@ -41,11 +41,11 @@ from tests.support.postgres_server import postgres_program
 
 OURS = "zmqcluster"
 OTHER = "other_checkout"
-ROUNDS_COUNT = 5
+ROUNDS_COUNT = 3
+QUOTED_ROUNDS_COUNT = 5
 ROW_S = 4.0
-DOUBTFUL_ROW_S = 45.0
+CONFIRMING_ROW_S = 20.0
 CONFIRMING_ROUNDS_COUNT = 15
-CLOSE_FACTOR = 1.33  # single rounds often differ by this much
 ANSWER_S_MAX = 60.0
 # For slow answers
 TIMEOUT_FACTORS = {"collector": 5, "index": 5, "jobs": 5, "limits": 10, "routing": 3, "shapes": 5, "tasks": 3}
@@ -249,13 +249,17 @@ class Contenders:
 class Pace:
     """How often a row is measured: ``rounds_count`` times, or until it has taken ``row_s``.
 
-    A careful pace gives slow rows the time that the plan asks for. It also goes on for up to DOUBTFUL_ROW_S with a row
-    that is close to a goal, and adds rounds to one that misses a floor, so that a slow moment is no regression.
+    A careful pace gives slow rows the time that the plan asks for, and more rounds to those that the README quotes.
+    It also goes on for up to CONFIRMING_ROW_S with a row that misses a floor, so that a slow moment is no regression.
     """
 
     rounds_count: int
     row_s: float
     is_careful: bool = True
+
+    def rounds_for(self, measure: Measure) -> int:
+        is_quoted = not QUOTED.isdisjoint(measure.figures())
+        return QUOTED_ROUNDS_COUNT if self.is_careful and is_quoted else self.rounds_count
 
     def seconds_for(self, measure: Measure) -> float:
         return max(self.row_s, measure.row_s) if self.is_careful else self.row_s
@@ -265,27 +269,18 @@ class Pace:
             return False
         count = len(found[OURS][measure.figures()[0]])
         taken_s = time.monotonic() - began_s
-        lacks_rounds = count < self.rounds_count
-        if count == 0 or (lacks_rounds and taken_s <= self.seconds_for(measure)):
+        if count == 0 or (count < self.rounds_for(measure) and taken_s <= self.seconds_for(measure)):
             return True
-        if not self.is_careful or taken_s > DOUBTFUL_ROW_S:
+        if not self.is_careful or taken_s > CONFIRMING_ROW_S or count >= CONFIRMING_ROUNDS_COUNT:
             return False
-        rows = rows_of(measure, found, {})
-        if any(verdict(FLOORS, row) is False for row in rows):
-            return count < CONFIRMING_ROUNDS_COUNT
-        return lacks_rounds and any(map(is_close_to_goal, rows))
+        return any(verdict(FLOORS, row) is False for row in rows_of(measure, found, {}))
 
 
 GLANCE = Pace(rounds_count=3, row_s=3.0, is_careful=False)  # for headline rows that are neither recorded nor judged
 
 
-def verdict(limits: dict[Pair, float], row: Row, factor: float = 1.0) -> bool | None:
-    return holds(limits, row["name"], row["baseline_name"], row["ratio"] * factor)
-
-
-def is_close_to_goal(row: Row) -> bool:
-    """Return whether noise could decide if the row meets its goal."""
-    return verdict(GOALS, row, CLOSE_FACTOR) != verdict(GOALS, row, 1 / CLOSE_FACTOR)
+def verdict(limits: dict[Pair, float], row: Row) -> bool | None:
+    return holds(limits, row["name"], row["baseline_name"], row["ratio"])
 
 
 def measure_rounds(measure: Measure, names: list[str], contenders: Contenders, pace: Pace) -> Rounds:
@@ -484,7 +479,7 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--all", action="store_true", help="measure the whole plan, not only the headline rows")
     parser.add_argument("--only", nargs="+", help="measure the rows that begin with one of these, or main_shapes")
     parser.add_argument("--record", action="store_true", help="write the measured rows, and the tables that quote them")
-    parser.add_argument("--rounds", type=positive_count, help=f"of each row; by default about {ROUNDS_COUNT}")
+    parser.add_argument("--rounds", type=positive_count, help="of each row; by default 3 or 5")
     parser.add_argument("--check", action="store_true", help="exit 1 where a floor does not hold; goals do not count")
     parser.add_argument("--against", type=built_checkout, metavar="FOLDER", help="compare with another checkout alone")
     add_timeout(parser)
@@ -502,15 +497,13 @@ def main(arguments: list[str]) -> int:
     print(summary)
     if summary.floors.missed:
         print("A busy machine misses floors too. To be sure, compare these rows with a release: see --against.")
-    if summary.failed:
-        return 1
     if options.record:
         if options.against is None:
-            record(rows)
+            record(measures, rows)
         else:
             releases.record_costs(release, rows)
         write_pages()
-    return 1 if options.check and summary.floors.missed else 0
+    return 1 if summary.failed or (options.check and summary.floors.missed) else 0
 
 
 def pace_of(options: argparse.Namespace, is_headlines: bool) -> Pace:
@@ -521,9 +514,9 @@ def pace_of(options: argparse.Namespace, is_headlines: bool) -> Pace:
     return Pace(ROUNDS_COUNT, ROW_S, is_careful=os.environ.get("BENCH_QUICK") != "1")
 
 
-def record(rows: list[Row]) -> None:
-    """Write these rows and the recorded ones of all other figures, in the order of the plan."""
-    measured = {row["name"] for row in rows}
+def record(measures: list[Measure], rows: list[Row]) -> None:
+    """Replace all recorded rows of ``measures`` with ``rows``, so that no old figure hides one that has failed."""
+    measured = {name for each in measures for name in each.figures()}
     rows = rows + [row for row in json.loads(OUTPUT.read_text(encoding="utf-8")) if row["name"] not in measured]
     ordered = [row for each in MEASURES for name in each.figures() for row in rows if row["name"] == name]
     OUTPUT.write_text(json.dumps(ordered, indent=1) + "\n", encoding="utf-8")
@@ -584,26 +577,39 @@ def measure_each(
 def measure_all(
     measures: list[Measure], baselines: Baselines, pace: Pace, versions: dict[str, str]
 ) -> tuple[list[Row], Summary]:
-    """Measure and print the rows. A figure without any baseline is printed, but has no ratio to judge or to record."""
+    """Measure and print the rows. Each gets the time that its measure took, with the set-up, and that of the run."""
     print("A ratio is zmqcluster over its baseline: higher is better for a rate, lower for a time or a size.")
     print_line("", "zmqcluster", "", "baseline", "ratio", "floor", "goal")
     rows: list[Row] = []
     summary = Summary()
+    began = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime())
+    began_s = row_began_s = time.monotonic()
     with contextlib.closing(measure_each(measures, baselines, pace)) as measured:
         for measure, rounds in measured:
-            if not rounds:
+            took_s = round(time.monotonic() - row_began_s, 1)
+            row_began_s = time.monotonic()
+            if rounds:
+                absent = [name for name in baselines.names_of(measure) if name not in rounds]
+                summary.left_out += [f"{measure.request} against {name}" for name in absent]
+                rows += [{**row, "took_s": took_s} for row in reported_rows(measure, rounds, versions, summary)]
+            else:
                 summary.failed.append(measure.request)
-                continue
-            absent = [name for name in baselines.names_of(measure) if name not in rounds]
-            summary.left_out += [f"{measure.request} against {name}" for name in absent]
-            if rounds.keys() == {OURS}:
-                for figure, values in rounds[OURS].items():
-                    print_line(figure, rounded(statistics.median(values)), measure.unit_of(figure), "no baseline")
-            for row in rows_of(measure, rounds, versions):
-                summary.add(row, rounds)
-                print_row(row)
-                rows.append(row)
-    return rows, summary
+            print(f"took {took_s:.0f} s", flush=True)
+    run = {"began": began, "took_s": round(time.monotonic() - began_s), "cores": os.cpu_count()}
+    print(f"\nThe run took {run['took_s'] / 60:.1f} minutes.")
+    return [{**row, "run": run} for row in rows], summary
+
+
+def reported_rows(measure: Measure, rounds: Rounds, versions: dict[str, str], summary: Summary) -> list[Row]:
+    """Print and judge the rows. A figure without any baseline is printed, but has no ratio to judge or to record."""
+    if rounds.keys() == {OURS}:
+        for figure, values in rounds[OURS].items():
+            print_line(figure, rounded(statistics.median(values)), measure.unit_of(figure), "no baseline")
+    rows = rows_of(measure, rounds, versions)
+    for row in rows:
+        summary.add(row, rounds)
+        print_row(row)
+    return rows
 
 
 def until_interrupted(command: Callable[[list[str]], int], arguments: list[str]) -> int:

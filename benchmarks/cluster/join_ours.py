@@ -101,8 +101,8 @@ def local(nodes: Nodes) -> Figures:
         return {"join.local_ms": nodes.joined_ms(names_of(3), "Local", run_dir=folder)}
 
 
-def multicast(nodes: Nodes, count: int) -> Figures:
-    return {f"join.multicast_{count}_ms": nodes.joined_ms(names_of(count), "Multicast", port=free_ports(1)[0])}
+def multicast(nodes: Nodes) -> Figures:
+    return {"join.multicast_10_ms": nodes.joined_ms(names_of(NODES_MAX), "Multicast", port=free_ports(1)[0])}
 
 
 def dns(nodes: Nodes, server: NameServer) -> Figures:
@@ -124,8 +124,7 @@ def measure() -> None:
             {
                 "join.static_ms": partial(static, nodes),
                 "join.local_ms": partial(local, nodes),
-                "join.multicast_3_ms": partial(multicast, nodes, 3),
-                "join.multicast_10_ms": partial(multicast, nodes, 10),
+                "join.multicast_10_ms": partial(multicast, nodes),
                 "join.dns_after_poll_ms": partial(dns, nodes, server),
             }
         )

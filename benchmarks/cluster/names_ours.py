@@ -3,29 +3,26 @@
 names.register          by one process, while the two other nodes copy them
 names.visible           from the call of ``register`` until another node finds the name
 names.join_100k_ms      from the start of a registry until it has the 100,000 names of another node
-names.idle_bytes        that each node sends a second for 10,000 names that do not change
+names.idle_bytes        see names_idle.py
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import subprocess
 import sys
 import time
-from typing import Any
 
 import zmqcluster as zc
 from benchmarks.harness.contender import Figures, percentile, scaled, serve_async
 from benchmarks.harness.peer import free_ports, running_peer
-from zmqcluster.core import message_bytes
 
 COOKIE = "of the benchmark alone"
-IDLE_REPLICA = "zmqcluster.registry:idle"
-IDLE_S = 5.0
 PAUSE_S = 0.002  # between two names of which the way to another node is measured
 clock = time.perf_counter  # the same in all processes of a machine
 
-names, large, idle = (zc.ClusterRegistry(scope) for scope in ("benchmark", "large", "idle"))
+names, large = zc.ClusterRegistry("benchmark"), zc.ClusterRegistry("large")
 
 
 class Observer(zc.GenServer):
@@ -135,37 +132,8 @@ class Names:
         return {"names.join_100k_ms": took_s * 1000}
 
     async def idle(self) -> Figures:
-        supervisor = await zc.Supervisor.start([idle])
-        sent = count_sent()
-        holder = zc.spawn(hold, idle, scaled(10_000), zc.self())
-        await zc.receive("registered")
-        await asyncio.sleep(2.0)  # repairs of the last changes
-        assert sent, "no message was counted"  # a digest follows the last change; the next may take minutes
-        sent.clear()
-        await asyncio.sleep(IDLE_S)
-        sent_bytes = sum(sent)
-        zc.send(holder, "end")
-        await zc.stop(supervisor)
-        return {"names.idle_bytes": sent_bytes / IDLE_S}
-
-
-def count_sent() -> list[int]:
-    """Return a list that grows by the size of each message about the idle names, once for each peer that gets it."""
-    node: Any = zc.node()
-    replica = node.scheduler.server_of(zc.whereis(IDLE_REPLICA))
-    send, sizes = replica._send, list[int]()
-
-    def count_in_session(peer: str, message: Any) -> None:
-        sizes.append(len(IDLE_REPLICA) + message_bytes(message))
-        send(peer, message)
-
-    def count_in_gossip(frame: bytes) -> None:
-        if IDLE_REPLICA.encode() in frame:
-            sizes.append(len(frame) * len(node.nodes()))
-
-    replica._send = count_in_session
-    node.gossip.publishers.append(count_in_gossip)
-    return sizes
+        command = [sys.executable, "-m", "benchmarks.cluster.names_idle"]  # a simulation needs a process without a node
+        return {"names.idle_bytes": float(await asyncio.to_thread(subprocess.check_output, command))}
 
 
 async def measure(other: str) -> None:
@@ -184,7 +152,7 @@ async def measure(other: str) -> None:
 
 async def answer() -> None:
     """Another node, until its input ends."""
-    await zc.Supervisor.start_link([names, idle])
+    await zc.Supervisor.start_link([names])
     await Observer.start(name="observer")
     await asyncio.to_thread(sys.stdin.read)
 

@@ -1,22 +1,28 @@
-"""CPU time of an installation from source, against an earlier commit, by turns. ``make bench-install``.
+"""The time of an installation from source, and its CPU time over that of an earlier commit. ``make bench-install``.
+
+HEAD is first installed alone, with all cores. Then both commits are installed at the same time on one core, so that a
+change of the host's speed affects both alike. That needs Linux. Exits with 1 if a ratio misses the goal.
 
 Each installation gets a new environment and a new export of its commit, so nothing compiled is reused. Downloads are
-not measured: the requirements are fetched once, and installed from a folder. Exits with 1 if a ratio misses the goal.
+not measured: the requirements are fetched once, and installed from a folder.
 """
 
 from __future__ import annotations
 
 import argparse
+import json
 import os
+import platform
 import resource
-import statistics
 import subprocess
 import sys
 import tempfile
 import time
+from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
+RESULTS = ROOT / "benchmarks/install.json"
 RATIO_MAX = 0.7  # of the CPU time
 TOOLS = ("pip", "uv", "make")
 
@@ -54,28 +60,40 @@ def install(tool: str, commit: str, wheels: Path) -> tuple[float, float]:
         return figures
 
 
+def cpu_on_core_s(tool: str, commit: str, wheels: Path, core: int) -> float:
+    os.sched_setaffinity(0, {core})
+    return install(tool, commit, wheels)[1]
+
+
+def measure(tool: str, against: str, wheels: Path) -> dict[str, float]:
+    took_s, used_s = install(tool, "HEAD", wheels)
+    print(f"{tool:<4} {took_s:.0f} s, with {used_s:.0f} s of CPU time", flush=True)
+    core = min(os.sched_getaffinity(0))
+    with ProcessPoolExecutor(2) as pool:  # a process counts only the CPU time of its own children
+        ours, theirs = [pool.submit(cpu_on_core_s, tool, commit, wheels, core) for commit in ("HEAD", against)]
+        ratio = ours.result() / theirs.result()
+    print(f"{tool:<4} {ratio:.2f} of the CPU time of {against}; the goal is {RATIO_MAX}", flush=True)
+    return {"took_s": round(took_s), "cpu_s": round(used_s), "cpu_ratio": round(ratio, 3)}
+
+
 def main() -> int:
     options = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     options.add_argument("--against", default="2c7c1638", metavar="COMMIT", help="default: 2c7c1638, release 0.5.0")
-    options.add_argument("--rounds", type=int, default=2, choices=range(1, 10), metavar="N", help="default: 2")
     options.add_argument("--tools", nargs="+", choices=TOOLS, default=TOOLS[:2], help="make is the first `make demo`")
+    options.add_argument("--record", action="store_true", help=f"write the figures to {RESULTS.relative_to(ROOT)}")
     chosen = options.parse_args()
-    ratios: dict[str, list[float]] = {tool: [] for tool in chosen.tools}
     with tempfile.TemporaryDirectory() as name:
         wheels = Path(name)
         required = subprocess.check_output([sys.executable, ROOT / ".ci/requirements"], text=True).splitlines()
         run(sys.executable, "-m", "pip", "download", *required, folder=wheels)
-        for number in range(chosen.rounds):
-            for tool in chosen.tools:
-                used_s = {}
-                for commit in (chosen.against, "HEAD")[:: -1 if number % 2 else 1]:
-                    took_s, used_s[commit] = install(tool, commit, wheels)
-                    print(f"{tool:<4} {commit:<10} {took_s:6.1f} s, {used_s[commit]:6.1f} s of CPU", flush=True)
-                ratios[tool].append(used_s["HEAD"] / used_s[chosen.against])
-    medians = {tool: statistics.median(each) for tool, each in ratios.items()}
-    for tool, ratio in medians.items():
-        print(f"{tool:<4} {ratio:.2f} of the CPU time of {chosen.against}; the goal is {RATIO_MAX}")
-    return 0 if max(medians.values()) <= RATIO_MAX else 1
+        figures = {tool: measure(tool, chosen.against, wheels) for tool in chosen.tools}
+    if chosen.record:
+        commit = subprocess.check_output(["git", "rev-parse", "--short", "HEAD"], cwd=ROOT, text=True).strip()
+        host = {"cores": os.cpu_count(), "python": platform.python_version()}
+        results = {**host, "commit": commit, "against": chosen.against, "tools": figures}
+        RESULTS.write_text(json.dumps(results, indent=1) + "\n", encoding="utf-8")
+        print(f"written to {RESULTS.relative_to(ROOT)}")
+    return 0 if all(each["cpu_ratio"] <= RATIO_MAX for each in figures.values()) else 1
 
 
 if __name__ == "__main__":

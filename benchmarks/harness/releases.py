@@ -37,5 +37,6 @@ def record_costs(version: str, rows: list[dict[str, Any]], path: Path = RELEASES
     releases = json.loads(path.read_text(encoding="utf-8"))
     for row in rows:
         cost = 1 / row["ratio"] if KINDS[row["name"]] == RATE else row["ratio"]
-        releases.setdefault(version, {})[row["name"]] = {"cost": round(cost, 2), "runs": row["runs"]}
+        entry = {"cost": round(cost, 2), "runs": row["runs"], "zmqcluster": row["versions"]["zmqcluster"]}
+        releases.setdefault(version, {})[row["name"]] = entry
     path.write_text(json.dumps(releases, indent=1, sort_keys=True) + "\n", encoding="utf-8")

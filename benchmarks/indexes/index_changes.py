@@ -2,7 +2,6 @@
 
 unmoved    a change of an attribute outside the index, over the same change in a class without an index
 moved      a change that moves an entry, over one that deletes a row of a Table and writes another
-unused     a change in a class without an index, over the same on a store without the methods for indexes
 """
 
 from __future__ import annotations
@@ -17,8 +16,6 @@ import zmqcluster as zc
 from benchmarks.commits.commit_ours import CALLERS_COUNT, KEYS, WAIT_S, call_from_all
 from benchmarks.harness.contender import scaled
 from benchmarks.indexes.index_orders import FIRST, UnindexedOrder, orders, until_complete
-from zmqcluster.stores.index_store import IndexStore
-from zmqcluster.stores.open_store import open_store
 
 Call = Callable[[int], Awaitable[object]]
 
@@ -67,18 +64,3 @@ def unmoved(address: str) -> float:
 
 def moved(address: str) -> float:
     return zc.run(cpu_ratio, moving, with_tables, store=address)
-
-
-def unused(address: str) -> float:
-    async def second_turn_s(has_indexes: bool) -> float:
-        assert isinstance(zc.node().store, IndexStore) is has_indexes
-        await zc.Supervisor.start_link([unindexed])
-        await call_from_all(adding(unindexed), 1)
-        return await cpu_s(adding(unindexed))
-
-    def ratio() -> float:
-        store = open_store(address)
-        store.__class__ = type("StoreWithoutIndexes", (type(store),), {"catalogs": None})
-        return zc.run(second_turn_s, True, store=address) / zc.run(second_turn_s, False, store=store)
-
-    return statistics.median(ratio() for _ in range(TURNS_COUNT))

@@ -14,7 +14,6 @@ from benchmarks.plan import STORES
 MEASURES: dict[str, Callable[[str], float]] = {
     "index.unmoved": index_changes.unmoved,
     "index.moved": index_changes.moved,
-    "index.unused": index_changes.unused,
     "index.backfill_rate": lambda store: index_backfill.under_load(store)[0],
     "index.backfill_share": lambda store: index_backfill.under_load(store)[1],
     "index.backfill_memory": index_backfill.memory,

@@ -20,7 +20,7 @@ from tests.support.postgres_server import new_database
 from zmqcluster.durable.state.state_writer import awake_servers
 
 KIND = "benchmark sleeping tasks without a limit"
-CASES = [(is_awake, is_whole) for is_awake in (True, False) for is_whole in (True, False)]
+CASES = [(True, True), (False, False)]  # is_awake and is_whole, as in the JOBS of limits_ours.py
 saved_steps: dict[str, asyncio.Event] = {}  # by the key of the worker
 
 

@@ -29,7 +29,7 @@ from zmqcluster.durable.limits.backlog import _hash_of
 from zmqcluster.durable.limits.permits import node_limits
 from zmqcluster.durable.limits.protocol import PermitRequest
 
-JOBS = [(tasks, job) for tasks in (awake, asleep) for job in ("limited_job", "limited_step")]
+JOBS = [(awake, "limited_job"), (asleep, "limited_step")]
 EMPTY_COUNT, SLOW_COUNT, STEP_S = 3_000, 400, 0.1
 BACKLOG_COUNT, GROUPS_COUNT, BATCH_COUNT = 1_000_000, 100_000, 1_000
 LARGE_TENANT_COUNT, SMALL_TENANTS_COUNT = 100_000, 10

@@ -11,7 +11,7 @@ from casty import ActorSystem, Askable, Context, Ref, actor
 
 from benchmarks.harness.contender import Figures, call_together, scaled, serve_async
 
-BY_KEY = ("workers.call", "workers.call_shards", "workers.call_task")
+BY_KEY = ("workers.call", "workers.call_task")
 clock = time.perf_counter
 
 

@@ -17,7 +17,6 @@ import zmqcluster as zc
 from benchmarks.bus.loads import BATCH, Tick
 from benchmarks.bus.subscriber import COOKIE
 
-IMAGE_SHAPE = (1080, 1920, 3)
 VIDEO_FRAME = bytes(640 * 480 * 3)
 VIDEO_FRAMES_PER_S = 30
 CHANGES_PER_S = 1_000
@@ -29,7 +28,6 @@ zc.message(Tick)
 class Program:
     bus: zc.PubSub
     messages: Any
-    value: Any
 
     def __init__(self) -> None:
         self.listeners = AsyncExitStack()
@@ -44,17 +42,10 @@ class Program:
 
     # --- as a publisher
 
-    async def prepare(self, has_frames: bool) -> None:
-        self.value = BATCH[0]
-        if has_frames:
-            import numpy
-
-            self.value = numpy.ones(IMAGE_SHAPE, numpy.uint8)
-
     async def publish(self, bursts_count: int, burst_size: int, pause_s: float) -> None:
         for _ in range(bursts_count):
             for _ in range(burst_size):
-                self.bus.broadcast("feed", self.value)
+                self.bus.broadcast("feed", BATCH[0])
             await asyncio.sleep(pause_s)
 
     async def publish_beside_video(self, count: int) -> None:

@@ -26,7 +26,6 @@ class Shape:
     bursts_count: int
     burst_size: int
     pause_s: float
-    has_frames: bool = False
 
 
 @dataclass(frozen=True)
@@ -35,16 +34,8 @@ class SlowLink:
     delay_s: float = 0.0
 
 
-SHAPES = {
-    "bursts": Shape(150, 500, 0.01),
-    "steady": Shape(1_000, 1, 0.002),
-    "frames": Shape(40, 1, 0.05, has_frames=True),
-}
 FLOOD = Shape(4, 2_500, 0.0)
 SCALE = scaled(10_000) / 10_000  # less than 1 with BENCH_QUICK=1
-BYSTANDERS_COUNT = 14
-SETTLE_S = 2.5 * SCALE
-IDLE_S = 2.0 * SCALE
 ROUND_TRIP_S = 0.1
 
 
@@ -63,13 +54,13 @@ def ask(node: Popen[str], *request: object) -> Any:
 
 
 @contextmanager
-def cluster(count: int, link: SlowLink | None = None) -> Iterator[Fleet]:
-    """Run a publisher, a subscriber and bystanders, in that order. With ``link`` each is behind a proxy."""
-    ports = free_ports(2 * count)
+def pair(link: SlowLink | None = None) -> Iterator[Fleet]:
+    """Run a publisher and a subscriber, in that order. With ``link`` each is behind a proxy."""
+    ports = free_ports(4)
     commands = {}
     with ExitStack() as stack:
         run_dir = tempfile.mkdtemp(prefix="zc-")  # the reaper removes it
-        for number in range(count):
+        for number in range(2):
             port = own_port = ports.pop()
             if link is not None:
                 own_port = ports.pop()
@@ -77,7 +68,7 @@ def cluster(count: int, link: SlowLink | None = None) -> Iterator[Fleet]:
                 arguments = map(str, (port, own_port, link.bytes_per_s, link.delay_s))
                 stack.enter_context(running_peer("benchmarks.routing.slow_link", *arguments))
             name = f"n{number}@127.0.0.1:{port}"
-            environment = ["env", f"ZMQCLUSTER_RUN_DIR={run_dir}", "OPENBLAS_NUM_THREADS=1"]
+            environment = ["env", f"ZMQCLUSTER_RUN_DIR={run_dir}"]
             program = [sys.executable, "-m", "benchmarks.routing.node", name, f"127.0.0.1:{own_port}"]
             commands[name] = environment + program
         nodes = stack.enter_context(fleet(list(commands), commands.__getitem__))
@@ -86,65 +77,24 @@ def cluster(count: int, link: SlowLink | None = None) -> Iterator[Fleet]:
         yield nodes
 
 
-def start_scope(nodes: Fleet, *, has_frames: bool = False) -> None:
+def start_scope(nodes: Fleet) -> None:
     """Start a scope in which nobody has published yet."""
-    publisher, subscriber, *bystanders = nodes.processes
     scope = uuid.uuid4().hex[:8]
     for node in nodes.processes:
         ask(node, "start_scope", scope)
-    for node in (publisher, subscriber):  # the subscriber too, so that its import of numpy is not measured
-        ask(node, "prepare", has_frames)
-    ask(subscriber, "listen", "feed")
-    for node in bystanders:
-        ask(node, "listen", "other")
-
-
-def idle_cores(nodes: Fleet) -> float:
-    began_s = time.monotonic()
-    before_s = nodes.cpu_s()
-    time.sleep(IDLE_S)
-    passed_s = time.monotonic() - began_s
-    return (nodes.cpu_s() - before_s) / passed_s
+    ask(nodes.processes[1], "listen", "feed")
 
 
 def transfer(nodes: Fleet, shape: Shape, bursts_count: int) -> None:
-    publisher, subscriber = nodes.processes[:2]
+    publisher, subscriber = nodes.processes
     tell(subscriber, "read", bursts_count * shape.burst_size)
     ask(publisher, "publish", bursts_count, shape.burst_size, shape.pause_s)
     result_of(subscriber)
 
 
-def cpu_of_halves_s(nodes: Fleet, shape: Shape, idle: float) -> list[float]:
-    """Return the CPU time of all nodes for each half of the load, without the cores that they use when ``idle``."""
-    start_scope(nodes, has_frames=shape.has_frames)
-    halves_s = []
-    for _ in range(2):
-        began_s = time.monotonic()
-        before_s = nodes.cpu_s()
-        transfer(nodes, shape, ceil(shape.bursts_count * SCALE / 2))
-        idle_s = idle * (time.monotonic() - began_s)
-        halves_s.append(nodes.cpu_s() - before_s - idle_s)
-    return halves_s
-
-
-def bystanders(requests: Requests) -> None:
-    with cluster(2) as pair, cluster(2 + BYSTANDERS_COUNT) as crowd:
-        time.sleep(SETTLE_S)
-        idle_of_pair = idle_cores(pair)
-        for _ in requests:
-            idle_of_crowd = idle_cores(crowd)  # in each round, because it is a large part of the whole
-            figures = {}
-            for name, shape in SHAPES.items():
-                without_s = cpu_of_halves_s(pair, shape, idle_of_pair)
-                with_s = cpu_of_halves_s(crowd, shape, idle_of_crowd)
-                figures[f"routing.{name}"] = sum(with_s) / sum(without_s)
-                figures[f"routing.{name}_later"] = with_s[1] / without_s[1]
-            answer(figures)
-
-
 def age(requests: Requests) -> None:
     count = ceil(120 * SCALE)
-    with cluster(2, SlowLink(bytes_per_s=10e6 / 8)) as nodes:
+    with pair(SlowLink(bytes_per_s=10e6 / 8)) as nodes:
         publisher, subscriber = nodes.processes
         for _ in requests:
             start_scope(nodes)
@@ -156,7 +106,7 @@ def age(requests: Requests) -> None:
 
 def listeners(requests: Requests) -> None:
     for request in requests:
-        with cluster(2, SlowLink(delay_s=ROUND_TRIP_S / 2)) as nodes:
+        with pair(SlowLink(delay_s=ROUND_TRIP_S / 2)) as nodes:
             start_scope(nodes)
             transfer(nodes, Shape(1, 1, 3 * ROUND_TRIP_S), 1)  # a listener waits only for nodes that have published
             round_trips = ask(nodes.processes[1], "enter_s", scaled(10_000)) / ROUND_TRIP_S
@@ -172,7 +122,7 @@ def cpu_of_flood_s(nodes: Fleet) -> float:
 
 
 def subscriptions(requests: Requests) -> None:
-    with cluster(2) as quiet, cluster(2) as changing:
+    with pair() as quiet, pair() as changing:
         for nodes in (quiet, changing):
             start_scope(nodes)
             transfer(nodes, FLOOD, 1)
@@ -183,4 +133,4 @@ def subscriptions(requests: Requests) -> None:
 
 
 if __name__ == "__main__":
-    serve_rows({f"routing.{row.__name__}": row for row in (bystanders, age, listeners, subscriptions)})
+    serve_rows({f"routing.{row.__name__}": row for row in (age, listeners, subscriptions)})

@@ -24,7 +24,7 @@ from benchmarks.bus.loads import ROUND_S, Requests, serve_rows
 from benchmarks.harness.contender import Figures, answer, percentile, scaled
 from benchmarks.harness.peer import free_ports
 from benchmarks.shapes.roles import FEED, Role, Shape
-from tests.support.process_usage import cpu_time_s, wakeups_count
+from tests.support.process_usage import cpu_time_s
 
 Program = subprocess.Popen[bytes]
 ROOT = Path(__file__).parents[2]
@@ -36,44 +36,31 @@ BURSTS = Shape("bursts", parts_count=2, bursts_count=15, burst_size=500, pause_s
 STEADY = Shape("steady", bursts_count=250, pause_s=0.002)
 FLOOD = Shape("flood", bursts_count=1, burst_size=scaled(100_000), is_blocking=True)  # fits into a default backlog
 FRAMES = Shape("frames", parts_count=2, bursts_count=4, pause_s=0.05)
-ON_BOTH_TRANSPORTS = {
+REQUESTS = Shape("requests", callers_count=100)
+SHAPES = {
     "bursts": BURSTS,
     "bursts_bystanders": replace(BURSTS, bystanders_count=14),
     "bursts_blocking": replace(BURSTS, is_blocking=True),
-    "steady": STEADY,
-    "steady_bystanders": replace(STEADY, bystanders_count=14),
-    "frames": FRAMES,
-    "frames_bystanders": replace(FRAMES, bystanders_count=14),
-    "frames_4": replace(FRAMES, subscribers_count=4),
-    "request_100": Shape("requests", callers_count=100),
-    "request": Shape("requests"),
-}
-
-
-def encrypted(shape: Shape) -> Shape:
-    """Frames come less often, so that one core can encrypt each for all subscribers before the next."""
-    if shape.load == "frames":
-        shape = replace(shape, parts_count=1, bursts_count=5, pause_s=0.12)
-    return replace(shape, is_encrypted=True)
-
-
-SHAPES = {
-    **ON_BOTH_TRANSPORTS,
-    **{f"tcp_{name}": encrypted(shape) for name, shape in ON_BOTH_TRANSPORTS.items()},
-    "blocking_bystanders": replace(BURSTS, is_blocking=True, bystanders_count=14),
     "bursts_queue": replace(BURSTS, is_queue=True),
     "bursts_latest": replace(BURSTS, is_latest=True),
-    "flood": FLOOD,
-    "flood_bytes": replace(FLOOD, is_bytes=True),
+    "steady": STEADY,
+    "steady_bystanders": replace(STEADY, bystanders_count=14),
     "steady_blocking": replace(STEADY, is_blocking=True),
     "direct_steady": replace(STEADY, is_direct=True),
-    "direct_blocking": replace(STEADY, is_direct=True, is_blocking=True),
-    "direct_bystanders": replace(STEADY, is_direct=True, bystanders_count=14),
-    "request_100_servers": Shape("requests", callers_count=100, servers_count=3),
+    "frames": FRAMES,
+    "frames_4": replace(FRAMES, subscribers_count=4),
+    "flood": FLOOD,
+    "flood_bytes": replace(FLOOD, is_bytes=True),
+    "request_100": REQUESTS,
+    "request_100_servers": replace(REQUESTS, servers_count=3),
+    "request": Shape("requests"),
     "request_thread": Shape("requests", is_blocking=True),
+    "tcp_bursts": replace(BURSTS, is_encrypted=True),
+    # These frames come less often, so that one core can encrypt each before the next.
+    "tcp_frames": Shape("frames", bursts_count=5, pause_s=0.12, is_encrypted=True),
+    "tcp_request_100": replace(REQUESTS, is_encrypted=True),
     "script": Shape("script"),
     "idle": Shape("idle", bystanders_count=14),
-    "idle_8": Shape("wakeups", bystanders_count=6, is_blocking=True),
     "crowd": Shape("crowd", bursts_count=1, bystanders_count=62, starting_max=4, is_blocking=True),
 }
 
@@ -85,7 +72,7 @@ class Library:
     Args:
         module: runs a program, given its role.
         prepare: makes what the programs of a row need, such as keys or a broker.
-        script: the source of a script that makes one request. Its argument is the port.
+        script: the source of a script that makes one request. Its arguments are the port and the folder.
         python: runs the programs. It may have another release of zmqcluster.
     """
 
@@ -276,7 +263,7 @@ def script_rounds(system: System) -> Iterator[Figures]:
     while True:
         before = resource.getrusage(resource.RUSAGE_CHILDREN)
         start_s = time.monotonic()
-        command = [sys.executable, "-c", system.library.script, str(system.port)]
+        command = [sys.executable, "-c", system.library.script, str(system.port), system.folder]
         subprocess.run(command, stdin=subprocess.DEVNULL, check=True)
         elapsed_s = time.monotonic() - start_s
         after = resource.getrusage(resource.RUSAGE_CHILDREN)
@@ -289,18 +276,6 @@ def idle_rounds(system: System) -> Iterator[Figures]:
     time.sleep(SETTLING_S)
     while True:
         yield {"cpu": Stopwatch(system).cores_after(IDLE_ROUND_S) * 100}
-
-
-def wakeup_rounds(system: System) -> Iterator[Figures]:
-    """The figure is the mean of the programs."""
-    start_topic(system)
-    time.sleep(SETTLING_S)
-    while True:
-        stopwatch = Stopwatch(system)
-        before_count = sum(wakeups_count(program.pid) for program in system.programs)
-        time.sleep(IDLE_ROUND_S)
-        count = sum(wakeups_count(program.pid) for program in system.programs) - before_count
-        yield {"wakeups": count / len(system.programs) / stopwatch.elapsed_s()}
 
 
 def crowd_rounds(system: System) -> Iterator[Figures]:
@@ -326,6 +301,5 @@ ROUNDS = {
     "requests": request_rounds,
     "script": script_rounds,
     "idle": idle_rounds,
-    "wakeups": wakeup_rounds,
     "crowd": crowd_rounds,
 }

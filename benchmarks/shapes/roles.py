@@ -34,7 +34,7 @@ decode_tick = msgspec.msgpack.Decoder(Tick).decode
 class Shape:
     """The programs of a row and their load. A burst is what the publisher sends between two pauses."""
 
-    load: str  # bursts, steady, flood, frames, requests, script, idle, wakeups or crowd
+    load: str  # bursts, steady, flood, frames, requests, script, idle or crowd
     parts_count: int = 1  # of a round; a part begins when the last one has arrived, so that no queue overflows
     bursts_count: int = 0  # of a part
     burst_size: int = 1

@@ -15,11 +15,19 @@ import zmq
 from benchmarks.bus.loads import Tick, run_on_best_loop
 from benchmarks.shapes import roles
 from benchmarks.shapes.driver import Library, System
-from benchmarks.shapes.roles import FEED, Role, decode_tick, encode_tick
+from benchmarks.shapes.roles import FEED, TICK, Role, decode_tick, encode_tick
 
 PREFIX = FEED.encode()
 REQUEST_ID_BYTES = 4
 SOCKET_BUFFER_BYTES = 4 << 20
+SCRIPT = f"""
+import sys, zmq
+
+with zmq.Context() as context, context.socket(zmq.DEALER) as socket:
+    socket.connect("ipc://" + sys.argv[2] + "/0")
+    socket.send({bytes(REQUEST_ID_BYTES) + encode_tick(TICK)!r})
+    socket.recv()
+"""
 
 
 def prepare(system: System) -> None:
@@ -130,7 +138,7 @@ def call(role: Role) -> None:
 
 
 JOBS = {"publish": publish, "subscribe": subscribe, "serve": serve, "call": call}
-LIBRARY = Library("benchmarks.shapes.shapes_pyzmq", prepare)
+LIBRARY = Library("benchmarks.shapes.shapes_pyzmq", prepare, SCRIPT)
 
 if __name__ == "__main__":
     if sys.argv[1:]:

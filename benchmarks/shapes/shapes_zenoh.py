@@ -23,6 +23,19 @@ CHANNEL_SIZE = 10_000
 IDLE_LEASE_MS = 30_000  # as long as a quiet program of ours may be suspended unnoticed; the default is 10 s
 # A killed program leaves its shared memory behind. Zenoh removes that when another program begins to use some.
 CLEAN_UP = "import zenoh; zenoh.shm.ShmProvider.default_backend(4096)"
+SCRIPT = f"""
+import sys, zenoh
+
+config = zenoh.Config()
+config.insert_json5("mode", "'client'")
+config.insert_json5("connect/endpoints", repr(["unixsock-stream/" + sys.argv[2] + "/0"]))
+config.insert_json5("scouting/multicast/enabled", "false")
+config.insert_json5("transport/unicast", "{{lowlatency: true, qos: {{enabled: false}}}}")
+config.insert_json5("transport/shared_memory/enabled", "false")
+with zenoh.open(config) as session:
+    replies = session.get("{SERVICE}0", payload={encode_tick(TICK)!r}, consolidation=zenoh.ConsolidationMode.NONE)
+    assert replies.recv().ok
+"""
 
 
 def prepare(system: System) -> None:
@@ -50,10 +63,13 @@ def endpoint_of(role: Role, number: int) -> str:
 
 
 def open_session(role: Role) -> zenoh.Session:
-    """Connect only to the publisher or the servers. Idle programs all connect, so that any of them could talk."""
+    """Connect only to the publisher or the servers.
+
+    An idle program connects to all earlier ones, so that any two could talk. With gossip, some never became ready.
+    """
     is_mesh = role.shape.load == "idle"
     config: dict[str, Any] = {
-        "scouting": {"multicast": {"enabled": False}, "gossip": {"enabled": is_mesh}},
+        "scouting": {"multicast": {"enabled": False}, "gossip": {"enabled": False}},
         "listen": {"endpoints": []},
         "transport": {
             "unicast": {"lowlatency": uses_low_latency(role.shape), "qos": {"enabled": False}},
@@ -67,7 +83,8 @@ def open_session(role: Role) -> zenoh.Session:
     if is_mesh or not is_connecting:
         config["listen"] = {"endpoints": [endpoint_of(role, role.number)]}
     if is_connecting:
-        config["connect"] = {"endpoints": [endpoint_of(role, number) for number in range(role.shape.servers_count)]}
+        numbers = range(role.number if is_mesh else role.shape.servers_count)
+        config["connect"] = {"endpoints": [endpoint_of(role, number) for number in numbers]}
     if role.shape.is_encrypted and role.shape.load == "frames":
         config["transport"]["link"] = {"tx": {"queue": {"size": {"data": 16}}}, "rx": {"buffer_size": POOL_BYTES}}
     if role.shape.is_encrypted:
@@ -165,7 +182,7 @@ def call(session: zenoh.Session, role: Role) -> None:
 
 
 JOBS = {"publish": publish, "subscribe": subscribe, "serve": serve, "call": call}
-LIBRARY = Library("benchmarks.shapes.shapes_zenoh", prepare)
+LIBRARY = Library("benchmarks.shapes.shapes_zenoh", prepare, SCRIPT)
 
 if __name__ == "__main__":
     if sys.argv[1:]:

@@ -1,8 +1,9 @@
-"""Calls through ``Workers`` on one node, without and with shards. Each request gets a node of its own.
+"""Calls through ``Workers`` on one node. Each request gets a node of its own.
 
 workers.call              ``await donors[key].read()`` a second, by one process, to 100 workers in turn
 workers.call_task         the same by an asyncio task, as in a web handler
 workers.read_calls        the time of such a read, over that of a call to plain servers by their handles
+workers.read_calls_shards the same with shards
 workers.change_handles    the time of a change by 1,000 callers, over that of the same change by handle
 workers.failover_ms       see workers_failover.py
 """
@@ -110,9 +111,6 @@ def measure(name: str, work: Callable[[zc.Workers[Donor]], Awaitable[float]], sh
 
 
 if __name__ == "__main__":
-    rows = [
-        (f"workers.{work.__name__}{suffix}", work, shards)
-        for work in (call, call_task, read_calls, change_handles)
-        for suffix, shards in (("", None), ("_shards", SHARDS))
-    ]
+    rows = [(f"workers.{work.__name__}", work, None) for work in (call, call_task, read_calls, change_handles)]
+    rows += [("workers.read_calls_shards", read_calls, SHARDS)]
     serve({"workers.failover_ms": failover, **{row[0]: partial(measure, *row) for row in rows}})

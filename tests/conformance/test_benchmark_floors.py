@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
+CHART = "docs/images/bus-comparison.svg"
 SCRIPTED = ("-m", "tests.support.repository.scripted_benchmarks")
 
 
@@ -20,6 +21,8 @@ SCRIPTED = ("-m", "tests.support.repository.scripted_benchmarks")
 def copy(tmp_path: Path) -> Path:
     shutil.copytree(ROOT / "benchmarks", tmp_path / "benchmarks", ignore=shutil.ignore_patterns("__pycache__", "local"))
     shutil.copy(ROOT / "README.md", tmp_path)
+    (tmp_path / CHART).parent.mkdir(parents=True)
+    shutil.copy(ROOT / CHART, tmp_path / CHART)
     return tmp_path
 
 
@@ -100,7 +103,7 @@ def test_headline_rows_show_progress_and_name_the_baselines_that_are_absent(copy
 def test_each_main_shape_is_compared_with_pyzmq_without_the_optional_peers(copy: Path) -> None:
     ended = python(copy, *SCRIPTED, "run", "--only", "main_shapes", ABSENT="nats zenoh")
     rows = re.split(r"(?m)^\[\d+/\d+,", ended.stdout)[1:]
-    assert [" pyzmq " in row for row in rows] == [True] * 16, ended.stdout + ended.stderr
+    assert [" pyzmq " in row for row in rows] == [True] * 14, ended.stdout + ended.stderr
 
 
 def test_row_shows_ratio_floor_and_goal_or_only_its_figure_without_a_baseline(copy: Path) -> None:
@@ -121,11 +124,31 @@ def test_record_writes_the_measured_rows_and_their_tables_and_keeps_the_others(c
     assert f"| ≥ {floor:g} **missed** | ≥ 4 **missed** |" in table
 
 
-@pytest.mark.parametrize(("variables", "exit_code"), [({"BENCH_QUICK": "1"}, 2), ({"FAILING": "local.call"}, 1)])
-def test_quick_or_failed_run_is_not_recorded(copy: Path, variables: dict[str, str], exit_code: int) -> None:
-    ended = python(copy, *SCRIPTED, "run", "--record", **variables)
-    assert ended.returncode == exit_code and "Traceback" not in ended.stderr
+def test_quick_run_is_not_recorded(copy: Path) -> None:
+    ended = python(copy, *SCRIPTED, "run", "--record", BENCH_QUICK="1")
+    assert ended.returncode == 2 and "Traceback" not in ended.stderr
     assert changed_files(copy) == set()
+
+
+def test_whole_run_replaces_all_figures_and_shows_those_that_have_failed(copy: Path) -> None:
+    variables = {"FAILING": "shapes.steady", "ABSENT": "casty", "SLOWDOWN": "0.9"}
+    ended = python(copy, *SCRIPTED, "run", "--all", "--check", "--record", **variables)
+    assert (ended.returncode, ended.stderr) == (1, "")
+    assert "The run took" in ended.stdout and "zmqcluster FAILED in\n  shapes.steady\n" in ended.stdout
+    assert changed_files(copy) == {"README.md", CHART, "benchmarks/RESULTS.md", "benchmarks/latest.json"}
+    results = (copy / "benchmarks/RESULTS.md").read_text(encoding="utf-8")
+    assert re.search(r"\n\n(\d+) of the \1 recorded rows .* took [\d.]+ minutes\.\n\n", results)
+    absent = re.findall(r"(?m)^\| `(\S+)` \| \*\*no figure\*\* \| (\w+)", results)
+    failed = {name for name, baseline in absent if baseline != "casty"}
+    assert failed == {"shapes.steady_cpu_us", "shapes.steady_p50_us", "shapes.steady_p99_us"}
+    assert ("local.call", "casty") in absent
+    assert "Steady single messages" in (copy / CHART).read_text(encoding="utf-8").partition("Not measured")[2]
+
+
+def test_check_names_a_chart_that_is_out_of_date(copy: Path) -> None:
+    (copy / CHART).write_text("<svg/>")
+    ended = python(copy, "benchmarks/figures.py", "--check")
+    assert ended.returncode == 1 and ended.stderr.startswith(f"{CHART}: not the recorded figures")
 
 
 def test_floors_are_set_anew_for_the_rows_of_a_release_only_with_record(copy: Path, release: str) -> None:
@@ -153,7 +176,7 @@ def test_one_run_gives_new_rows_their_figures_and_floors_also_if_another_row_fai
     ended = python(copy, *SCRIPTED, *arguments, ABSENT="zenoh", FAILING="shapes.idle", SLOWDOWN="1.2", SLOW_ANSWERS="2")
     assert (ended.returncode, ended.stderr) == (1, "")
     table = (copy / "benchmarks/RESULTS.md").read_text(encoding="utf-8")
-    assert re.findall(r"(?m)^\| `shapes(?!.*pyzmq).*", table) == [
+    assert re.findall(r"(?m)^(\| `shapes(?!.*(?:pyzmq|no figure)).*) 5 in \d+ s \|$", table) == [
         "| `shapes.request_100_rate` | 1 requests/s | nats: 1 | 1 | ≥ 0.625 | ≥ 6 **missed** |",
         "| `shapes.request_100_rate` | 1 requests/s | no_bus: 1 | 1 | ≥ 0.625 | |",
         "| `shapes.request_100_cpu_us` | 1 us | nats: 1 | 1 | ≤ 1.6 | |",

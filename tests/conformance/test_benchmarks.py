@@ -248,7 +248,7 @@ print(*sorted(f"{name} {units[name, 'goal']}" for name in FIXED_GOALS if units[n
 
 
 def test_no_goal_is_an_absolute_speed() -> None:
-    """How often an idle node sends and wakes depends on its timers alone, and its CPU is far below the goal.
+    """How often an idle node sends depends on its timers alone, and its CPU is far below the goal.
 
     The goals of routing are stated for a link of a fixed rate or delay.
     """
@@ -256,7 +256,7 @@ def test_no_goal_is_an_absolute_speed() -> None:
     exceptions = (
         "jobs.waiting_cpu % of a core names.idle_bytes bytes/s "
         "routing.age_later_ms ms routing.age_ms ms routing.listeners round trips "
-        "shapes.idle_8_wakeups wake-ups/s strong.idle_messages messages/s\n"
+        "strong.idle_messages messages/s\n"
     )
     assert ended.stdout == exceptions, ended.stderr
 
@@ -269,20 +269,20 @@ def test_part_of_the_scale_benchmark_prints_its_goals_and_writes_nothing() -> No
     assert "of 2 goals hold" in ended.stdout and "written to" not in ended.stdout
 
 
-def test_slow_row_gets_more_rounds_on_both_sides_of_its_goal() -> None:
+def test_slow_row_gets_more_rounds_for_a_while_if_it_misses_its_floor() -> None:
     program = """
 import time
-from benchmarks.plan import GOALS, KINDS, RATE, Measure
+from benchmarks.plan import FLOORS, KINDS, RATE, Measure
 from benchmarks.run import OURS, Pace
 
-GOALS["row", "goal"] = 1
+FLOORS["row", "goal"] = 1
 KINDS["row"] = RATE
-for value, taken_s in [(0.5, 10), (0.9, 10), (1.1, 10), (2, 10), (0.9, 100)]:
+for value, taken_s in [(0.9, 10), (1.1, 10), (0.9, 100)]:
     found = {OURS: {"row": [value]}, "goal": {"row": [1]}}
     print(Pace(5, 4).wants_more(Measure("row", RATE, "x", ("goal",)), found, time.monotonic() - taken_s))
 """
     ended = python("-c", program)
-    assert ended.stdout.split() == ["False", "True", "True", "False", "False"], ended.stderr
+    assert ended.stdout.split() == ["True", "False", "False"], ended.stderr
 
 
 def test_a_misspelt_row_beside_a_known_one_is_refused() -> None:
@@ -299,11 +299,11 @@ from benchmarks.harness.releases import record_costs
 path = pathlib.Path(sys.argv[1])
 path.write_text("{}")
 for name, ratio in [("local.call", 0.8), ("local.cast", 2), ("start.import_ms", 1.1)]:
-    record_costs("0.2.0", [{"name": name, "ratio": ratio, "runs": 5}], path)
+    record_costs("0.2.0", [{"name": name, "ratio": ratio, "runs": 5, "versions": {"zmqcluster": "0.3.0"}}], path)
 print(release_table(json.loads(path.read_text())))
 """
     ended = python("-c", program, str(tmp_path / "releases.json"))
-    assert "| 0.2.0 | 3 | 1.10 | `local.call` 1.25, `start.import_ms` 1.10 |" in ended.stdout, ended.stderr
+    assert "| 0.3.0 | 0.2.0 | 3 | 1.10 | `local.call` 1.25, `start.import_ms` 1.10 |" in ended.stdout, ended.stderr
 
 
 def test_outcome_of_a_cut_counts_each_fault_and_waits_for_the_last_straggler() -> None:

@@ -6,6 +6,7 @@ import json
 import re
 import runpy
 from pathlib import Path
+from xml.etree import ElementTree
 
 import pytest
 
@@ -50,6 +51,26 @@ def test_figures_are_labelled_with_each_version_that_recorded_one() -> None:
     assert headline_table(rows).startswith("| | zmqcluster 0.4.0 | others |")
     rows[1]["versions"] = {"zmqcluster": "0.3.0"}
     assert headline_table(rows).startswith("| | zmqcluster 0.3.0 and 0.4.0 | others |")
+
+
+@pytest.mark.parametrize(
+    ("name", "unit", "peers", "heading"),
+    [
+        ("shapes.flood_rate", "messages/s", {"pyzmq": 0.25, "zenoh": 0.5}, "The Bus is ahead or level"),
+        ("shapes.flood_rate", "messages/s", {"pyzmq": 0.25, "zenoh": 2.0}, "The Bus is behind"),
+        ("shapes.steady_cpu_us", "us", {"pyzmq": 4.0, "zenoh": 2.0}, "The Bus is ahead or level"),
+        ("shapes.steady_cpu_us", "us", {"pyzmq": 0.25, "zenoh": 2.0}, "The Bus is behind"),
+    ],
+)
+def test_chart_shows_the_bus_behind_where_any_peer_is_better(
+    name: str, unit: str, peers: dict[str, float], heading: str
+) -> None:
+    chart_and_alt_text = runpy.run_path(str(ROOT / "benchmarks/figures.py"))["chart_and_alt_text"]
+    picture, alt_text = chart_and_alt_text(measured(name, unit, **peers))
+    texts = [each.text for each in ElementTree.fromstring(picture).findall("{*}text")]
+    assert texts[2] == heading
+    assert texts[5:11] == ["Bus", "1", "pyzmq", f"{peers['pyzmq']:g}", "Zenoh", f"{peers['zenoh']:g}"]
+    assert ("behind" in alt_text) == ("behind" in heading)
 
 
 def test_each_recorded_baseline_on_pyzmq_counts_for_its_best_figure() -> None:
