@@ -10,7 +10,7 @@ from signatures import replace_signature, shorten_types
 
 import zmqcluster
 
-gc.set_threshold(100_000)  # at the default, searching the trees of the pages for garbage takes a third of the time
+gc.set_threshold(100_000)  # the trees of the pages live until the end, and each full collection scans them
 
 project = html_title = "zmqcluster"
 version = zmqcluster.__version__
