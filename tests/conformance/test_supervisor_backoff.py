@@ -156,10 +156,10 @@ def test_stop_of_a_supervisor_cancels_the_backoff_timers(kind: str) -> None:
     async def main() -> None:
         refs: list[Any] = []
         supervisor = await start(kind, spec("a"), backoff=BACKOFF)
-        zc.node().scheduler.start_observer = refs.append
+        zc.node().scheduler.observe_starts(refs.append)
         kill("a")
         await asyncio.sleep(0.05)
-        zc.node().scheduler.start_observer = None
+        zc.node().scheduler.observe_starts(None)
         await zc.stop(supervisor, zc.Shutdown())
         timers = [ref for ref in refs if isinstance(ref, zc.Ref)]
         assert timers and all(zc.read_timer(ref) is None for ref in timers)

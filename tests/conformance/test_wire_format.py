@@ -130,7 +130,7 @@ def session(network: SchedulerNetwork) -> tuple[int, bytes]:
 
 
 def test_frozen_envelopes_are_understood(network: SchedulerNetwork) -> None:
-    network.connection("b", "a").sharing = SharingSample()
+    network.connection("b", "a").share_memory(SharingSample())
     box = Recorder(network["b"], name="far")
     epoch, source = session(network)
     names = [name for name in FROZEN if name.startswith("envelope ") and "PART" not in name]

@@ -144,7 +144,7 @@ def data_frame(content: bytes) -> None:
         NETWORK.connect("a", "b")
         NETWORK["a"].spawn(_listen(), name="listener")
         NETWORK["a"].routes["scope"] = EveryKey(NETWORK["a"], "scope")
-        NETWORK.connection("a", "b").broadcast_source = SilentSource()
+        NETWORK.connection("a", "b").receive_broadcasts_with(SilentSource())
     live = NETWORK.connection("a", "b")
     head = b"\x01" + live.epoch.to_bytes(8, "big")
     NETWORK.deliver("b", "a", [head + frame for frame in split_parts(content)])

@@ -14,7 +14,7 @@ cdef class FrameReceiver:
 
 
 cdef class FrameSender:
-    cdef public size_t part_bytes_max
+    cdef readonly size_t part_bytes_max
     cdef bint keeps_frames  # ``push_frame`` saves a copy
     cdef int push(self, const char* data, size_t data_bytes) except -1
     cdef int push_two(self, const char* head, size_t head_bytes, const char* body, size_t body_bytes) except -1

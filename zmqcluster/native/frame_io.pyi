@@ -17,6 +17,7 @@ class CallableFrameReceiver(FrameReceiver):
 
 class FrameSender:
     part_bytes_max: int
+    def allow_long_parts(self, bytes_max: int) -> None: ...
     def push_bytes(self, frame: bytes) -> bool: ...
 
 class CallableFrameSender(FrameSender):

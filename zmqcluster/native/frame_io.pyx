@@ -101,6 +101,10 @@ cdef class FrameSender:
     def __cinit__(self):
         self.part_bytes_max = PART_BYTES_MAX
 
+    def allow_long_parts(self, size_t bytes_max):
+        """For a connection that is not encrypted, where long parts are not slower."""
+        self.part_bytes_max = bytes_max
+
     cdef int push(self, const char* data, size_t data_bytes) except -1:
         raise NotImplementedError("FrameSender.push")
 

@@ -50,7 +50,7 @@ def start_transfer(
     if connection is None or connection.state != "up":
         return
     if connection.pacer is None:
-        connection.pacer = TransferPacer(scheduler, connection)
+        connection.pace_transfers_with(TransferPacer(scheduler, connection))
     connection.pacer.add(PacedTransfer(transfer, sender, send))
 
 

@@ -267,19 +267,19 @@ class Node:
             raise AlreadyRunning(f"the node {self.name}")
         loop = asyncio.get_running_loop()
         claim_thread(loop)
+        is_virtual = getattr(loop, "is_virtual", False)
         self._scheduler = Scheduler(
             loop,
             str(self.name),
             self.incarnation,
             SchedulerHooks(lambda: self.links, self.remote.on_call, self.callers.id_of_call),
-            virtual=getattr(loop, "is_virtual", False),
+            virtual=is_virtual,
+            owner=self,
+            busy_poll=BusyPoll(loop, BUSY_POLL_NS) if self._options["busy_poll"] and not is_virtual else None,
+            mailbox_bytes_max=self._options["mailbox_bytes_max"],
+            copy_messages=self._options["copy_messages"],
         )
-        if self._options["busy_poll"] and not self._scheduler.virtual:
-            self._scheduler.busy_poll = BusyPoll(loop, BUSY_POLL_NS)
-        self._scheduler.owner = self
-        self._scheduler.mailbox_bytes_max = self._options["mailbox_bytes_max"]
         self._scheduler.hooks.overload.open(self._scheduler)
-        self._scheduler.copy_messages = self._options["copy_messages"]
         if (threads := pool_for_node(loop, self._options["threads_max"])) is not None:
             self._scheduler.node_local[THREAD_POOL] = threads
         if (django := imported_django()) is not None:
@@ -359,7 +359,7 @@ class Node:
         if self._network:
             await self._network.close()
         if self._scheduler:
-            self._scheduler.has_left = True
+            self._scheduler.on_left_cluster()
             self._scheduler.hooks.overload.flush()
             release_node(self._scheduler.loop, self)
             threads = self._scheduler.node_local.get(THREAD_POOL)

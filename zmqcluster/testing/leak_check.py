@@ -50,7 +50,7 @@ class LeakCheck:
             elif site is not None and not is_timer_of_library(sys._getframe(1)):
                 self._timers[started] = (scheduler, site)
 
-        scheduler.start_observer = on_start
+        scheduler.observe_starts(on_start)
 
     def ignore(self, pid: Pid) -> None:
         """Do not report ``pid``: it is not part of the test."""

@@ -53,7 +53,7 @@ class RecordingSource(BroadcastSource):
 
     def __init__(self, connection: PeerConnection) -> None:
         self.notices: list[tuple[Any, bool]] = []
-        connection.broadcast_source = self
+        connection.receive_broadcasts_with(self)
 
     def on_notice(self, notice: Any, was_running: bool) -> None:
         self.notices.append((notice, was_running))

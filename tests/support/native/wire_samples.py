@@ -424,7 +424,7 @@ class SharingSample:
 
 def _memory_offer() -> dict[str, bytes]:
     with connected_network() as network:
-        network.connection("a", "b").sharing = SharingSample()
+        network.connection("a", "b").share_memory(SharingSample())
         network["a"].deliver(("far", "b"), bytes(LONG_ENVELOPE_BYTES))
         network.turn()
         return {"envelope MEMORY, an offer": network.wires["a", "b"].frames[0][DATA_HEADER_BYTES:]}

@@ -191,9 +191,9 @@ def test_birth_observer_is_called_for_a_child() -> None:
     async def main() -> None:
         supervisor = await DynamicSupervisor.start()
         born: list[Any] = []
-        scheduler().start_observer = born.append
+        scheduler().observe_starts(born.append)
         pid = await supervisor.start_child(Worker)
-        scheduler().start_observer = None
+        scheduler().observe_starts(None)
         assert born == [pid]
 
     run(main)

@@ -109,7 +109,7 @@ class Directory(WorkerLookup):
         """Return the layout with this number of shards, whether or not it is in force."""
         if shards not in self._sharded:
             addresses = self._scheduler.addresses or Addresses()
-            self._scheduler.addresses = addresses
+            self._scheduler.find_workers_in(addresses)
             addresses.add(self.starter.kind, self)
             self._sharded[shards] = ShardedLayout(self.starter, LocalShards(self.starter, shards, addresses.starts))
         return self._sharded[shards]

@@ -50,11 +50,12 @@ cdef class Conflation:
             passed it, so a replay begins there.
     """
     cdef readonly size_t unmarked_bytes
-    cdef public uint64_t held_number
+    cdef readonly uint64_t held_number
     cdef dict held                      # by head, in the order of their turns
     cdef size_t held_bytes, held_bytes_max
 
-    def __init__(self, size_t held_bytes_max=HELD_BYTES_MAX):
+    def __init__(self, size_t held_bytes_max=HELD_BYTES_MAX, *, uint64_t held_number=0):
+        self.held_number = held_number
         self.held = {}
         self.held_bytes_max = held_bytes_max
 

@@ -34,7 +34,7 @@ cdef class History:
     cdef list set_aside                 # the first broadcasts, once it is incomplete
     cdef readonly uint64_t newest_number    # 0 before the first message
     cdef readonly double newest_s
-    cdef public double unnumbered_s     # when this node last made a broadcast in the scope that is not in the history
+    cdef readonly double unnumbered_s   # when this node last made a broadcast in the scope that is not in the history
     cdef dict evicted                   # by topic, a gap with the stamp of its last evicted message
     cdef Delivery last_evicted          # one of those
     cdef Delivery forgotten             # the newest of those that were forgotten. Its topic is empty
@@ -53,6 +53,9 @@ cdef class History:
 
     def first_entries(self):
         return self.all_entries() if self.is_complete else self.set_aside
+
+    def note_unnumbered(self, double now_s):
+        self.unnumbered_s = now_s
 
     def set_bound(self, size_t bytes_max):
         """Keep so many bytes once it is no longer complete. The default is none."""

@@ -4,7 +4,7 @@
 #
 #    BROADCAST | uptime | stamp | head | payload
 #
-#    uptime    only of a first broadcast: see runtime/broadcasts/link.py
+#    uptime    only of a first broadcast: see runtime/broadcasts/greeting.py
 #    stamp     0xc1, u64 number, u64 nanoseconds of the wall clock. Only of a Bus's message, to a peer that reads it
 #    head      (scope, key, skipped pid or None), with the address of a subscription as a fourth field; or a notice
 #    payload   its headers, like the stamp, go only to a peer that reads them: see bus/headers.pxi
@@ -60,7 +60,7 @@ cdef class BroadcastLink:
 
 
 cdef class Publisher:
-    """The broadcasts of this node: see runtime/broadcasts/publishing.py."""
+    """The broadcasts of this node: see runtime/broadcasts/publishing.py. It becomes the scheduler's ``publisher``."""
     cdef Scheduler scheduler
     cdef Buffer spare                   # kept for the next broadcast
     cdef public int64_t links_version   # changes when the links of all routes become stale
@@ -79,6 +79,7 @@ cdef class Publisher:
         self.latest_s = LatestTimes()
         self.refused = {}
         self.published_s = self.heard_here_s = float("-inf")
+        scheduler.publisher = self
 
     def __dealloc__(self):
         free(self.spare.bytes)

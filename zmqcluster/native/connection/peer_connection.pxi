@@ -98,8 +98,8 @@ cdef class PeerConnection:
     cdef object huge_frame                  # the newest huge broadcast among them, or None: see broadcast_queues.pxi
     cdef uint64_t huge_sender, huge_bytes   # its publisher, and what is not sent of it
     cdef readonly bint paces_publishers     # a process is paused while too many of its broadcasts wait
-    cdef public bint holds_broadcasts       # sender_queues send nothing while a broadcast is among them
-    cdef public BroadcastSource broadcast_source    # the peer as a publisher; None until the session is up
+    cdef readonly bint holds_broadcasts     # sender_queues send nothing while a broadcast is among them
+    cdef readonly BroadcastSource broadcast_source  # the peer as a publisher; None until the session is up
     cdef dict paused_publishers             # Process -> None
     cdef dict paused_senders                # Process -> None: they have filled the connection, and run when it has room
     cdef dict partial_envelopes             # number of the peer's sender queue -> PartialEnvelope
@@ -128,8 +128,8 @@ cdef class PeerConnection:
     cdef dict pressures                     # key of a mailbox of the peer -> (level, length); None if empty
     cdef InternalTraffic internal           # None until internal messages have had to wait
     cdef uint64_t internal_end_count        # at this shared_count, the internal messages in shared frames are sent
-    cdef public object pacer                # the TransferPacer of this session, if it has had a transfer
-    cdef public object sharing              # the Sharing of this session; None if it cannot use shared memory
+    cdef readonly object pacer              # the TransferPacer of this session, if it has had a transfer
+    cdef readonly object sharing            # the Sharing of this session; None if it cannot use shared memory
     cdef list lent_slots                    # those of ``sharing``; None while there are none
     cdef LongPayload arriving               # has the end of the long envelope that is being handled
 
@@ -547,6 +547,22 @@ cdef class PeerConnection:
     def queued_senders(self):
         """The senders that have a queue: an envelope in the name of any other may pass theirs."""
         return [] if self.sender_queues is None else list(self.sender_queues)
+
+    def receive_broadcasts_with(self, BroadcastSource source):
+        """Pass the peer's broadcasts to ``source``; None when the session has ended."""
+        self.broadcast_source = source
+
+    def share_memory(self, sharing):
+        """Both ends can use shared memory. Call this before the session is up."""
+        self.sharing = sharing
+
+    def pace_transfers_with(self, pacer):
+        """The session has its first transfer. It keeps ``pacer`` until it ends."""
+        self.pacer = pacer
+
+    def hold_broadcasts(self):
+        """Send no broadcast that has to wait, until ``release_broadcasts``."""
+        self.holds_broadcasts = True
 
     def release_broadcasts(self, replacement_for):
         """End ``holds_broadcasts``. ``replacement_for(head)`` returns an encoded notice for a long one, or None."""

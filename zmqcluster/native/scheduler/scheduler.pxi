@@ -24,12 +24,13 @@ cdef class Scheduler(FrameReceiver):
         incarnation: a number that differs for each start of the node.
         hooks: called for events and errors; see runtime/scheduler_hooks.py.
         virtual: the loop has a virtual clock; then a turn is limited by its number of messages.
+        owner, busy_poll, mailbox_bytes_max, copy_messages: see the attributes. Only tests change the last three later.
     """
     cdef readonly object loop
     cdef readonly str node
     cdef readonly uint64_t incarnation
     cdef public object hooks
-    cdef public object owner            # the runtime's Node
+    cdef readonly object owner          # the runtime's Node
     cdef readonly dict node_local       # storage per node for the layers above
     cdef readonly object context        # that of the node
     cdef WorkerContext worker_context   # for the next plain handler of a durable server
@@ -39,10 +40,10 @@ cdef class Scheduler(FrameReceiver):
     cdef bint debug                     # the loop is in asyncio's debug mode
     cdef uint8_t closing            # processes are unwound by force
     cdef public bint copy_messages      # encode and decode local messages too, as if they went to another node
-    cdef public object start_observer   # called with the Pid of each process and the Ref of each timer that starts
+    cdef readonly object start_observer  # called with the Pid of each process and the Ref of each timer that starts
     cdef readonly uint64_t dropped_messages
     cdef readonly uint64_t open_calls_count     # calls that servers have taken and not replied to
-    cdef public bint has_left           # the node has left its cluster; its processes may run on
+    cdef readonly bint has_left         # the node has left its cluster; its processes may run on
     cdef bint closed
     cdef Thread thread                  # that of the loop
     cdef uint64_t next_ref
@@ -80,10 +81,10 @@ cdef class Scheduler(FrameReceiver):
     # process_table.pxi and names_aliases.pxi
     cdef Table table
     cdef Mutex table_lock               # held to change the table or counts_by_method, and by other threads to read
-    cdef public bint hides_processes    # from the garbage collector, for a node that will be stopped in any case
+    cdef readonly bint hides_processes  # from the garbage collector, for a node that will be stopped in any case
     cdef dict names                     # str -> Process
-    cdef public object addresses        # finds or starts the workers of shards: see durable/workers/directory.py
-    cdef public uint32_t long_start_queues_count    # of its shards; without one, no start is refused
+    cdef readonly object addresses      # finds or starts the workers of shards: see durable/workers/directory.py
+    cdef readonly uint32_t long_start_queues_count  # of its shards; without one, no start is refused
     cdef dict aliases                   # Ref -> (Process, AliasEnd)
 
     # work_scope.pxi
@@ -109,7 +110,7 @@ cdef class Scheduler(FrameReceiver):
     # broadcast_routes.pxi and broadcast_links.pxi
     cdef readonly dict routes           # name of a scope -> Routes
     cdef readonly dict lagging          # by Pid, the subscribers that are losing messages: see runtime/subscribers.py
-    cdef public Publisher publisher     # None on a node without a name
+    cdef readonly Publisher publisher   # None on a node without a name
 
     # peer_connection.pxi, flow_control.pxi and incoming_frames.pxi
     cdef dict connections               # node -> PeerConnection
@@ -122,15 +123,19 @@ cdef class Scheduler(FrameReceiver):
     cdef bint batch_has_starts          # it has started a worker, or refused to
     cdef readonly uint64_t foreign_frames
     cdef public BusyPoll busy_poll      # None: the loop sleeps whenever it has nothing to do
-    cdef public object on_traffic       # called once, when envelopes are next sent or received; then it is None
+    cdef readonly object on_traffic     # called once, when envelopes are next sent or received; then it is None
 
     def __cinit__(self, loop, str node not None="nonode@nohost", uint64_t incarnation=0, hooks=None, *,
-                  bint virtual=False):
+                  bint virtual=False, owner=None, BusyPoll busy_poll=None, mailbox_bytes_max=None,
+                  bint copy_messages=False):
         self.loop = loop
         self.node = node
         self.incarnation = incarnation
         self.hooks = hooks
         self.virtual = virtual
+        self.owner = owner
+        self.busy_poll = busy_poll
+        self.copy_messages = copy_messages
         self.debug = loop.get_debug()
         self.context = contextvars.copy_context()
         self.context.run(SCHEDULER.set, self)
@@ -158,6 +163,8 @@ cdef class Scheduler(FrameReceiver):
         self.lagging = {}
         self.backlogs = Backlogs.__new__(Backlogs)
         self.backlogs.scheduler = self
+        if mailbox_bytes_max is not None:
+            self.mailbox_bytes_max = mailbox_bytes_max
 
     def __dealloc__(self):
         ring_clear(&self.ready)
@@ -166,6 +173,29 @@ cdef class Scheduler(FrameReceiver):
 
     def __repr__(self):
         return f"<Scheduler of {self.node} with {self.process_count} processes>"
+
+    # --- what the layers above report, or ask for
+    def on_left_cluster(self):
+        self.has_left = True
+
+    def hide_processes(self):
+        """Hide the processes from the garbage collector: see ``hides_processes``."""
+        self.hides_processes = True
+
+    def observe_starts(self, observer):
+        """Replace the ``start_observer``; None removes it."""
+        self.start_observer = observer
+
+    def call_on_traffic(self, callback):
+        """Call it once, when envelopes are next sent or received. None withdraws the last one."""
+        self.on_traffic = callback
+
+    def find_workers_in(self, addresses):
+        """From now on the node may host the workers of shards."""
+        self.addresses = addresses
+
+    def count_long_start_queues(self, int difference):
+        self.long_start_queues_count += difference
 
     # --- finding processes
     cdef inline bint is_local(self, Pid pid) noexcept:

@@ -22,8 +22,7 @@ class ConflatingLink(BroadcastLink):
     def __init__(self, connection: PeerConnection, held_number: int) -> None:
         self.connection = connection
         self.marks = Marks(connection)
-        self.conflation = Conflation()
-        self.conflation.held_number = held_number
+        self.conflation = Conflation(held_number=held_number)
 
     def send_held(self, is_due: Callable[[str, str], bool]) -> None:
         """Send the held broadcasts for which ``is_due(scope, topic)`` is true, whatever the window."""

@@ -170,7 +170,7 @@ class BroadcastDriver:
         assert connection is not None
         usable = [each for each in capabilities if each != STAMPS or each in own.capabilities]
         link = Link(self._ledger.up[node], connection, self.now_s(), usable)
-        connection.broadcast_source = SessionSource(link, self._on_notice, self._uptime_s)
+        connection.receive_broadcasts_with(SessionSource(link, self._on_notice, self._uptime_s))
         self.publishing.add_link(link)
         self.stopping.on_up(node)
         self._perform([each for each in effects if isinstance(each, ReportGap)])  # of its last incarnation

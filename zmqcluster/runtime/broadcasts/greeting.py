@@ -22,8 +22,8 @@ __all__ = ["end_kept", "greet", "release_held", "release_if_heard", "send_kept"]
 def greet(link: Link, greeting: Greeting) -> None:
     """Send the first notice, and hold the broadcasts that have to wait until ``release_held``."""
     link.notify(greeting)
-    is_queued = bool(link.connection.queued_senders())  # two nodes must not hold their greetings for each other
-    link.connection.holds_broadcasts = not is_queued
+    if not link.connection.queued_senders():  # two nodes must not hold their greetings for each other
+        link.connection.hold_broadcasts()
 
 
 def release_held(link: Link) -> None:

@@ -64,7 +64,7 @@ class Link(ConflatingLink):
         self.connection.send_broadcast_notice(encode(notice), publisher)
 
     def on_down(self) -> None:
-        self.connection.broadcast_source = None
+        self.connection.receive_broadcasts_with(None)
         self.account.on_session_ended(held_number=self.drop_held())
         self.retained.on_down()
         self.marks.on_down()

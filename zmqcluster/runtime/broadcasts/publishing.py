@@ -103,7 +103,7 @@ class Publishing(Publisher):
     def note_unnumbered(self, scope: str) -> None:
         """A broadcast is not in the history, so no replay can account for it."""
         if scope in self.histories.by_scope:
-            self.histories.of(scope).unnumbered_s = self.now_s()
+            self.histories.of(scope).note_unnumbered(self.now_s())
 
     def keep_history(self, scope: str, bytes_max: int | None) -> None:
         """Set the bound of a history. With None its last Bus has closed, but a node may still ask for a replay."""

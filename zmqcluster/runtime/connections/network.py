@@ -164,7 +164,6 @@ class Network:
         )
         self._broadcasts = BroadcastDriver(self._scheduler, self.connections, self._timing, self._has_untried_nodes)
         self._scheduler.node_local[BROADCAST_DRIVER] = self._broadcasts
-        self._scheduler.publisher = self._broadcasts.publishing
         self._lost_peers = LostPeers(
             self._scheduler, self._transport, self.connections, self.detector, self._broadcasts, self._timing
         )
@@ -184,7 +183,7 @@ class Network:
             await self._lost_peers.close()
         if self._ticker:
             self._ticker.cancel()
-            self._scheduler.on_traffic = None
+            self._scheduler.call_on_traffic(None)
         if self._watchdog:
             self._watchdog.stop()
             self._watchdog = None
@@ -232,7 +231,7 @@ class Network:
         self.loop_lag.rest(rest_s)
         if self._watchdog:
             self._watchdog.rest(rest_s)
-        self._scheduler.on_traffic = self._wake
+        self._scheduler.call_on_traffic(self._wake)
         return True
 
     def _wake(self) -> None:

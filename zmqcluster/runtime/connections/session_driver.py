@@ -323,7 +323,7 @@ class SessionDriver:
             up = replace(up, node=replace(up.node, endpoints=handshake.local_endpoints(up.node.endpoints), gossip=()))
         connection = peer.on_opening(self._scheduler)
         if self._shares_memory and handshake.MEMORY in up.node.capabilities:
-            connection.sharing = Sharing(peer.name, self._loop, is_local=peer.dial.endpoint.startswith("ipc://"))
+            connection.share_memory(Sharing(peer.name, self._loop, is_local=peer.dial.endpoint.startswith("ipc://")))
         on_opening = partial(self._observer.on_opening, peer.name, up.node)
         self._scheduler.connection_up(
             connection, peer.dial.frame_sender, up.epoch, up.source, up.node.incarnation, on_opening

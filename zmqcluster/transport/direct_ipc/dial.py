@@ -47,7 +47,7 @@ class DirectDial:
     ) -> None:
         self.endpoint = endpoint
         self.frame_sender = StreamFrameSender()
-        self.frame_sender.part_bytes_max = WINDOW_BYTES_MAX
+        self.frame_sender.allow_long_parts(WINDOW_BYTES_MAX)
         self._loop = loop
         self._new_handshake = new_handshake
         self._on_event = on_event
@@ -76,11 +76,11 @@ class DirectDial:
 
     def hold(self) -> None:
         """See ``SocketDial.hold``."""
-        self.frame_sender.is_held = True
+        self.frame_sender.hold()
 
     def release(self) -> None:
         if self.frame_sender.is_held and not self._is_closed:
-            self.frame_sender.is_held = False
+            self.frame_sender.release()
             self._on_event(DialEvent.WRITABLE)
 
     # --- until the connection is up

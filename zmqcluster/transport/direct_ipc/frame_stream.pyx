@@ -43,7 +43,7 @@ cdef class StreamFrameSender(FrameSender):
     If the kernel takes a part of a frame, the frame counts as sent: the sender keeps the rest, and sends it first.
     """
     cdef int fd
-    cdef public bint is_held        # as if the network lost every packet
+    cdef readonly bint is_held      # as if the network lost every packet
     cdef readonly bint blocked
     cdef object on_full
     cdef char* rest
@@ -54,6 +54,12 @@ cdef class StreamFrameSender(FrameSender):
 
     def __dealloc__(self):
         free(self.rest)
+
+    def hold(self):
+        self.is_held = True
+
+    def release(self):
+        self.is_held = False
 
     def attach(self, int fd, on_full):
         """Use the socket ``fd``. When it is full, ``on_full()`` is called; call ``resume`` when it has room."""

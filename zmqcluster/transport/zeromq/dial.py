@@ -93,7 +93,7 @@ class SocketDial:
             SocketFrameSender(socket.handle, self._on_pushed) if is_raw else PyzmqFrameSender(socket, self._on_pushed)
         )
         if endpoint.startswith("ipc://"):
-            self.frame_sender.part_bytes_max = WINDOW_BYTES_MAX  # ipc is not encrypted, so long parts are not slower
+            self.frame_sender.allow_long_parts(WINDOW_BYTES_MAX)
         self._loop = loop
         self._socket = socket
         self._monitor = monitor

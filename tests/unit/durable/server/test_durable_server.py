@@ -975,9 +975,10 @@ async def test_an_alarm_that_init_sets_leaves_no_timer_behind(store: SlowStore) 
 
     started: list[object] = []
     scheduler = zc.node().scheduler
-    observer, scheduler.start_observer = scheduler.start_observer, started.append
+    observer = scheduler.start_observer
+    scheduler.observe_starts(started.append)
     await zc.stop(await Lease.start(name="x"))
-    scheduler.start_observer = observer
+    scheduler.observe_starts(observer)
     left_s = [zc.read_timer(each) or 0.0 for each in started if isinstance(each, zc.Ref)]
     assert max(left_s) <= state_writer.CHECK_S
 

@@ -36,7 +36,7 @@ class SharingNetwork(SchedulerNetwork):
     def connect(self, one: str, other: str) -> None:
         super().connect(one, other)
         for here, there in ((one, other), (other, one)):
-            self.connection(here, there).sharing = Sharing(there, self.loop, is_local=True)
+            self.connection(here, there).share_memory(Sharing(there, self.loop, is_local=True))
 
     def close(self) -> None:
         for one, other in list(self.wires):

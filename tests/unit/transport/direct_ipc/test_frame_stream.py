@@ -135,9 +135,9 @@ def test_full_socket_takes_no_frame(connection: Connection) -> None:
 
 
 def test_held_or_detached_sender_takes_nothing(connection: Connection) -> None:
-    connection.sender.is_held = True
+    connection.sender.hold()
     assert not connection.sender.push_bytes(b"held")
-    connection.sender.is_held = False
+    connection.sender.release()
     assert connection.sender.push_bytes(b"released")
     connection.sender.detach()
     assert not connection.sender.push_bytes(b"detached")

@@ -33,7 +33,7 @@ class ShardsQueue(StartQueue):
         return 0.0 if writer is None else 2 * writer.load_s
 
     def _set_long(self, is_long: bool) -> None:
-        self._scheduler.long_start_queues_count += is_long - self.is_long
+        self._scheduler.count_long_start_queues(is_long - self.is_long)
         self.is_long = is_long
 
 
