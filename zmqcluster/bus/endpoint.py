@@ -133,6 +133,14 @@ class Endpoint:
         if self.services is not None:
             await self.services.close(limit_s)
 
+    def cut_off(self) -> None:
+        """During the close: stop waiting for its handlers and servers."""
+        if self.handlers is not None:
+            self.handlers.cut_off()
+        if self.services is not None:
+            for server in self.services.servers():
+                server.cut_off()
+
     def is_serving_caller(self) -> bool:
         """In any thread: return whether the caller is a function that it serves, or one of its handlers."""
         if self.handlers is not None and self.handlers.calling():

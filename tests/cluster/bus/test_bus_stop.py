@@ -240,3 +240,58 @@ def test_nodes_on_a_blocked_loop_share_the_deadline_of_the_exit(start):
         is_blocked.wait()
     """
     assert start(source).communicate()[0].split() == ["2", "True"]
+
+
+ENDLESS_WORK = """
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    def tokens():
+        try:
+            while True:
+                yield "token"
+                time.sleep(0.05)
+        finally:
+            print("closed")
+    def hang():
+        print("begun")
+        time.sleep(600)
+"""
+SERVERS = {
+    "Bus": """
+    with zc.Bus("f") as bus:
+        bus.serve("tokens", tokens)
+        bus.serve("hang", hang)
+        bus.wait()
+    """,
+    "AsyncBus": """
+    async def main():
+        async with zc.AsyncBus("f") as bus:
+            await bus.serve("tokens", tokens)
+            await bus.serve("hang", hang)
+            await bus.wait()
+    asyncio.run(main())
+    """,
+}
+CALLER = """
+    with zc.Bus("f") as bus, bus.stream("tokens", timeout_s=None) as tokens:
+        next(tokens)
+        for wait in (lambda: bus.request("hang", timeout_s=None), lambda: list(tokens)):
+            try:
+                wait()
+            except zc.ClusterError:
+                print("failed")
+"""
+
+
+@pytest.mark.parametrize("kind", SERVERS)
+def test_second_ctrl_c_cuts_streams_and_requests_off(start, kind):
+    """The server's alarm would end it before the deadline."""
+    server = start(ENDLESS_WORK + SERVERS[kind])
+    caller = start(CALLER)
+    assert server.stdout.readline() == "begun\n"
+    server.send_signal(signal.SIGINT)
+    assert "waiting for the service 'tokens'" in server.stderr.readline()
+    server.send_signal(signal.SIGINT)
+    assert server.wait() != -signal.SIGALRM
+    if kind == "Bus":  # asyncio.run cancels the task that would wait for the generator's thread
+        assert server.stdout.read() == "closed\n"
+    assert output(caller).split() == ["failed", "failed"]

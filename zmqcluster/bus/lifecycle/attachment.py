@@ -255,9 +255,9 @@ class BusAttachment:
             for wait_s in waits_for_stop(lambda: portal.loop, self.shutdown_s):
                 if portal.wait_for(self.closed, wait_s):
                     return
-        except KeyboardInterrupt:  # or the program's exit would go on waiting for them
-            if self.is_open and self.endpoint.handlers is not None:
-                portal.call_soon(self.endpoint.handlers.cut_off)
+        except KeyboardInterrupt:  # or the program's exit would go on waiting for its handlers and servers
+            if self.is_open:
+                portal.call_soon(self.endpoint.cut_off)
             raise
         self._abandon()
 

@@ -33,12 +33,14 @@ __all__ = ["Server", "Services"]
 
 log = logging.getLogger("zmqcluster.bus")
 
+CUT_OFF_GRACE_S = 1.0  # for the ``finally`` of generators, while a user waits for the program to exit
+
 CUT_OFF = (
     "Bus(%r): the service %r stops before it has answered all requests, because the time for its stop is over. "
     "The callers of those that run get ServerExited"
 )
 STREAMS_CUT_OFF = (
-    "Bus(%r): the service %r closes its generators, because its share of shutdown_s is nearly over. "
+    "Bus(%r): the service %r closes its generators, because the time for its stop is nearly over. "
     "Their readers get ServerExited"
 )
 
@@ -81,6 +83,22 @@ class Server:
         self._start_stopping(self._stop_s)
         await asyncio.sleep(0)  # the task's first step
 
+    def cut_off(self) -> None:
+        """Shorten its stop: close its generators now, and then give up on the requests that still run."""
+        self._end_streams()
+        self._scheduler.loop.call_later(CUT_OFF_GRACE_S, self._give_up)
+
+    def _give_up(self) -> None:
+        if self.member() is not None:
+            log.warning(CUT_OFF, self._scope, self.name)
+            self._exit_member()
+
+    def _exit_member(self) -> None:
+        member = self.member()
+        if member is not None:
+            member.refuse_waiting()
+            self._scheduler.exit(self._member, self._member, Shutdown("the service was stopped"))
+
     def _start_stopping(self, limit_s: float) -> asyncio.Task[None]:
         if self._stopping is None:
             self._stopping = asyncio.create_task(self._drain_and_exit(limit_s), context=self._scheduler.context.copy())
@@ -94,11 +112,8 @@ class Server:
             is_drained = await drain_member(self._groups, name, self._member, self._possible_callers(), limit_s)
             if not (is_drained and await self._finish_abandoned(until_s - scheduler.loop.time())):
                 log.warning(CUT_OFF, self._scope, name)
-        server = scheduler.server_of(self._member)
-        if server is not None:
-            server.refuse_waiting()
-            scheduler.exit(self._member, self._member, Shutdown("the service was stopped"))
-            await wait_until(lambda: scheduler.describe(self._member) is None, None)
+        self._exit_member()
+        await wait_until(lambda: scheduler.describe(self._member) is None, None)
         for callback in self._on_stopped:
             callback(self)
 
