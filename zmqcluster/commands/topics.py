@@ -115,7 +115,7 @@ class Tables:
             ("SCOPE", "TOPIC", *RATES, "TOTAL", "PUBLISHERS", "SUBSCRIBERS"), map(self._topic, summary.topics)
         )
         lines += _table(
-            ("SCOPE", "SUBSCRIPTION", "PROGRAM", "QUEUE", "MSG/S", "BACKLOG", "LOST", "GAPS", "WRONG TYPE"),
+            ("SCOPE", "SUBSCRIPTION", "PROGRAM", "QUEUE", "MSG/S", "BACKLOG", "LOST", "GAPS", "WRONG TYPE", "FAILED"),
             map(self._subscription, sorted(summary.subscriptions, key=_has_missed, reverse=True)),
         )
         lines += _table(
@@ -148,7 +148,7 @@ class Tables:
             rate = f"{row.per_s:,.1f}"
         wanted = listed([each.topic for each in row.filters], NAMES_MAX)
         counts = (count(now.backlog), count(now.dropped + now.missed), _gaps(row), count(now.rejected))
-        return row.scope, wanted, program, now.queue or "-", rate, *counts
+        return row.scope, wanted, program, now.queue or "-", rate, *counts, count(row.failed) or "-"
 
     def _service(self, row: ServiceRow) -> Sequence[str]:
         programs = (self._names(row.servers), self._names(row.callers))

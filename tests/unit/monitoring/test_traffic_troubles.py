@@ -226,6 +226,22 @@ def test_handler_that_raises_is_noted(cluster: Simulation) -> None:
     assert exported(cluster, "b", "subscription_failed_messages_total")["heat"] > 20
 
 
+def test_earlier_failure_of_a_handler_stays_in_the_table(cluster: Simulation) -> None:
+    """A handler of rare messages seldom fails during the second that ``topics`` measures."""
+
+    async def handle() -> None:
+        async with zc.AsyncBus("plant") as bus:
+            await bus.on("setpoint", lambda message: float(message.value))
+            await bus.publish("setpoint", "warm")
+            await zc.forever()
+
+    cluster.spawn("b", handle)
+    cluster.run_ms(5_000)
+    rows = [line.split() for line in Tables(look(cluster)).lines()]
+    [header] = [row for row in rows if "SUBSCRIPTION" in row]
+    assert (header[-1], rows[rows.index(header) + 1][-1]) == ("FAILED", "1")
+
+
 def test_each_topic_of_a_subscription_is_matched_and_its_backlog_counted_once(cluster: Simulation) -> None:
     cluster.spawn("b", lambda: read(["heat", "door.*", "*.front", "wieght"], pause_s=1))
     for topic in ("heat", "door.front", "weight"):
