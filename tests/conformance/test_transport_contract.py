@@ -232,7 +232,7 @@ async def test_acks_of_heartbeats_renew_a_lease(network: TransportNetwork) -> No
     lessee, voter = await subscribed(network)
     acks, leases = b"a" * ACK_PREFIX_BYTES, lessee.transport.leases
     assert leases is not None
-    leases.blocked_ms_max = 60_000
+    leases.renew_while_blocked(60_000)
     leases.put("names", 60_000, 1, [(acks, 0)], False)
     lessee.transport.select_acks("names", {acks: (voter.gossip_endpoint, voter.name)})
 

@@ -184,9 +184,9 @@ cdef class LeaseTable:
         """For how long the loop may be blocked before heartbeats renew nothing."""
         return self.table.blocked_ms_max
 
-    @blocked_ms_max.setter
-    def blocked_ms_max(self, uint64_t value):
-        self.table.blocked_ms_max = value
+    def renew_while_blocked(self, uint64_t blocked_ms_max):
+        """Let heartbeats renew the leases while the loop is blocked, for up to ``blocked_ms_max``."""
+        self.table.blocked_ms_max = blocked_ms_max
 
     @property
     def heartbeat(self):

@@ -109,7 +109,7 @@ cdef class CallbackQueue:
         on_error: called with each exception that a callback raises, and with the callback.
         turns_max: turns without a move of the clock, after which ``run_turns`` returns.
     """
-    cdef public double now_s
+    cdef readonly double now_s
     cdef readonly object ready              # deque
     cdef readonly list timers               # a heap
     cdef readonly long turns                # since the clock has moved
@@ -132,6 +132,9 @@ cdef class CallbackQueue:
 
     def time(self):
         return self.now_s
+
+    def advance(self, double seconds):
+        self.now_s += seconds
 
     # --- adding
 

@@ -112,7 +112,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
 
     def advance(self, seconds: float) -> None:
         """Move the clock without running anything."""
-        self._callbacks.now_s += seconds
+        self._callbacks.advance(seconds)
 
     def create_task(self, coro: Any, *, context: Context | None = None, **options: Any) -> asyncio.Task[Any]:
         """Keep the context for ``close_task``: Python 3.11 has no ``Task.get_context``."""

@@ -144,7 +144,7 @@ class World:
         )
         self._prepare(machine.names, now_ms)
         machine.leases, machine.beats_count = LeaseTable(), 0
-        machine.leases.blocked_ms_max = BLOCKED_MS_MAX
+        machine.leases.renew_while_blocked(BLOCKED_MS_MAX)
         machine.names.count_heartbeats(lambda: self._renewed_by_heartbeats(machine))
         for other in self.machines.values():
             if other is not machine and other.names is not None:

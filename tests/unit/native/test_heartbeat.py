@@ -156,7 +156,7 @@ def block(make_thread: Callable[..., Any], renewed: str) -> None:
     reader.connect("inproc://voter")
     reader.subscribe(acks)
     thread, leases = sockets.thread, sockets.thread.leases
-    leases.blocked_ms_max = 60_000
+    leases.renew_while_blocked(60_000)
     thread.read_acks(reader)
     thread.start()
     thread.start_heartbeats(b"", 10)

@@ -14,7 +14,7 @@ ALL, A_AND_B = 0b111, 0b011
 def new_table(*voters: bytes, majority: int = 2, lenders: tuple[int, ...] = (ALL,)) -> LeaseTable:
     """A lease that all ``voters`` renewed at 1,000 ms."""
     table = LeaseTable()
-    table.blocked_ms_max = 60_000
+    table.renew_while_blocked(60_000)
     table.put("x", LEASE_MS, majority, [(acks, 1_000) for acks in voters], True)
     table.set_lenders("x", lenders)
     return table

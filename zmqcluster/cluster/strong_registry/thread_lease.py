@@ -47,7 +47,7 @@ class ThreadLease:
         leases = self._strong.leases
         leases.mark_seen()
         if (table := self.table) is not None:
-            table.blocked_ms_max = self._node.timing.hung_ms
+            table.renew_while_blocked(self._node.timing.hung_ms)
             voters = [(self.acks_of(voter), max(0, leases.renewed_ms(voter))) for voter in leases.voters]
             table.put(self._name, leases.lease_ms, leases.majority, voters, self._ends_process)
             self._set_lenders(set(self._strong.claims.lenders))

@@ -66,8 +66,8 @@ class Registrar:
         keys = self._own.held.get(pid)
         if keys is None or key in self._view or not self._is_alive(pid):
             return False
-        time = self._clock.last = self._clock.last + 1
-        entry = self._view[key] = (key, pid, None, time, 0)
+        self._clock.skip(1)
+        entry = self._view[key] = (key, pid, None, self._clock.last, 0)
         self._own.append(entry)
         keys[key] = None
         return True

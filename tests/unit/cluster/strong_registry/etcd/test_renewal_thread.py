@@ -40,7 +40,7 @@ class Client:
 )
 def test_a_renewal_counts_from_the_last_heartbeat_before_it(answer: bool | Exception, renewed_ms: int) -> None:
     table, client = LeaseTable(), Client(answer)
-    table.blocked_ms_max = 60_000
+    table.renew_while_blocked(60_000)
     table.put("x", 5_000, 1, [(ACKS, 1_000)], True)
     table.note_heartbeat(1, 5_000, 2_000)
     new_client: Any = lambda: client  # noqa: E731
