@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import threading
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from contextvars import Context
 from functools import partial
@@ -95,7 +94,7 @@ class ServiceGenerator(ServiceFunction):
 
     def _call(self, request: QueuedRequest) -> Items | BaseException:
         """In a thread, because a decorator may block. No code of a generator runs yet."""
-        request.thread = threading.get_ident()
+        request.begin_in_thread()
         try:
             result = self._encoded.begin_stream(request)
         except BaseException as error:

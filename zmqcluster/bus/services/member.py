@@ -165,7 +165,7 @@ class ServiceMember(SystemServer):
 
     def _run_in_thread(self, request: QueuedRequest | None) -> None:
         while request is not None and not self._loop.is_closed():
-            request.thread = threading.get_ident()
+            request.begin_in_thread()
             result = self._function.call_in_thread(request)
             if not isinstance(result, OUTCOMES):
                 self._call_on_loop(self._start_task, request, result)

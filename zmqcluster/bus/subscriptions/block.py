@@ -38,7 +38,7 @@ class SubscriptionBlock:
     """The core calls these methods, in the reader's thread."""
 
     def __init__(self, attachment: BusAttachment, backlog: Backlog, on_lagged: OnLagged | None) -> None:
-        self.session = attachment
+        self.attachment = attachment
         self.portal = attachment.portal
         self.backlog = backlog
         self._on_lagged = on_lagged

@@ -72,7 +72,8 @@ class BaseSubscription(Generic[R]):
         reader.end()
         self._has_ended = True
         self._reader = None
-        return block.portal.clean_up(partial(block.session.endpoint.subscriptions.unsubscribe, block.backlog, in_hand))
+        subscriptions = block.attachment.endpoint.subscriptions
+        return block.portal.clean_up(partial(subscriptions.unsubscribe, block.backlog, in_hand))
 
     def _current_reader(self) -> R:
         reader = self._reader

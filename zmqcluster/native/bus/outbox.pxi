@@ -152,7 +152,7 @@ cdef class BaseOutbox:
     # --- the end
 
     def retire(self):
-        """Its Bus goes on with another session. This takes no lock, because it is also called in a forked child."""
+        """Its Bus goes on with another attachment. This takes no lock, because a forked child calls it too."""
         self.is_retired = True
 
     def refuse(self, error):

@@ -16,7 +16,7 @@ cdef class BasePublisher:
     ``await_with_care`` and ``on_published_after_exit``.
 
     Args:
-        lifetime: its ``current`` is the session of the Bus, or None.
+        lifetime: its ``current`` is the attachment of the Bus, or None.
         host: its ``has_exited`` says that the program is in the last handlers of ``atexit``.
         allocate: as for ``encode_payload``.
     """
@@ -111,9 +111,9 @@ cdef inline bint offer_plain_message(BaseOutbox outbox, Delivery message) except
 
 
 cdef BaseOutbox current_outbox(BasePublisher publisher):
-    """Return the outbox of the session that the Bus has now, or None."""
-    session = publisher.lifetime.current
-    cdef BaseOutbox outbox = None if session is None else session.outbox
+    """Return the outbox of the attachment that the Bus has now, or None."""
+    attachment = publisher.lifetime.current
+    cdef BaseOutbox outbox = None if attachment is None else attachment.outbox
     publisher.last_outbox[0] = outbox
     return outbox
 

@@ -13,7 +13,7 @@ cdef object FOREVER = INFINITY
 cdef class Reader:
     """What does not depend on how the reader waits. ``message_class`` is the dataclass ``Message``."""
     cdef readonly object block
-    cdef BaseOutbox outbox              # of its session. A fork retires it, which is quick to test
+    cdef BaseOutbox outbox              # of its attachment. A fork retires it, which is quick to test
     cdef object check                   # for a wait outside of the loop
     cdef BaseBacklog backlog
     cdef BaseDecoder decoder
@@ -24,7 +24,7 @@ cdef class Reader:
 
     def __init__(self, block, BaseDecoder decoder not None, message_class):
         self.block = block
-        self.outbox = <BaseOutbox?>block.session.outbox
+        self.outbox = <BaseOutbox?>block.attachment.outbox
         self.backlog = <BaseBacklog?>block.backlog
         self.check = block.portal.check
         self.decoder = decoder
@@ -48,7 +48,7 @@ cdef inline bint is_message(Reader reader, object item) noexcept:
 
 cdef object take_message(Reader reader, object wake):
     """Return a Message, a Lagged or END_OF_MESSAGES. After None, ``wake`` is called when there is one of these."""
-    if reader.outbox.is_retired and reader.block.session.is_inherited:
+    if reader.outbox.is_retired and reader.block.attachment.is_inherited:
         raise UsageError("this subscription belongs to the parent process: subscribe again after the fork")
     if reader.has_ended:
         reader.backlog.finish()         # the end of the block may wait for the message in hand

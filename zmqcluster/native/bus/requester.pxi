@@ -83,8 +83,8 @@ cdef class RequestRoute:
 
 cdef object begin_request(QuickCoroutine call):
     cdef PendingRequest request = <PendingRequest>call.argument
-    session = request.lifetime.current
-    cdef RequestRoute route = None if session is None else session.request_route
+    attachment = request.lifetime.current
+    cdef RequestRoute route = None if attachment is None else attachment.request_route
     if route is None or not route.may_skip_outbox():
         call.rest = call.owner.await_through_outbox(request, request.lifetime)
         return None

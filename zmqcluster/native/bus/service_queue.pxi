@@ -7,6 +7,8 @@
 # Invariants: a request leaves the waiting ones exactly once. At most ``concurrency`` are running.
 # Rule: a request is released only after the turn in which it has arrived, so that it does not overtake messages.
 
+from cpython.pythread cimport PyThread_get_thread_ident
+
 cdef Py_ssize_t ARGUMENT_OVERHEAD_BYTES = 48    # the memory of an argument beside its content
 cdef double DURATION_SMOOTHING = 0.25           # the weight of the latest request in the mean duration
 cdef double EXPIRY_S_MIN = 0.02                 # between two searches for expired requests
@@ -31,12 +33,16 @@ cdef class QueuedRequest:
     cdef double arrived_s
     cdef readonly double deadline_s
     cdef readonly double began_s
-    cdef public object thread           # the ident of the one that calls a plain function, for monitoring/traffic
+    cdef readonly object thread         # the ident of the one that calls a plain function, for monitoring/traffic
     cdef readonly double busy_since_s   # for the same: ``began_s``, or when the current step of a stream began
 
     def has_caller(self):
         """In any thread: return whether its caller has neither withdrawn it nor been lost."""
         return not (self.is_withdrawn or is_cancelled_or_lost(self.caller))
+
+    def begin_in_thread(self):
+        """The current thread is about to call its function."""
+        self.thread = <unsigned long>PyThread_get_thread_ident()
 
     def begin_step(self):
         self.busy_since_s = clock_s(self.caller.scheduler)
