@@ -91,7 +91,7 @@ cdef object error_of_call(Call call, str code, object detail):
     queue_length, cause, store_problem, server_class = detail[:4]
     error = refusal_of_call(call, queue_length, cause, server_class)
     if store_problem:
-        error.store_problem = store_problem
+        error.with_details(store_problem=store_problem)
     return error
 
 

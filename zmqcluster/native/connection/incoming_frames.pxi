@@ -380,7 +380,7 @@ cdef int receive_outcome(PeerConnection connection, Cursor* cursor, int kind) ex
             code = decode_value(cursor, 0)
             failure = error_of_call(call, code, decode_value(cursor, 0))
             if type(failure) is NoSuchMethod:
-                failure.node = connection.node
+                failure.with_details(node=connection.node)
             call.fail_with(failure)
     except Exception as error:
         call.fail_with(error)

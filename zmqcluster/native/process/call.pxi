@@ -392,17 +392,15 @@ cdef object timeout_error(Call call):
     cdef Process server = None if call.is_promise else find_callee(call)
     error = CallTimeout(call.server, call.timeout_s)
     if not call.is_promise:
-        error.request = brief_text(call)
-        error.circle = call.value
-        error.is_unsaved = call.is_held != 0
+        error.with_details(request=brief_text(call), circle=call.value, is_unsaved=call.is_held != 0)
         writer = call.scheduler.node_local.get(STATE_WRITER)
         if writer is not None:
-            error.store_problem = writer.problem()
+            error.with_details(store_problem=writer.problem())
     threads = call.scheduler.node_local.get(THREAD_POOL)
     if threads is not None and call.connection is None:
-        error.thread_problem = threads.problem()
+        error.with_details(thread_problem=threads.problem())
     if server is not None and type(call.server) is Pid:
-        error.server_class = code_of(server)
+        error.with_details(server_class=code_of(server))
     return error
 
 

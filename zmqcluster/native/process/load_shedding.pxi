@@ -79,10 +79,10 @@ cdef int send_overloaded(Process process, Call call, str cause, uint32_t queue_l
 cdef object refusal_of_call(Call call, object queue_length, object cause, object server_class):
     """Return the Overloaded for a call of this node. It shows no arguments: that would take too long in a flood."""
     error = Overloaded(call.server, None if call.timeout_s < 0 else call.timeout_s, queue_length, cause)
-    error.server_class = server_class
-    if call.method is not None:
-        error.request = f"{call.request[0] if call.method == '@once' else call.method}(...)"
-    return error
+    if call.method is None:
+        return error.with_details(server_class=server_class)
+    request = f"{call.request[0] if call.method == '@once' else call.method}(...)"
+    return error.with_details(server_class=server_class, request=request)
 
 
 cdef int notice_queue(Process process) except -1:

@@ -8,10 +8,8 @@ cdef list LAST_FOUND = []                           # a weak reference to the re
 
 cdef object without_node(str what):
     """Return the error for code that needs a node, and whose event loop has none."""
-    error = NotInProcess(what)
     others = [each.node for each in OPEN_SCHEDULERS if each.owner and not each.has_left and not each.loop.is_closed()]
-    error.other_node = min(others, default="")
-    return error
+    return NotInProcess(what).with_details(other_node=min(others, default=""))
 
 
 @cython.final
