@@ -234,6 +234,11 @@ class VirtualLoop(asyncio.BaseEventLoop):
 
     # --- threads and I/O
 
+    def admit_threads(self, call_soon_threadsafe: Callable[..., Any], run_in_executor: Callable[..., Any]) -> None:
+        """Replace the two methods that concern threads, for a test whose real threads share the loop."""
+        self.call_soon_threadsafe = call_soon_threadsafe  # type: ignore[assignment, method-assign]
+        self.run_in_executor = run_in_executor  # type: ignore[assignment, method-assign]
+
     def run_in_executor(self, executor: object, func: Callable[[*Ts], T], *args: *Ts) -> asyncio.Future[T]:
         """Call ``func`` at once, because a thread would change the order of events in each run."""
         future: asyncio.Future[T] = self.create_future()

@@ -35,7 +35,6 @@ ROW_BYTES = 128  # memory of a waiting row or letter beside its contents
 
 LIFE = "zc.life"  # entry of the state: which rows are its own, see stores/row_store.py
 TOO_LARGE = "one commit has at most {} bytes of rows, messages and jobs; write them in several messages"
-_convert = tuple.__new__  # Cython would call the ``__new__`` of the named tuple in its place
 
 
 class WriteSet:
@@ -280,12 +279,7 @@ class PendingRows:
         if not sent.has_writes():
             return change
         self._number += 1
-        rows = sent.for_store(self._number, self.life)
-        if type(change) is not Change:
-            return RowChange.of(change, rows)
-        with_rows = _convert(RowChange, change)
-        with_rows.rows = rows
-        return with_rows
+        return RowChange.of(change, sent.for_store(self._number, self.life))
 
     def on_saved(self) -> None:
         """The sent writes are committed: publish them to the followers of its Logs, and run the callbacks."""

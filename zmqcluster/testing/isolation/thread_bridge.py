@@ -62,8 +62,7 @@ class ThreadBridge:
     def attach(self, loop: VirtualLoop, scheduler: Scheduler, within_s: float) -> None:
         """From now on run ``loop`` during each wait, for at most ``within_s``."""
         self.schedulers.append(scheduler)
-        loop.call_soon_threadsafe = self._call_soon  # type: ignore[assignment, method-assign]
-        loop.run_in_executor = partial(_run_as_in_thread, loop)  # type: ignore[assignment, method-assign]
+        loop.admit_threads(self._call_soon, partial(_run_as_in_thread, loop))
         self._sockets = RealSockets(loop, lambda: self._waits_count > 0)
         self._within_s, self._loop = within_s, loop
 
