@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from zmqcluster.dashboard.view import NAMES_MAX, EventRow
-from zmqcluster.monitoring.recent_events import OVERLOAD, OVERLOAD_GAP_MS, RecentEvent
+from zmqcluster.monitoring.recent_events import OVERLOAD, OVERLOAD_GAP_MS, Event
 from zmqcluster.monitoring.text_table import listed
 from zmqcluster.runtime.overload import REASONS, describe_overload
 
@@ -33,7 +33,7 @@ class MergedEvents:
         self._events: deque[EventRow] = deque()
         self._by_subject: dict[tuple[str, ...], list[EventRow]] = {}
 
-    def add(self, node: str, event: RecentEvent) -> None:
+    def add(self, node: str, event: Event) -> None:
         if event.kind == "loop.stalled":  # the node itself knows for how long, and where: others have guessed
             self._drop_guesses(event)
         if is_overload := event.kind.startswith(OVERLOAD):
@@ -68,20 +68,20 @@ class MergedEvents:
         """Return the events of overload after ``clock_ms``."""
         return [event for event in self._events if event.kind.startswith(OVERLOAD) and event.clock_ms >= clock_ms]
 
-    def _add_refusal(self, known: EventRow, node: str, event: RecentEvent) -> None:
+    def _add_refusal(self, known: EventRow, node: str, event: Event) -> None:
         """A refused node tries again for as long as it runs. It has one event, at the time of its last try."""
         known.clock_ms = max(known.clock_ms, event.clock_ms)
         known.times += 1
         if node not in known.by:
             known.by.append(node)
 
-    def _drop_earlier_count(self, node: str, event: RecentEvent) -> None:
+    def _drop_earlier_count(self, node: str, event: Event) -> None:
         """Each node has its own event of an overload, whose count includes that of the event before."""
         for known in list(self._by_subject.get(_subject(event), ())):
             if known.by == [node] and abs(event.clock_ms - known.clock_ms) < OVERLOAD_GAP_MS:
                 self._forget(known)
 
-    def _drop_guesses(self, event: RecentEvent) -> None:
+    def _drop_guesses(self, event: Event) -> None:
         guesses = self.since(event.clock_ms - BLOCKED_MS, "node.stalled")
         for guess in guesses:
             if guess.about == event.about:
@@ -158,7 +158,7 @@ def _add_line(known: EventRow, node: str, text: str) -> None:
     known.text = "\n".join([f"starts {sum(counts):,} workers of lost nodes on {where}", *lines])
 
 
-def _subject(event: RecentEvent | EventRow) -> tuple[str, ...]:
+def _subject(event: Event | EventRow) -> tuple[str, ...]:
     """What two reports of one change have in common. Each node moves children of its own."""
     if event.kind.startswith("supervisor.") and event.kind != TAKEN:
         return event.kind, event.about, event.text

@@ -37,7 +37,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.monitoring.child_search import ChildPlace, find_children
 from zmqcluster.monitoring.connection_diagnosis import Diagnosis, diagnose
 from zmqcluster.monitoring.node_overview import Overview, PeerOverview, children_counts, overview
-from zmqcluster.monitoring.recent_events import RECENT_EVENTS, RecentEvent, RecentEvents
+from zmqcluster.monitoring.recent_events import RECENT_EVENTS, Event, RecentEvents
 from zmqcluster.monitoring.supervision_tree import Branch, label_text, tree, tree_with_pauses
 from zmqcluster.monitoring.voters_diagnosis import voter_problems
 from zmqcluster.monitoring.worker_counts import listed_pids
@@ -56,6 +56,7 @@ __all__ = [
     "CallInfo",
     "ChildPlace",
     "Diagnosis",
+    "Event",
     "Inspector",
     "NodeInfo",
     "NodeReport",
@@ -65,7 +66,6 @@ __all__ = [
     "Peer",
     "PeerOverview",
     "ProcessInfo",
-    "RecentEvent",
     "RegistryInfo",
     "ask_about_workers",
     "ask_for_arguments",
@@ -205,7 +205,7 @@ class NodeReport:
     children: dict[str, int]
     queues: tuple[ProcessInfo, ...]
     calls: tuple[CallInfo, ...]
-    events: tuple[RecentEvent, ...]
+    events: tuple[Event, ...]
 
 
 def node() -> NodeInfo:

@@ -27,7 +27,7 @@ from zmqcluster.runtime.node_identity import is_command_name
 from zmqcluster.runtime.overload import REASONS, describe_overload
 from zmqcluster.shown_text import encodable
 
-__all__ = ["OVERLOAD", "OVERLOAD_GAP_MS", "RECENT_EVENTS", "RecentEvent", "RecentEvents"]
+__all__ = ["OVERLOAD", "OVERLOAD_GAP_MS", "RECENT_EVENTS", "Event", "RecentEvents"]
 
 EVENTS_MAX = 500
 ABOUT_CHARS_MAX, TEXT_CHARS_MAX, DETAIL_CHARS_MAX = 200, 1_000, 4_000
@@ -53,7 +53,7 @@ Fields = Mapping[str, Any]
 
 @message(tag="inspect.event")
 @frozen
-class RecentEvent:
+class Event:
     """Something that happened at ``clock_ms``: ``text`` continues a sentence that begins with ``about``.
 
     ``kind`` is the telemetry event without its prefix, ``detail`` a stack or nothing. ``number`` grows on each node.
@@ -69,7 +69,7 @@ class RecentEvent:
 
 
 class EventFormat(NamedTuple):
-    """How the fields of a telemetry event become the parts of a ``RecentEvent``."""
+    """How the fields of a telemetry event become the parts of an ``Event``."""
 
     level: Level
     about: Callable[[Fields], object]
@@ -190,11 +190,11 @@ class RecentEvents:
     def __init__(self, name: str, *, shows_values: bool = False) -> None:
         self._name = name
         self._shows_values = shows_values
-        self._crashes: dict[tuple[str, str], RecentEvent] = {}  # of durable servers, by kind and key; the oldest first
-        self._events: deque[RecentEvent] = deque(maxlen=EVENTS_MAX)
+        self._crashes: dict[tuple[str, str], Event] = {}  # of durable servers, by kind and key; the oldest first
+        self._events: deque[Event] = deque(maxlen=EVENTS_MAX)
         self._number = 0
         self._full_ms = -FULL_MS  # time of the last event of a full mailbox
-        self._overloads: dict[tuple[str, str], tuple[RecentEvent, int]] = {}  # the last event and its count
+        self._overloads: dict[tuple[str, str], tuple[Event, int]] = {}  # the last event and its count
 
     def attach(self) -> None:
         self.detach()  # an earlier incarnation of the node, which has crashed in a simulation
@@ -205,11 +205,11 @@ class RecentEvents:
         for kind in FORMATS:
             telemetry.detach(f"{PREFIX}recent {self._name}", f"{PREFIX}{kind}")
 
-    def since(self, number: int) -> list[RecentEvent]:
+    def since(self, number: int) -> list[Event]:
         """Return the events after the one with this ``number``, the oldest first."""
         return [event for event in self._events if event.number > number]
 
-    def last_crash(self, worker: tuple[str, str]) -> RecentEvent | None:
+    def last_crash(self, worker: tuple[str, str]) -> Event | None:
         """Return the last crash of the durable server with this kind and key, or of one of its jobs."""
         return self._crashes.get(worker)
 
@@ -267,7 +267,7 @@ class RecentEvents:
     def _append(self, now_ms: int, kind: str, form: EventFormat, fields: Fields) -> None:
         self._number += 1
         self._events.append(
-            RecentEvent(
+            Event(
                 self._number,
                 now_ms,
                 kind,

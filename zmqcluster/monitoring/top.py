@@ -17,7 +17,7 @@ from zmqcluster.errors import NoProcessError
 from zmqcluster.ids import NodeName
 from zmqcluster.monitoring import inspect
 from zmqcluster.monitoring.hidden_node import connect_to, full_name_of, run_hidden_node
-from zmqcluster.monitoring.inspect import Branch, NodeInfo, Order, OverloadInfo, ProcessInfo, RecentEvent
+from zmqcluster.monitoring.inspect import Branch, Event, NodeInfo, Order, OverloadInfo, ProcessInfo
 from zmqcluster.monitoring.text_table import columns, listed, size
 from zmqcluster.monitoring.top_traffic import traffic_lines
 from zmqcluster.monitoring.traffic.collect import traffic_at
@@ -71,7 +71,7 @@ class NodeSnapshot(NamedTuple):
     node: NodeInfo
     trees: Sequence[Branch]
     processes: Sequence[ProcessInfo]
-    events: Sequence[RecentEvent] = ()  # the oldest first
+    events: Sequence[Event] = ()  # the oldest first
     overload: Sequence[OverloadInfo] = ()  # the largest count first
     kinds: Sequence[KindCounts] = ()
     work: Sequence[Fields] = ()  # of each kind in the whole cluster: see open_work/answers.py
@@ -161,7 +161,7 @@ def screen(
     node: NodeInfo,
     trees: Sequence[Branch],
     processes: Sequence[ProcessInfo],
-    events: Sequence[RecentEvent] = (),
+    events: Sequence[Event] = (),
     overload: Sequence[OverloadInfo] = (),
     kinds: Sequence[KindCounts] = (),
     work: Sequence[Fields] = (),
@@ -180,7 +180,7 @@ def screen(
 
 def summary(
     node: NodeInfo,
-    events: Sequence[RecentEvent] = (),
+    events: Sequence[Event] = (),
     overload: Sequence[OverloadInfo] = (),
     kinds: Sequence[KindCounts] = (),
     work: Sequence[Fields] = (),

@@ -18,7 +18,7 @@ from typing import NamedTuple, Protocol, runtime_checkable
 from zmqcluster.stores.row_store import Entries, Page, RowStore
 from zmqcluster.stores.store import Saved
 
-__all__ = ["Hit", "IndexRange", "IndexRepair", "IndexStore", "IndexedState"]
+__all__ = ["Hit", "IndexRange", "IndexStore", "IndexedState", "Repair"]
 
 
 class IndexRange(NamedTuple):
@@ -49,7 +49,7 @@ class IndexedState(NamedTuple):
     entries: Entries
 
 
-class IndexRepair(NamedTuple):
+class Repair(NamedTuple):
     """Entries to write for the server ``name``, if its state still has this revision; 0 stands for no row."""
 
     name: str
@@ -78,7 +78,7 @@ class IndexStore(RowStore, Protocol):
         ...
 
     async def write_catalog(
-        self, kind: str, old: str | None, new: str | None, repairs: Sequence[IndexRepair] = ()
+        self, kind: str, old: str | None, new: str | None, repairs: Sequence[Repair] = ()
     ) -> list[bool] | None:
         """Replace the catalog and apply the repairs in one commit; return which were applied.
 

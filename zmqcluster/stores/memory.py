@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Sequence
 from itertools import compress
 
-from zmqcluster.stores.index_store import Hit, IndexedState, IndexRange, IndexRepair
+from zmqcluster.stores.index_store import Hit, IndexedState, IndexRange, Repair
 from zmqcluster.stores.memory_tables import EntryTable, MailTable, RowTable, page_of
 from zmqcluster.stores.row_store import InboxRange, IndexedChange, Letter, Page, RowChange, RowRange, Stage, StoredRow
 from zmqcluster.stores.sql_rows import FORGET_STEP, TOMBSTONE_MS
@@ -142,7 +142,7 @@ class MemoryStore:
         return {kind: text for kind, text in self.entry_table.catalogs.items() if kinds is None or kind in kinds}
 
     async def write_catalog(
-        self, kind: str, old: str | None, new: str | None, repairs: Sequence[IndexRepair] = ()
+        self, kind: str, old: str | None, new: str | None, repairs: Sequence[Repair] = ()
     ) -> list[bool] | None:
         await asyncio.sleep(self._delay_s)
         table = self.entry_table

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from functools import wraps
 
-from zmqcluster.stores.index_store import Hit, IndexedState, IndexRange, IndexRepair, IndexStore
+from zmqcluster.stores.index_store import Hit, IndexedState, IndexRange, IndexStore, Repair
 from zmqcluster.stores.row_store import (
     PAGE_BYTES_MAX,
     Entries,
@@ -200,7 +200,7 @@ class IndexStoreContract(ContractBase):
         assert await store.write_catalog(KIND, FIRST, SECOND) is None
         assert await store.write_catalog(KIND, None, FIRST) == await store.write_catalog("funds", None, SECOND) == []
         for old, new in [(None, SECOND), (None, None), (SECOND, SECOND), (SECOND, None)]:
-            assert await store.write_catalog(KIND, old, new, [IndexRepair(KEY.name, 0, at(b"k"))]) is None
+            assert await store.write_catalog(KIND, old, new, [Repair(KEY.name, 0, at(b"k"))]) is None
         assert await hits(store) == []
         assert await store.catalogs() == {KIND: FIRST, "funds": SECOND}
         assert (await store.catalogs([KIND, "other"]), await store.catalogs([])) == ({KIND: FIRST}, {})
@@ -234,11 +234,11 @@ class IndexStoreContract(ContractBase):
         saved, outdated = await store.load([KEY, OTHER_KEY])
         await save(store, change("a", 0, b"later", OTHER_KEY))
         repairs = [
-            IndexRepair(OTHER_KEY.name, outdated.revision, at()),
-            IndexRepair(KEY.name, saved.revision, at(b"new")),
+            Repair(OTHER_KEY.name, outdated.revision, at()),
+            Repair(KEY.name, saved.revision, at(b"new")),
         ]
         assert await store.write_catalog(KIND, None, FIRST, repairs) == [False, True]
-        repairs = [IndexRepair(KEY.name, 0, at()), IndexRepair("missing", saved.revision, at(b"k"))]
+        repairs = [Repair(KEY.name, 0, at()), Repair("missing", saved.revision, at(b"k"))]
         assert await store.write_catalog(KIND, FIRST, FIRST, repairs) == [False, False]
         assert await hits(store) == [(b"new", KEY.name), (b"old", OTHER_KEY.name)]
         assert await load(store) == saved
@@ -251,7 +251,7 @@ class IndexStoreContract(ContractBase):
         for number in range(RACES_COUNT):
             key = Key(KIND, str(number))
             await save(store, indexed(at(b"old"), key))
-            repair = IndexRepair(key.name, (await load(store, key)).revision, at(b"repaired"))
+            repair = Repair(key.name, (await load(store, key)).revision, at(b"repaired"))
             later = indexed(at(b"new"), key) if number % 2 else change("a", 0, None, key)
             requests = [save(store, later), other.write_catalog(KIND, FIRST, FIRST, [repair])]
             await asyncio.gather(*(requests if number % 4 < 2 else requests[::-1]))
@@ -274,8 +274,8 @@ class IndexStoreContract(ContractBase):
     async def test_entries_without_a_state_are_orphans(self, store: IndexStore) -> None:
         names = [f"{number:04}" for number in range(LISTED_COUNT)]
         await save(store, indexed(at(b"k")))
-        await store.write_catalog(KIND, None, FIRST, [IndexRepair(name, 0, at(b"a", b"b")) for name in names])
+        await store.write_catalog(KIND, None, FIRST, [Repair(name, 0, at(b"a", b"b")) for name in names])
         assert sorted(await all_of(store.orphans(KIND))) == names
         assert (await store.read_index(WHOLE))[1].items[0].saved.state is None
-        await store.write_catalog(KIND, FIRST, FIRST, [IndexRepair(name, 0, at()) for name in names])
+        await store.write_catalog(KIND, FIRST, FIRST, [Repair(name, 0, at()) for name in names])
         assert (await all_of(store.orphans(KIND)), await hits(store)) == ([], [(b"k", KEY.name)])

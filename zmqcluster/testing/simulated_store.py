@@ -18,7 +18,7 @@ from typing import Any, Literal, NoReturn, TypeVar, get_args
 
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.runtime.process import is_duration
-from zmqcluster.stores.index_store import Hit, IndexedState, IndexRange, IndexRepair
+from zmqcluster.stores.index_store import Hit, IndexedState, IndexRange, Repair
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowChange, RowRange, Stage, StoredRow
 from zmqcluster.stores.store import Change, Key, Saved
@@ -239,7 +239,7 @@ class SimulatedStore(MemoryStore):
         return {}
 
     async def write_catalog(
-        self, kind: str, old: str | None, new: str | None, repairs: Sequence[IndexRepair] = ()
+        self, kind: str, old: str | None, new: str | None, repairs: Sequence[Repair] = ()
     ) -> list[bool] | None:
         return await self._request(partial(super().write_catalog, kind, old, new, repairs))
 

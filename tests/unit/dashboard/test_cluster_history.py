@@ -11,7 +11,7 @@ import pytest
 from zmqcluster.dashboard.cluster_history import GONE_MS, ClusterHistory
 from zmqcluster.dashboard.view import Sentence
 from zmqcluster.monitoring.inspect import CallInfo, NodeReport, Overview, PeerOverview, ProcessInfo
-from zmqcluster.monitoring.recent_events import RecentEvent
+from zmqcluster.monitoring.recent_events import Event
 from zmqcluster.native.ids import Pid
 
 NAMES = ["a@10.0.0.1", "b@10.0.0.2", "c@10.0.0.3"]
@@ -25,7 +25,7 @@ def report(
     workers: int = 4,
     queues: Sequence[ProcessInfo] = (),
     calls: Sequence[CallInfo] = (),
-    events: Sequence[RecentEvent] = (),
+    events: Sequence[Event] = (),
     incarnation: int = 1,
 ) -> NodeReport:
     connected = tuple(PeerOverview(peer, "visible", "up", 1) for peer in peers if peer != name)
@@ -108,9 +108,9 @@ def test_the_workers_of_a_frozen_node_count_once(history: ClusterHistory) -> Non
 
 def test_a_node_that_was_frozen_and_woke_up_did_not_go_down(history: ClusterHistory) -> None:
     """It takes the others for dead when it wakes up, because it has heard nothing from them."""
-    lost = RecentEvent(1, 8_000, "node.down", "bad", NAMES[2], "went down: its heartbeats stopped")
+    lost = Event(1, 8_000, "node.down", "bad", NAMES[2], "went down: its heartbeats stopped")
     broke = "went down: its process ended, or the connection broke"
-    others = [RecentEvent(1 + number, 9_000, "node.down", "bad", name, broke) for number, name in enumerate(NAMES[:2])]
+    others = [Event(1 + number, 9_000, "node.down", "bad", name, broke) for number, name in enumerate(NAMES[:2])]
     for incarnation in (1_000 << 8, 8_500 << 8):  # still the same process, or started again
         reports = {name: report(name, events=[lost], incarnation=1) for name in NAMES[:2]}
         add(history, 10_000, {**reports, NAMES[2]: report(NAMES[2], events=others, incarnation=incarnation)})
@@ -134,7 +134,7 @@ def test_a_loop_that_was_blocked_for_a_moment_is_no_sentence(history: ClusterHis
 
 
 def test_a_node_that_was_lost_before_anybody_looked(history: ClusterHistory) -> None:
-    lost = RecentEvent(1, 1_000, "node.down", "bad", NAMES[2], "went down: its process ended")
+    lost = Event(1, 1_000, "node.down", "bad", NAMES[2], "went down: its process ended")
     for clock_ms in (11_000, 12_000):
         add(history, clock_ms, {name: report(name, NAMES[:2], events=[lost]) for name in NAMES[:2]})
     assert summary(history) == ["c went down 11 s ago. 8 workers run on the other 2. Its process ended."]
@@ -142,7 +142,7 @@ def test_a_node_that_was_lost_before_anybody_looked(history: ClusterHistory) -> 
 
 def test_a_node_that_left_gracefully_is_no_problem(history: ClusterHistory) -> None:
     add(history, 1_000, {name: report(name) for name in NAMES})
-    left = RecentEvent(1, 1_500, "node.down", "good", NAMES[2], "left")
+    left = Event(1, 1_500, "node.down", "good", NAMES[2], "left")
     add(history, 2_000, {name: report(name, NAMES[:2], events=[left]) for name in NAMES[:2]})
     assert summary(history) == ["All is well: 2 nodes see each other, 8 workers run."]
     (event,) = history.view().events
@@ -169,8 +169,8 @@ def test_a_mailbox_that_grows_and_a_node_that_does_not_answer(history: ClusterHi
 
 
 def test_a_blocked_loop_is_one_event_whoever_noticed_it(history: ClusterHistory) -> None:
-    guess = RecentEvent(1, 1_000, "node.stalled", "look", NAMES[1], "has had its event loop blocked for 300 ms")
-    known = RecentEvent(1, 3_000, "loop.stalled", "look", NAMES[1], "had its event loop blocked for 2.1 s", "File ...")
+    guess = Event(1, 1_000, "node.stalled", "look", NAMES[1], "has had its event loop blocked for 300 ms")
+    known = Event(1, 3_000, "loop.stalled", "look", NAMES[1], "had its event loop blocked for 2.1 s", "File ...")
     add(history, 2_000, {name: report(name, events=[guess] if name != NAMES[1] else []) for name in NAMES})
     assert history.view().events[0].by == [NAMES[0], NAMES[2]]
     add(history, 4_000, {name: report(name, events=[known] if name == NAMES[1] else []) for name in NAMES})
@@ -218,7 +218,7 @@ def test_a_node_that_only_others_see_is_not_shown_as_down(history: ClusterHistor
 
 
 def test_a_node_that_was_lost_and_is_seen_again_is_not_down(history: ClusterHistory) -> None:
-    lost = RecentEvent(1, 1_000, "node.down", "bad", NAMES[2], "went down: its process ended")
+    lost = Event(1, 1_000, "node.down", "bad", NAMES[2], "went down: its process ended")
     add(history, 11_000, {name: report(name, events=[lost]) for name in NAMES[:2]})
     assert summary(history) == ["All is well: 2 nodes see each other, 8 workers run."]
 
@@ -233,9 +233,9 @@ def test_many_lost_nodes_are_one_sentence(history: ClusterHistory) -> None:
 
 def test_a_node_that_starts_again_under_its_name_reports_all_its_events(history: ClusterHistory) -> None:
     node, number = NAMES[0], 2
-    old = RecentEvent(number, 900, "node.refused", "bad", "old", "was refused")
+    old = Event(number, 900, "node.refused", "bad", "old", "was refused")
     add(history, 1_000, {node: report(node, [], events=[old])})
-    events = [RecentEvent(each, 20_000, "node.refused", "bad", f"new{each}", "was refused") for each in (1, 2, 3)]
+    events = [Event(each, 20_000, "node.refused", "bad", f"new{each}", "was refused") for each in (1, 2, 3)]
     for incarnation in (1, 2, 2):
         since = history.last_event(node)
         new = [event for event in events if event.number > since and incarnation == 2]
@@ -245,8 +245,8 @@ def test_a_node_that_starts_again_under_its_name_reports_all_its_events(history:
 
 def test_clocks_that_differ_are_reported_and_change_no_event(history: ClusterHistory) -> None:
     up = [
-        RecentEvent(1, 1_000, "node.up", "good", "d@10.0.0.4", "is up"),
-        RecentEvent(2, 41_000, "node.up", "good", "d@10.0.0.4", ""),
+        Event(1, 1_000, "node.up", "good", "d@10.0.0.4", "is up"),
+        Event(2, 41_000, "node.up", "good", "d@10.0.0.4", ""),
     ]
     ahead = [replace(event, clock_ms=event.clock_ms + 60_000) for event in up]
     here, there = (report(name, NAMES[:2], events=events) for name, events in zip(NAMES, (up, ahead), strict=False))
@@ -265,7 +265,7 @@ def test_clocks_that_differ_are_reported_and_change_no_event(history: ClusterHis
 def test_the_children_that_many_nodes_start_are_one_event_with_a_line_for_each(history: ClusterHistory) -> None:
     reports = {}
     for name in NAMES[:2]:
-        taken = RecentEvent(1, 1_000, "supervisor.taken", "look", "donors", f"starts 7 workers of {NAMES[2]} on {name}")
+        taken = Event(1, 1_000, "supervisor.taken", "look", "donors", f"starts 7 workers of {NAMES[2]} on {name}")
         reports[name] = report(name, NAMES[:2], events=[taken])
     add(history, 2_000, reports)
     (event,) = history.view().events
@@ -276,9 +276,9 @@ def test_the_children_that_many_nodes_start_are_one_event_with_a_line_for_each(h
     ]
 
 
-def refused(number: int, clock_ms: int, count: int, reason: str = "call_refused") -> RecentEvent:
+def refused(number: int, clock_ms: int, count: int, reason: str = "call_refused") -> Event:
     text = f"had {count:,} calls refused, too many were waiting"
-    return RecentEvent(number, clock_ms, f"overload.{reason}", "bad", "Bank", text, "Call less often.")
+    return Event(number, clock_ms, f"overload.{reason}", "bad", "Bank", text, "Call less often.")
 
 
 def test_an_overload_is_one_sentence_with_the_sum_of_all_nodes_until_it_has_ended(history: ClusterHistory) -> None:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from zmqcluster.dashboard.merged_events import EVENTS_MAX, SAME_MS, MergedEvents, join_nodes
-from zmqcluster.monitoring.recent_events import RecentEvent
+from zmqcluster.monitoring.recent_events import Event
 
 
-def up(about: str, clock_ms: int = 1_000) -> RecentEvent:
-    return RecentEvent(1, clock_ms, "node.up", "good", about, "is up")
+def up(about: str, clock_ms: int = 1_000) -> Event:
+    return Event(1, clock_ms, "node.up", "good", about, "is up")
 
 
 def test_the_oldest_event_is_forgotten_and_can_be_reported_again() -> None:
@@ -31,8 +31,8 @@ def test_a_repetition_is_counted_and_a_later_one_is_another_event() -> None:
 def test_one_refusal_is_one_event_however_often_and_of_however_many_nodes() -> None:
     events = MergedEvents()
     for number in range(9):
-        events.add("a", RecentEvent(1, number * 60_000, "node.refused", "bad", f"n{number % 3}", "was refused: cookie"))
-    events.add("a", RecentEvent(1, 0, "node.refused", "bad", "n0", "was refused: too old"))
+        events.add("a", Event(1, number * 60_000, "node.refused", "bad", f"n{number % 3}", "was refused: cookie"))
+    events.add("a", Event(1, 0, "node.refused", "bad", "n0", "was refused: too old"))
     repeated, other = join_nodes(events.newest())
     assert (repeated.about, repeated.clock_ms, repeated.times) == ("n0, n1 and n2", 480_000, 3)
     assert other.text == "was refused: too old"
@@ -41,7 +41,7 @@ def test_one_refusal_is_one_event_however_often_and_of_however_many_nodes() -> N
 def test_an_overload_on_many_nodes_is_one_event_with_their_sum() -> None:
     events = MergedEvents()
     for node in "abc":
-        events.add(node, RecentEvent(1, 1_000, "overload.message_invalid", "look", "plant", "had 400 messages"))
+        events.add(node, Event(1, 1_000, "overload.message_invalid", "look", "plant", "had 400 messages"))
     (event,) = join_nodes(events.newest())
     assert event.text.startswith("had 1,200 ")
     assert event.by == ["a", "b", "c"]
@@ -63,9 +63,9 @@ def test_nodes_that_hang_together_are_one_event_with_their_stacks() -> None:
     events = MergedEvents()
     for name in "ab":
         events.add(
-            name, RecentEvent(1, 1_000, "loop.stalled", "look", name, "had its event loop blocked for 0.3 s", "File x")
+            name, Event(1, 1_000, "loop.stalled", "look", name, "had its event loop blocked for 0.3 s", "File x")
         )
-    events.add("b", RecentEvent(2, 2_000, "node.stalled", "look", "c", "has had its event loop blocked for 300 ms"))
+    events.add("b", Event(2, 2_000, "node.stalled", "look", "c", "has had its event loop blocked for 300 ms"))
     (event,) = join_nodes(events.newest())
     assert event.about == "a, b and c"
     assert event.detail.splitlines()[:3] == [

@@ -7,7 +7,7 @@ from dataclasses import replace
 import zmqcluster as zc
 from tests.support.command_line.inspected_node import NODE, PROCESS
 from zmqcluster.core import Gap
-from zmqcluster.monitoring.inspect import Branch, Peer, RecentEvent, RegistryInfo
+from zmqcluster.monitoring.inspect import Branch, Event, Peer, RegistryInfo
 from zmqcluster.monitoring.top import screen
 
 
@@ -57,7 +57,7 @@ def test_screen_shortens_long_labels() -> None:
 
 
 def test_screen_shows_the_last_events_of_the_node() -> None:
-    events = [RecentEvent(number, 0, "node.up", "good", "b@h:2", f"is up {number}\ntrace") for number in range(9)]
+    events = [Event(number, 0, "node.up", "good", "b@h:2", f"is up {number}\ntrace") for number in range(9)]
     lines = list(screen(NODE, [], [PROCESS], events))
     assert [line[10:] for line in lines[1:6]] == [f" b@h:2 is up {number}" for number in range(4, 9)]
 

@@ -14,7 +14,7 @@ from tests.support.postgres_server import WITHIN_S, new_database, new_role, pgbo
 from tests.support.running import until
 from tests.support.stores.released_schema import OF_0_1, OF_0_2
 from tests.unit.stores.test_postgres_stages import ask
-from zmqcluster.stores.index_store import IndexRange, IndexRepair
+from zmqcluster.stores.index_store import IndexRange, Repair
 from zmqcluster.stores.postgres import PostgresStore, index_queries, indexes
 from zmqcluster.stores.postgres import store as postgres_store
 from zmqcluster.stores.postgres.backup import read_rows, restore_rows
@@ -45,7 +45,7 @@ def save(*changes: Change) -> Request:
     return lambda store: store.save(list(changes))
 
 
-def repair(*repairs: IndexRepair) -> Request:
+def repair(*repairs: Repair) -> Request:
     return lambda store: store.write_catalog("k", None, None, repairs)
 
 
@@ -84,7 +84,7 @@ def overlap(url: str, first: Request, second: Request, *, waits: bool = True, is
 
 @pytest.mark.parametrize("state", [b"s", None], ids=["change", "tombstone"])
 @pytest.mark.parametrize(
-    "first", [repair(IndexRepair("a", 2, GATED)), save(change("a", GATED))], ids=["repair", "commit"]
+    "first", [repair(Repair("a", 2, GATED)), save(change("a", GATED))], ids=["repair", "commit"]
 )
 def test_a_commit_replaces_the_entries_that_it_has_waited_for(url: str, first: Request, state: bytes | None) -> None:
     assert overlap(url, first, save(change("a", SECOND, state))) == [[True], [True]]
@@ -93,21 +93,21 @@ def test_a_commit_replaces_the_entries_that_it_has_waited_for(url: str, first: R
 
 def test_a_commit_replaces_entries_from_between_its_snapshot_and_its_lock(url: str) -> None:
     sql(url, "CREATE TRIGGER gate BEFORE INSERT ON zmqcluster_state FOR EACH ROW EXECUTE FUNCTION gate()")
-    between = repair(IndexRepair("a", 2, {"i": {b"between": b"{}"}}))
+    between = repair(Repair("a", 2, {"i": {b"between": b"{}"}}))
     assert overlap(url, save(change("a", SECOND)), between, waits=False) == [[True], [True]]
     assert ask(url, found) == [(b"second", "a")]
 
 
 def test_a_repair_skips_a_locked_state(url: str) -> None:
-    repairs = repair(IndexRepair("a", 2, SECOND), IndexRepair("a", 0, SECOND), IndexRepair("b", 0, SECOND))
+    repairs = repair(Repair("a", 2, SECOND), Repair("a", 0, SECOND), Repair("b", 0, SECOND))
     assert overlap(url, save(change("a", GATED)), repairs, waits=False) == [[True], [False, False, True]]
     assert ask(url, found) == [(b"first", "a"), (b"second", "b")]
     assert sql(url, "SELECT name FROM zmqcluster_state") == [("a",)]
 
 
 def test_a_first_commit_wins_against_the_repair_of_a_missing_state(url: str) -> None:
-    assert overlap(url, save(change("b", GATED)), repair(IndexRepair("b", 0, {"i": {}}))) == [[True], [False]]
-    assert overlap(url, repair(IndexRepair("c", 0, GATED)), save(change("c", SECOND))) == [[True], [True]]
+    assert overlap(url, save(change("b", GATED)), repair(Repair("b", 0, {"i": {}}))) == [[True], [False]]
+    assert overlap(url, repair(Repair("c", 0, GATED)), save(change("c", SECOND))) == [[True], [True]]
     assert ask(url, found) == [(b"first", "b"), (b"old", "a"), (b"second", "c")]
 
 
@@ -118,14 +118,14 @@ def test_of_two_overlapping_swaps_one_holds(url: str, old: str | None) -> None:
         assert overlap(
             url,
             lambda store: store.write_catalog("k", old, "gate"),
-            lambda store, new=new: store.write_catalog("k", old, new, [IndexRepair("a", 2, SECOND)]),
+            lambda store, new=new: store.write_catalog("k", old, new, [Repair("a", 2, SECOND)]),
         ) == [[], None]
         assert ask(url, lambda store: store.write_catalog("k", "gate", None)) == []
     assert ask(url, found) == [(b"old", "a")] and ask(url, PostgresStore.catalogs) == {}
 
 
 @pytest.mark.parametrize(
-    "slow", [repair(IndexRepair("a", 2, GATED)), lambda store: store.count_index(ALL)], ids=["backfill", "count"]
+    "slow", [repair(Repair("a", 2, GATED)), lambda store: store.count_index(ALL)], ids=["backfill", "count"]
 )
 def test_commits_and_finds_pass_a_slow_request(url: str, slow: Request, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(index_queries, "COUNT", f"{index_queries.COUNT}, pg_advisory_xact_lock(1)")
@@ -156,7 +156,7 @@ def test_any_name_is_found_repaired_and_restored(setup: str, monkeypatch: pytest
 
     async def write(store: PostgresStore) -> None:
         await store.save([change(name, GATED) for name in names])
-        repairs = [IndexRepair(name, 2, SECOND) for name in names]
+        repairs = [Repair(name, 2, SECOND) for name in names]
         assert all(await store.write_catalog("k", None, "é", repairs) or [False])
 
     async def check(store: PostgresStore) -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.postgres_server import new_database, sql
 from tests.unit.stores.test_postgres_indexes import change
-from zmqcluster.stores.index_store import IndexRange, IndexRepair
+from zmqcluster.stores.index_store import IndexRange, Repair
 from zmqcluster.stores.postgres import PostgresStore, short_inboxes
 from zmqcluster.stores.postgres import store as postgres_store
 from zmqcluster.stores.postgres.client import PostgresClient
@@ -75,7 +75,7 @@ async def pages_read(store: CountingStore) -> dict[str, int]:
     middle = IndexRange("k", "i", b"same", b"same\0", 4, after=(b"same", "other 3"))
     requests = {
         "move an entry": store.save([change("moved", {"i": {b"%d" % store.number: b""}})]),
-        "repair": store.write_catalog("k", None, None, [IndexRepair("other 7", 1, {"i": {b"same": b""}})]),
+        "repair": store.write_catalog("k", None, None, [Repair("other 7", 1, {"i": {b"same": b""}})]),
         "find": store.read_index(middle._replace(after=None)),
         "find after": store.read_index(middle),
         "find before": store.read_index(middle._replace(is_reversed=True)),

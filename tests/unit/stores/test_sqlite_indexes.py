@@ -14,7 +14,7 @@ import pytest
 
 from tests.unit.stores.test_sqlite_files import OLD_TABLES, elsewhere
 from tests.unit.stores.test_sqlite_rows import using
-from zmqcluster.stores.index_store import IndexRepair
+from zmqcluster.stores.index_store import Repair
 from zmqcluster.stores.sqlite import SqliteStore
 from zmqcluster.stores.sqlite import file as sqlite_file
 from zmqcluster.stores.sqlite import store as sqlite_store
@@ -32,7 +32,7 @@ async def steps_among(count: int, store: SqliteStore, *, is_analyzed: bool) -> d
         store._reader().execute("ANALYZE")
     middle = keys[count // 2]
     page = WHOLE._replace(start=b"k", end=b"k\0", count_max=9, after=(b"k", middle.name))
-    repair = IndexRepair(middle.name, (await load(store, middle)).revision, at(b"z"))
+    repair = Repair(middle.name, (await load(store, middle)).revision, at(b"z"))
     requests: dict[str, Awaitable[object]] = {
         "first page": store.read_index(page._replace(after=None)),
         "later page": store.read_index(page),
@@ -173,7 +173,7 @@ def test_names_with_nul_are_paged_repaired_and_forgotten(tmp_path: Path, encodin
         found = (await store.scan_states(KIND, "", 9)).items
         assert [each.saved.state for each in found] == [name.encode() * 1_000 for name in names]
         assert await store.load_indexed(KIND, names) == found
-        repairs = [IndexRepair("a\0", found[2].saved.revision, at())]
+        repairs = [Repair("a\0", found[2].saved.revision, at())]
         assert await store.write_catalog(KIND, None, FIRST, repairs) == [True]
         await store.save([change("a", 0, None, Key(KIND, "a\0b"))])
         store._reader().execute("DELETE FROM zmqcluster_state")
@@ -207,7 +207,7 @@ def test_view_leaves_out_incomplete_and_built_in_indexes(tmp_path: Path) -> None
     entries = at(b"k", columns=columns.encode()) | at(b"k", index_name="by_age") | at(b"k", index_name="zc.jobs")
     catalog = json.dumps({"indexes": {"by_city": {"status": "complete"}, "by_age": {"status": "building"}}})
     using(
-        tmp_path / "s.db", lambda store: store.write_catalog(KIND, None, catalog, [IndexRepair(KEY.name, 0, entries)])
+        tmp_path / "s.db", lambda store: store.write_catalog(KIND, None, catalog, [Repair(KEY.name, 0, entries)])
     )
     with closing(sqlite3.connect(tmp_path / "s.db")) as database:
         assert database.execute("SELECT * FROM zmqcluster_index").fetchall() == [(KIND, "by_city", KEY.name, columns)]

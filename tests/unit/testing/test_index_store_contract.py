@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from zmqcluster.stores.index_store import IndexRange, IndexRepair
+from zmqcluster.stores.index_store import IndexRange, Repair
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.row_store import IndexedChange, RowStore
 from zmqcluster.stores.store import Change, Key
@@ -53,7 +53,7 @@ class PlantedStore(MemoryStore):
             wanted = wanted._replace(start=wanted.after[0])
         return await super().read_index(wanted)
 
-    async def write_catalog(self, kind: str, old: str | None, new: Any, repairs: Sequence[IndexRepair] = ()) -> Any:
+    async def write_catalog(self, kind: str, old: str | None, new: Any, repairs: Sequence[Repair] = ()) -> Any:
         present = self.entry_table.catalogs.get(kind)
         if self.bug == "ignores the revision":
             repairs = [each._replace(revision=self._row(Key(kind, each.name))[1].revision) for each in repairs]

@@ -58,7 +58,7 @@ from zmqcluster.errors import ConfigError, StateNotEncodable
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import spawn
-from zmqcluster.stores.index_store import IndexedState, IndexRepair, IndexStore
+from zmqcluster.stores.index_store import IndexedState, IndexStore, Repair
 from zmqcluster.stores.row_store import Page, Stage
 from zmqcluster.stores.store import Store
 
@@ -428,7 +428,7 @@ class Scan:
             pause_s = min(2 * pause_s, PAUSE_S_MAX)
             states = await self._store.load_indexed(self._kind, refused)
 
-    async def _compare(self, states: list[IndexedState]) -> list[IndexRepair]:
+    async def _compare(self, states: list[IndexedState]) -> list[Repair]:
         """Return a repair for each state whose entries are not what they should be."""
         repairs = []
         for first in range(0, len(states), TURN_STATES):
@@ -441,7 +441,7 @@ class Scan:
                 if gone:
                     differing.update((index, {}) for index in sorted(gone))
                 if differing:
-                    repairs.append(IndexRepair(name, saved.revision, differing))
+                    repairs.append(Repair(name, saved.revision, differing))
             await asyncio.sleep(0)
         return repairs
 
@@ -488,7 +488,7 @@ class Scan:
         for name in self._dropped:
             log.info("the index %s of %r is removed", name, self._kind)
 
-    async def _write(self, catalog: Catalog, repairs: Sequence[IndexRepair] = ()) -> list[bool]:
+    async def _write(self, catalog: Catalog, repairs: Sequence[Repair] = ()) -> list[bool]:
         """Commit a catalog together with repairs. Return which repairs the store has accepted."""
         text = catalog.text
         applied = await self._store.write_catalog(self._kind, self._text, text, repairs)

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import count
 
-from zmqcluster.stores.index_store import IndexRepair
+from zmqcluster.stores.index_store import Repair
 from zmqcluster.stores.postgres.connection import Statement
 from zmqcluster.stores.postgres.statement_parts import (
     CATALOG,
@@ -98,7 +98,7 @@ SELECT EXISTS (SELECT FROM swapped),
 """
 
 
-def swap_catalog(kind: str, old: str | None, new: str | None, repairs: Sequence[IndexRepair]) -> Statement:
+def swap_catalog(kind: str, old: str | None, new: str | None, repairs: Sequence[Repair]) -> Statement:
     """Return the statement of ``write_catalog``. Its row says whether it held, and has a 0 or 1 for each repair."""
     merged: dict[tuple[str, int], Entries] = {}  # a statement writes a row once
     for name, revision, entries in repairs:

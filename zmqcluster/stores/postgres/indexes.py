@@ -10,7 +10,7 @@ import json
 from collections.abc import AsyncIterator, Callable, Sequence
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.stores.index_store import Hit, IndexedState, IndexRange, IndexRepair
+from zmqcluster.stores.index_store import Hit, IndexedState, IndexRange, Repair
 from zmqcluster.stores.postgres import index_queries
 from zmqcluster.stores.postgres.batch import limited
 from zmqcluster.stores.postgres.client import PostgresClient
@@ -65,7 +65,7 @@ class PostgresIndexes:
         return {kind: catalog.decode() for kind, catalog in rows if catalog is not None}
 
     async def write_catalog(
-        self, kind: str, old: str | None, new: str | None, repairs: Sequence[IndexRepair] = ()
+        self, kind: str, old: str | None, new: str | None, repairs: Sequence[Repair] = ()
     ) -> list[bool] | None:
         [(is_swapped, flags, _)] = await self._fetch_on(self._backfill, *limited(swap_catalog(kind, old, new, repairs)))
         return [flag == "1" for flag in flags] if is_swapped else None

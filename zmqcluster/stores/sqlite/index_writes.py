@@ -6,7 +6,7 @@ import sqlite3
 from collections.abc import Iterable, Sequence
 from itertools import compress
 
-from zmqcluster.stores.index_store import IndexRepair
+from zmqcluster.stores.index_store import Repair
 from zmqcluster.stores.row_store import Entries, IndexedChange
 from zmqcluster.stores.sql_rows import CATALOG_NAME
 from zmqcluster.stores.sqlite.index_reads import CATALOG, IS_CATALOG, IS_ENTRY, catalogs
@@ -47,7 +47,7 @@ def write_entries(database: sqlite3.Connection, accepted: Iterable[Change]) -> N
 
 
 def write_catalog(
-    database: sqlite3.Connection, kind: str, old: str | None, new: str | None, repairs: Sequence[IndexRepair]
+    database: sqlite3.Connection, kind: str, old: str | None, new: str | None, repairs: Sequence[Repair]
 ) -> list[bool] | None:
     """See ``IndexStore.write_catalog``."""
     if catalogs(database, [kind]).get(kind) != old:

@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 from zmqcluster.daemon_threads import DaemonThreads
 from zmqcluster.errors import ConfigError
-from zmqcluster.stores.index_store import Hit, IndexedState, IndexRange, IndexRepair
+from zmqcluster.stores.index_store import Hit, IndexedState, IndexRange, Repair
 from zmqcluster.stores.last_commit import LastCommit
 from zmqcluster.stores.row_store import InboxRange, Letter, LetterRange, Page, RowRange, Stage, StoredRow
 from zmqcluster.stores.sql_rows import FORGET_STEP, expired_tombstones
@@ -200,7 +200,7 @@ class SqliteStore(SqlStore):
         return await self._run(lambda: index_reads.catalogs(self._reader(), kinds))
 
     async def write_catalog(
-        self, kind: str, old: str | None, new: str | None, repairs: Sequence[IndexRepair] = ()
+        self, kind: str, old: str | None, new: str | None, repairs: Sequence[Repair] = ()
     ) -> list[bool] | None:
         return await self._run(self._write, index_writes.write_catalog, kind, old, new, repairs)
 

@@ -13,7 +13,7 @@ from zmqcluster.durable.indexes.catalog import change_catalog, read_catalog
 from zmqcluster.durable.indexes.job_search import JobIndex
 from zmqcluster.durable.indexes.server_entries import job_entries_in
 from zmqcluster.durable.jobs.record import JOBS
-from zmqcluster.stores.index_store import IndexRepair
+from zmqcluster.stores.index_store import Repair
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Change, Key
 from zmqcluster.testing.simulation import Simulation
@@ -97,7 +97,7 @@ async def test_a_withdrawal_during_a_listing_misses_no_job(store):
 
 def test_old_jobs_are_indexed_quietly_without_the_class(monkeypatch, caplog):
     async def as_release_0_2_leaves_it():
-        repairs = [IndexRepair(name, saved.revision, {JOBS: {}}) async for name, saved in store.states(KIND)]
+        repairs = [Repair(name, saved.revision, {JOBS: {}}) async for name, saved in store.states(KIND)]
         await store.write_catalog(KIND, await read_catalog(store, KIND), None, repairs)
         await store.save([Change(Key(KIND, "corrupt"), "test", 0, 1, b"\xc1zc.jobs")])
 
