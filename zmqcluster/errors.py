@@ -924,7 +924,7 @@ class Refusal(Exception):
         self.error = error
 
     @classmethod
-    def declared(cls, error: Exception) -> Refusal:
+    def _declared(cls, error: Exception) -> Refusal:
         """Return the refusal for an error that its method declares with ``raises=``."""
         refusal = cls(error)
         refusal.is_declared = True

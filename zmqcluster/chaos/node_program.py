@@ -135,7 +135,7 @@ def main() -> None:
     settings = json.loads(sys.stdin.readline())
     logging.basicConfig(level="INFO", format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     os.environ.update(settings.get("environment", {}))
-    Node.replace_transport_type(CuttableTransport)
+    Node._replace_transport_type(CuttableTransport)
     run(
         load(settings["app"]),
         name=settings["name"],

@@ -71,7 +71,7 @@ def refusing(function: Callable[..., Any], classes: ErrorClasses) -> Callable[..
         except Refusal:
             raise
         except classes as error:
-            raise Refusal.declared(error) from None
+            raise Refusal._declared(error) from None
         except TypeError as error:
             if error.__traceback__ is not None and error.__traceback__.tb_next is None:  # the arguments do not fit
                 raise Refusal(error.with_traceback(None)) from None
@@ -91,4 +91,4 @@ async def _refusing_later(coroutine: Coroutine[Any, Any, Any], classes: ErrorCla
     except Refusal:
         raise
     except classes as error:
-        raise Refusal.declared(error) from None
+        raise Refusal._declared(error) from None

@@ -194,7 +194,7 @@ class Node:
     vars(__init__)["__signature__"] = init_signature()
 
     @classmethod
-    def replace_transport_type(cls, transport_type: type[ZmqTransport]) -> None:
+    def _replace_transport_type(cls, transport_type: type[ZmqTransport]) -> None:
         """Give this subclass of ZmqTransport to all nodes that the program makes from now on, as ``chaos`` does."""
         cls.transport_type = transport_type
 

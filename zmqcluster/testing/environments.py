@@ -185,7 +185,7 @@ class ClusterEnvironment(Environment):
         started = [simulation.start(name) for name in simulation.names]
         simulation.eventually(lambda: all(len(node.nodes()) == nodes - 1 for node in started), FORMED_MS_MAX)
         super().__init__(simulation.loop, started[0], started)
-        simulation.watch_starts(lambda node: self.leak_check.observe(node.scheduler))
+        simulation._watch_starts(lambda node: self.leak_check.observe(node.scheduler))
 
     def _running_nodes(self) -> list[Node]:
         return [self.simulation.node(name) for name in self.simulation.running]

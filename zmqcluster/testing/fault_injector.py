@@ -63,7 +63,7 @@ class FaultInjector:
                         self._simulation.set_clock(name, abs(fault.size))
         absent = [fault.nodes[0] for fault in self.planned if fault.kind == "join"]
         if absent:
-            self._simulation.change_timing(round_trip_ms=JOIN_ROUND_TRIP_MS)
+            self._simulation._change_timing(round_trip_ms=JOIN_ROUND_TRIP_MS)
         return [name for name in self._simulation.names if name not in absent]
 
     def begin(self) -> None:
@@ -76,7 +76,7 @@ class FaultInjector:
     def end(self) -> None:
         """Withdraw the faults that have not begun."""
         self._waiting.clear()
-        self._store.lose_requests(0.0)
+        self._store._lose_requests(0.0)
         for each in self._armed:
             each.cancel()
 
@@ -294,7 +294,7 @@ class FaultInjector:
 
     def lossy_store(self, fault: Fault) -> None:
         self._report(fault, f"the store loses {fault.size:.0%} of its answers, and gets as many requests too late")
-        self._store.lose_requests(fault.size)
+        self._store._lose_requests(fault.size)
 
     def _lose_store(self, fault: Fault, names: Sequence[str]) -> Steps[None]:
         self._outages.append(names)

@@ -92,7 +92,7 @@ class SimulatedStore(MemoryStore):
         """Called by the simulation that uses this store."""
         self._trace, self._kill = trace, kill
 
-    def lose_requests(self, share: float) -> None:
+    def _lose_requests(self, share: float) -> None:
         """Make ``share`` the ``loss_share`` from now on."""
         self.loss_share = share
 

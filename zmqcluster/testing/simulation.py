@@ -248,11 +248,11 @@ class Simulation:
             self.spawn(name, machine.main)
         return node
 
-    def watch_starts(self, on_start: Callable[[Node], object]) -> None:
+    def _watch_starts(self, on_start: Callable[[Node], object]) -> None:
         """Call ``on_start`` with each node that starts from now on, instead of the function before."""
         self.on_start = on_start
 
-    def change_timing(self, **changes: Any) -> None:
+    def _change_timing(self, **changes: Any) -> None:
         """Replace fields of the ``Timing`` of the nodes that start from now on."""
         self.timing = replace(self.timing, **changes)
 

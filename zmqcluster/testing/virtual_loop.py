@@ -234,7 +234,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
 
     # --- threads and I/O
 
-    def admit_threads(self, call_soon_threadsafe: Callable[..., Any], run_in_executor: Callable[..., Any]) -> None:
+    def _admit_threads(self, call_soon_threadsafe: Callable[..., Any], run_in_executor: Callable[..., Any]) -> None:
         """Replace the two methods that concern threads, for a test whose real threads share the loop."""
         self.call_soon_threadsafe = call_soon_threadsafe  # type: ignore[assignment, method-assign]
         self.run_in_executor = run_in_executor  # type: ignore[assignment, method-assign]

@@ -120,7 +120,7 @@ class Source:
         except Refusal as refusal:
             error = refusal
         except self._raises as declared:
-            error = Refusal.declared(declared)
+            error = Refusal._declared(declared)
         finally:
             if self._state is not None:
                 self._state.check_unchanged(is_last=True)

@@ -62,7 +62,7 @@ class ThreadBridge:
     def attach(self, loop: VirtualLoop, scheduler: Scheduler, within_s: float) -> None:
         """From now on run ``loop`` during each wait, for at most ``within_s``."""
         self.schedulers.append(scheduler)
-        loop.admit_threads(self._call_soon, partial(_run_as_in_thread, loop))
+        loop._admit_threads(self._call_soon, partial(_run_as_in_thread, loop))
         self._sockets = RealSockets(loop, lambda: self._waits_count > 0)
         self._within_s, self._loop = within_s, loop
 
