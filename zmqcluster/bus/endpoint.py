@@ -1,6 +1,7 @@
 """``Endpoint``: one open Bus, as its node sees it. All of this runs on the node's loop.
 
-It has the subscriptions, services and handlers of that Bus. What it shares with others is in scope.py.
+It has the subscriptions, services and handlers of that Bus. What it shares with the other Buses of its scope is in
+scope.py, and lifecycle/closing.py has the order in which a close calls its methods.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ class Endpoint:
     """What one Bus has on the current node. It is open at once: each subscription waits for the peers by itself.
 
     Attributes:
-        has_state: whether it has served or retained anything, which a later attachment of that Bus would lack.
+        has_state: whether it has had a server, a handler or a retained value, which a later attachment would lack.
         program: the name by which other programs know it: ``name``, or else that of its node. None for a tool.
         services: None until its first request or server.
         handlers: None until its first handler.

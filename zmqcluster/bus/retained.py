@@ -83,7 +83,7 @@ class RetainedValues:
 
 
 class Retainer(RetainedValues):
-    """Publishes them, and gives them to the peers that ask. ``is_used`` stays true after the first one."""
+    """Publishes retained values, and sends them to the peers that ask. ``is_used`` stays true after the first one."""
 
     def __init__(self, topics: Topics, on_first_use: Callable[[], None]) -> None:
         super().__init__()

@@ -1,7 +1,8 @@
-"""``BusScope``: the open Buses of one scope on one node. It is used only on that node's loop.
+"""``BusScope``: the open Buses of one scope on one node. It is changed only on that node's loop.
 
-They share their retained values and one history of recent messages, and with the PubSub of that scope its routes.
-While one is open, the node passes the notices of its peers to it, and has it drain before a stop.
+These Buses share their retained values and one history of recent messages. They use the same routes as the PubSub of
+that scope. While at least one of them is open, the node passes the notices of its peers to the ``BusScope``, and calls
+it before a stop, so that their queues, handlers and servers can finish their work.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ __all__ = ["bus_scope_of"]
 
 
 class OpenBus(Protocol):
-    """An ``Endpoint``."""
+    """The part of an ``Endpoint`` that its scope uses."""
 
     program: str | None
     history_bytes: int
@@ -38,6 +39,7 @@ class OpenBus(Protocol):
 
 
 def bus_scope_of(scheduler: Scheduler, scope: str) -> BusScope:
+    """Return the BusScope that has open Buses, or else a new one. The node keeps that from its first ``add`` on."""
     name = replica_name(f"{KIND}:", scope, "a Bus")
     return cast(BusScope | None, addressing_of(scheduler).addressees.get(name)) or BusScope(scheduler, name)
 
@@ -90,6 +92,7 @@ class BusScope:
         return drained
 
     def _on_first_retained(self) -> None:
+        """From now on, each backlog notes which messages it has had, so that it gets no retained value twice."""
         for receiver in self.topics.addressed.values():
             if isinstance(receiver, TopicReceiver):
                 receiver.backlog.remember()

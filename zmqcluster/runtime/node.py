@@ -179,6 +179,8 @@ class Node:
         self._network: Network | None = None
         self._until_loop_ends: AsyncGenerator[None, None] | None = None
 
+    vars(__init__)["__signature__"] = init_signature()
+
     # The package gives its own nodes these roles, before ``start``. They are no options, because no user chooses them.
 
     def _become_client(self) -> None:
@@ -190,8 +192,6 @@ class Node:
     def _become_node_of_bus(self) -> None:
         self.capabilities += (QUIET,)
         self.is_of_bus = True
-
-    vars(__init__)["__signature__"] = init_signature()
 
     @classmethod
     def _replace_transport_type(cls, transport_type: type[ZmqTransport]) -> None:

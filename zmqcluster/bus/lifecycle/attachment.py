@@ -3,8 +3,8 @@
     placed ──> open ──┬── close: see closing.py; then the node stops, if no other Bus uses it ──┬──> ended
                       └── the node or its loop ends ────────────────────────────────────────────┘
 
-It is *placed* when node_choice.py has given it a node, and *open* when it has its ``Endpoint`` there. One that has
-ended is never opened again: its Bus gets a new one.
+It is *placed* when node_choice.py has given it a node, and *open* when it has its ``Endpoint`` there. An attachment
+that has ended is never opened again: its Bus gets a new one.
 One deadline, ``shutdown_s`` from the call of ``close``, bounds all of the close.
 """
 
@@ -110,15 +110,15 @@ class BusAttachment:
             self._placer = None
 
     def is_placed_by_caller(self) -> bool:
-        """Return whether the caller has interrupted that block, as a signal handler may. It cannot wait."""
+        """Return whether the caller has interrupted ``being_placed``, as a signal handler may. It cannot wait."""
         return self._placer == threading.get_ident()
 
     def is_stopped_by_wait(self) -> bool:
-        """Return whether the caller would stop its start or its node's loop by a wait."""
+        """Return whether a wait of the caller would never end, because it blocks the start or the node's loop."""
         return self.is_placed_by_caller() or (self.is_open and self.portal.is_on_loop())
 
     def use_own_node(self, node: OwnNode, loop: asyncio.AbstractEventLoop | None) -> None:
-        """That node calls ``open_on`` or ``fail`` when it has started. Its loop may not exist yet."""
+        """``node`` calls ``open_on`` when it has started, or else ``fail``. ``loop`` is None until it has one."""
         self._own_node = node
         if loop is not None:
             self.portal.attach(loop, Context())

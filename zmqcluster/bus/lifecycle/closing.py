@@ -34,7 +34,7 @@ async def finish_work(endpoint: Endpoint, closer: Holder, failure: Exception | N
 
 
 async def _wait_for(finished: asyncio.Future[Any], endpoint: Endpoint, limit_s: float) -> None:
-    """The work keeps ``limit_s`` itself. It is needed here for the log."""
+    """Wait, and log what is unfinished. ``limit_s`` is only for that log: the work enforces it itself."""
     until_s = asyncio.get_running_loop().time() + limit_s
     while True:
         done, _ = await asyncio.wait([finished], timeout=REPORT_S)

@@ -1,4 +1,4 @@
-"""``OpenSubscriptions``: those of one Bus, on its node's loop. Each is known by its backlog, and has a receiver.
+"""``OpenSubscriptions``: the subscriptions of one Bus, on its node's loop. Each has a backlog and a receiver.
 
 A subscription to a topic ends at once. The member of a queue first *drains*: a task hands its unread messages to the
 other members, and waits for the message that a reader has *in hand*. See queue_receiver.py and holders.py.
@@ -82,7 +82,7 @@ class OpenSubscriptions:
         receivers = [self._receivers[each] for each in backlogs if each in self._receivers]
         return driver is not None and any(map(driver.recoveries.may_lack_messages, receivers))
 
-    # --- the end. Each list has the drains that run
+    # --- the end. The returned tasks are the drains that are still running
 
     def leave_queues(self, limit_s: float) -> list[asyncio.Task[None]]:
         """The node stops. Each member gets time for its message in hand."""
@@ -116,7 +116,7 @@ class OpenSubscriptions:
         return [f"the queue {backlog.queue!r}" for backlog in self._drains]
 
     def _queues(self) -> list[Backlog]:
-        """Without those of handlers, which leave when their handlers stop."""
+        """Return the backlogs of queues, apart from those of handlers, which leave when their handlers stop."""
         return [backlog for backlog in self._receivers if backlog.queue is not None and backlog.callback is None]
 
     def end(self, backlog: Backlog, in_hand: InHand, limit_s: float | None = None) -> None:

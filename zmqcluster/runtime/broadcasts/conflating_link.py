@@ -2,6 +2,7 @@
 
     the window is full ──> a mark is sent, and broadcasts are held ──> the mark is reached ──> they are sent
 
+The *window* bounds the bytes of such broadcasts that the peer has yet to read. marks.py tells when it has read them.
 native/bus/conflation.pxi holds the broadcasts. It calls ``mark_window`` and ``send_due`` on the link itself, which is
 why this part of ``Link`` is a base class.
 """
@@ -17,7 +18,7 @@ __all__ = ["ConflatingLink"]
 
 
 class ConflatingLink(BroadcastLink):
-    """For ``held_number``, which is that of the previous session, see ``Conflation``."""
+    """``held_number`` is what ``drop_held`` has returned at the end of the previous session: see ``Conflation``."""
 
     def __init__(self, connection: PeerConnection, held_number: int) -> None:
         self.connection = connection

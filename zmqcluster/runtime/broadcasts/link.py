@@ -1,12 +1,18 @@
-"""The publishing side of one session: it sends broadcasts, drops those that do not fit, and reports the gaps.
+"""``Link``: the publishing side of a session. It sends broadcasts, drops those that do not fit, and reports the gaps.
 
     accepted ──> the publisher's queue is full ──> Dropped(1); a gap is counted ──> the queue is empty ──> Dropped(rest)
 
 A publisher that floods loses only its own broadcasts. If all queues together are full, all publishers lose theirs.
 Invariant: ``totals`` counts each broadcast that was meant for this incarnation of the node, in any session.
 
-A link also carries the other state of its session, each part of which has its own file: ``interest``, ``marks``,
-``pace``, ``retained`` and ``conflation``.
+A *notice* is a control message among the broadcasts: see protocol/notices.py. A link also carries the other state of
+its session, each part of which has its own file:
+
+    interest      what the peer wants                              protocol/peer_interest.py
+    marks         tells when the peer has read what was sent       marks.py
+    pace          what a review needs to know of the peer          link_pace.py
+    retained      asks the peer for its retained values            retained_questions.py
+    conflation    holds broadcasts if it wants only the latest     conflating_link.py, the base class
 """
 
 from __future__ import annotations
@@ -30,7 +36,7 @@ __all__ = ["Link"]
 
 PUBLISHER_BYTES_MAX = BUFFER_BYTES_MAX  # of one publisher; all plain tasks together are one
 EXCUSED_BYTES_MAX = BUFFER_BYTES_MAX * 3 // 2  # of all publishers, for a node that paces none
-PACING_BYTES_MAX = BUFFER_BYTES_MAX + MESSAGE_BYTES_MAX  # the same otherwise: many may be paused after a long message
+PACING_BYTES_MAX = BUFFER_BYTES_MAX + MESSAGE_BYTES_MAX  # for a node that does: many may pause after a long message
 GAP_KEYS_MAX = 1_000  # topics or groups that one gap counts; the broadcasts to further ones are counted by scope
 ALL_PUBLISHERS = None
 

@@ -1,5 +1,6 @@
-"""The pace of one link: what a review needs to know of a peer. protocol/pacing.py decides from that.
+"""The pace of one link: what a review needs to know of a peer.
 
+At each *review*, protocol/pacing.py decides which peers may slow the publishers down.
 A peer is a *receiver* if it has recently said that a broadcast had a subscriber or a member there. It is a *bystander*
 for a while after it has said that it only discards the broadcasts.
 """

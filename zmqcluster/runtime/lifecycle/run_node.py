@@ -136,7 +136,7 @@ async def _run(node: Node, main: Main, arguments: tuple[Any, ...], time: Shutdow
                     return None
                 raise
             end.push_async_callback(stop_node, node, time)
-            if has_frozen or gc.get_freeze_count() > 0:  # which visits each object
+            if has_frozen or gc.get_freeze_count() > 0:  # the count is slow, because it visits each frozen object
                 node.scheduler.hide_processes()
             first, ended = start_first_process(node, main, *arguments, time=time)
             signals.send_to(node.scheduler, first)
