@@ -91,6 +91,7 @@ def test_watcher_of_a_group_sees_a_node_leave_and_return(capsys: pytest.CaptureF
 
 
 def test_greatest_value_wins_against_the_earlier_registration() -> None:
+    pytest.importorskip("aiohttp")  # the page also makes an Etcd
     chosen = load_guide("cluster-registry").chosen
 
     async def hold(value: int) -> None:

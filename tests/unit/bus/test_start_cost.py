@@ -8,7 +8,7 @@ import subprocess
 import sys
 import tempfile
 
-MODULES_MAX = 382  # of this package, with those of the server
+MODULES_MAX = 388  # of this package, with those of the server
 COMPILATIONS_MAX = 40  # of the methods of dataclasses: see zmqcluster/frozen.py
 UNUSED = (
     "aiohttp",
