@@ -49,9 +49,11 @@ def start_transfer(
     connection = scheduler.connection_to(peer)
     if connection is None or connection.state != "up":
         return
-    if connection.pacer is None:
-        connection.pace_transfers_with(TransferPacer(scheduler, connection))
-    connection.pacer.add(PacedTransfer(transfer, sender, send))
+    pacer = connection.pacer
+    if pacer is None:
+        pacer = TransferPacer(scheduler, connection)
+        connection.pace_transfers_with(pacer)
+    pacer.add(PacedTransfer(transfer, sender, send))
 
 
 def is_transferring(scheduler: Scheduler, peer: str, sender: Pid) -> bool:

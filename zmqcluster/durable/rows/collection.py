@@ -532,9 +532,10 @@ class CollectionAttribute:
 def rows_of(state: SavedState) -> ServerRows:
     """Return the source of a server. From now on each of its handlers is checked."""
     rows = state.pending_rows()
-    if rows.reads is None:
-        rows.check_handlers_with(ServerRows(state))
-    reads: ServerRows = rows.reads
+    reads: ServerRows | None = rows.reads
+    if reads is None:
+        reads = ServerRows(state)
+        rows.check_handlers_with(reads)
     return reads
 
 
