@@ -37,6 +37,7 @@ from zmqcluster.monitoring.open_work.survey import COUNTED, Survey
 from zmqcluster.monitoring.open_work.surveys import Surveys, hosted_kinds, kind_lists_of, surveys_of
 from zmqcluster.monitoring.open_work.waiting_mail import DELAYED, HELD, OVERDUE, QUEUED
 from zmqcluster.monitoring.traffic import series
+from zmqcluster.monitoring.traffic.loop_reads import read_safely
 from zmqcluster.monitoring.traffic.node_counts import ScopeCounts
 from zmqcluster.monitoring.worker_counts import KindCounts, kind_counts
 from zmqcluster.node_local import ScopedKeys
@@ -198,13 +199,15 @@ def _of_traffic(name: str, labels: tuple[str, ...], help: str, read: series.Read
     """Return a metric of each scope of a Bus or PubSub."""
 
     def samples(node: Node) -> Iterable[Sample]:
-        return [Sample(*each) for each in series.sums(node, read).items()]
+        sums = read_safely(node, lambda: series.sums(node, read)) or {}
+        return [Sample(*each) for each in sums.items()]
 
     return Metric(name, _kind(name), ("scope", *labels), help, samples)
 
 
 def _request_durations(node: Node) -> Iterable[Sample]:
-    return [Sample(labels, Histogram(REQUEST_DURATIONS_S, *each)) for labels, each in series.durations(node).items()]
+    durations = read_safely(node, lambda: series.durations(node)) or {}
+    return [Sample(labels, Histogram(REQUEST_DURATIONS_S, *each)) for labels, each in durations.items()]
 
 
 # --- supervisors

@@ -7,6 +7,7 @@ node_details.py   reads the details
 hangs.py          tells a call that hangs from a slow one, and a silence from a pause
 user_line.py      finds the line at which a call hangs
 series.py         the same counts, for Prometheus
+loop_reads.py     hands its reads to the node's loop on a free-threaded Python
 
 collect.py        asks all nodes and clients of a cluster for them, without subscribing to anything
 blocked_loop.py   explains why a program of this host does not answer

@@ -1,6 +1,6 @@
 """Reads the traffic of a node from its counters.
 
-Rule: any thread may use a ``ScopeCounts``, as Prometheus does. It copies each collection in one step.
+Rule: with the GIL, any thread may use a ``ScopeCounts``, as Prometheus does. It copies each collection in one step.
 """
 
 from __future__ import annotations

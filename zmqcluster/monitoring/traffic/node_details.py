@@ -1,6 +1,6 @@
 """Reads the details of a scope from its counters, and finds the calls that hang.
 
-Rule: any thread may use a ``DetailCounts``, as Prometheus does. Only ``report`` reads stacks, on the node's loop.
+Rule: with the GIL, any thread may use a ``DetailCounts``. Only ``report`` reads stacks, on the node's loop.
 """
 
 from __future__ import annotations
