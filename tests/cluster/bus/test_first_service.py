@@ -20,6 +20,10 @@ with zc.Bus("first") as bus:
         next(iter(stop))
 """
 
+def is_of_services(module):
+    """Each Bus has its requester from the start."""
+    return module.startswith("zmqcluster.bus.services.") and module != "zmqcluster.bus.services.requester"
+
 def start_server(bus):
     with bus.subscribe("ready") as ready:
         server = subprocess.Popen([sys.executable, "-c", SERVER])
@@ -40,7 +44,7 @@ async def main():
         await asyncio.sleep(0.01)
 zc.run(main, name="member@127.0.0.1", topologies=[zc.Local()])
 '''
-SERVICES = ("bus.service", "cluster.groups", "cluster.map_replica", "cluster.replica.", "otp.supervisor.")
+SERVICES = ("cluster.groups", "cluster.map_replica", "cluster.replica.", "otp.supervisor.")
 
 with zc.Bus("first") as bus:
     server = start_server(bus)
@@ -49,6 +53,7 @@ with zc.Bus("first") as bus:
     stop_server(bus, server)
     subprocess.run([sys.executable, "-c", GROUP_MEMBER], timeout=50, check=True)
     assert [name for name in sys.modules if f"{name}.".removeprefix("zmqcluster.").startswith(SERVICES)] == []
+    assert list(filter(is_of_services, sys.modules)) == []
 """
 THREADS = """
 from concurrent.futures import ThreadPoolExecutor
@@ -80,7 +85,7 @@ async def main():
         assert noted == list(range(20))
 
 def refuse_import_on_loop(event, arguments):
-    if event == "import" and arguments[0].startswith("zmqcluster.bus.service"):
+    if event == "import" and is_of_services(arguments[0]):
         assert asyncio._get_running_loop() is None
 
 sys.addaudithook(refuse_import_on_loop)

@@ -363,7 +363,7 @@ def test_nothing_is_left_behind(cluster: Cluster, end: str) -> None:
 
 
 def test_lost_push_is_made_up_for_sooner_after_a_node_down(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(publisher.BusPublisher, "_on_commit", lambda *_: None)
+    monkeypatch.setattr(publisher.LogPublisher, "_on_commit", lambda *_: None)
     seen = cluster.follow("d")
     cluster.run_ms(PROMPT_MS)
     cluster.say("a")
