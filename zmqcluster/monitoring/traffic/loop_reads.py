@@ -10,7 +10,7 @@ import asyncio
 import sys
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.node import Node
@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 IS_FREE_THREADED = "t" in sys.abiflags
 ANSWER_S_MAX = 1.0
-OVERDUE_READ = NodeKey["Future[Any]"]("traffic.overdue_read")
+OVERDUE_READ = NodeKey[Future[Any]]("traffic.overdue_read")
 
 
 def read_safely(node: Node, read: Callable[[], T]) -> T | None:
