@@ -31,7 +31,7 @@ from tests.simulation.durable.campaigns import run_command, simulated
 from tests.simulation.durable.jobs.operated_jobs import KIND, SLOTS, Job, Ledger, build_release
 from zmqcluster.commands import repair_letters
 from zmqcluster.core import current_scheduler
-from zmqcluster.dashboard.watch import ClusterWatch
+from zmqcluster.dashboard import watch
 from zmqcluster.durable.jobs import suspects
 from zmqcluster.durable.jobs.record import records_in
 from zmqcluster.durable.jobs.unstarted import cancel_unstarted, find_letter, unstarted_work
@@ -428,7 +428,8 @@ class Operator:
 
 
 async def read_headline() -> str:
-    async with aclosing(ClusterWatch(zc.node()).views(4)) as views:
+    cluster_watch = getattr(watch, "ClusterWatch", None) or watch.Watch  # this campaign also runs on 0.4.0
+    async with aclosing(cluster_watch(zc.node()).views(4)) as views:
         last = [view async for view in views][-1]
     return " ".join(map(str, last.sentences))
 
