@@ -13,7 +13,7 @@ import zmqcluster as zc
 from tests.support.node_process import free_name
 from zmqcluster.core import current_scheduler
 from zmqcluster.monitoring.metrics import METRICS, Sample
-from zmqcluster.monitoring.traffic import loop_reads
+from zmqcluster.monitoring.traffic import loop_reads, series
 from zmqcluster.monitoring.traffic.loop_reads import read_safely
 
 
@@ -47,6 +47,19 @@ def test_scrape_from_another_thread_has_the_traffic(background: zc.Background) -
             return await asyncio.to_thread(lambda: [sample for metric in METRICS for sample in metric.read(node)])
 
     assert Sample(("lab", "published"), 1) in background.run(scrape_beside_a_bus)
+
+
+def test_each_metric_of_the_traffic_is_read_on_the_loop(background: zc.Background, monkeypatch) -> None:
+    node, reading_threads = node_of(background), set()
+
+    def note_thread(node: zc.Node, rows_max: int) -> list[object]:
+        reading_threads.add(threading.get_ident())
+        return []
+
+    monkeypatch.setattr(series, "scopes_of", note_thread)
+    for metric in METRICS:
+        list(metric.read(node))
+    assert reading_threads == {background.run(threading.get_ident)}
 
 
 def test_blocked_loop_is_asked_once_and_again_when_it_runs(background: zc.Background, monkeypatch) -> None:
