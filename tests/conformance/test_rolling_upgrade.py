@@ -123,7 +123,7 @@ def test_new_frame_to_an_old_node_then_dropped_and_the_session_stays(
     assert old.counters["control_malformed"] == 1 and old.nodes() == [B]
 
 
-@pytest.mark.parametrize("lacking", ["indexes", "broadcasts", "greets"], ids=["0.2", "0.3", "0.4"])
+@pytest.mark.parametrize("lacking", ["indexes", "broadcasts", "greets", "stamps"], ids=["0.2", "0.3", "0.4", "0.5"])
 @pytest.mark.parametrize("dialler", ["old", "new", "both"])
 def test_node_before_the_last_release_then_refused_with_the_release_to_pass_through(
     cluster: MemoryCluster, dialler: str, lacking: str, caplog: pytest.LogCaptureFixture
@@ -137,7 +137,7 @@ def test_node_before_the_last_release_then_refused_with_the_release_to_pass_thro
         assert not cluster.run(asyncio.wait_for(attempt, 10))
     cluster.loop.run_ms(50)
     advice = (
-        f"{A} runs a release before 0.5.0: upgrade the cluster to zmqcluster 0.5.0 first, "
+        f"{A} runs a release before 0.6.0: upgrade the cluster to zmqcluster 0.6.0 first, "
         "or stop all nodes of the older release before you start this one"
     )
     assert {f"{B} refused {A}: {advice}", f"{A} was refused by {B}: {advice}"} <= set(caplog.messages)

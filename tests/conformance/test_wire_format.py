@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.native.broadcast_ends import RecordingRoutes, RecordingSource, link_over
+from tests.support.native.broadcast_ends import RecordingRoutes, RecordingSource
 from tests.support.native.scheduler_network import Recorder, SchedulerNetwork
 from tests.support.native.wire_samples import (
     CONTROL,
@@ -28,7 +28,7 @@ from tests.support.native.wire_samples import (
     name_of,
     samples,
 )
-from zmqcluster.core import Delivery, decode, encode
+from zmqcluster.core import decode
 from zmqcluster.errors import DecodeError
 from zmqcluster.native import extension_types
 from zmqcluster.runtime.connections.relay.protocol import packets
@@ -169,12 +169,3 @@ def test_frozen_stamps_are_understood(network: SchedulerNetwork) -> None:
     stamped = ("prices", "hello", 0x0102030405060708, 1_700_000_000 * 10**9)
     arrived = [(each.topic, decode(each.payload), each.number, each.time_ns) for each in routes.take()]
     assert arrived == [stamped, stamped, ("prices", "hello", 0, 0)]
-
-
-@pytest.mark.parametrize("headers", [b"", b"\xc1\0\5\x81\xa1a\xa1b"], ids=["plain", "headers"])
-def test_a_peer_that_reads_no_stamps_gets_the_bytes_it_always_got(network: SchedulerNetwork, headers: bytes) -> None:
-    link = link_over(network.connection("a", "b"), reads_stamps=False)
-    message = Delivery("prices", headers + encode("hello"), number=7, time_ns=8)
-    link.send(encode(("zmqcluster.pubsub:events", "prices", None)), message, 0)
-    network.turn()
-    assert [frame[HEAD.size :] for frame in network.wires["a", "b"].frames] == [FROZEN["envelope BROADCAST"]]

@@ -47,7 +47,7 @@ class Message(Stamped, Generic[T]):
         retained: it was published earlier with ``retain=True``, and is the topic's current value.
         number: it rises with each message of that publisher, also across its restarts, and may skip.
         time_s: the publisher's ``time.time()`` at ``publish``. It is None, and so is ``number``, for a broadcast of a
-            PubSub, a message of release 0.5, and one that a member of a queue has passed on.
+            PubSub, and for a message that a member of a queue has passed on.
         headers: this subscription's own copy of the headers that it was published with; empty without any.
     """
 

@@ -444,7 +444,7 @@ class Inspector(SystemServer):
             case ("arguments", tuple(about)):
                 spawn(_reply_with_arguments, about, caller)
                 return NoReply()
-            case ("traffic",):  # from a tool of 0.5
+            case ("traffic",):  # from a tool of 0.6 that was not connected when it asked
                 from zmqcluster.monitoring.traffic.node_counts import node_traffic  # slow to import
 
                 return node_traffic(own_node())

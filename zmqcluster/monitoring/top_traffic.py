@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
-from itertools import zip_longest
 
 from zmqcluster.monitoring.text_table import duration, listed, size
 from zmqcluster.monitoring.traffic.details import Details, Hang, ScopeDetails, SubscriptionDetails
@@ -19,7 +18,7 @@ LINES_SHOWN = 5  # of each kind, in each scope
 
 def traffic_lines(traffic: NodeTraffic, all_details: Details) -> Iterator[str]:
     """Yield the lines, not yet escaped. Scopes with hangs, losses or a backlog come first."""
-    scopes = [(each, all_details.get(each.scope, ScopeDetails(each.scope))) for each in traffic.scopes]
+    scopes = [(each, all_details[each.scope]) for each in traffic.scopes]
     scopes.sort(key=lambda each: (len(each[1].hangs), _unread_count(each[0])), reverse=True)
     for scope, details in scopes[:SCOPES_SHOWN]:
         yield f"  scope {scope.scope!r}"
@@ -86,9 +85,9 @@ def _published(scope: ScopeTraffic) -> Iterator[str]:
 
 def _served(scope: ScopeTraffic, details: ScopeDetails) -> Iterator[str]:
     """The details list the servers in the same order."""
-    for each, server in zip_longest(scope.served, details.servers):
+    for each, server in zip(scope.served, details.servers, strict=False):
         parts = []
-        if server is not None and server.running:
+        if server.running:
             parts.append(f"{server.running:,} running (the oldest for {duration(server.oldest_s)})")
         if each.backlog or not parts:
             parts.append(f"{each.backlog:,} waiting")

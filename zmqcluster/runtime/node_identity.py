@@ -9,7 +9,7 @@ from random import SystemRandom
 from secrets import token_hex
 
 from zmqcluster.ids import NodeName
-from zmqcluster.protocol.session.handshake import CLIENT, DIALS, DIGESTS, HIDDEN, MESH, REQUIRED, STAMPS, WATCH
+from zmqcluster.protocol.session.handshake import CLIENT, DIALS, HIDDEN, MESH, REQUIRED, WATCH
 
 __all__ = [
     "INCARNATION_RANDOM_BITS",
@@ -64,8 +64,8 @@ def start_time_s(incarnation: int) -> float:
 def capabilities_of(*, hidden: bool, connect_all: bool) -> tuple[str, ...]:
     """Return the capabilities of a node with these options, without those of its store."""
     if hidden:
-        return (HIDDEN, *REQUIRED, STAMPS, DIGESTS)
-    return (MESH, *REQUIRED, STAMPS, DIGESTS, WATCH) if connect_all else (*REQUIRED, STAMPS, DIGESTS)
+        return (HIDDEN, *REQUIRED)
+    return (MESH, *REQUIRED, WATCH) if connect_all else REQUIRED
 
 
 def of_client(capabilities: tuple[str, ...]) -> tuple[str, ...]:

@@ -27,7 +27,7 @@ class NodeEntry:
     Attributes:
         joins: other nodes with ``Local`` connect to it.
         bus_cluster, cookie_ids: of a node that a Bus has started. Other Buses with the same connect to it.
-        scope_hashes: of all scopes of broadcasts that it has run; None if they are not known, as for a node of 0.5.
+        scope_hashes: of all scopes of broadcasts that it has run; None if they are not known, or too many.
     """
 
     name: str

@@ -8,7 +8,6 @@ from types import MappingProxyType
 import pytest
 
 import zmqcluster as zc
-from tests.support.bus.broadcast_world import start_with
 from tests.support.bus.bus_world import SCOPE
 from tests.support.bus.bus_world import world as world
 from zmqcluster.bus import retained
@@ -42,10 +41,6 @@ def arrived(reader):
     reader.read()
     assert reader.gaps == []
     return [(each.value, each.headers) for each in reader.messages]
-
-
-def without_stamps(capabilities):
-    return tuple(each for each in capabilities if each != "stamps")
 
 
 @places
@@ -90,16 +85,14 @@ def test_retained_value_keeps_its_headers(pair, name, value):
 
 
 @values
-@pytest.mark.parametrize("reads_headers", [True, False])
-def test_member_hands_its_messages_over(pair, monkeypatch, value, reads_headers):
-    start_with(pair, "c", monkeypatch, tuple if reads_headers else without_stamps)
-    pair.open("c")
+def test_member_hands_its_messages_over(pair, value):
+    pair.start("c")
     pair.meet()
     leaving = pair.subscribe(queue="workers")
     pair.publish(value, headers=HEADERS, every_ms=100)
     staying = pair.subscribe(name="c", queue="workers")
     pair.run("b", leaving.subscription.__aexit__, None, None, None)
-    assert arrived(staying) == [(value, HEADERS if reads_headers else {})]
+    assert arrived(staying) == [(value, HEADERS)]
 
 
 @places

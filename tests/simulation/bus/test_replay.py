@@ -407,14 +407,6 @@ def test_past_s_gets_the_messages_of_a_short_script_without_a_gap(world, replay_
     assert recorder.read() == [1, 2]
 
 
-def test_past_of_a_publisher_that_cannot_replay_is_a_gap(world, monkeypatch):
-    start_with(world, "a", monkeypatch, lambda names: tuple(name for name in names if name != "stamps"))
-    world.start("b")
-    world.meet()
-    world.publish(1, every_ms=100)
-    assert (world.subscribe(past_s=60).read(), world.subscribe().read()) == (["lost"], [])
-
-
 def test_past_s_does_not_lift_replay_s(pair):
     pair.publish("past", every_ms=500)
     reader = pair.subscribe(past_s=5, replay_s=0)

@@ -1,9 +1,8 @@
-"""A message arrives with its publisher's number and time, unless the receiver lacks the capability ``stamps``."""
+"""A message arrives with its publisher's number and time."""
 
 import pytest
 
 import zmqcluster as zc
-from tests.support.bus.broadcast_world import start_with
 from tests.support.bus.endpoint_world import LONG_VALUE
 from tests.support.bus.endpoint_world import world as world
 
@@ -31,10 +30,6 @@ def publish_first(world, value, options):
     return message, world.read(backlog)
 
 
-def start_without_stamps(world, monkeypatch):
-    start_with(world, "b", monkeypatch, lambda names: tuple(name for name in names if name != "stamps"))
-
-
 @subscriptions
 @values
 def test_a_message_has_the_number_and_the_time_of_its_publisher(world, options, value):
@@ -55,17 +50,6 @@ def test_a_first_broadcast_keeps_its_number_and_its_time(world, options, value):
     message, arrived = publish_first(world, value, options)
     assert message.number > 0 and message.time_ns > 0
     assert [stamp_and_value(each) for each in arrived] == [stamp_and_value(message)]
-
-
-@subscriptions
-@values
-def test_a_peer_without_the_capability_gets_no_stamp(world, monkeypatch, options, value):
-    start_without_stamps(world, monkeypatch)
-    _, arrived = publish_first(world, value, options)
-    assert [stamp_and_value(each) for each in arrived] == [(0, 0, value)]
-    backlog = world.subscribe("b", "u", **options)
-    world.publish(value, "u")
-    assert [stamp_and_value(each) for each in world.read(backlog)] == [(0, 0, value)]
 
 
 def test_a_broadcast_of_a_pubsub_has_no_stamp(world):

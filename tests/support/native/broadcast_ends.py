@@ -9,10 +9,9 @@ from zmqcluster.core import BroadcastLink, BroadcastSource, Delivery, PeerConnec
 __all__ = ["RecordingRoutes", "RecordingSource", "link_over"]
 
 
-def link_over(connection: PeerConnection, *, reads_stamps: bool) -> BroadcastLink:
+def link_over(connection: PeerConnection) -> BroadcastLink:
     link = BroadcastLink()
     link.connection = connection
-    link.reads_stamps = reads_stamps
     return link
 
 

@@ -396,7 +396,7 @@ def _broadcast(envelope_log: EnvelopeLog) -> None:
     connection = envelope_log.network["a"].connection_to("b")
     head = core.encode(("zmqcluster.pubsub:events", "prices", None))
     envelope_log.record("BROADCAST", lambda: connection.send_broadcast(head + core.encode("hello")))
-    link = link_over(connection, reads_stamps=True)
+    link = link_over(connection)
     stamped = core.Delivery("prices", core.encode("hello"), number=0x0102030405060708, time_ns=1_700_000_000 * 10**9)
     envelope_log.record("BROADCAST with a stamp", lambda: link.send(head, stamped, 0))
     envelope_log.record("BROADCAST with an uptime and a stamp", lambda: link.send(head, stamped, 0, core.encode(250)))

@@ -1,6 +1,6 @@
 """One look names hangs, silences, gaps and unread subscriptions, and a healthy bus has no finding.
 
-Threads, other loops and programs of 0.5 are in tests/cluster/commands/test_topics_command.py.
+Threads, other loops and programs of the last release are in tests/cluster/commands/test_topics_command.py.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from zmqcluster.monitoring.top_traffic import traffic_lines
 from zmqcluster.monitoring.traffic.collect import traffic_at
 from zmqcluster.monitoring.traffic.findings import findings
 from zmqcluster.monitoring.traffic.rows import Summary
+from zmqcluster.otp.gen_server import call
 from zmqcluster.testing import Simulation
 
 __all__ = ["cluster"]
@@ -68,6 +69,14 @@ def told(summary: Summary) -> list[tuple[str, bool]]:
 
 def top(cluster: Simulation, node: str) -> str:
     return "\n".join(traffic_lines(*cluster.run_on("c", lambda: traffic_at(cluster.full_name(node)))))
+
+
+def test_report_alone_is_given_to_a_tool_of_0_6_that_was_not_connected(cluster: Simulation) -> None:
+    cluster.spawn("a", serve)
+    cluster.run_ms(1_000)
+    inspector = (zc.inspect.NAME, cluster.full_name("a"))
+    report = cluster.run_on("c", lambda: call(inspector, ("traffic",)))
+    assert [[server.name for server in scope.served] for scope in report.scopes] == [["move"]]
 
 
 def test_service_that_hangs_is_named_with_its_age_and_line(cluster: Simulation) -> None:

@@ -78,10 +78,7 @@ class ServiceCaller:
         return request.result()
 
     def withdraw(self, member: Pid, number: int) -> None:
-        """Tell ``member`` that the call ``number`` is cancelled.
-
-        This is a call, because a member of 0.5 refuses that in silence, and would log a message or a cast.
-        """
+        """Tell ``member`` that the call ``number`` is cancelled. Members expect that as a call."""
         with suppress(ClusterError):  # the member is gone
             self._scheduler.call_internal(member, (WITHDRAWAL, number), None, None).close()
 

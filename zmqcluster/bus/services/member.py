@@ -45,8 +45,7 @@ WAITING_MAX = 10_000
 WAITING_BYTES_MAX = 64 * 1024 * 1024
 NO_REPLY = NoReply()
 USE_STREAM = (
-    "the service {0!r} is a generator, so the request did not run: "
-    "write `with bus.stream({0!r}, ...) as items:`, which needs zmqcluster 0.6 or later"
+    "the service {0!r} is a generator, so the request did not run: write `with bus.stream({0!r}, ...) as items:`"
 )
 USE_REQUEST = "the service {0!r} is no generator, so it did not run: write `bus.request({0!r}, ...)`"
 

@@ -20,8 +20,6 @@ from zmqcluster.runtime.remote.remote_errors import restored
 
 __all__ = ["ServiceReading"]
 
-REFUSAL_OF_0_5 = "ServiceMember does not answer"
-
 
 class ServiceReading(Reading):
     """The stream that ``asked`` describes. That request is never sent: its timeout is that of each single wait."""
@@ -85,8 +83,6 @@ class ServiceReading(Reading):
         try:
             request.result()
         except Exception as error:
-            if isinstance(error, UsageError) and str(error).startswith(REFUSAL_OF_0_5):
-                return UsageError(f"the server of {self.name} runs zmqcluster 0.5, which has no streams: upgrade it")
             return error
         return UsageError(f"the stream {self.name} was closed before it began")
 

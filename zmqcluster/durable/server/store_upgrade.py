@@ -5,7 +5,7 @@
 
 Nodes of 0.1 and 0.2 cannot join this one, so both sides would run the same workers. With ``store="copies"`` the program
 fails too: the states are in the memory of the old nodes, and a rolling upgrade that went on would lose them.
-Nodes of 0.3 and 0.4 cannot join either. Their SQL stores look like ours, so only a node with copies searches for them.
+Nodes of 0.3 to 0.5 cannot join either. Their SQL stores look like ours, so only a node with copies searches for them.
 
 The node serves after START_S at the latest, with the schema that the store has then. Clients and the hidden nodes of
 commands change nothing. The *stage* of a store says which releases may write to it; UPGRADED locks out release 0.1.0.
@@ -48,7 +48,7 @@ RETRY_S = 5.0
 MARKER = "zc.repeats"  # the kind of the markers, whose names are kinds of servers
 SEARCHED = encode({"searched": True})
 AT_ONCE_MS = 1
-OLDEST_RELEASE_COUNT = 6  # the migrations of release 0.5.0
+OLDEST_RELEASE_COUNT = 6  # the migrations of release 0.6.0
 BESIDE_OLD_NODES = "this node does not use {store!r}, because {old} {too_old}"
 OTHER_STORE = ". If they use another store, run: "
 NOT_MIGRATED = "%r works, but is not migrated; the next node that starts tries again: %s"

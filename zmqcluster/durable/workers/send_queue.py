@@ -344,7 +344,7 @@ class WorkerRoute:
         if isinstance(error, NOT_DONE):
             self._ended = self._pid
             self._keep(outgoing)
-        elif error is None or isinstance(error, UnsendableReply):  # a node of 0.5 had no room for the receipt
+        elif error is None:
             self._tries_count = 0
             self._count(outgoing, -1)
         else:

@@ -15,7 +15,6 @@ from zmqcluster.monitoring.traffic.rows import Summary
 from zmqcluster.monitoring.traffic.snapshot import Snapshot
 from zmqcluster.monitoring.traffic.summary import summarize
 from zmqcluster.otp.gen_server import call
-from zmqcluster.protocol.session.handshake import STAMPS
 from zmqcluster.runtime.current_node import node as own_node
 from zmqcluster.runtime.node_identity import is_client_name
 
@@ -27,10 +26,6 @@ TIMEOUT_S = 3.0
 
 async def traffic_at(name: str, timeout_s: float = TIMEOUT_S) -> tuple[NodeTraffic, Details]:
     """Return the report of one node, and its details. Raises as a call."""
-    terms = own_node().terms(name)
-    has_details = name == own_node().name or (terms is not None and STAMPS in terms.capabilities)  # not in 0.5
-    if not has_details:
-        return await call((inspect.NAME, name), ("traffic",), timeout_s=timeout_s), {}
     report, scopes = await call((inspect.NAME, name), ("detailed traffic",), timeout_s=timeout_s)
     return report, {each.scope: each for each in scopes}
 

@@ -1,7 +1,4 @@
-"""The details of a traffic report: durations, timeouts, gaps, hangs and silences. report.py has its totals.
-
-A node of 0.5 reports no details, and its tools do not ask for them.
-"""
+"""The details of a traffic report: durations, timeouts, gaps, hangs and silences. report.py has its totals."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """The rows of a ``Summary``: the traffic of a cluster between two snapshots, with rates.
 
 Rows name nodes by their full names, and ``Summary.programs`` has the names for people. The names of fields are keys in
-the JSON of ``topics``. What only details.py has is None or empty for a node of 0.5.
+the JSON of ``topics``.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 #
 #    payload    0xc1 | u16 length | a map of texts | value           or the value alone
 #
-# A subscription's reader decodes them. They are cut off for all others: a peer without stamps, mailboxes and tools.
+# A subscription's reader decodes them. They are cut off for all others: mailboxes and tools.
 # Rule: a payload whose headers leave no value counts as a value, which nobody can decode.
 
 cdef enum:

@@ -20,7 +20,7 @@ cdef struct Stamp:                      # both are 0 before the first numbered m
 cdef class LastMessage:
     cdef str publisher
     cdef uint64_t place                 # how many messages the backlog had got before it
-    cdef bint is_numbered               # a broadcast of a PubSub is not, and neither is a message of 0.5
+    cdef bint is_numbered               # a broadcast of a PubSub is not
     cdef Stamp arrived                  # of the last numbered one
     cdef Stamp taken                    # of the last numbered one that the reader has got
     cdef Stamp taken_before             # for the case that the reader rejects that

@@ -5,9 +5,9 @@
 #    BROADCAST | uptime | stamp | head | payload
 #
 #    uptime    only of a first broadcast: see runtime/broadcasts/greeting.py
-#    stamp     0xc1, u64 number, u64 nanoseconds of the wall clock. Only of a Bus's message, to a peer that reads it
+#    stamp     0xc1, u64 number, u64 nanoseconds of the wall clock. Only of a Bus's message
 #    head      (scope, key, skipped pid or None), with the address of a subscription as a fourth field; or a notice
-#    payload   its headers, like the stamp, go only to a peer that reads them: see bus/headers.pxi
+#    payload   the value, after its headers if it has any: see bus/headers.pxi
 #
 # The classes here hold the state that this needs. Their subclasses in runtime/broadcasts decide all that is rare: full
 # links, losses and sessions.
@@ -37,13 +37,12 @@ cdef class BroadcastLink:
     cdef public Totals totals           # the broadcasts that were meant for the node
     cdef public dict gaps               # by publisher, the dropped broadcasts that are not reported yet
     cdef public Conflation conflation
-    cdef public bint reads_stamps
 
     def send(self, bytes head not None, Delivery message not None, uint64_t sender, bytes before not None=b""):
         """Send a broadcast, whether or not the link is full. The caller counts it."""
         cdef Content content = content_of(head, message)
         if before:                      # it precedes the stamp
-            head = before + content.stamp[:content.stamp_bytes if self.reads_stamps else 0] + head
+            head = before + content.stamp[:content.stamp_bytes] + head
             content = content_of(head, message)
             content.stamp_bytes = 0
         send_to_link(self, sender, &content)
@@ -285,7 +284,7 @@ cdef bint send_unless_full(BroadcastLink link, str scope, object key, bytes head
 
 cdef inline bint send_to_link(BroadcastLink link, uint64_t sender, Content* content) except -1:
     """Return whether it has to wait in a queue."""
-    cdef bint is_queued = send_broadcast(link.connection, sender, content, link.reads_stamps)
+    cdef bint is_queued = send_broadcast(link.connection, sender, content)
     link.last_count = link.connection.sent_count
     return is_queued
 

@@ -40,23 +40,20 @@ def running_sender():
     return running_id()
 
 
-cdef inline Py_ssize_t write_broadcast(PeerConnection connection, Content* content, bint with_stamp) except -1:
+cdef inline Py_ssize_t write_broadcast(PeerConnection connection, Content* content) except -1:
     """Begin an envelope with this content, and return its offset."""
     cdef Py_ssize_t mark = connection.begin_envelope(BROADCAST, None)
     cdef size_t size_bytes = STAMP_BYTES + content.head_bytes + content.payload_bytes
     if connection.out.room - connection.out.used < size_bytes:
         reserve_for_envelope(connection, mark, size_bytes)
     cdef char* at = connection.out.bytes + connection.out.used
-    cdef size_t skipped_bytes = 0
-    if not with_stamp:
-        skipped_bytes = value_offset(content.payload, content.payload_bytes)
-    elif content.stamp_bytes:
+    if content.stamp_bytes:
         memcpy(at, content.stamp, STAMP_BYTES)
         at += STAMP_BYTES
     memcpy(at, content.head, content.head_bytes)
     at += content.head_bytes
-    memcpy(at, content.payload + skipped_bytes, content.payload_bytes - skipped_bytes)
-    connection.out.used = at + content.payload_bytes - skipped_bytes - connection.out.bytes
+    memcpy(at, content.payload, content.payload_bytes)
+    connection.out.used = at + content.payload_bytes - connection.out.bytes
     return mark
 
 
@@ -69,14 +66,14 @@ cdef int reserve_for_envelope(PeerConnection connection, Py_ssize_t mark, size_t
     return 0
 
 
-cdef bint send_broadcast(PeerConnection connection, uint64_t sender, Content* content, bint with_stamp) except -1:
+cdef bint send_broadcast(PeerConnection connection, uint64_t sender, Content* content) except -1:
     """Send a broadcast. Return whether it has to wait in a queue."""
     cdef Py_ssize_t mark
     if connection.status != UP:
         return False
     if content.long_payload != NULL:
-        return queue_long_broadcast(connection, sender, content, with_stamp)
-    mark = write_broadcast(connection, content, with_stamp)
+        return queue_long_broadcast(connection, sender, content)
+    mark = write_broadcast(connection, content)
     if not must_queue(connection, sender, mark):
         end_shared_broadcast(connection, sender, mark)
         return False
@@ -99,7 +96,7 @@ cdef int send_broadcast_notice(PeerConnection connection, bytes head, uint64_t s
     cdef Content content = plain_content(head, len(head), None)
     if connection.status != UP:
         return 0
-    cdef Py_ssize_t mark = write_broadcast(connection, &content, False)
+    cdef Py_ssize_t mark = write_broadcast(connection, &content)
     connection.end_envelope_of(sender, mark, None)
     if sender == NO_SENDER:             # as for internal traffic: no later broadcast in a queue passes it
         connection.internal_end_count = last_shared_frame(connection)
@@ -133,14 +130,11 @@ cdef int queue_broadcast(PeerConnection connection, uint64_t sender, Py_ssize_t 
     return count_queued_broadcast(connection, queue, size_bytes)
 
 
-cdef bint queue_long_broadcast(PeerConnection connection, uint64_t sender, Content* content, bint with_stamp) except -1:
+cdef bint queue_long_broadcast(PeerConnection connection, uint64_t sender, Content* content) except -1:
     """``send_broadcast`` that does not copy the payload."""
     cdef char start[5]
     cdef LongPayload payload = <LongPayload>content.long_payload
-    if not with_stamp:
-        payload = without_headers(payload)
-    cdef size_t stamp_bytes = content.stamp_bytes if with_stamp else 0
-    cdef size_t length = 1 + stamp_bytes + content.head_bytes + payload.size_bytes
+    cdef size_t length = 1 + content.stamp_bytes + content.head_bytes + payload.size_bytes
     if connection.writing:
         raise LinkBusy(connection.node, "a value sent a message while it was encoded")
     payload.check_process()
@@ -149,7 +143,7 @@ cdef bint queue_long_broadcast(PeerConnection connection, uint64_t sender, Conte
     cdef BroadcastFrame frame = BroadcastFrame.__new__(BroadcastFrame)
     frame.size_bytes = HEADER_BYTES
     append_envelope(frame, start, sizeof(start))
-    append_envelope(frame, content.stamp, stamp_bytes)
+    append_envelope(frame, content.stamp, content.stamp_bytes)
     append_envelope(frame, content.head, content.head_bytes)
     frame.payload = payload
     frame.size_bytes += payload.size_bytes

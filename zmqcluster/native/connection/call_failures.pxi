@@ -6,7 +6,6 @@ from zmqcluster.native.error_copies import describe_error, rebuild_error, refusa
 cdef uint64_t REASON_BYTES_MAX = constants.MESSAGE_BYTES_MAX // 2   # the rest is for the other fields of the envelope
 cdef Py_ssize_t REASON_TEXT_MAX = 10_000
 cdef str REPLY_DROPPED = "the connection to the caller is full"
-cdef str REPLY_DROPPED_BY_0_5 = "there is no room for the reply"    # the problem of a LinkBusy for a call that has run
 
 
 cpdef tuple failure_code(object error, bint is_refusal=False, bint is_declared=False):
@@ -84,10 +83,7 @@ cdef object unsendable_reply(object server, object error):
 cdef object error_of_call(Call call, str code, object detail):
     """As ``failure_error``. An Overloaded of the called server names it, and the timeout, as the caller did."""
     if code != "overloaded":
-        error = failure_error(code, detail, call.server)
-        if type(error) is LinkBusy and error.problem == REPLY_DROPPED_BY_0_5:
-            return UnsendableReply(call.server, REPLY_DROPPED)
-        return error
+        return failure_error(code, detail, call.server)
     queue_length, cause, store_problem, server_class = detail[:4]
     error = refusal_of_call(call, queue_length, cause, server_class)
     if store_problem:

@@ -525,7 +525,7 @@ cdef class PeerConnection:
     def send_broadcast(self, bytes content not None, uint64_t sender=0):
         """Send the content of a broadcast that is encoded already. Nobody is paused for it."""
         cdef Content parts = plain_content(content, len(content), None)
-        send_broadcast(self, sender, &parts, False)
+        send_broadcast(self, sender, &parts)
 
     def send_pending(self, uint64_t kept_number):
         """In ``on_opening``: send the envelopes that were written before the kept broadcast with this number."""

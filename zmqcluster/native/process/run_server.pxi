@@ -143,7 +143,7 @@ cdef inline int handle(Process process, object message) except -1:
 
 
 cdef bint may_refuse_as_busy(Process process, Call call) except -1:
-    """The package's own calls always run. So do casts with a receipt: 0.5 takes LinkBusy for their receipt."""
+    """The package's own calls always run. So do casts with a receipt, whose sender would not repeat them."""
     return (call.callee is None and not is_system_call(call) and not is_receipted(call)
             and getattr(type(process.server), "_sheds_load", False))
 

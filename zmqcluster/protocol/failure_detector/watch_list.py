@@ -129,10 +129,6 @@ class WatchList:
     def on_change_handled(self) -> None:
         self.is_changed = False
 
-    def without_heartbeat(self) -> list[str]:
-        """Return the watched peers of which no heartbeat has ever arrived, so probably no other gossip either."""
-        return [peer for peer, known in self._detector.peers.items() if known.is_watched and not known.heartbeat]
-
     # --- the ring
 
     def on_node_up(self, peer: str, now_ms: int) -> None:

@@ -7,13 +7,10 @@
 A digest goes over the session, so one is enough to reveal every change that a reader has missed. The later ones can
 only reveal a copy that a bug has damaged. Their pause grows with the readers, so a node gets as few in any cluster.
 
-A replica of 0.5 publishes its digests by gossip, and fetches the changes of a peer whose digests it misses.
 A cluster supervisor takes only its intervals from here: its replicas publish in turn, see its ``digest_exchange``.
 """
 
 from __future__ import annotations
-
-from collections.abc import Collection
 
 from zmqcluster.protocol.aligned_timers import until_multiple
 
@@ -23,29 +20,23 @@ PAUSE_INTERVALS = 120
 
 
 class DigestSchedule:
-    """The schedule of one replica. Its driver sets the first three attributes.
+    """The schedule of one replica. Its driver sets ``intervals_max``.
 
     Attributes:
-        gossiping: peers whose digests come by gossip, and may therefore be lost.
         intervals_max: the most intervals between two digests by gossip; 1 unless the cluster is large.
-        unheard: peers whose gossip does not arrive, so there is no point in waiting that long for their digests.
         pause_end_ms: when the next digest is due if nothing happens.
     """
 
     def __init__(self) -> None:
-        self.gossiping: Collection[str] = ()
         self.intervals_max = 1
-        self.unheard: Collection[str] = ()
         self.pause_end_ms = 0
         self._pause_ms = 0
         self._sequence = -1  # of the last digest
         self._owed_count = 0  # digests that are due even without a change
 
-    def set_pace(self, gossiping: Collection[str], intervals_max: int, unheard: Collection[str]) -> None:
+    def set_pace(self, intervals_max: int) -> None:
         """Adapt the schedule to the peers that the node has now."""
-        self.gossiping = gossiping
         self.intervals_max = intervals_max
-        self.unheard = unheard
 
     def interval_end_ms(self, now_ms: int, interval_ms: int) -> int:
         """Return when the interval that begins now ends. In a large cluster, those of all replicas end together."""

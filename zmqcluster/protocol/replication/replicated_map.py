@@ -53,7 +53,6 @@ from zmqcluster.protocol.replication.undecoded_entries import EntryUndecoded, as
 __all__ = ["DIGEST_MS", "SUCCESSOR_MS", "ReplicatedMap"]
 
 DIGEST_MS = 500  # a lost broadcast is repaired within this and one round trip
-MISSED_DIGESTS = 3  # after this many, a node's gossip is assumed to be blocked, for example by a firewall
 KEYS_AT_ONCE_MAX = 1_000  # if a process exits with more keys, they are removed in steps
 SUCCESSOR_MS = 2_000  # a supervisor starts the next replica within milliseconds, unless it has given up
 
@@ -82,7 +81,6 @@ class ReplicatedMap:
         self._answered: dict[str, tuple[int, int]] = {}  # by node, the last snapshot, and until when it is not repeated
         self._answers: dict[str, ReaderAnswer] = {}  # by node; until the last part, it gets no pushes, and cannot fetch
         self._crashed: dict[str, int] = {}  # by node whose replica crashed, until when its copy is kept
-        self._digest_received_ms: dict[str, int] = {}
         self._digest_ms = digest_ms
         self._interval_end_ms: int | None = 0  # None while it sleeps
         self._now_ms = 0
@@ -214,7 +212,6 @@ class ReplicatedMap:
         if peer in self._up:
             return []
         self._up[peer] = None
-        self._digest_received_ms[peer] = now_ms
         if peer in self._copies:  # from before a restart
             self._crashed[peer] = now_ms + SUCCESSOR_MS
         return [Send(peer, StreamHello(self.me))]
@@ -227,7 +224,7 @@ class ReplicatedMap:
 
     def _of_sessions(self) -> tuple[dict[str, Any], ...]:
         """Return what is known of the current session with each node."""
-        return self._up, self._greeted, self._fetches, self._answered, self._digest_received_ms
+        return self._up, self._greeted, self._fetches, self._answered
 
     def on_replica_down(self, replica: Pid, is_final: bool, now_ms: int) -> list[Effect]:
         """Handle the exit of a remote ``replica``. ``is_final``: it shut down gracefully and has no successor."""
@@ -254,7 +251,6 @@ class ReplicatedMap:
                 reports = self._admit(peer, message.changes)
                 return reports + self._keep_up(self._on_delta(peer, message, now_ms))
             case StreamDigest():
-                self._digest_received_ms[peer] = now_ms
                 return self._on_digest(peer, message, now_ms)
             case StreamHello():
                 return self._on_hello(peer, message)
@@ -299,10 +295,7 @@ class ReplicatedMap:
         """Whether there may be work at the end of the next interval, even without a write or a message."""
         if self._crashed or self.digests.is_pending(self._own.sequence):
             return True
-        gossiping = self.digests.gossiping
-        return any(
-            copy.missing_count or copy.entries.undecoded or peer in gossiping for peer, copy in self._copies.items()
-        )
+        return any(copy.missing_count or copy.entries.undecoded for copy in self._copies.values())
 
     def _send_digests(self, now_ms: int) -> list[Effect]:
         if self.has_unsent:
@@ -323,16 +316,9 @@ class ReplicatedMap:
         return effects
 
     def _fetch_missing(self, now_ms: int) -> list[Effect]:
-        """Fetch the changes that are known to be missing, and those of the nodes whose digests are."""
-        peers = [peer for peer, copy in self._copies.items() if copy.missing_count or self._is_silent(peer, now_ms)]
+        """Fetch the changes that are known to be missing."""
+        peers = [peer for peer, copy in self._copies.items() if copy.missing_count]
         return [effect for peer in peers for effect in self.catch_up(peer, now_ms)]
-
-    def _is_silent(self, peer: str, now_ms: int) -> bool:
-        """Whether ``peer`` publishes its digests by gossip, and these do not arrive."""
-        if peer not in self.digests.gossiping:
-            return False
-        intervals_count = 1 if peer in self.digests.unheard else self.digests.intervals_max
-        return now_ms - self._digest_received_ms[peer] > MISSED_DIGESTS * intervals_count * self._digest_ms
 
     # --- messages
 

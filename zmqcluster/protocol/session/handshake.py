@@ -52,11 +52,11 @@ VERSION_MAX = 1
 
 # The oldest release whose nodes may join, and its capabilities. A peer that lacks one of them is refused, so no code
 # checks for them. They are still announced, because nodes of that release look for them.
-OLDEST_RELEASE = "0.5.0"
+OLDEST_RELEASE = "0.6.0"
 REQUIRED = (  # see docs/internals/wire-format.md
     *("failures", "signed", "metadata", "hosts", "strong", "trace"),
     *("errors", "receipts", "notes", "deadlines", "pressure", "mail", "shards", "indexes"),
-    *("broadcasts", "arguments", "pick", "alive", "forgets", "letters", "greets"),
+    *("broadcasts", "arguments", "pick", "alive", "forgets", "letters", "greets", "stamps", "digests"),
 )
 TOO_OLD = (
     f"runs a release before {OLDEST_RELEASE}: upgrade the cluster to zmqcluster {OLDEST_RELEASE} first, "
@@ -69,9 +69,7 @@ MESH = "mesh"  # sends and reads NEIGHBOURS
 COPIES = "copies"  # has ``store="copies"``: holds replicas of saved states, and reads the messages ``copies.*``
 WATCH = "watch"  # reads WATCH and expects few digests in a large cluster: see failure_detector/watch_list.py
 MEMORY = "memory"  # reads the envelope MEMORY: see native/connection/shared_memory.pxi
-STAMPS = "stamps"  # reads the number, the time and the headers of a Bus's message: see broadcast_links.pxi
 QUIET = "quiet"  # a Bus has started it, and peers of its host need not watch it: see failure_detector/quiet_peers.py
-DIGESTS = "digests"  # its replicas of maps send their digests over the session: see replication/digest_schedule.py
 CLIENT = "client"  # runs no workers and no cluster supervisor, see program/client.py. Its peers need not have it
 DIALS = "dials"  # may be unreachable, and dials the nodes that a RELAY frame names: see runtime/connections/relay/
 DUPLEX = "duplex"  # only in the HELLO of such a peer, over tcp

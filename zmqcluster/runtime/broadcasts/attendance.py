@@ -3,7 +3,7 @@
     a node that wants to know ──Inquiry──> each peer that runs the scope ──Attendance──> at once, and after each change
 
 Interest alone does not answer that: it has no counts, lingers after a subscription's end, and may be "everything". It
-is the *estimate* for a peer that cannot answer, because it runs release 0.5 or its loop is blocked.
+is the *estimate* for a peer that cannot answer, because its loop is blocked.
 A node imports this module when it first asks, or is asked.
 
 Invariant: an answer names only subscriptions that are in effect, so a broadcast that follows it reaches them.
@@ -30,8 +30,6 @@ __all__ = ["ANSWER_S_MAX", "INQUIRIES_MAX", "Inquiries", "Question"]
 
 ANSWER_S_MAX = 1.0
 INQUIRIES_MAX = 1_000  # that one node has open at a time
-# In 0.5, a subscription takes effect two turns of its loop after the confirmation. A round trip takes at least one.
-RELEASED_ROUND_TRIPS = 3
 
 
 class Question(NamedTuple):
@@ -95,19 +93,13 @@ class Inquiries:
             self._consult(link, question)
             if _may_attend(link, question) and not link.marks.is_overdue and self._is_up(link):
                 marks[link] = self._scheduler.loop.create_future()
-                self._mark(link, marks[link], 1 if link.reads_stamps else RELEASED_ROUND_TRIPS)
+                link.marks.send(partial(marks[link].set_result, None))
         if marks:
             await asyncio.wait(marks.values(), timeout=ANSWER_S_MAX)
         for link, mark in marks.items():
             if not mark.done():
                 link.marks.on_overdue()
                 self.on_peer_changed(link)
-
-    def _mark(self, link: Link, reached: asyncio.Future[None], round_trips: int) -> None:
-        if round_trips > 0 and self._is_up(link):
-            link.marks.send(partial(self._mark, link, reached, round_trips - 1))
-        else:
-            reached.set_result(None)
 
     def attendees(self, question: Question) -> Counter[str]:
         """Return the programs of all nodes for a followed question, each with its number of subscriptions or Buses."""
@@ -132,7 +124,7 @@ class Inquiries:
         state = self._open.get(question)
         if state is None or link.is_hidden or not self._is_up(link):
             return
-        if link.marks.is_overdue or not link.reads_stamps:
+        if link.marks.is_overdue:
             estimate = self._estimate(link, question)
             if estimate != state.estimates.get(link.node):
                 state.estimates[link.node] = estimate

@@ -19,7 +19,7 @@ from zmqcluster.errors import DecodeError, LinkBusy
 from zmqcluster.node_local import NodeKey
 from zmqcluster.node_log import RateLimit, log_fields
 from zmqcluster.protocol.session import nodedown_reasons
-from zmqcluster.protocol.session.handshake import HIDDEN, MESH, STAMPS, NodeDescription
+from zmqcluster.protocol.session.handshake import HIDDEN, MESH, NodeDescription
 from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.broadcasts.addressing import ADDRESSING, Addressing
 from zmqcluster.runtime.broadcasts.greeting import end_kept, greet, send_kept
@@ -29,7 +29,6 @@ from zmqcluster.runtime.broadcasts.local_nodes import LOCAL_NODES
 from zmqcluster.runtime.broadcasts.protocol.first_sessions import STARTING_S
 from zmqcluster.runtime.broadcasts.protocol.ledger import Effect, EndOfKept, PeerIncarnation, ReportGap, SendKept, Tell
 from zmqcluster.runtime.broadcasts.protocol.notices import (
-    FIRST_USE,
     Attendance,
     Confirmed,
     Departed,
@@ -168,8 +167,7 @@ class BroadcastDriver:
         effects = self._ledger.on_up(peer, started_s, self.now_s())
         connection = self._scheduler.connection_to(node)
         assert connection is not None
-        usable = [each for each in capabilities if each != STAMPS or each in own.capabilities]
-        link = Link(self._ledger.up[node], connection, self.now_s(), usable)
+        link = Link(self._ledger.up[node], connection, self.now_s(), capabilities)
         connection.receive_broadcasts_with(SessionSource(link, self._on_notice, self._uptime_s))
         self.publishing.add_link(link)
         self.stopping.on_up(node)
@@ -186,7 +184,7 @@ class BroadcastDriver:
             link.notify(Listening())
 
     def _open_replays(self, link: Link, *, sends_first: bool, doubted_scopes: tuple[str, ...] = ()) -> None:
-        if link.node in self.publishing.replays:
+        if link.node in self.publishing.replays:  # an earlier notice may have found the connection broken
             self.publishing.replays[link.node].open(sends_first=sends_first, doubted_scopes=doubted_scopes)
 
     def _greeting_for(self, link: Link) -> Greeting:
@@ -241,7 +239,7 @@ class BroadcastDriver:
         node = link.node
         now_s = self.now_s()
         if not is_well_formed(notice):
-            if link.reads_stamps and is_replay_notice(notice):
+            if is_replay_notice(notice):
                 self._on_replay_notice(link, notice)
                 return
             self._scheduler.hooks.on_undecodable(node, DecodeError(0, "the head of a broadcast is malformed"))
@@ -259,8 +257,6 @@ class BroadcastDriver:
             case Dropped():
                 self._perform(self._ledger.on_dropped(node, notice, was_running=was_running, is_first=is_first))
             case Total():
-                if notice.scope not in link.account.received and notice.uptime_ms != FIRST_USE:
-                    self.recoveries.on_earlier_broadcasts(link, notice.scope)
                 self.interest.on_publishes(link, notice.scope)
                 self._perform(self._ledger.on_total(node, notice, now_s))
             case Greeting():

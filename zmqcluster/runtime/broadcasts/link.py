@@ -23,7 +23,7 @@ from collections.abc import Iterable, Sequence
 from zmqcluster.constants import BUFFER_BYTES_MAX, MESSAGE_BYTES_MAX
 from zmqcluster.core import Delivery, PeerConnection, encode
 from zmqcluster.protocol.replication.keys import Key
-from zmqcluster.protocol.session.handshake import CLIENT, STAMPS
+from zmqcluster.protocol.session.handshake import CLIENT
 from zmqcluster.runtime.broadcasts.conflating_link import ConflatingLink
 from zmqcluster.runtime.broadcasts.link_pace import LinkPace
 from zmqcluster.runtime.broadcasts.protocol.ledger import PeerAccount
@@ -55,7 +55,6 @@ class Link(ConflatingLink):
         self.up_s = up_s
         self.is_hidden = account.peer.is_hidden
         self.is_client = CLIENT in capabilities
-        self.reads_stamps = STAMPS in capabilities
         self.safe_bytes = min(PUBLISHER_BYTES_MAX, EXCUSED_BYTES_MAX, PACING_BYTES_MAX)
         self.totals = account.sent
         self.gaps: dict[int | None, Unreported] = {}  # by publisher

@@ -49,7 +49,7 @@ class Publishing(Publisher):
         self.ledger = Ledger(scheduler.node, self.now_s(), FirstBroadcasts(self.histories))
         self.latest_s = self.ledger.latest_s
         self.links: dict[str, Link] = {}
-        self.replays: dict[str, ReplaySender] = {}  # for the links that read stamps
+        self.replays: dict[str, ReplaySender] = {}  # one for each link
         self.pacing = Pacing()
         self._scheduler = scheduler
         self._unkept_errors: dict[str, str] = {}  # by scope, why a first broadcast could not be encoded
@@ -60,8 +60,7 @@ class Publishing(Publisher):
 
     def add_link(self, link: Link) -> None:
         self.links[link.node] = link
-        if link.reads_stamps:
-            self.replays[link.node] = ReplaySender(link, self.histories, self._scheduler, self.now_s)
+        self.replays[link.node] = ReplaySender(link, self.histories, self._scheduler, self.now_s)
         link.connection.pace_publishers(link.pace.can_pace and self.pacing.paces(link.node))
         if not link.is_hidden:
             self.has_published_alone = False
@@ -70,8 +69,7 @@ class Publishing(Publisher):
 
     def remove_link(self, node: str) -> Link:
         link = self.links.pop(node)
-        if link.reads_stamps:
-            self.replays.pop(node).on_down()
+        self.replays.pop(node).on_down()
         self.on_links_changed()
         return link
 

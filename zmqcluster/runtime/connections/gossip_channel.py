@@ -36,7 +36,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.native.codec import encode_noted
 from zmqcluster.protocol.node_events import BlockedHeartbeat, Gossip
 from zmqcluster.protocol.replication.digest_schedule import DigestSchedule
-from zmqcluster.protocol.session.handshake import DIALS, DIGESTS, HIDDEN, MESH, WATCH, NodeDescription
+from zmqcluster.protocol.session.handshake import DIALS, HIDDEN, MESH, WATCH, NodeDescription
 from zmqcluster.runtime.connections.detector_driver import DetectorDriver
 from zmqcluster.transport.interface import Transport
 from zmqcluster.wire.frames import (
@@ -106,7 +106,6 @@ class GossipChannel:
         self._subscribers: dict[str, list[Pid]] = {}
         self._eager: set[str] = set()  # visible peers whose replicas expect every digest
         self._paced: set[str] = set()  # the other visible peers
-        self._gossiping: set[str] = set()  # peers whose replicas of maps publish their digests by gossip
         self._eager_max = eager_max
         self._incarnations: dict[str, int] = {}  # by peer
         self.blocked_ms = beat_ms  # a peer with a longer lag is blocked, and stalled for the failure detector
@@ -145,11 +144,9 @@ class GossipChannel:
     # --- digests
 
     def pace(self, digests: DigestSchedule) -> None:
-        """Say whose digests come by gossip. In a large cluster, a replica gets one in two intervals in total."""
+        """Set the pace of digests by gossip. In a large cluster, a replica gets one in two intervals in total."""
         is_slow = self._eager_max is not None and len(self._paced) >= self._eager_max and not self._eager
-        intervals_max = 2 * len(self._paced) if is_slow else 1
-        unheard = self._detector.watch_list.without_heartbeat() if is_slow and self._gossiping else ()
-        digests.set_pace(self._gossiping, intervals_max, unheard)
+        digests.set_pace(2 * len(self._paced) if is_slow else 1)
 
     # --- heartbeats of blocked loops
 
@@ -233,8 +230,6 @@ class GossipChannel:
             self._paced.add(peer)
         elif HIDDEN not in node.capabilities:
             self._eager.add(peer)
-        if DIGESTS not in node.capabilities:
-            self._gossiping.add(peer)
         self._topics[peer] = self._topics_of(peer)
         if self._subscribers:
             self._select()
@@ -264,7 +259,6 @@ class GossipChannel:
         self._optional.pop(peer, None)
         self._eager.discard(peer)
         self._paced.discard(peer)
-        self._gossiping.discard(peer)
         if self._topics.pop(peer, None):
             self._select()
         self._disconnect(peer)

@@ -114,18 +114,17 @@ def test_calls_and_replies_bypass_the_wire(shared: SharingNetwork) -> None:
     assert outcome(call) == long(1) * 4
 
 
-@pytest.mark.parametrize("reads_stamps", [True, False])
-def test_a_long_broadcast_bypasses_the_wire_with_its_stamp(shared: SharingNetwork, reads_stamps: bool) -> None:
+def test_a_long_broadcast_bypasses_the_wire_with_its_stamp(shared: SharingNetwork) -> None:
     shared.warmed_up("b")
     routes = RecordingRoutes(shared["b"], "plant")
     RecordingSource(shared.connection("b", "a"))
     message = Delivery("image", encode_payload(long(1), allocate_shared), number=7, time_ns=8)
-    link_over(shared.connection("a", "b"), reads_stamps=reads_stamps).send(encode(("plant", "image", None)), message, 0)
+    link_over(shared.connection("a", "b")).send(encode(("plant", "image", None)), message, 0)
     del message  # it occupies the arena
     shared.turn()
     assert shared.run_counting() < LONG_BYTES
     (arrived,) = routes.take()
-    assert (arrived.number, arrived.time_ns) == ((7, 8) if reads_stamps else (0, 0))
+    assert (arrived.number, arrived.time_ns) == (7, 8)
     assert decode(arrived.payload) == long(1)
 
 

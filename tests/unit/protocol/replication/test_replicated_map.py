@@ -113,17 +113,6 @@ def test_delta_when_it_arrives_before_an_earlier_one_then_both_are_applied_in_or
     assert b.count() == 2
 
 
-def test_tick_when_the_digests_of_a_release_before_do_not_arrive_then_it_fetches() -> None:
-    a, b = joined(A, B)
-    b.digests.gossiping = {A}
-    a.register("x", pid(A, 1), None, now_ms=0)
-    a.flush()
-
-    deliver(b, a, b.on_tick(4 * DIGEST_MS), 4 * DIGEST_MS)
-
-    assert b.lookup("x") == (pid(A, 1), None)
-
-
 def ticks(core: UniqueNames, from_ms: int, until_ms: int) -> dict[int, list[Effect]]:
     """Tick at each deadline, as the driver does; return the effects by their time."""
     effects = {}
@@ -156,7 +145,7 @@ def test_fetch_without_an_answer_is_repeated_until_the_changes_arrive() -> None:
     assert ticks(b, 11_000, 50_000) == {11_500: []}
 
 
-def test_fetch_is_followed_by_digests_so_a_release_before_rarely_polls() -> None:
+def test_fetch_is_followed_by_a_digest_in_each_of_two_intervals() -> None:
     a, _ = joined(A, B)
     ticks(a, 0, 10_000)
 

@@ -129,13 +129,6 @@ def gaps(summary: Summary) -> Iterator[Finding]:
                 groups.setdefault((row.node, row.scope), []).append((row, each))
     for group in groups.values():
         yield _explain_gaps(summary, sorted(group, key=lambda each: each[1].age_s))
-    for row in summary.subscriptions:
-        if row.gaps is None and row.now.missed:  # a node of 0.5 does not say when or why
-            text = (
-                f"{summary.programs[row.node]} has had gaps in {row.now.topic!r} in {row.scope!r}, "
-                f"with at least {row.now.missed:,} messages lost"
-            )
-            yield Finding("gaps", False, row.scope, row.now.topic, (row.node,), text)
 
 
 def _explain_gaps(summary: Summary, group: list[tuple[SubscriptionRow, Gaps]]) -> Finding:

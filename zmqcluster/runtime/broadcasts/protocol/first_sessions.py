@@ -1,8 +1,7 @@
 """First sessions: the broadcasts and gaps that a publisher gives a node that it has not met before.
 
-These rules serve the receivers that get no replay: mailboxes, and the subscriptions of release 0.5. They cannot say how
-old they are. So the publisher says for how long their node must have run to be concerned, and the node compares that
-with its own uptime.
+These rules serve mailboxes, which get no replay, and cannot say how old they are. So the publisher says for how long
+their node must have run to be concerned, and the node compares that with its own uptime.
 
 A node that meets its peers within ``STARTING_S`` of its start has a *healthy start*. It reports nothing of the earlier
 broadcasts of a publisher that is older than itself. The subscriptions of a Bus need no such excuse: see replay/.

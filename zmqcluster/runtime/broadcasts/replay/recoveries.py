@@ -6,7 +6,7 @@
     it is seen to die                 a gap at once, if it has had or missed a message of that publisher
     it says goodbye                   a gap, if a replay was still due
 
-A publisher of 0.5 replays nothing, and neither does a PubSub. For those, all get the gaps of the ledger.
+A PubSub replays nothing. For its broadcasts, all get the gaps of the ledger.
 """
 
 from __future__ import annotations
@@ -73,10 +73,7 @@ class Recoveries:
             return
         for link in list(self._publishing.links.values()):
             recovery = self._recoveries[link.account]
-            if not link.reads_stamps:
-                if subscriber.past_s and subscriber.scope in link.account.received:
-                    subscriber.pass_on(Gap(0, "lost", link.node))
-            elif subscriber.past_s or not recovery.is_open or not self.is_confirmed(link.node, subscriber):
+            if subscriber.past_s or not recovery.is_open or not self.is_confirmed(link.node, subscriber):
                 recovery.add_hole(subscriber)
                 self._unconfirmed[recovery] = None
         self.review()
@@ -118,9 +115,9 @@ class Recoveries:
     def on_up(self, link: Link) -> None:
         if link.account not in self._recoveries:
             self._recoveries[link.account] = Recovery(link.node, self)
-        if link.reads_stamps:
-            self._recoveries[link.account].on_up(link)
-            self._unconfirmed[self._recoveries[link.account]] = None
+        recovery = self._recoveries[link.account]
+        recovery.on_up(link)
+        self._unconfirmed[recovery] = None
 
     def on_down(self, link: Link, last_number: int, *, has_left: bool) -> None:
         """``last_number`` is that of the last message of the session."""
@@ -166,13 +163,6 @@ class Recoveries:
         """Ask at once, because a publisher that stops waits only for the answer to its next mark."""
         self._recoveries[link.account].on_confirmed()
 
-    def on_earlier_broadcasts(self, link: Link, scope: str) -> None:
-        """A publisher that this node has just met has used a scope before. One of 0.5 has no past to give."""
-        if not link.reads_stamps:
-            for subscriber in self._of_scopes([scope]):
-                if subscriber.past_s:
-                    subscriber.pass_on(Gap(0, "lost", link.node))
-
     # --- gaps of the ledger
 
     def take_over(self, report: ReportGap) -> set[ReplayTarget]:
@@ -197,9 +187,8 @@ class Recoveries:
         return {each for each in subscribers if not each.is_member}
 
     def _on_absent(self, account: PeerAccount, subscriber: ReplayTarget, *, may_return: bool) -> None:
-        recovery = self._recoveries[account]
         wait_s = subscriber.replay_s - RETURN_S
-        if not may_return or not recovery.can_replay or wait_s <= 0:
+        if not may_return or wait_s <= 0:
             self._report_absent(account, subscriber)
         elif account not in self._deadlines.setdefault(subscriber, {}):
             self._deadlines[subscriber][account] = self._scheduler.loop.call_later(

@@ -85,7 +85,6 @@ class Recovery:
 
     Attributes:
         link: None between two sessions.
-        can_replay: the publisher has the capability ``stamps``.
         is_open: the present session has brought its first positions.
         replayable_scopes: in which a replay accounts for all that this node has missed.
         heard_by: the subscriptions that have had a message in an earlier session.
@@ -93,7 +92,6 @@ class Recovery:
 
     def __init__(self, node: str, surroundings: Surroundings) -> None:
         self.link: Link | None = None
-        self.can_replay = False
         self.is_open = False
         self.replayable_scopes: set[str] = set()
         self.heard_by: set[ReplayTarget] = set()
@@ -118,7 +116,6 @@ class Recovery:
 
     def on_up(self, link: Link) -> None:
         self.link = link
-        self.can_replay = True
         for subscriber, beginning in self._surroundings.subscribers.items():
             if subscriber.is_member:
                 continue

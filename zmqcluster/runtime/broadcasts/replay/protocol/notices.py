@@ -1,4 +1,4 @@
-"""The notices of a replay. They are sent only to a peer with the capability ``stamps``.
+"""The notices of a replay.
 
 All times in seconds are of the publisher's monotonic clock. The subscriber compares them only with each other.
 """
