@@ -2,10 +2,10 @@
 
     host b: left, right ──> host a: hub <── host c: far, old
 
-Only the hub listens, so it relays between the hosts b and c. The programs of one host meet over ipc. ``old`` runs 0.5,
-and with each third seed the hub does too. The checks are in tests/support/bus: delivery_checks.py, service_checks.py
-and presence_checks.py. They judge by the sessions, stalls and delays that the programs have seen, so a busy machine
-only makes them more lenient.
+Only the hub listens, so it relays between the hosts b and c. The programs of one host meet over ipc. ``old`` runs the
+last release, and with each third seed the hub does too. The checks are the same for both releases, and are in
+tests/support/bus: delivery_checks.py, service_checks.py and presence_checks.py. They judge by the sessions, stalls and
+delays that the programs have seen, so a busy machine only makes them more lenient.
 
 Before each fault all programs rest, so that ``left`` and ``right`` stop watching each other. No session may end in a
 rest, and no warning be logged. The long rests of the soak test outlast every silence that a node tolerates.
@@ -104,7 +104,7 @@ class Campaign:
         self.faults: list[tuple[str, Span]] = []  # with the host
 
     def run(self) -> None:
-        (self.folder / "tests").symlink_to(ROOT / "tests")  # in ROOT, 0.5 would import this release
+        (self.folder / "tests").symlink_to(ROOT / "tests")  # in ROOT, the last release would import this one
         for member in self.chance.sample(list(HOSTS), len(HOSTS)):
             self.start(member)
             time.sleep(self.chance.choice((0, 0, 1)))
@@ -124,7 +124,7 @@ class Campaign:
         host = self.lab[HOSTS[member]]
         hub = self.lab[HOSTS["hub"]].node_name
         is_released = member == "old" or (member == "hub" and self.seed % 3 == 0)
-        life = Life(label, time.monotonic(), self.chance.choice(HISTORIES_BYTES), is_released=is_released)
+        life = Life(label, time.monotonic(), self.chance.choice(HISTORIES_BYTES))
         life.program = hub.partition("@")[0] if member == "hub" else label
         style = STYLES.get(member) or self.chance.choice(("blocking", "async"))
         arguments = (label, self.seed, style, life.history_bytes, hub if member == "hub" else label, hub)

@@ -59,8 +59,6 @@ def test_a_controller_follows_the_life_of_a_driver(programs: Programs, layout: s
     controller.tell("watch")
     controller.expect("ready")
     driver = start_driver()
-    if layout == "release":  # it announces a topic just before its subscription begins
-        driver.expect("ready")
     assert count(controller, "driver", 1) == ["driver"]
     assert driver.expect("got")[2] == "counted"
     expect_calls(controller, "driver", True)

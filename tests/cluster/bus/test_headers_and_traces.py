@@ -16,7 +16,7 @@ with zc.Bus("lab", {options}) as bus, bus.subscribe("t") as messages:
     print("ready")
     for value in values:
         message = messages.get(30)
-        print(message.value == value, getattr(message, "headers", None))
+        print(message.value == value, message.headers)
         bus.publish("next", None)
 """
 PUBLISHER = """
@@ -104,18 +104,22 @@ with zc.Bus("lab") as bus:
 """
 old = pytest.param(OLD, id="old", marks=needs_release)
 new = pytest.param(NEW, id="new")
+EXPECTED_LINES = ["True {'tenant': 'a'}"] * 5
 
 
-def expected_lines(subscriber):
-    return ["True {'tenant': 'a'}" if subscriber == NEW else "True None"] * 5
-
-
-@pytest.mark.parametrize("python", [new, old])
-def test_subscriber_of_the_same_host(start, python):
+@pytest.mark.parametrize(
+    ("publishing", "subscribing"),
+    [
+        pytest.param(NEW, NEW, id="new"),
+        pytest.param(NEW, OLD, id="old subscriber", marks=needs_release),
+        pytest.param(OLD, NEW, id="old publisher", marks=needs_release),
+    ],
+)
+def test_subscriber_of_the_same_host(start, publishing, subscribing):
     """The later long values are in shared memory."""
-    subscriber = start(VALUES + SUBSCRIBER.format(options=""), python=python)
-    output(start(VALUES + PUBLISHER.format(options="")))
-    assert output(subscriber).splitlines() == expected_lines(python)
+    subscriber = start(VALUES + SUBSCRIBER.format(options=""), python=subscribing)
+    output(start(VALUES + PUBLISHER.format(options=""), python=publishing))
+    assert output(subscriber).splitlines() == EXPECTED_LINES
 
 
 @pytest.mark.parametrize("relay", [new, old])
@@ -125,7 +129,7 @@ def test_subscriber_behind_a_relay(start, relay):
     start(f'with zc.Bus("lab", name={hub!r}) as bus: print("ready"); bus.wait()', host="hub", python=relay)
     subscriber = start(VALUES + SUBSCRIBER.format(options=options))
     output(start(VALUES + PUBLISHER.format(options=options), host="other"))
-    assert output(subscriber).splitlines() == expected_lines(NEW)
+    assert output(subscriber).splitlines() == EXPECTED_LINES
 
 
 def test_tap_shows_the_value(start):

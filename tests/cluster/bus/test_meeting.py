@@ -183,4 +183,7 @@ def test_programs_of_the_last_release_meet_ours(programs: Programs, server: str,
 @needs_release
 def test_last_release_with_another_cookie_does_not_dial_a_bus_with_topologies(programs: Programs) -> None:
     ours = programs.serve(f"cookie='another cookie of 32 characters.', {arguments_of('client')}")
-    assert "cookie" not in programs.ask("", timeout_s=1, python=OLD) + ours.output()
+    said = programs.ask("", timeout_s=1, python=OLD)
+    assert "runs on this host, but does not share our cookie" in said
+    assert "can't connect" not in said and "refused" not in said
+    assert ours.output() == "ready\n"

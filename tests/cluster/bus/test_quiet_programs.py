@@ -107,12 +107,12 @@ def check_received(program: Program, numbers: list[int]) -> None:
 
 @pytest.mark.parametrize("kind", [pytest.param("released", marks=needs_release), "node", "remote"])
 def test_other_node_hears_the_heartbeats_of_quiet_programs_and_they_hear_its_own(world: World, kind: str) -> None:
-    """The visitor is a program of 0.5, a node of ``zc.run``, or a Bus on another host."""
+    """The visitor is a node of ``zc.run``, also of the last release, or a Bus on another host."""
     hub, neighbour = world.visited
     since_s = time.monotonic()
     match kind:
         case "released":
-            visitor = world.programs.start(kind, host="visited", python=OLD)
+            visitor = world.programs.start(kind, "runs", host="visited", python=OLD)
         case "node":
             visitor = world.programs.start(kind, "runs", host="visited")
         case _:
@@ -134,6 +134,26 @@ def test_other_node_hears_the_heartbeats_of_quiet_programs_and_they_hear_its_own
         visitor.stop()
     wait_for(lambda: hub.journal.find("down")[-1][4] == "left", "the visitor's goodbye")
     wait_for(lambda: neighbour.journal.find("down")[-1][4] == "left", "the visitor's goodbye")
+
+
+@needs_release
+def test_quiet_programs_of_both_releases_notice_a_suspension_by_a_message_and_lose_nothing(world: World) -> None:
+    ours = world.programs.start("ours", host="mixed")
+    theirs = world.programs.start("theirs", host="mixed", python=OLD)
+    try:
+        for publisher, subscriber in ((ours, theirs), (theirs, ours)):
+            meet(ours, theirs)
+            since_s = time.monotonic()
+            time.sleep(SETTLING_S)
+            assert ours.journal.troubles(since_s) == theirs.journal.troubles(since_s) == []
+            with subscriber.suspended() as since_s:
+                publisher.tell("publish", subscriber.label, 1)
+                loss(publisher, subscriber, since_s)
+                publisher.tell("publish", subscriber.label, 2, 3)
+            check_received(subscriber, [1, 2, 3])
+    finally:
+        ours.stop()
+        theirs.stop()
 
 
 def test_quiet_programs_rarely_wake_and_keep_their_sessions(world: World, observed: dict[str, Program]) -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.bus.scripts import output
 from tests.support.node_process import free_port
-from tests.support.releases import OLD, needs_release
+from tests.support.releases import NEW, OLD, needs_release
 
 pytestmark = pytest.mark.cluster
 
@@ -227,43 +227,37 @@ def test_a_function_on_the_programs_loop_is_cancelled_when_its_caller_has_gone(s
     stopped(server)
 
 
+both_directions = pytest.mark.parametrize(
+    ("serving", "calling"), [(OLD, NEW), (NEW, OLD)], ids=["old server", "old caller"]
+)
+
+
 @needs_release
-def test_callers_of_the_last_release(start):
-    generator = start(GENERATORS + SERVERS["plain"].format(""))
-    cancellable = start(CANCELLABLE)
-    asking = """
+@both_directions
+def test_a_stream_is_read_and_closed_beside_the_last_release(start, serving, calling):
+    server = start(GENERATORS + SERVERS["node's loop"], python=serving)
+    reading = """
         with zc.Bus("lab") as bus:
             try:
                 bus.request("scan", 1, timeout_s=30)
             except zc.UsageError as error:
                 print(error)
-            bus.request("work", "old", timeout_s=None)
+            with bus.stream("scan", 300, timeout_s=30) as items:
+                assert [next(items) for _ in range(300)] == list(range(300))
     """
-    caller = start(asking, python=OLD)
-    assert "write `with bus.stream('scan'" in caller.stdout.readline()
-    assert cancellable.stdout.readline() == "old begins\n"
-    caller.kill()
-    assert cancellable.stdout.readline() == "old ends True\n"
-    assert stopped(generator) == ""
+    assert "write `with bus.stream('scan'" in output(start(reading, python=calling))
+    assert server.stdout.readline() == "closed False\n"
+    assert stopped(server) == ""
 
 
 @needs_release
-def test_a_server_of_the_last_release_refuses_a_stream_and_ignores_a_withdrawal(start):
-    serving = 'with zc.Bus("lab") as bus: bus.serve("scan", lambda text: print(text)); print("ready"); bus.wait()'
-    server = start(serving, python=OLD)
-    caller = start("""
-        async def main():
-            async with zc.AsyncBus("lab") as bus:
-                try:
-                    async with bus.stream("scan", "stream", timeout_s=30):
-                        pass
-                except zc.UsageError as error:
-                    print(error)
-                cancelled = asyncio.create_task(bus.request("scan", "cancelled"))
-                await asyncio.sleep(0)
-                cancelled.cancel()
-                await bus.request("scan", "last")
-        asyncio.run(main())
-    """)
-    assert output(caller) == "the server of 'scan' runs zmqcluster 0.5, which has no streams: upgrade it"
-    assert stopped(server).split() == ["cancelled", "last"]
+@both_directions
+@pytest.mark.parametrize("end", ["SIGINT", "SIGKILL"])
+def test_a_request_is_cancelled_beside_the_last_release(start, serving, calling, end):
+    """After SIGINT the caller keeps its session, so only its withdrawal tells the server."""
+    server = start(CANCELLABLE, python=serving)
+    caller = start(CALLER.format(end, None), python=calling)
+    assert server.stdout.readline() == f"{end} begins\n"
+    caller.send_signal(getattr(signal, end))
+    assert server.stdout.readline() == f"{end} ends True\n"
+    stopped(server)

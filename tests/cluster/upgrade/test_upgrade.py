@@ -25,18 +25,20 @@ from tests.support.cookie import COOKIE
 from tests.support.node_process import ROOT, free_name
 from tests.support.postgres_server import new_database
 from tests.support.releases import (
-    FIRST,
-    FOURTH,
     NEW,
     OLD,
-    SECOND,
-    THIRD,
-    needs_first_release,
-    needs_fourth_release,
+    PYTHON_0_1,
+    PYTHON_0_2,
+    PYTHON_0_3,
+    PYTHON_0_4,
+    PYTHON_0_5,
+    from_0_2_to_0_5,
+    needs_0_1,
+    needs_0_2,
+    needs_0_3,
+    needs_0_4,
+    needs_0_5,
     needs_release,
-    needs_second_release,
-    needs_third_release,
-    second_to_fourth,
 )
 from tests.support.running import run_real
 from tests.support.upgrade import upgrade_node
@@ -214,7 +216,7 @@ def test_calls_in_a_web_process_name_the_node_that_is_too_old(tmp_path: Path, mo
         await has_entered.wait()
         return ["old@host"]
 
-    class Refused(zc.GenServer, durable="refused beside the first release"):
+    class Refused(zc.GenServer, durable="refused beside 0.1.0"):
         total: int = 0
 
         @zc.call
@@ -229,12 +231,12 @@ def test_calls_in_a_web_process_name_the_node_that_is_too_old(tmp_path: Path, mo
         async with zc.running(Tree, store=tmp_path / "state.db"):
             has_entered.set()
             await until(lambda: not zc.node().scheduler.is_alive(first_pid()))
-            with pytest.raises(zc.UsageError, match=r"old@host runs a release before 0\.5\.0") as raised:
+            with pytest.raises(zc.UsageError, match=r"old@host runs a release before 0\.6\.0") as raised:
                 await workers["a"].read()
             errors.append(raised.value)
 
     monkeypatch.setattr("zmqcluster.durable.server.store_upgrade.find_old_nodes", find_old_nodes)
-    with pytest.raises(zc.ConfigError, match=r"old@host runs a release before 0\.5\.0"):
+    with pytest.raises(zc.ConfigError, match=r"old@host runs a release before 0\.6\.0"):
         asyncio.run(main())
     assert errors  # the ConfigError would hide a failure in the block
 
@@ -243,10 +245,10 @@ def test_calls_in_a_web_process_name_the_node_that_is_too_old(tmp_path: Path, mo
 @pytest.mark.parametrize(
     ("site", "python", "replies_count"),
     [
-        pytest.param("sqlite", FIRST, 0, id="0.1.0", marks=needs_first_release),
-        pytest.param("sqlite", SECOND, 0, id="0.2.0-format 1", marks=needs_second_release),
-        pytest.param("sqlite", SECOND, 100, id="0.2.0-format 2", marks=needs_second_release),
-        pytest.param("postgres", SECOND, 100, id="0.2.0-postgres", marks=needs_second_release),
+        pytest.param("sqlite", PYTHON_0_1, 0, id="0.1.0", marks=needs_0_1),
+        pytest.param("sqlite", PYTHON_0_2, 0, id="0.2.0-format 1", marks=needs_0_2),
+        pytest.param("sqlite", PYTHON_0_2, 100, id="0.2.0-format 2", marks=needs_0_2),
+        pytest.param("postgres", PYTHON_0_2, 100, id="0.2.0-postgres", marks=needs_0_2),
     ],
     indirect=["site"],
 )
@@ -273,7 +275,7 @@ def test_a_store_is_not_migrated_beside_a_node_that_is_too_old(site: Site, pytho
     asyncio.run(main())
 
 
-@second_to_fourth
+@from_0_2_to_0_5
 @pytest.mark.parametrize("site", ["sqlite"], indirect=True)
 def test_a_rolling_upgrade_that_skips_a_release_stops_before_it_loses_the_copies(site: Site, python: str) -> None:
     site.store = "copies"
@@ -285,15 +287,15 @@ def test_a_rolling_upgrade_that_skips_a_release_stops_before_it_loses_the_copies
     asyncio.run(main())
 
 
-@needs_second_release
+@needs_0_2
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("stage", [Stage.NEW, pytest.param(Stage.SHARED, marks=needs_first_release), Stage.UPGRADED])
+@pytest.mark.parametrize("stage", [Stage.NEW, pytest.param(Stage.SHARED, marks=needs_0_1), Stage.UPGRADED])
 @pytest.mark.parametrize("site", ["sqlite", "postgres"], indirect=True)
 def test_a_store_of_0_2_opens_with_its_replies_logs_and_letters(site: Site, stage: Stage) -> None:
     """0.2.0 creates a NEW store, and takes it to format 2 if it has many replies. 0.1.0 has created a SHARED one."""
-    site.open_with(FIRST if stage is Stage.SHARED else SECOND)
+    site.open_with(PYTHON_0_1 if stage is Stage.SHARED else PYTHON_0_2)
     count = 5 if stage is Stage.NEW else 100
-    site.fill_with(SECOND, count)
+    site.fill_with(PYTHON_0_2, count)
     assert asyncio.run(site.schema()) == (stage, 2)
 
     async def main() -> None:
@@ -414,8 +416,9 @@ def test_shards_stay_through_an_upgrade_and_a_rollback(site: Site) -> None:
     [
         pytest.param(NEW, OLD, id="rollback", marks=needs_release),
         pytest.param(OLD, NEW, id="upgrade", marks=needs_release),
-        pytest.param(FOURTH, NEW, id="0.4.0", marks=needs_fourth_release),
-        pytest.param(THIRD, NEW, id="0.3.0", marks=needs_third_release),
+        pytest.param(PYTHON_0_5, NEW, id="0.5.0", marks=needs_0_5),
+        pytest.param(PYTHON_0_4, NEW, id="0.4.0", marks=needs_0_4),
+        pytest.param(PYTHON_0_3, NEW, id="0.3.0", marks=needs_0_3),
     ],
 )
 @pytest.mark.parametrize("site", ["sqlite"], indirect=True)

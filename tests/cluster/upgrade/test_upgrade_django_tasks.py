@@ -11,7 +11,17 @@ import pytest
 from tests.cluster.upgrade import test_upgrade_expiry
 from tests.cluster.upgrade.test_upgrade_expiry import until
 from tests.support.node_process import free_name
-from tests.support.releases import FOURTH, NEW, OLD, THIRD, needs_fourth_release, needs_release, needs_third_release
+from tests.support.releases import (
+    NEW,
+    OLD,
+    PYTHON_0_3,
+    PYTHON_0_4,
+    PYTHON_0_5,
+    needs_0_3,
+    needs_0_4,
+    needs_0_5,
+    needs_release,
+)
 
 pytestmark = pytest.mark.cluster
 
@@ -46,8 +56,9 @@ def check_listed(node: Any, tasks: dict[str, tuple[bool, bool]]) -> None:
 @pytest.mark.parametrize(
     ("python", "commits_count"),
     [
-        pytest.param(THIRD, COMMITS_OF_0_3, id="0.3.0", marks=needs_third_release),
-        pytest.param(FOURTH, COMMITS, id="0.4.0", marks=needs_fourth_release),
+        pytest.param(PYTHON_0_3, COMMITS_OF_0_3, id="0.3.0", marks=needs_0_3),
+        pytest.param(PYTHON_0_4, COMMITS, id="0.4.0", marks=needs_0_4),
+        pytest.param(PYTHON_0_5, COMMITS, id="0.5.0", marks=needs_0_5),
     ],
 )
 @pytest.mark.parametrize("start", ["sqlite"], indirect=True)

@@ -15,7 +15,7 @@ import pytest
 import zmqcluster as zc
 from tests.cluster.upgrade import test_upgrade
 from tests.cluster.upgrade.test_upgrade import KEYS, WITHIN_S, Site
-from tests.support.releases import NEW, OLD, SECOND, needs_release, needs_second_release, third_and_fourth
+from tests.support.releases import NEW, OLD, PYTHON_0_2, from_0_3_to_0_5, needs_0_2, needs_release
 from tests.support.upgrade.payments_node import KIND, Payer
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
@@ -134,11 +134,11 @@ async def resume_jobs(site: Site) -> None:
         await site.add(key, "second")
 
 
-@needs_second_release
+@needs_0_2
 @pytest.mark.parametrize("site", ["sqlite", "postgres"], indirect=True)
 def test_jobs_and_letters_that_0_2_has_left_take_effect_once(site: Site) -> None:
     (site.folder / "program of 0.2").touch()
-    leave_jobs(site, SECOND)
+    leave_jobs(site, PYTHON_0_2)
 
     async def main() -> None:
         await resume_jobs(site)
@@ -147,7 +147,7 @@ def test_jobs_and_letters_that_0_2_has_left_take_effect_once(site: Site) -> None
     site.run(main)
 
 
-@third_and_fourth
+@from_0_3_to_0_5
 @pytest.mark.parametrize("site", ["sqlite", "postgres"], indirect=True)
 def test_jobs_letters_and_permits_of_an_earlier_release_take_effect_once(site: Site, python: str) -> None:
     leave_jobs(site, python)

@@ -107,7 +107,7 @@ class BusCampaign(Campaign):
         self.histories_bytes = (HISTORY_BYTES, HISTORY_BYTES, 100_000, 2_000, 0) if is_rough else (HISTORY_BYTES,)
         self.replays_s = (0, 10, 10, 300) if is_rough else (10, 10, 300)
         self.invalid_share = choice((0, 0, 0.02)) if is_rough else 0
-        # A PubSub that broadcasts brings the gaps of 0.5, which would excuse false alarms.
+        # A PubSub that broadcasts brings gaps for the whole scope, which would excuse false alarms.
         self.has_pubsub_publishers = self.kind != "brief" and self.chance.random() < 0.3
         self.lives: dict[tuple[str, int], Life] = {}  # by node and incarnation
         self.subscriptions: list[Subscription] = []

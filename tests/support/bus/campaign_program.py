@@ -3,8 +3,8 @@
     python -m tests.support.bus.campaign_program LABEL SEED blocking|async HISTORY_BYTES NAME HUB
 
 Several callers publish from its first instant: threads with a Bus, and tasks with an AsyncBus. Some subscriptions last,
-and others keep changing. With this release, messages have headers, and some subscriptions have several topics or are
-handlers. Beside that runs the load of service_load.py and presence_load.py.
+and others keep changing. Messages have headers, and some subscriptions have several topics or are handlers.
+Beside that runs the load of service_load.py and presence_load.py.
 
 It writes all that it sends and gets to the journal LABEL. The end of input stops it. The commands are lines of input:
 
@@ -23,7 +23,6 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from inspect import signature
 from math import inf
 from typing import Any
 
@@ -43,7 +42,6 @@ CHANGING_COUNT = 2
 POLL_S = 0.2
 EPOCH_S = time.time() - time.monotonic()
 OPTIONS: dict[str, dict[str, Any]] = {"plain": {}, "latest": {"latest": True}, "queue": {"queue": "editors"}}
-IS_RELEASED = "replay_s" not in signature(zc.Bus.subscribe).parameters
 SERVERS = ("hub", "far", "old")  # a request that outlasts the start of a rest would keep the others from being quiet
 HELD_S = 1.5  # for so long before its stop, a handler lets its messages wait
 
@@ -85,7 +83,7 @@ class Member:
             retain = topic.startswith("prices")
             arguments = {"topic": topic, "value": (self.label, caller, serial, padding), "retain": retain}
             headers = {}
-            if not IS_RELEASED and self.features.random() < 0.7:
+            if self.features.random() < 0.7:
                 headers = arguments["headers"] = {"caller": caller, "número": str(serial)}
             self.note("began", caller, serial, topic, len(padding), retain, headers)  # or it could arrive unrecorded
             yield arguments, self.chance.choice((0, 0.2, 0.4))
@@ -118,12 +116,12 @@ class Member:
 
     def watches(self) -> Iterator[float]:
         """Yield the time at which each watcher is to end."""
-        while not (IS_RELEASED or self.is_stopping):
+        while not self.is_stopping:
             yield time.monotonic() + self.features.choice((2, 8, inf))
 
     def counts(self) -> Iterator[tuple[bool, float]]:
         """Yield whether to count the subscribers now, and the pause after that."""
-        while not (IS_RELEASED or self.is_stopping):
+        while not self.is_stopping:
             yield not self.is_resting, self.features.uniform(POLL_S, 1)
 
 
@@ -138,12 +136,12 @@ class Reader:
         self._option = option
         self._topics = [topic]
         self._ages = {}
-        if not IS_RELEASED and option != "queue":
+        if option != "queue":
             self._topics += member.features.sample((*TOPICS, PATTERN), member.features.choice((0, 1, 2)))
             self._ages = {"replay_s": replay_s, "past_s": past_s}
         self._until_s = time.monotonic() + duration_s
         self._held_until_s = 0.0
-        self.is_handler = not IS_RELEASED and member.features.random() < 0.5
+        self.is_handler = member.features.random() < 0.5
 
     def note(self, event: str, *fields: object) -> None:
         self._member.note(event, self._key, *fields)
@@ -182,14 +180,12 @@ class Reader:
             raise PlannedError
 
     def on_message(self, message: zc.Message[Any]) -> None:
-        wall_s = getattr(message, "time_s", None)
-        time_s = None if wall_s is None else wall_s - EPOCH_S
-        number = getattr(message, "number", None)
-        headers = getattr(message, "headers", {})
-        self.note("got", *message.value[:3], message.retained, message.publisher, number, time_s, headers)
+        time_s = None if message.time_s is None else message.time_s - EPOCH_S
+        attributes = (message.retained, message.publisher, message.number, time_s, message.headers)
+        self.note("got", *message.value[:3], *attributes)
 
     def _on_lagged(self, gap: zc.Lagged) -> None:
-        self.note("lagged", gap.count, getattr(gap, "publisher", None), getattr(gap, "cause", None))
+        self.note("lagged", gap.count, gap.publisher, gap.cause)
 
 
 def obey_input(member: Member) -> None:
@@ -340,11 +336,9 @@ def exit_at_once(failure: threading.ExceptHookArgs) -> None:
 
 def main(label: str, seed: str, style: str, history_bytes: str, name: str, hub: str) -> None:
     threading.excepthook = exit_at_once
-    options: dict[str, Any] = {"name": name}
+    options: dict[str, Any] = {"name": name, "history_bytes": int(history_bytes)}
     if name != hub:
         options["topologies"] = [zc.Static([hub])]
-    if not IS_RELEASED:
-        options["history_bytes"] = int(history_bytes)
     member = Member(label, seed)
     with suppress(zc.NoConnectionError):  # a receiver was not reached: the campaign checks that it knows
         if style == "blocking":

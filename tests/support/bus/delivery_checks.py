@@ -4,7 +4,7 @@ A subscription is *owed* each message that a Bus publishes during its block, or 
 of a program is no exception. Each check begins its error with the words on the left:
 
     wrong attribute   a message has its publisher's name and time, and one number, which rises in the publisher's order
-    wrong headers     it has the headers with which it was published; none if a program of 0.5 has had it
+    wrong headers     it has the headers with which it was published
     out of order      the messages of a publisher arrive in its order, also between the topics of one subscription
     repeated          they arrive once; only a retained value comes again, after a gap
     stale             a retained value never follows a newer message; with ``latest``, not that of any publisher
@@ -21,9 +21,9 @@ of a program is no exception. Each check begins its error with the words on the 
 
 A handler is owed the same, although its function raises. Its graceful stop loses nothing that had arrived.
 
-A broadcast of a PubSub, or one from or to a program of 0.5, has the *released* promise: it is not sent again, and the
-start of a subscriber is an exception. If its publisher confirms a subscription late, the gap for what it has skipped
-precedes only the next message of the same topic.
+A broadcast of a PubSub has a weaker promise: it is not sent again, and the start of a subscriber is an exception. If
+its publisher confirms a subscription late, the gap for what it has skipped precedes only the next message of the same
+topic.
 """
 
 from __future__ import annotations
@@ -124,7 +124,7 @@ class Checks:
             return True
         if arrival.publisher != message.life.name:
             return False
-        if _is_released(message, subscription):
+        if message.is_of_pubsub:
             return has_no_stamp
         if arrival.number is None or arrival.time_s is None:
             return False
@@ -133,14 +133,8 @@ class Checks:
     def check_headers(self, subscription: Subscription) -> None:
         for arrival in subscription.arrivals:
             message = arrival.message
-            headers = {} if _is_released(message, subscription) else message.headers
-            is_right = arrival.headers == headers or (not arrival.headers and self.may_be_from_released(arrival))
-            assert is_right, f"wrong headers: {subscription} got {message} with {arrival.headers}"
-
-    def may_be_from_released(self, arrival: Arrival) -> bool:
-        """Return whether a member of 0.5 may have handed this message over."""
-        members = (each for each in self.subscriptions if each.option == "queue" and each.life.is_released)
-        return arrival.number is None and any(each.left_s <= arrival.read_s for each in members)
+            headers = {} if message.is_of_pubsub else message.headers
+            assert arrival.headers == headers, f"wrong headers: {subscription} got {message} with {arrival.headers}"
 
     def check_subscription(self, subscription: Subscription) -> None:
         flows = [Flow(self, life, subscription) for life in self.lives]
@@ -177,10 +171,6 @@ def _check_counts(subscription: Subscription, flows: Sequence[Flow]) -> None:
     lost_max = sum(len(flow.missing) for flow in flows)
     problem = f"wrong count: {subscription} lost {lost_min} to {lost_max}, and was told of {told_count}"
     assert lost_min <= told_count <= lost_max, problem
-
-
-def _is_released(message: Published, subscription: Subscription) -> bool:
-    return message.is_of_pubsub or message.life.is_released or subscription.life.is_released
 
 
 def _check_calls(handler: Subscription) -> None:
@@ -264,7 +254,7 @@ class Flow:
         subscription = self.subscription
         if message.done_s == inf:
             return False
-        if _is_released(message, subscription):
+        if message.is_of_pubsub:
             has_waited_for_it = subscription.entered_s < self.publisher.started_s and self.pair.met_s < inf
             is_met = has_waited_for_it or message.began_s > self.pair.met_s + self.pair.calm_s
             return is_met and message.began_s > subscription.entered_s
@@ -331,7 +321,7 @@ class Flow:
         if message.began_s < subscription.entered_s or is_unconfirmed or self.pair.has_break(due_s, settled_s):
             if self.publisher.ended_s < settled_s or not self.is_sent_again(message, settled_s):
                 causes.add("lost")
-        elif self.pair.has_break(due_s - self.pair.calm_s, due_s) and _is_released(message, subscription):
+        elif self.pair.has_break(due_s - self.pair.calm_s, due_s) and message.is_of_pubsub:
             causes.add("lost")
         return causes
 
@@ -345,7 +335,7 @@ class Flow:
     def is_sent_again(self, message: Published, until_s: float) -> bool:
         """Return whether the publisher must keep a message, and the subscription take it, until then."""
         subscription = self.subscription
-        if _is_released(message, subscription) or message.padding_bytes > LONG_ENVELOPE_BYTES:
+        if message.is_of_pubsub or message.padding_bytes > LONG_ENVELOPE_BYTES:
             return False
         is_young = until_s - max(message.began_s, subscription.asked_s) <= subscription.replay_s
         is_of_past = message.done_s < self.earliest_s + subscription.past_s
@@ -369,15 +359,14 @@ class Flow:
             return subscription.option == "typed" and not all(each.is_valid for each in self.messages)
         if gap.cause == "crashed":
             return self.has_ended_unseen(gap.read_s) or self.has_stayed_away_after_reset(gap)
-        if gap.cause in ("unreachable", None) and (self.has_ended_unseen(gap.read_s) or self.has_stayed_away(gap)):
+        if gap.cause == "unreachable" and (self.has_ended_unseen(gap.read_s) or self.has_stayed_away(gap)):
             return True
         if gap.cause == "lost" and self.has_unknown_past():
             return True
-        if gap.cause != "slow" and self.has_released_excuse(gap):
+        if gap.cause != "slow" and self.has_excuse_of_pubsub(gap):
             return True
-        causes = {gap.cause} if gap.cause else {"slow", "lost"}
         recent = (each for each in self.missing if each.began_s <= gap.read_s <= self.settled_s(each) + READING_S_MAX)
-        return any(causes & self.excuses(each) for each in recent)
+        return any(gap.cause in self.excuses(each) for each in recent)
 
     def has_unknown_past(self) -> bool:
         """A history knows only the last evicted message of a topic, so not whether the past has had an earlier one."""
@@ -399,24 +388,18 @@ class Flow:
         return any(abs(each.from_s - reset_s) < self.pair.calm_s for each in long_breaks for reset_s in resets_s)
 
     def has_stayed_away(self, gap: Gap) -> bool:
-        away_s = RETURN_S if self.has_released_gaps else max(RETURN_S, self.subscription.replay_s)
+        away_s = RETURN_S if self.publisher.has_pubsub else max(RETURN_S, self.subscription.replay_s)
         for from_s, to_s in self.pair.breaks:
             begin_s = max(from_s, self.subscription.life.started_s)
             if begin_s + away_s <= min(self.pair.settled_s(to_s), gap.read_s) + self.pair.calm_s:
                 return True
         return False
 
-    @property
-    def has_released_gaps(self) -> bool:
-        return self.publisher.has_released_gaps or self.subscription.life.is_released
-
-    def has_released_excuse(self, gap: Gap) -> bool:
-        """0.5 reports each break to the whole scope, also a confirmation that is late, and keeps no past."""
-        if self.publisher.is_released and self.subscription.past_s > 0:
-            return True
+    def has_excuse_of_pubsub(self, gap: Gap) -> bool:
+        """A PubSub reports each break to the whole scope, also a confirmation that is late."""
         asked_s = self.subscription.asked_s
         is_disturbed = self.pair.trouble_at(asked_s) is not None or self.pair.has_break(asked_s, gap.read_s)
-        return self.has_released_gaps and is_disturbed
+        return self.publisher.has_pubsub and is_disturbed
 
     # --- checks
 
@@ -424,7 +407,7 @@ class Flow:
         subscription = self.subscription
         for arrival in self.arrivals:
             message = arrival.message
-            if arrival.retained or _is_released(message, subscription):
+            if arrival.retained or message.is_of_pubsub:
                 continue
             age_s = (self.resumed_s(message) or message.done_s) - message.done_s
             is_of_past = subscription.past_s > 0 and message.began_s < subscription.entered_s
@@ -476,8 +459,8 @@ class Flow:
                     self.check_loss(message, gaps[caller], needs_gap=self.publisher.ended_s > self.subscription.left_s)
 
     def late_gaps(self, message: Published) -> list[Gap]:
-        """With the released promise, topics that the node had asked for earlier are not held for a confirmation."""
-        if not (_is_released(message, self.subscription) and self.may_be_unconfirmed(message.began_s)):
+        """For a PubSub, topics that the node had asked for earlier are not held for a confirmation."""
+        if not (message.is_of_pubsub and self.may_be_unconfirmed(message.began_s)):
             return []
         of_topic = (each for each in self.arrivals if each.message.topic == message.topic and not each.retained)
         later = (each for each in of_topic if each.message.caller == message.caller)
@@ -513,7 +496,7 @@ class Flow:
         """Return whether the subscription may have got ``rival`` in place of a retained value of the same topic."""
         if rival.message.life is self.publisher:
             return rival.message.is_of_pubsub
-        is_comparable = rival.retained and rival.time_s is not None and not _is_released(value, self.subscription)
+        is_comparable = rival.retained and rival.time_s is not None and not value.is_of_pubsub
         is_older = is_comparable and rival.message.done_s < value.began_s - self.pair.calm_s
         return self.subscription.option == "latest" and not is_older
 

@@ -66,7 +66,6 @@ class Life:
     history_bytes: int
     name: str = ""  # of its node
     program: str = ""  # the name by which other programs know it
-    is_released: bool = False  # it runs 0.5
     closing_s: float = inf  # when it began to end gracefully
     ended_s: float = inf
     has_crashed: bool = False
@@ -83,9 +82,9 @@ class Life:
         return min(self.closing_s, self.ended_s)
 
     @cached_property
-    def has_released_gaps(self) -> bool:
-        """Whether its subscribers get the gaps of 0.5, which concern the whole scope."""
-        return self.is_released or any(each.is_of_pubsub for each in self.published)
+    def has_pubsub(self) -> bool:
+        """Whether a PubSub broadcasts in it. Its subscribers then get gaps that concern the whole scope."""
+        return any(each.is_of_pubsub for each in self.published)
 
     @cached_property
     def topics(self) -> set[str]:
@@ -114,12 +113,12 @@ class Arrival(NamedTuple):
 
 
 class Gap(NamedTuple):
-    """A call of ``on_lagged``. In 0.5 it has no publisher and no cause."""
+    """A call of ``on_lagged``."""
 
     read_s: float
     lost_count: int
     publisher: str | None
-    cause: str | None
+    cause: str
 
     def may_be_of(self, life: Life) -> bool:
         return self.publisher in (None, life.name)
@@ -152,10 +151,7 @@ class Subscription:
         return f"{self.life}'s {kind} {' and '.join(self.topics)} ({options}, since {self.entered_s:.3f} s)"
 
     def matches(self, topic: str) -> bool:
-        return bool(self.filters_for(topic))
-
-    def filters_for(self, topic: str) -> set[str]:
-        return {each for each in self.topics if topic == each or (each.endswith("*") and topic.startswith(each[:-1]))}
+        return any(topic == each or (each.endswith("*") and topic.startswith(each[:-1])) for each in self.topics)
 
     @property
     def has_drained(self) -> bool:

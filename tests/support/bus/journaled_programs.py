@@ -67,7 +67,7 @@ class Programs(ExitStack):
         super().__init__()
         self._module = f"tests.support.bus.{module}"
         self._folder = folder
-        (folder / "tests").symlink_to(ROOT / "tests")  # in ROOT, 0.5 would import this release
+        (folder / "tests").symlink_to(ROOT / "tests")  # in ROOT, an earlier release would import this one
 
     def environment(self, host: str = "run") -> dict[str, str]:
         inherited = {name: value for name, value in os.environ.items() if not name.startswith(LEFT_OUT)}

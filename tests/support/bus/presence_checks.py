@@ -12,9 +12,6 @@ Each check begins its error with the words on the left:
     missed end          the end of a session is told, also if the next one follows at once
     wrong programs      when a watcher stops, and in the end, it knows who is there
     wrong subscribers   outside a trouble, each program is named once for each of its subscriptions
-
-A program of 0.5 counts once for each member of a queue, and for each topic or pattern that it has lately announced,
-with ``latest`` or without.
 """
 
 from __future__ import annotations
@@ -26,11 +23,9 @@ from math import inf
 from typing import NamedTuple
 
 from tests.support.bus.delivery_checks import Checks
-from tests.support.bus.delivery_record import Life, Span, Subscription
+from tests.support.bus.delivery_record import Life, Span
 
 __all__ = ["check_presence"]
-
-LINGER_S = 3.0  # for so long, 0.5 still announces a topic
 
 
 class Change(NamedTuple):
@@ -74,7 +69,7 @@ def check_presence(checks: Checks) -> None:
                 _check_changes(checks, watcher, name, lives)
                 _check_last_change(checks, watcher, name, lives)
         are_exact = [_check_count(checks, count, lives_by_name) for count in counts]
-        if life.ended_s == inf and not life.is_released:
+        if life.ended_s == inf:
             healed_s = max((fault.to_s for each in checks.lives for fault in each.faults), default=-inf)
             has_exact = any(count.span.from_s > healed_s for count in compress(counts, are_exact))
             assert has_exact, f"wrong subscribers: {life} has no exact count after the faults"
@@ -178,17 +173,7 @@ def _bounds(checks: Checks, count: Count, life: Life) -> tuple[int, float]:
     from_s, to_s = count.span
     matching = [each for each in checks.subscriptions if each.life is life and each.matches(count.topic)]
     begun = [each for each in matching if each.asked_s <= to_s]
-    if life.is_released:
-        sure = [each for each in begun if each.entered_s < from_s - checks.calm_s and each.left_s > to_s]
-        possible = [each for each in begun if each.left_s + LINGER_S + checks.calm_s > from_s]
-        return _announced_count(sure, count.topic), _announced_count(possible, count.topic)
     sure = [each for each in begun if each.entered_s < from_s and each.left_s > to_s]
     possible = [each for each in begun if each.left_s + checks.calm_s > from_s]
     listeners_count = sum(each[1:] == ["listening", count.topic] for each in life.events)
     return len(sure) + listeners_count, len(possible) + listeners_count
-
-
-def _announced_count(subscriptions: list[Subscription], topic: str) -> int:
-    of_topics = [each for each in subscriptions if each.option != "queue"]
-    filters = {(text, each.option == "latest") for each in of_topics for text in each.filters_for(topic)}
-    return len(subscriptions) - len(of_topics) + len(filters)

@@ -11,8 +11,6 @@ Each check begins its error with the words on the left:
     not withdrawn     nothing begins once its server can know that the caller has gone
     outlived          a generator and a cancellable function end then
     cut off           any other function runs to its end, and so do these while their caller waits
-
-A server of 0.5 refuses streams and withdraws nothing, and a caller of 0.5 does not tell that it has gone.
 """
 
 from __future__ import annotations
@@ -119,8 +117,6 @@ def _check_outcome(checks: Checks, call: Call) -> None:
     servers = [each.server for each in call.runs] or checks.lives
     if call.outcome in LOST:
         is_excused = any(_may_have_lost(checks, call, each) for each in servers)
-    elif call.outcome == "UsageError":
-        is_excused = "runs zmqcluster 0.5" in call.text and any(each.is_released for each in servers)
     else:
         is_excused = call.outcome in ("returned", "RemoteError", "NoMember", *OWN_LIMITS)
     assert is_excused, f"needless error: {call}"
@@ -141,8 +137,6 @@ def _check_run(checks: Checks, call: Call, run: Run) -> None:
         assert call.service != FINISH and (is_abandoned or is_lost), f"cut off: {call}"
     if call.service == SCAN and not call.caller.has_crashed:
         assert run.yielded_count <= len(call.items) + AHEAD_MAX, f"ran ahead: {call} got {len(call.items)} items"
-    if server.is_released:
-        return
     assert run.began_s <= _known_s(checks, call, server, call.gone_s), f"not withdrawn: {call}"
     due_s = inf if call.service == FINISH else _known_s(checks, call, server, min(call.gone_s, run.began_s))
     due_s = min(checks.pairs[server, server].settled_s(max(due_s, run.began_s)), checks.end_s, server.ended_s)
@@ -153,5 +147,5 @@ def _check_run(checks: Checks, call: Call, run: Run) -> None:
 def _known_s(checks: Checks, call: Call, server: Life, since_s: float) -> float:
     """Return by when the server knows that the caller has gone: by its word, or by an end of their session."""
     downs_s = [each.down_s for each in server.sessions[call.caller] if each.down_s >= since_s]
-    told_s = inf if call.caller.is_released else checks.pairs[call.caller, server].settled_s(call.gone_s)
+    told_s = checks.pairs[call.caller, server].settled_s(call.gone_s)
     return min([told_s, *downs_s])

@@ -19,7 +19,6 @@ from typing import Any
 
 import zmqcluster as zc
 
-HAS_STREAMS = hasattr(zc.Bus, "stream")
 FINISH = "finish"  # runs to its end, once it has begun
 CANCEL = "cancel"  # is cancellable
 SCAN = "scan"  # a generator
@@ -45,7 +44,7 @@ class Server:
         """Return the arguments of each ``serve``."""
         return [
             {"name": FINISH, "function": self.work_in_thread if has_threads else self.work},
-            {"name": CANCEL, "function": self.work, **({"cancellable": True} if HAS_STREAMS else {})},
+            {"name": CANCEL, "function": self.work, "cancellable": True},
             {"name": SCAN, "function": self.scan_in_thread if has_threads else self.scan},
         ]
 
@@ -155,7 +154,7 @@ def calls(caller: str, chance: random.Random, note: Callable[..., None]) -> Iter
     choice = chance.choice
     for serial in itertools.count():
         key = f"{caller} #{serial}"
-        service = choice((FINISH, CANCEL, SCAN, SCAN) if HAS_STREAMS else (FINISH, CANCEL))
+        service = choice((FINISH, CANCEL, SCAN, SCAN))
         limits = choice(((None, None), (5, None), (0.4, None), (None, 0.4), (5, 0.4), (5, 0.01)))
         if service != SCAN:
             yield Call(note, key, service, (choice((0, WORK_S, WORK_S)),), *limits)

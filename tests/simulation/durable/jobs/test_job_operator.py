@@ -10,7 +10,7 @@ import pytest
 
 from tests.simulation.durable.campaigns import every
 from tests.simulation.durable.jobs.job_operator import ACTIONS, run_seed
-from tests.support.releases import FOURTH, needs_fourth_release
+from tests.support.releases import PYTHON_0_4, needs_0_4
 
 SEEDS = range(len(ACTIONS))  # each action comes first once
 
@@ -49,7 +49,7 @@ def test_seed_is_replayed_exactly(capsys: pytest.CaptureFixture[str]) -> None:
     assert "cancels" in first and capsys.readouterr().out == first
 
 
-@needs_fourth_release
+@needs_0_4
 @pytest.mark.parametrize(
     ("seed", "problems"),
     [
@@ -61,7 +61,7 @@ def test_seed_is_replayed_exactly(capsys: pytest.CaptureFixture[str]) -> None:
 )
 def test_campaign_finds_the_faults_of_release_0_4(seed: int, problems: list[str], tmp_path: Path) -> None:
     (tmp_path / "tests").symlink_to(Path(__file__).parents[3])
-    command = [FOURTH, "-m", "tests.simulation.durable.jobs.job_operator", str(seed)]
+    command = [PYTHON_0_4, "-m", "tests.simulation.durable.jobs.job_operator", str(seed)]
     run = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=600)
     assert run.returncode == 1
     for problem in problems:
