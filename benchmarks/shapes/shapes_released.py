@@ -1,4 +1,4 @@
-"""Baseline released: the programs of shapes_ours.py on the last release, whose built checkout BENCH_RELEASED names."""
+"""Baseline released: the programs of shapes_ours.py on 0.5.0, whose built checkout BENCH_RELEASED names."""
 
 from __future__ import annotations
 
