@@ -1,7 +1,7 @@
 """A number of JSON that keeps its digits, because the type that it is meant for may be ``Decimal``.
 
-On the wire it is an object with the float and the text. The codec decodes it as that float, and so does a Bus of
-release 0.5.0, for which it is an unknown class with an ``encode`` function. Only a converter reads the text.
+On the wire it is an object with the float and the text. The codec decodes it as that float. Only a converter reads
+the text.
 """
 
 from __future__ import annotations

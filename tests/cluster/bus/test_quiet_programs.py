@@ -1,10 +1,11 @@
 """Real programs that have been quiet for so long that they no longer watch each other.
 
-The tests share one quiet stretch, so all programs start together, in three groups that never meet:
+The tests share one quiet stretch, so all programs start together, in groups that never meet:
 
     observed   an observer, and a program for each fault, which comes after the stretch
     idle       two programs, of which one is suspended after the stretch, while the observed ones have their faults
     visited    two programs, which other kinds of node join during the stretch
+    mixed      a program of this release and one of the last, whose test runs during the stretch
 """
 
 from __future__ import annotations

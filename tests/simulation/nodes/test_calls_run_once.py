@@ -14,7 +14,9 @@ import zmqcluster as zc
 from tests.support.bus.services import ask, started
 from tests.support.layouts import both_layouts
 from tests.support.nodes.slow_links import SlowLinks
+from zmqcluster.bus.services.member import ServiceMember
 from zmqcluster.constants import BUFFER_BYTES_MAX
+from zmqcluster.core import decode
 from zmqcluster.otp import erpc
 
 INVOICE = bytes(100_000)  # not sent in parts
@@ -138,6 +140,20 @@ def test_exactly_the_calls_that_did_not_run_get_link_busy(pool):
 def test_remote_functions_whose_results_fill_the_connection_return_them(pool):
     server = pool.cluster.full_name("a")
     assert outcomes_on_b(pool, lambda number: erpc.call(server, invoice, number), range(COUNT)) == [INVOICE] * COUNT
+
+
+def test_request_whose_reply_its_server_has_dropped_is_not_repeated(pool, monkeypatch):
+    class Dropping(ServiceMember):
+        def handle_call(self, request, caller):
+            pool.runs[decode(request[0])] += 1
+            caller.fail(zc.UnsendableReply(zc.self(), "the connection to the caller is full"))
+            return zc.NoReply()
+
+    monkeypatch.setattr("zmqcluster.bus.services.member.ServiceMember", Dropping)
+    pool.serve("a")
+    with pytest.raises(zc.RemoteError, match=r"UnsendableReply.*handled the request"):
+        pool.ask("b", 7)
+    assert pool.runs == {7: 1}
 
 
 # --- workers

@@ -275,7 +275,7 @@ def test_clients_count_towards_a_large_cluster_whose_digests_are_rare() -> None:
         web.start_all()
         for name in ("a", "x0"):
             web.node(name).gossip.pace(digests := DigestSchedule())
-            assert digests.intervals_max == 40
+            assert digests.is_cluster_large
 
 
 def test_a_rolling_restart_loses_no_broadcast_and_no_presence(web: Web) -> None:

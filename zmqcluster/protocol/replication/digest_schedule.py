@@ -20,27 +20,27 @@ PAUSE_INTERVALS = 120
 
 
 class DigestSchedule:
-    """The schedule of one replica. Its driver sets ``intervals_max``.
+    """The schedule of one replica.
 
     Attributes:
-        intervals_max: the most intervals between two digests by gossip; 1 unless the cluster is large.
+        is_cluster_large: the node has so many peers that replicas must send fewer digests. Its driver says so.
         pause_end_ms: when the next digest is due if nothing happens.
     """
 
     def __init__(self) -> None:
-        self.intervals_max = 1
+        self.is_cluster_large = False
         self.pause_end_ms = 0
         self._pause_ms = 0
         self._sequence = -1  # of the last digest
         self._owed_count = 0  # digests that are due even without a change
 
-    def set_pace(self, intervals_max: int) -> None:
+    def set_pace(self, *, is_cluster_large: bool) -> None:
         """Adapt the schedule to the peers that the node has now."""
-        self.intervals_max = intervals_max
+        self.is_cluster_large = is_cluster_large
 
     def interval_end_ms(self, now_ms: int, interval_ms: int) -> int:
         """Return when the interval that begins now ends. In a large cluster, those of all replicas end together."""
-        return now_ms + (interval_ms if self.intervals_max == 1 else int(until_multiple(now_ms, interval_ms)))
+        return now_ms + (int(until_multiple(now_ms, interval_ms)) if self.is_cluster_large else interval_ms)
 
     def on_reader_behind(self) -> None:
         """A reader may lack changes, although it has got the last digest."""

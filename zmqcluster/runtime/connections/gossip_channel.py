@@ -144,9 +144,9 @@ class GossipChannel:
     # --- digests
 
     def pace(self, digests: DigestSchedule) -> None:
-        """Set the pace of digests by gossip. In a large cluster, a replica gets one in two intervals in total."""
-        is_slow = self._eager_max is not None and len(self._paced) >= self._eager_max and not self._eager
-        digests.set_pace(2 * len(self._paced) if is_slow else 1)
+        """Tell a replica whether the cluster is large, so that it must send fewer digests."""
+        is_large = self._eager_max is not None and len(self._paced) >= self._eager_max and not self._eager
+        digests.set_pace(is_cluster_large=is_large)
 
     # --- heartbeats of blocked loops
 

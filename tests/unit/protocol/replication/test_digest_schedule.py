@@ -28,5 +28,5 @@ def test_pause_grows_with_the_readers() -> None:
 def test_intervals_end_together_only_in_a_large_cluster() -> None:
     schedule = DigestSchedule()
     assert schedule.interval_end_ms(1_230, 500) == 1_730
-    schedule.intervals_max = 60
+    schedule.set_pace(is_cluster_large=True)
     assert [schedule.interval_end_ms(now_ms, 500) for now_ms in (999, 1_000, 1_002, 1_230)] == [1_500] * 4

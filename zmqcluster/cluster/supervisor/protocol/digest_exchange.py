@@ -38,7 +38,7 @@ class DigestExchange:
             rank: the position of this replica among the members.
         """
         self._is_settled, self._digest = digest == self._digest, digest
-        if self._schedule.intervals_max == 1:
+        if not self._schedule.is_cluster_large:
             return True
         if not self._is_settled:
             return False
@@ -50,7 +50,7 @@ class DigestExchange:
         is_repeated = self._differing.get(peer) == (theirs, ours)
         self._differing[peer] = theirs, ours
         is_unchanged = ours == self._digest or self._fetched is not None  # what it has just fetched does not count
-        is_settled = self._schedule.intervals_max > 1 and self._is_settled and is_unchanged
+        is_settled = self._schedule.is_cluster_large and self._is_settled and is_unchanged
         if theirs == ours or not (is_repeated or is_settled):
             return False
         self._fetched = theirs

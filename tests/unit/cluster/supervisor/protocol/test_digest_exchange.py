@@ -15,7 +15,7 @@ class Replicas:
 
     def __init__(self) -> None:
         schedule = DigestSchedule()
-        schedule.intervals_max = 2 * COUNT
+        schedule.set_pace(is_cluster_large=True)
         self.exchanges = [DigestExchange(schedule) for _ in range(COUNT)]
         self.tables = [frozenset({1})] * COUNT
         self.interval = 0
