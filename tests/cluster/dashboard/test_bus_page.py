@@ -65,15 +65,17 @@ def programs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Programs]:
 
 @pytest.fixture(scope="module")
 def opened(programs: Programs) -> Iterator[OpenPage]:
-    assert "reading" in first_line(programs["consumer"])
+    for _ in range(4):  # only a publisher with several messages is missed when it dies
+        assert "reading" in first_line(programs["consumer"])
     programs["dashboard"] = start("-m", "zmqcluster", "dashboard", "--port", "0")
     with chromium() as browser:
-        yield open_page(browser, first_line(programs["dashboard"]), viewport={"width": 390, "height": 800})
+        opened = open_page(browser, first_line(programs["dashboard"]), viewport={"width": 390, "height": 800})
+        expect(opened.page.locator("#sentences")).to_have_text("All is well: 4 programs run.", timeout=SHOWN_MS_MAX)
+        yield opened
 
 
 def test_the_picture_shows_who_sends_to_whom_and_nothing_asks_for_workers(opened: OpenPage) -> None:
     page = opened.page
-    expect(page.locator("#sentences")).to_have_text("All is well: 4 programs run.", timeout=SHOWN_MS_MAX)
     expect(page.locator(".program.senders")).to_have_text(["sensor", "settings", "consumer"], timeout=SHOWN_MS_MAX)
     expect(page.locator(".flow b")).to_have_text(["sensor.oven", "settings.interval_s", "grade"], timeout=SHOWN_MS_MAX)
     expect(page.locator(".program.receivers")).to_have_text(["consumer", "grader"], timeout=SHOWN_MS_MAX)

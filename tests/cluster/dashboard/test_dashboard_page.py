@@ -61,14 +61,15 @@ def opened(server: subprocess.Popen[str]) -> Iterator[OpenPage]:
     assert server.stdout is not None
     address = server.stdout.readline().strip()
     with chromium() as browser:
-        yield open_page(browser, address, viewport={"width": 1280, "height": 900})
+        opened = open_page(browser, address, viewport={"width": 1280, "height": 900})
+        expect(opened.page.locator("#sentences")).to_have_text(
+            "All is well: 3 nodes see each other, 30 workers run.", timeout=SHOWN_MS_MAX
+        )
+        yield opened
 
 
 def test_a_healthy_cluster(opened: OpenPage) -> None:
     page = opened.page
-    expect(page.locator("#sentences")).to_have_text(
-        "All is well: 3 nodes see each other, 30 workers run.", timeout=SHOWN_MS_MAX
-    )
     expect(page.locator("#picture .dot")).to_have_count(30)
     expect(page.locator("#nodes tbody tr")).to_have_count(3)
 

@@ -61,9 +61,17 @@ def browser() -> Iterator[Any]:
         yield browser
 
 
-@pytest.fixture(scope="module")
-def opened(browser: Any, address: str) -> OpenPage:
-    return open_page(browser, address, viewport={"width": 1280, "height": 860})
+@pytest.fixture
+def opened(browser: Any, address: str) -> Iterator[OpenPage]:
+    """A page, which must have no error and make no request elsewhere."""
+    opened = open_page(browser, address, viewport={"width": 1280, "height": 860})
+    expect_sentence(opened.page, ONCE)
+    yield opened
+    assert opened.errors == []
+    own = address.partition("?")[0]
+    assert [url for url in opened.requests if not url.startswith((own, "data:"))] == []
+    assert "token" not in opened.page.url
+    opened.page.close()
 
 
 def expect_sentence(page: Any, sentence: re.Pattern[str]) -> None:
@@ -80,9 +88,8 @@ def draw_line(page: Any) -> None:
     page.mouse.up()
 
 
-def test_a_line_cuts_the_network_and_a_button_heals_it(opened: OpenPage) -> None:
+def test_a_line_cuts_the_network_a_button_heals_it_and_the_browser_goes_back(opened: OpenPage) -> None:
     page = opened.page
-    expect_sentence(page, ONCE)
     draw_line(page)
     expect_sentence(page, TWICE)
     expect(page.locator("#picture .dot.twice")).to_have_count(48)
@@ -91,17 +98,12 @@ def test_a_line_cuts_the_network_and_a_button_heals_it(opened: OpenPage) -> None
     expect(page.locator("#story")).to_contain_text("The network is healed", timeout=RUN_MS_MAX)
     expect_sentence(page, ONCE)
     expect(page.locator("#test")).to_contain_text(re.compile(r"simulation\.cut\(.*simulation\.heal\(\)", re.DOTALL))
-
-
-def test_the_browser_goes_back_to_before_the_last_action(opened: OpenPage) -> None:
-    opened.page.go_back()
-    expect_sentence(opened.page, TWICE)
+    page.go_back()
+    expect_sentence(page, TWICE)
 
 
 def test_the_keyboard_is_enough(opened: OpenPage) -> None:
     page = opened.page
-    page.locator("#reset").press("Enter")
-    expect(page.locator("#story li")).to_have_count(0, timeout=RUN_MS_MAX)
     page.get_by_role("button", name="node b, up").press("Enter")
     page.keyboard.press("Enter")  # the first entry of the menu
     expect(page.locator("#story")).to_contain_text("b is killed", timeout=RUN_MS_MAX)
@@ -110,13 +112,8 @@ def test_the_keyboard_is_enough(opened: OpenPage) -> None:
     page.keyboard.press("Tab")
     page.get_by_role("button", name="Cut", exact=True).press("Enter")
     expect(page.locator("#story")).to_contain_text("The network is cut: a b c | d e", timeout=RUN_MS_MAX)
-
-
-def test_no_error_and_no_request_elsewhere(opened: OpenPage, address: str) -> None:
-    assert opened.errors == []
-    own = address.partition("?")[0]
-    assert [url for url in opened.requests if not url.startswith((own, "data:"))] == []
-    assert "token" not in opened.page.url
+    page.locator("#reset").press("Enter")
+    expect(page.locator("#story li")).to_have_count(0, timeout=RUN_MS_MAX)
 
 
 def test_phone_in_the_dark(browser: Any, address: str) -> None:
