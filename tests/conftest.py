@@ -1,15 +1,13 @@
-"""Fixtures of all folders, the files of one part of CI, and the line that says what was skipped."""
+"""Fixtures of all folders, the plugins, and the line that says what was skipped."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
 from tests.support.layouts import SHARDS_COUNT, with_shards
-from tests.support.plugins.ci_part import is_foreign
 
 
 @pytest.fixture(params=[None, SHARDS_COUNT], ids=lambda count: "shards" if count else "plain")
@@ -24,11 +22,6 @@ def shards_first(request: pytest.FixtureRequest) -> None:
     """Choose the layout before the automatic fixtures of a module start their ``Workers``."""
     if "shards" in request.fixturenames:
         request.getfixturevalue("shards")
-
-
-def pytest_ignore_collect(collection_path: Path) -> bool | None:
-    """Leave out the files that the other Python of CI runs."""
-    return is_foreign(collection_path) or None
 
 
 def pytest_addhooks(pluginmanager: pytest.PytestPluginManager) -> None:

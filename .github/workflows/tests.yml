@@ -12,12 +12,12 @@ permissions:
 jobs:
   linux:
     runs-on: ubuntu-24.04
-    timeout-minutes: 150
+    timeout-minutes: 240
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-          fetch-depth: 0 # the upgrade tests build the last release from the history
+          fetch-depth: 0 # the upgrade tests build the releases from the history
       - uses: actions/setup-python@v6
         with:
           python-version: |
@@ -27,6 +27,9 @@ jobs:
       - name: Allow the user namespaces of make test-macos
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run
+      - name: Run all tests for a release
+        if: github.ref_type == 'tag'
+        run: make test-all && make test-all PYTHON=python3.15
 
   core:
     strategy:
@@ -55,4 +58,4 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.14t"
-      - run: make test-all PYTHON=python3.14t
+      - run: make ${{ github.ref_type == 'tag' && 'test-all' || 'test test-sample' }} PYTHON=python3.14t

@@ -60,6 +60,7 @@ def found_in(code: str, path: str = "zmqcluster/home/user.py", **files: str) -> 
     return [each.removeprefix(f"{path}: ") for each in found]
 
 
+@pytest.mark.always
 def test_no_module_assigns_attributes_of_another() -> None:
     stubs = {path.relative_to(ROOT).as_posix(): path.read_text("utf-8") for path in ROOT.glob("zmqcluster/**/*.pyi")}
     found = foreign_assignments(sources(ROOT) | stubs)

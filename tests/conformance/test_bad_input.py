@@ -249,6 +249,7 @@ TIMED: dict[str, Callable[[Any, Any], Any]] = {
 
 @pytest.mark.parametrize("what", TIMED)
 @pytest.mark.parametrize("time_s", [-1, -0.001, float("nan"), "5", True])
+@pytest.mark.always
 def test_invalid_time_then_config_error_before_anything_is_started_or_sent(what: str, time_s: Any) -> None:
     async def main() -> None:
         worker = await DonationWorker.start("ann", name="worker")

@@ -64,6 +64,7 @@ def test_healthy_build_holds_all_floors_while_it_misses_goals_and_writes_nothing
     assert changed_files(copy) == set()
 
 
+@pytest.mark.always
 def test_planted_slowdown_misses_the_floors_of_rates_times_and_sizes(copy: Path) -> None:
     ended = python(copy, *SCRIPTED, "run", "--all", "--check", SLOWDOWN="2.4")
     assert (ended.returncode, ended.stderr) == (1, "")

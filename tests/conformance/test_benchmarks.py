@@ -130,6 +130,7 @@ print(contender.ask(request, [request]))
 @on_linux
 @pytest.mark.skipif(shutil.which("erl") is None, reason="no Erlang is installed")
 @pytest.mark.parametrize(("family", "name"), [("link", "link.call_100"), ("strong", "strong.register_p50_ms")])
+@pytest.mark.always
 def test_erlang_gives_no_figure_after_it_has_lost_a_peer(family: str, name: str, tmp_path: Path) -> None:
     ended = python("-c", LOST_ERLANG_PEER, str(tmp_path), family, name)
     assert ended.stdout == f"{name}\n", ended.stderr

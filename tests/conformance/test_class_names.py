@@ -7,6 +7,8 @@ from collections import defaultdict
 from collections.abc import Mapping
 from pathlib import Path
 
+import pytest
+
 from tests.support.repository.layers import sources
 
 ROOT = Path(__file__).parents[2]
@@ -32,6 +34,7 @@ def repeated_names(files: Mapping[str, str]) -> dict[str, list[str]]:
     return {name: paths for name, paths in paths_by_name.items() if len(paths) > 1}
 
 
+@pytest.mark.always
 def test_no_two_classes_have_one_name() -> None:
     assert repeated_names(sources(ROOT)) == {}
 

@@ -78,6 +78,7 @@ def pages_with(kind: str) -> list[Path]:
 
 
 @pytest.mark.parametrize("page", pages_with("runnable"), ids=lambda page: page.stem)
+@pytest.mark.always
 def test_blocks_of_page_run(page: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("ZMQCLUSTER_RUN_DIR", str(tmp_path))  # isolate it from other nodes of this host
     if page.stem not in OWN_PROCESS:
@@ -102,12 +103,14 @@ def test_tests_of_page_pass(page: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
+@pytest.mark.always
 def test_no_block_of_page_is_left_out(page: Path) -> None:
     kinds = {kind.strip() for kind in HEAD.findall(page.read_text(encoding="utf-8"))}
     assert kinds <= {"runnable", "pytest", "program"}
 
 
 @pytest.mark.parametrize("page", [ROOT / "README.md", *PAGES], ids=lambda page: page.stem)
+@pytest.mark.always
 def test_program_of_page_can_be_imported_by_a_process_pool(page: Path) -> None:
     text = page.read_text(encoding="utf-8")
     programs = "".join(re.findall(r"^```python.*?\n(.*?)^```$", text, re.DOTALL | re.MULTILINE))

@@ -114,6 +114,7 @@ def subclasses(cls: type) -> Iterator[type]:
         yield from subclasses(each)
 
 
+@pytest.mark.always
 def test_each_server_is_found_by_its_path_and_sent_with_it() -> None:
     _server_class("printers")
     for path in OWN_SERVERS:
@@ -221,6 +222,7 @@ def paths_in(content: bytes) -> Iterator[str]:
             yield text
 
 
+@pytest.mark.always
 def test_a_cluster_sends_and_stores_only_pinned_paths(monkeypatch: pytest.MonkeyPatch) -> None:
     sent: set[str] = set()
     stored: set[str] = set()

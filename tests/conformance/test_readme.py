@@ -100,6 +100,7 @@ def broken_links(page: Path) -> list[str]:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+@pytest.mark.always
 def test_links_of_page_lead_somewhere(page: Path) -> None:
     assert broken_links(page) == []
 

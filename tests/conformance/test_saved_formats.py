@@ -146,6 +146,7 @@ def test_state_with_notes_opens_whole() -> None:
 
 
 @pytest.mark.parametrize("source", ["sql", "jsonl"])
+@pytest.mark.always
 def test_store_and_export_of_format_2_open_whole(
     source: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

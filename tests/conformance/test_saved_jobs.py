@@ -77,6 +77,7 @@ async def fill() -> None:
 
 
 @pytest.mark.parametrize("key", SIZES)
+@pytest.mark.always
 def test_frozen_jobs_continue(key: str, tmp_path: Path) -> None:
     async def repair() -> list[object]:
         await zc.Supervisor.start_link([claims])

@@ -41,6 +41,7 @@ def findings(files: Mapping[str, str]) -> list[str]:
     ]
 
 
+@pytest.mark.always
 def test_no_other_folder_depends_on_the_system() -> None:
     assert findings(sources(ROOT)) == []
 

@@ -44,6 +44,7 @@ PACKET_KINDS = {name: getattr(packets, name) for name in packets.__all__ if name
 HEAD = struct.Struct(">BQQQQ")
 
 
+@pytest.mark.always
 def test_every_sample_has_the_bytes_it_always_had() -> None:
     made = samples()
     assert [name for name in made if name not in FROZEN] == [], NEW_ON_THE_WIRE
@@ -51,6 +52,7 @@ def test_every_sample_has_the_bytes_it_always_had() -> None:
     assert changed == []
 
 
+@pytest.mark.always
 def test_every_message_of_the_framework_has_the_tag_and_the_fields_it_always_had() -> None:
     frozen = (Path(__file__).parent / "wire_v1_messages.txt").read_text("ascii").splitlines()
     made = message_lines()
@@ -111,6 +113,7 @@ def test_frozen_datagrams_are_understood_and_proven() -> None:
 
 
 @pytest.mark.parametrize("name", VALUES)
+@pytest.mark.always
 def test_frozen_value_is_understood(name: str) -> None:
     value = decode(FROZEN[f"value {name}"])
     assert value == VALUES[name] and repr(value) == repr(VALUES[name])

@@ -54,6 +54,7 @@ WRONG_OUTCOME, NO_EVENT = "but promised is", "not true within"
         ("the partition does not happen", "LogRows", events.partition, NO_EVENT),
     ],
 )
+@pytest.mark.always
 def test_cell_finds_bug(
     bug: str, row_name: str, event: events.Event, finding: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -266,6 +266,7 @@ async def nothing(*_):
         (survey, "OVERDUE_MS", -1_000 * MONTH_S, None, None),
     ],
 )
+@pytest.mark.always
 def test_planted_bugs_are_found(monkeypatch, owner, name, planted, trouble, harmed):
     monkeypatch.setattr(owner, name, planted)
     case = drawn(trouble, harmed, 0) if trouble else Case(None, ["approval", "sleep"], ["alarm"], ["a"], True, False)

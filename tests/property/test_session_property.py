@@ -126,6 +126,7 @@ def keeps_half(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("plant", [keeps_session, keeps_half])
+@pytest.mark.always
 def test_planted_bug_then_found(plant: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch) -> None:
     """The examples are the same at each run, so the result does not depend on chance."""
     plant(monkeypatch)

@@ -33,7 +33,6 @@ import zmqcluster as zc
 from tests.support.cookie import COOKIE
 from tests.support.forked_program import ROOT, ForkedProgram
 from tests.support.nodes.message_stream import StreamReceiver, send_stream
-from tests.support.plugins.ci_part import own_share
 from zmqcluster.discovery.local import Local
 from zmqcluster.discovery.static import Static
 from zmqcluster.errors import ClusterError, NotInProcess
@@ -47,7 +46,10 @@ files: list[IO[str]] = []  # opened by ``exhaust_descriptors``
 stream_end = asyncio.Event()
 WITHIN_S = 30.0  # generous for a busy machine
 
-PORTS = own_share(range(12_000, 19_900, 2))  # below the ephemeral range; --processes 2 also takes the next port
+ALL_PORTS = range(12_000, 19_900, 2)  # below the ephemeral range; --processes 2 also takes the next port
+WORKER_NUMBER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+WORKERS_COUNT = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
+PORTS = ALL_PORTS[WORKER_NUMBER % WORKERS_COUNT :: WORKERS_COUNT]  # the share of this worker of pytest-xdist
 _recent_ports: deque[int] = deque(maxlen=min(500, len(PORTS) // 2))
 
 

@@ -255,6 +255,7 @@ WEB_SERVERS = {
 
 
 @pytest.mark.parametrize("server", WEB_SERVERS)
+@pytest.mark.always
 def test_web_server_publishes_and_requests(start: Start, server: str) -> None:
     reader = start("""
         with zc.Bus("f") as bus, bus.subscribe("n") as messages:

@@ -35,6 +35,7 @@ def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[CommandHost]:
         yield host
 
 
+@pytest.mark.always
 def test_fastapi_routes_call_workers_async_and_sync(shop: CommandHost) -> None:
     cluster = zc.client(baskets)
     app = FastAPI(lifespan=cluster)

@@ -51,6 +51,7 @@ def test_each_socket_of_pyzmq(site: Site, has_curve: bool) -> None:
 
 @needs_node
 @with_and_without_curve
+@pytest.mark.always
 def test_each_socket_of_node_js(site: Site, has_curve: bool) -> None:
     site.start_program()
     site.start(has_curve=has_curve)

@@ -53,6 +53,7 @@ def test_multicast_then_three_nodes_meet_and_a_stranger_does_not(cookie: str, no
 
 @needs_loopback_network
 @pytest.mark.parametrize("partner_in", PARTNERS)
+@pytest.mark.always
 def test_partner_fails_then_nobody_is_disconnected_and_a_later_node_is_found(
     partner_in: PartnerFactory, tmp_path: Path, nodes: Nodes
 ) -> None:

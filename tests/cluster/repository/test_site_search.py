@@ -38,7 +38,7 @@ def build_site(folder: Path) -> Path:
 
 
 def test_search_for_a_task_finds_the_index_by_task_first(tmp_path: Path) -> None:
-    pytest.importorskip("sphinx", reason="no Sphinx is installed: make docs-tools")
+    pytest.importorskip("sphinx", reason="no Sphinx is installed: make tools")
     with chromium() as browser:
         search = (build_site(tmp_path) / "search.html").as_uri()
         page = open_page(browser, search).page

@@ -161,6 +161,7 @@ def check_log(site: Site, url: str, server: Server) -> None:
 
 
 @pytest.mark.parametrize("name", SERVERS)
+@pytest.mark.always
 def test_events_arrive_and_let_the_server_stop(site: Site, name: str) -> None:
     server = SERVERS[name]
     if name == "gunicorn_asgi" and importlib.util.find_spec("gunicorn.workers.gasgi") is None:

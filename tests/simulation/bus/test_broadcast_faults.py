@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 import pytest
 
 from tests.simulation.bus.broadcast_faults import run_seed, run_seeds
-from tests.simulation.durable.campaigns import every
+from tests.simulation.planted_bugs import search_from
 from zmqcluster.cluster.groups.routes import GroupRoutes
 from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.otp.registry_table import PartitionTable
@@ -17,14 +17,11 @@ from zmqcluster.runtime.broadcasts.protocol.ledger import Ledger
 from zmqcluster.runtime.broadcasts.protocol.notices import LISTED, Dropped, Filter
 from zmqcluster.runtime.broadcasts.protocol.own_interest import OwnInterest, ToldInterest
 
-SEEDS_PER_BUG = 60  # at most
-SEEDS_STEP = 7  # a run moves hundreds of megabytes, so CI takes every seventh seed
-
 pytestmark = pytest.mark.usefixtures("quiet")
 
 
 def test_faults_then_each_subscriber_has_the_order_and_knows_each_gap(seeds: Sequence[int]) -> None:
-    run_seeds(every(SEEDS_STEP, seeds))
+    run_seeds(seeds)
 
 
 @pytest.mark.soak
@@ -126,25 +123,26 @@ def skipped_broadcasts_are_not_reported(patch):
 
 
 @pytest.mark.parametrize(
-    ("plant", "problem"),
+    ("plant", "problem", "seed"),
     [
-        (drops_are_not_reported, "silent gap"),
-        (drops_are_counted_twice, "wrong count"),
-        (report_passes_the_queue, "silent gap"),
-        (gap_never_ends, "no recovery|lacks the end"),
-        (reconnect_is_not_reported, "silent gap"),
-        (restart_is_taken_for_a_first_connection, "silent gap"),
-        (first_broadcasts_are_not_sent, "silent gap"),
-        (first_broadcasts_are_only_reported, "false alarm"),
-        (unsubscribe_overtakes_a_subscribe, "no recovery|silent gap"),
-        (restart_forgets_the_subscriptions, "no recovery|silent gap"),
-        (one_that_leaves_cuts_off_the_rest, "no recovery|silent gap"),
-        (filters_are_never_withdrawn, "unwanted traffic"),
-        (skipped_broadcasts_are_not_reported, "silent gap"),
-        (group_forgets_a_node_that_returns, "silent gap.*screens"),
+        (drops_are_not_reported, "silent gap", 2),
+        (drops_are_counted_twice, "wrong count", 2),
+        (report_passes_the_queue, "silent gap", 2),
+        (gap_never_ends, "no recovery|lacks the end", 2),
+        (reconnect_is_not_reported, "silent gap", 0),
+        (restart_is_taken_for_a_first_connection, "silent gap", 1),
+        (first_broadcasts_are_not_sent, "silent gap", 0),
+        (first_broadcasts_are_only_reported, "false alarm", 0),
+        (unsubscribe_overtakes_a_subscribe, "no recovery|silent gap", 2),
+        (restart_forgets_the_subscriptions, "no recovery|silent gap", 1),
+        (one_that_leaves_cuts_off_the_rest, "no recovery|silent gap", 1),
+        (filters_are_never_withdrawn, "unwanted traffic", 0),
+        (skipped_broadcasts_are_not_reported, "silent gap", 2),
+        (group_forgets_a_node_that_returns, "silent gap.*screens", 0),
     ],
 )
-def test_planted_bug_is_found_by_one_of_a_few_seeds(plant, problem, monkeypatch):
+@pytest.mark.always
+def test_planted_bug_is_found(plant, problem, seed, monkeypatch):
     plant(monkeypatch)
     with pytest.raises(AssertionError, match=problem):
-        run_seeds(range(SEEDS_PER_BUG))
+        run_seeds(search_from(seed))

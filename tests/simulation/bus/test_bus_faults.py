@@ -9,7 +9,7 @@ import pytest
 
 from tests.simulation.bus.broadcast_faults import run_seed
 from tests.simulation.bus.bus_faults import BusCampaign, QuietCampaign, run_seeds, with_features
-from tests.simulation.durable.campaigns import every
+from tests.simulation.planted_bugs import search_from
 from zmqcluster.bus.subscriptions.queue_receiver import QueueReceiver
 from zmqcluster.bus.subscriptions.topic_receiver import TopicReceiver
 from zmqcluster.protocol.failure_detector.quiet_peers import QuietPeers
@@ -21,14 +21,11 @@ from zmqcluster.runtime.broadcasts.replay.protocol import selection
 from zmqcluster.runtime.broadcasts.replay.protocol.hole import Hole
 from zmqcluster.runtime.broadcasts.replay.recovery import Recovery
 
-SEEDS_PER_BUG = 40  # at most
-SEEDS_STEP = 20  # a run takes more than a second
-
 pytestmark = pytest.mark.usefixtures("quiet")
 
 
 def test_faults_then_each_option_has_kept_its_promises(seeds: Sequence[int]) -> None:
-    run_seeds(every(SEEDS_STEP, seeds))
+    run_seeds(seeds)
 
 
 @pytest.mark.soak
@@ -79,30 +76,32 @@ def forgets_a_first_session(recovery, link, on_up=Recovery.on_up):
 
 
 @pytest.mark.parametrize(
-    ("owner", "method", "bug", "problem"),
+    ("owner", "method", "bug", "problem", "seed"),
     [
-        (Hole, "release", releases_what_was_replayed, "repeated"),
-        (Recovery, "hold", lets_live_messages_pass, "out of order"),
-        (selection, "_items", omits_evicted, "silent gap"),
-        (Hole, "locate", ignores_replay_s, "too old"),
-        (Hole, "locate", gives_up_at_once, "needless loss"),
-        (Recovery, "on_up", forgets_a_first_session, "silent gap"),
-        (Addressing, "hand_over", lambda *_: True, "silent loss"),
-        (publishing, "FirstBroadcasts", ForgetsQueues, "handled twice"),
-        (QueueReceiver, "_tell_publishers", lambda *_: None, "false alarm"),
-        (QueueReceiver, "report_gap", lambda *_: None, "silent loss"),
-        (TopicReceiver, "on_gap_read", lambda *_: None, "not current"),
-        (TopicReceiver, "_is_due", lambda *_: True, "repeated|stale"),
-        (Link, "send_due", lambda *_: None, "not current"),
+        (Hole, "release", releases_what_was_replayed, "repeated", 1),
+        (Recovery, "hold", lets_live_messages_pass, "out of order", 0),
+        (selection, "_items", omits_evicted, "silent gap", 0),
+        (Hole, "locate", ignores_replay_s, "too old", 4),
+        (Hole, "locate", gives_up_at_once, "needless loss", 0),
+        (Recovery, "on_up", forgets_a_first_session, "silent gap", 4),
+        (Addressing, "hand_over", lambda *_: True, "silent loss", 2),
+        (publishing, "FirstBroadcasts", ForgetsQueues, "handled twice", 0),
+        (QueueReceiver, "_tell_publishers", lambda *_: None, "false alarm", 3),
+        (QueueReceiver, "report_gap", lambda *_: None, "silent loss", 0),
+        (TopicReceiver, "on_gap_read", lambda *_: None, "not current", 1),
+        (TopicReceiver, "_is_due", lambda *_: True, "repeated|stale", 0),
+        (Link, "send_due", lambda *_: None, "not current", 2),
     ],
 )
-def test_planted_bug_is_found_by_one_of_a_few_seeds(owner, method, bug, problem, monkeypatch):
+@pytest.mark.always
+def test_planted_bug_is_found(owner, method, bug, problem, seed, monkeypatch):
     monkeypatch.setattr(owner, method, bug)
     with pytest.raises(AssertionError, match=problem):
-        for seed in range(SEEDS_PER_BUG):
-            run_seed(seed, kind=with_features(BusCampaign))
+        for each in search_from(seed):
+            run_seed(each, kind=with_features(BusCampaign))
 
 
+@pytest.mark.always
 def test_planted_bug_that_takes_a_rest_for_silence_is_found(monkeypatch):
     def inspect(peers, now_ms):
         for peer in [peer for peer, due_ms in peers.members.items() if due_ms <= now_ms]:

@@ -10,6 +10,7 @@ import pytest
 import zmqcluster as zc
 from tests.simulation.bus import broadcast_faults
 from tests.simulation.bus.bus_faults import BusCampaign, with_features
+from tests.simulation.planted_bugs import search_from
 from zmqcluster.bus.handlers.callbacks import BusCallback
 from zmqcluster.bus.handlers.message_handler import MessageHandler
 from zmqcluster.bus.services.caller import ServiceCaller
@@ -18,8 +19,6 @@ from zmqcluster.bus.services.member import ServiceMember
 from zmqcluster.bus.services.reading import ServiceReading
 from zmqcluster.bus.subscriptions import plan
 from zmqcluster.runtime.broadcasts.attendance import Inquiries
-
-SEEDS_PER_BUG = 40  # at most
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
@@ -81,9 +80,10 @@ def counts_each_program_once(inquiries, question, own_attendees=Inquiries._own_a
         ("presence", Inquiries, "_own_attendees", counts_each_program_once, "wrong subscribers"),
     ],
 )
-def test_planted_bug_is_found_by_one_of_a_few_seeds(feature, owner, method, bug, problem, monkeypatch):
+@pytest.mark.always
+def test_planted_bug_is_found(feature, owner, method, bug, problem, monkeypatch):
     monkeypatch.setattr(owner, method, bug)
     monkeypatch.setattr(broadcast_faults, "FAULTS_COUNT", 1)  # a short run is enough
     with pytest.raises(AssertionError, match=problem):
-        for seed in range(SEEDS_PER_BUG):
+        for seed in search_from(0):
             broadcast_faults.run_seed(seed, kind=with_features(BusCampaign, feature))

@@ -7,12 +7,12 @@ import random
 import pytest
 
 import zmqcluster as zc
+from tests.simulation.planted_bugs import search_from
 from tests.support.bus.services import started
 from zmqcluster.bus.services import caller as service_caller
 from zmqcluster.cluster.groups.handle import GroupsServer
 from zmqcluster.testing import Conditions
 
-SEEDS = range(6)
 GRACEFUL = ["stop", "close", "stop_node"]
 FAULTS = [*GRACEFUL, "crash", "cut", "block"]
 
@@ -60,21 +60,23 @@ def run(seed, events):
             assert not pool.errors, "a request failed"
 
 
-@pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("events", [GRACEFUL, FAULTS], ids=["graceful", "faults"])
-def test_campaign(seed, events):
-    run(seed, events)
+def test_campaign(seeds, events):
+    for seed in seeds:
+        run(seed, events)
 
 
+@pytest.mark.always
 def test_it_finds_a_retry_after_a_lost_connection(monkeypatch):
     monkeypatch.setattr(service_caller, "DID_NOT_RUN", (*service_caller.DID_NOT_RUN, zc.NoConnectionError))
     with pytest.raises(AssertionError, match="ran twice"):
-        for seed in SEEDS:
+        for seed in search_from(0):
             run(seed, FAULTS)
 
 
+@pytest.mark.always
 def test_it_finds_a_stop_that_does_not_wait_for_the_peers(monkeypatch):
     monkeypatch.setattr(GroupsServer, "_call_peers", lambda self, peers, request: {})
     with pytest.raises(AssertionError, match="a request failed"):
-        for seed in SEEDS:
+        for seed in search_from(0):
             run(seed, ["close"] * 3)

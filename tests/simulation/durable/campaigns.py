@@ -5,21 +5,16 @@ from __future__ import annotations
 import logging
 import random
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
 from tests.support.layouts import with_shards
 from zmqcluster.testing import Simulation
 
-__all__ = ["every", "run_command", "shards_of", "simulated"]
+__all__ = ["run_command", "shards_of", "simulated"]
 
 SHARDS_COUNTS = (None, None, None, 1, 3, 8)
-
-
-def every(step: int, seeds: Sequence[int]) -> Sequence[int]:
-    """Return each ``step``-th seed of a chunk, for a campaign whose runs are long; of the known seeds, all."""
-    return seeds[::step] if isinstance(seeds, range) else seeds
 
 
 def shards_of(seed: int) -> int | None:

@@ -14,18 +14,17 @@ import pytest
 
 import zmqcluster as zc
 from tests.simulation.durable import durable_bugs
-from tests.simulation.durable.campaigns import every
 from tests.simulation.durable.durable_campaign import ACCOUNTS, KEYS, Account, main
 from tests.simulation.durable.durable_faults import run_seed
+from tests.simulation.planted_bugs import search_from
 from zmqcluster.testing import SimulatedStore, Simulation
-
-SEEDS_PER_BUG = 100  # at most
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
 
+@pytest.mark.seeds(range(0, 200, 5))
 def test_faults_then_every_acknowledged_change_counts_once(seeds: Sequence[int]) -> None:
-    for seed in every(5, seeds):
+    for seed in seeds:
         run_seed(seed)
 
 
@@ -36,21 +35,22 @@ def test_faults_with_more_seeds(soak_seeds: Iterable[int]) -> None:
 
 
 @pytest.mark.parametrize(
-    ("plant", "problem"),
+    ("plant", "problem", "seed"),
     [
-        (durable_bugs.reply_before_commit, "acknowledged were .* in the store is"),
-        (durable_bugs.save_without_condition, "acknowledged were .* in the store is"),
-        (durable_bugs.no_check_before_reads, "a stale read"),
-        (durable_bugs.no_check, r"\naccount . has \["),
+        (durable_bugs.reply_before_commit, "acknowledged were .* in the store is", 0),
+        (durable_bugs.save_without_condition, "acknowledged were .* in the store is", 0),
+        (durable_bugs.no_check_before_reads, "a stale read", 0),
+        (durable_bugs.no_check, r"\naccount . has \[", 1),
     ],
 )
-def test_a_planted_bug_is_found_by_one_of_a_few_seeds(
-    plant: Callable[[pytest.MonkeyPatch], None], problem: str, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.always
+def test_planted_bug_is_found(
+    plant: Callable[[pytest.MonkeyPatch], None], problem: str, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     plant(monkeypatch)
     with pytest.raises(AssertionError, match=problem):
-        for seed in range(SEEDS_PER_BUG):
-            run_seed(seed)
+        for each in search_from(seed):
+            run_seed(each)
 
 
 @contextmanager
@@ -83,6 +83,7 @@ def errors_on_the_larger_side() -> set[str]:
         return simulation.run_on("a", give)
 
 
+@pytest.mark.always
 def test_a_side_that_nobody_calls_does_not_disturb_the_other(monkeypatch: pytest.MonkeyPatch) -> None:
     assert errors_on_the_larger_side() == set()
     durable_bugs.take_row_at_load(monkeypatch)

@@ -10,16 +10,15 @@ from collections.abc import Iterable, Sequence
 import pytest
 
 from tests.simulation.durable import durable_bugs
-from tests.simulation.durable.campaigns import every
 from tests.simulation.durable.rolling_restarts import run_seed
-
-SEEDS_PER_BUG = 100  # at most
+from tests.simulation.planted_bugs import search_from
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
 
+@pytest.mark.seeds(range(0, 200, 10))
 def test_all_nodes_restart_then_every_message_counts_once_and_in_order(seeds: Sequence[int]) -> None:
-    for seed in every(10, seeds):
+    for seed in seeds:
         run_seed(seed)
 
 
@@ -29,8 +28,9 @@ def test_restarts_with_more_seeds(soak_seeds: Iterable[int]) -> None:
         run_seed(seed)
 
 
-def test_a_planted_bug_is_found_by_one_of_a_few_seeds(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.always
+def test_planted_bug_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     durable_bugs.cast_is_not_sent_again(monkeypatch)
     with pytest.raises(AssertionError, match=r"journal . has lost"):
-        for seed in range(SEEDS_PER_BUG):
+        for seed in search_from(0):
             run_seed(seed)

@@ -26,6 +26,7 @@ def test_faults_with_more_seeds(soak_seeds: Iterable[int]) -> None:
 
 
 @pytest.mark.parametrize(("bug", "seed"), [("half_is_majority", 0), ("two_voters_at_once", 1)])
+@pytest.mark.always
 def test_a_planted_bug_is_found(bug: str, seed: int) -> None:
     """Those that random worlds rarely find have a directed test: below, or in test_claims.py for rules of claims."""
     assert run_seed(seed, BUGS[bug]).problems
@@ -65,6 +66,7 @@ def restarted_majority(bug: Bug, seed: int) -> World:
     return world
 
 
+@pytest.mark.always
 def test_token_grows_after_voters_with_a_fast_clock_forget_the_last_one() -> None:
     def new_holder(bug: Bug) -> World:
         world = World(1, span_ms=0, limits=bug.limits, prepare=bug.prepare)
@@ -134,6 +136,7 @@ def restarted_majority_without_the_holder(bug: Bug, seed: int) -> World:
         (restarted_majority_without_the_holder, "new_voter_votes"),
     ],
 )
+@pytest.mark.always
 def test_the_holder_ends_before_the_next_one_begins(faults: Callable[[Bug, int], World], bug: str) -> None:
     world = faults(NO_BUG, 1)
     assert world.problems == [] and [pid.node for pid in world.holders["x"]] == ["d"]

@@ -160,6 +160,7 @@ def test_faults_then_every_history_is_linearizable(seeds: Iterable[int]) -> None
 
 
 @pytest.mark.usefixtures("quiet")
+@pytest.mark.always
 def test_a_holder_that_outlives_its_lease_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(f"{__name__}.FAULTS", ("block and cut",))
     monkeypatch.setattr(World, "_end_blocked", lambda world: None)

@@ -93,19 +93,21 @@ def ask_everywhere(
     return answers
 
 
+@pytest.mark.seeds(range(0, 200, 2))
 def test_ensure_of_children_whose_init_takes_long_then_each_runs_once(seeds: Iterable[int]) -> None:
     def ensure(child_id: str) -> Awaitable[object]:
         return starters.ensure(child_id, SlowStarter, name=names.via(child_id), timeout_s=ASK_S_MAX)
 
-    for seed in list(seeds)[::2]:
+    for seed in seeds:
         ask_everywhere(seed, starters, ensure)
 
 
+@pytest.mark.seeds(range(0, 200, 2))
 def test_calls_of_workers_whose_states_load_unevenly_then_each_counts_once(seeds: Iterable[int], shards) -> None:
     def visit(key: str) -> Awaitable[object]:
         return visitors[key].visit.once(f"{Pace.chance.random()}").within(ASK_S_MAX)()
 
-    for seed in list(seeds)[::2]:
+    for seed in seeds:
         answers = ask_everywhere(seed, visitors.supervisor, visit, shards)
         for counts in zip(*answers, strict=True):
             assert sorted(counts) == list(range(1, len(answers) + 1)), f"seed {seed}"

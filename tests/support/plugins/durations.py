@@ -1,20 +1,60 @@
-"""Plugin: with ``--durations=N``, pytest also prints the time of each folder, and of the N slowest files.
+"""Plugin for the times of tests. tests/durations.txt has the elapsed seconds of each file, and of each slow function.
 
-``--record-durations=PATH`` appends the time of every file to PATH, in the format of tests/durations.txt.
+``--record-durations`` replaces the lines of the files that have run, so let them run whole.
 
-The CPU time includes that of the child processes that have ended. It varies less with the load than the elapsed time.
+With ``--durations=N``, pytest also prints the time of each folder, and of the N slowest files. The CPU time includes
+that of the child processes that have ended. It varies less with the load than the elapsed time.
 """
 
 from __future__ import annotations
 
 import os
 from collections import Counter
-from collections.abc import Generator
+from collections.abc import Generator, Iterable, Mapping
+from functools import cache
 from pathlib import Path, PurePosixPath
 
 import pytest
 
+__all__ = ["ROOT", "SLOW_S", "UNRECORDED_S", "file_of", "function_of", "recorded_durations_s", "updated"]
+
+ROOT = Path(__file__).parents[3]
+DURATIONS = ROOT / "tests" / "durations.txt"
+SLOW_S = 1.0  # for all cases of a function together
+UNRECORDED_S = 1.0  # of a new file
+
 _cpu_before_s = 0.0
+
+
+def file_of(test: str) -> str:
+    return test.partition("::")[0]
+
+
+def function_of(test: str) -> str:
+    """Return the id of a test without its parameters."""
+    return test.partition("[")[0]
+
+
+@cache
+def recorded_durations_s() -> dict[str, float]:
+    rows = (line.split() for line in DURATIONS.read_text("utf-8").splitlines())
+    return {name: float(seconds) for seconds, name in rows}
+
+
+def updated(recorded_s: Mapping[str, float], measured_s: Iterable[tuple[str, float]]) -> dict[str, float]:
+    """Return the recorded times with those of the tests that have run, and without the files that are gone."""
+    files_s: Counter[str] = Counter()
+    functions_s: Counter[str] = Counter()
+    for test, seconds in measured_s:
+        files_s[file_of(test)] += seconds
+        functions_s[function_of(test)] += seconds
+    others_s = {
+        name: seconds
+        for name, seconds in recorded_s.items()
+        if file_of(name) not in files_s and (ROOT / file_of(name)).exists()
+    }
+    slow_s = {name: seconds for name, seconds in functions_s.items() if seconds >= SLOW_S}
+    return {**others_s, **files_s, **slow_s}
 
 
 def _cpu_since_last_s() -> float:
@@ -24,7 +64,7 @@ def _cpu_since_last_s() -> float:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--record-durations", type=Path, metavar="PATH", help="append the seconds of each file to PATH")
+    parser.addoption("--record-durations", action="store_true", help="write the times of this run to durations.txt")
 
 
 def pytest_collection_finish() -> None:
@@ -38,20 +78,17 @@ def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.Tes
     return report
 
 
-def _record(reports: list[pytest.TestReport], path: Path) -> None:
-    elapsed_s: Counter[str] = Counter()
-    for report in reports:
-        elapsed_s[report.fspath] += report.duration
-    with path.open("a", encoding="utf-8") as file:
-        file.writelines(f"{seconds:.1f} {name}\n" for name, seconds in sorted(elapsed_s.items()))
+def _record(reports: list[pytest.TestReport]) -> None:
+    durations_s = updated(recorded_durations_s(), ((report.nodeid, report.duration) for report in reports))
+    lines = (f"{seconds:.1f} {name}\n" for name, seconds in sorted(durations_s.items()))
+    DURATIONS.write_text("".join(lines), encoding="utf-8")
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
     reports = [each for group in terminalreporter.stats.values() for each in group if hasattr(each, "cpu_s")]
-    path = config.getoption("record_durations")
     is_worker = hasattr(config, "workerinput")  # the main process has the reports of all workers
-    if path and not is_worker:
-        _record(reports, path)
+    if config.getoption("record_durations") and not is_worker:
+        _record(reports)
     count = config.getoption("durations")
     if count is None:
         return

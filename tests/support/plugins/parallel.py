@@ -10,7 +10,8 @@ from xdist.remote import Producer
 from xdist.scheduler import LoadFileScheduling
 from xdist.workermanage import WorkerController
 
-from tests.support.plugins.ci_part import NETLAB, REAL_PROCESSES, UNRECORDED_S, recorded_durations_s
+from tests.support.plugins.durations import UNRECORDED_S, file_of, recorded_durations_s
+from tests.support.plugins.selection import NETLAB, REAL_PROCESSES
 
 WORKERS_MAX = 8  # each collects all tests, and the longest files end no sooner with more
 NICENESS = 5  # as that of lint in .ci/run
@@ -57,7 +58,7 @@ def turn(item: pytest.Item) -> tuple[bool, bool, bool, float]:
 
     The longest files are at both ends of the queue. So the shortest run last, and the workers end together.
     """
-    name = item.nodeid.partition("::")[0]
+    name = file_of(item.nodeid)
     duration_s = recorded_durations_s().get(name, UNRECORDED_S)
     is_simulated = name.startswith(VIRTUAL_TIME)
     order_s = duration_s if is_simulated else -duration_s

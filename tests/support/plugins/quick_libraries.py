@@ -19,7 +19,7 @@ from types import ModuleType
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from tests.support.plugins.ci_part import ROOT
+from tests.support.plugins.durations import ROOT
 
 __all__ = ["hide_others", "needs_more"]
 

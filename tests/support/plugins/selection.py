@@ -1,25 +1,45 @@
-"""Plugin that divides the tests in two: ``--selection=quick`` for ``make test``, and ``--selection=rest``.
+"""Plugin that selects tests by the times in tests/durations.txt. Without ``--selection``, all tests run.
 
-The quick selection has a fixed budget. It takes the files in ALWAYS_QUICK, and then the cheapest files by
-tests/durations.txt until the budget is spent. So a new file displaces others, and does not make the run longer.
-It takes no file that needs more libraries than ``make test`` installs: see quick_libraries.py.
+    quick         make test          the cheapest files, whole, within a fixed budget
+    sample        make test-sample   a sample of each other file
+    interpreter   CI's newer Python  a sample of each file that depends on the version of Python
 
-Each file is in exactly one selection. A path on the command line runs completely.
+A *sample* has all fast tests of its file, and one in SAMPLE_STEP of the slow ones, but at least one. A test is *slow*
+if tests/durations.txt lists its function, unless it has the mark ``always``. So a new test runs until its time is
+recorded. The *key* of the sample decides which slow tests it takes. It is git's name for the committed package, so the
+tests take turns as the package changes, and a commit always gets the same ones.
+
+A path on the command line runs completely, and so does ``--lf``.
 """
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Iterable, Mapping
+import hashlib
+import subprocess
+from collections import Counter, defaultdict
+from collections.abc import Generator, Iterable, Mapping
 from functools import cache
 from pathlib import Path
 
 import pytest
 
-from tests.support.plugins.ci_part import REAL_PROCESSES, ROOT, UNRECORDED_S, all_files, recorded_durations_s
+from tests.support.plugins.durations import ROOT, UNRECORDED_S, file_of, function_of, recorded_durations_s
 from tests.support.plugins.quick_libraries import hide_others, needs_more
 
-__all__ = ["ALWAYS_QUICK", "BUDGET_S", "is_quick_file", "within_budget"]
+__all__ = [
+    "ALWAYS_QUICK",
+    "BUDGET_S",
+    "INTERPRETER",
+    "NETLAB",
+    "REAL_PROCESSES",
+    "SAMPLE_STEP",
+    "sample_of",
+    "within_budget",
+]
+
+NETLAB = "tests/netlab/"
+REAL_PROCESSES = ("tests/cluster/", NETLAB)
+CAMPAIGNS = "tests/simulation/"  # a new file there may take minutes
 
 ALWAYS_QUICK = (
     # A few real clusters
@@ -35,11 +55,40 @@ ALWAYS_QUICK = (
 )
 BUDGET_S = 380.0  # of all workers together: about three minutes for four workers on two cores
 COLLECTION_S = 0.2  # for each file: every worker imports it, which the recorded durations leave out
-CAMPAIGNS = "tests/simulation/"  # a new file there may take minutes
+
+SAMPLE_STEP = 10
+
+# These depend on the version of Python, and so does each file that mentions sys.version_info.
+INTERPRETER = (
+    # The compiled core, and the shapes of classes
+    "tests/unit/native/",
+    "tests/unit/durable/server/test_releases_of_classes.py",
+    "tests/unit/test_errors.py",
+    # asyncio, whose own loop only the newer Python tests: the older one has uvloop
+    "tests/conformance/test_asyncio_interoperability.py",
+    "tests/conformance/test_processes.py",
+    "tests/unit/durable/jobs/test_lost_signals.py",
+    "tests/unit/otp/streams/",
+    "tests/unit/otp/test_task",
+    "tests/unit/testing/test_callback_queue.py",
+    "tests/unit/testing/test_virtual_loop.py",
+    # Threads, and the exit
+    "tests/cluster/bus/test_bus_threads.py",
+    "tests/cluster/bus/test_bus_waits.py",
+    "tests/cluster/runtime/test_process_pools.py",
+    "tests/cluster/runtime/test_shutdown.py",
+    "tests/cluster/runtime/test_threads.py",
+    "tests/unit/program/",
+    "tests/unit/runtime/lifecycle/",
+    # Django 6, which needs Python 3.12
+    "tests/cluster/django_apps/test_django_tutorial.py",
+    "tests/unit/integrations/test_django",
+    "tests/unit/test_django",
+)
 
 
 def within_budget(names: Iterable[str], durations_s: Mapping[str, float]) -> set[str]:
-    """Return the files of the quick selection."""
+    """Return the quick files: those of ALWAYS_QUICK, and then the cheapest. So a new file displaces the slowest."""
 
     def cost_s(name: str) -> float:
         return durations_s.get(name, UNRECORDED_S) + COLLECTION_S
@@ -60,27 +109,68 @@ def within_budget(names: Iterable[str], durations_s: Mapping[str, float]) -> set
     return chosen
 
 
-def is_quick_file(name: str) -> bool:
-    """Whether ``make test`` runs this file."""
-    return name in _quick_files()
+def sample_of(slow_tests: Iterable[str], key: str) -> set[str]:
+    """Return the ids of the slow tests that the sample with this key takes."""
+
+    def drawn(name: str) -> bytes:
+        return hashlib.sha256(f"{key} {name}".encode()).digest()
+
+    # The cases of a function stay together, so that each function gets its share.
+    shuffled = sorted(slow_tests, key=lambda test: (drawn(function_of(test)), drawn(test)))
+    files = defaultdict(list)
+    for test in shuffled:
+        files[file_of(test)].append(test)
+    return {test for tests in files.values() for test in tests[::SAMPLE_STEP]}
+
+
+@cache
+def _all_files() -> dict[Path, str]:
+    return {path: path.relative_to(ROOT).as_posix() for path in (ROOT / "tests").rglob("test_*.py")}
 
 
 @cache
 def _quick_files() -> set[str]:
-    names = (path.relative_to(ROOT).as_posix() for path in all_files() if not needs_more(path))
+    """They need no more libraries than ``make test`` installs: see quick_libraries.py."""
+    names = (name for path, name in _all_files().items() if not needs_more(path))
     return within_budget(names, recorded_durations_s())
 
 
-def _selection(config: pytest.Config) -> str:
+def _has_file(selection: str, name: str) -> bool:
+    if selection == "interpreter":
+        return name.startswith(INTERPRETER) or "sys.version_info" in (ROOT / name).read_text("utf-8")
+    if selection == "quick":
+        return name in _quick_files()
+    return name not in _quick_files()
+
+
+def _is_slow(item: pytest.Item) -> bool:
+    return function_of(item.nodeid) in recorded_durations_s() and item.get_closest_marker("always") is None
+
+
+@cache
+def _key_of_commit() -> str:
+    command = ["git", "rev-parse", "HEAD:zmqcluster"]
+    try:
+        return subprocess.check_output(command, cwd=ROOT, stderr=subprocess.DEVNULL, text=True)[:8]
+    except (FileNotFoundError, subprocess.CalledProcessError):
+        return "0"  # a folder without git, such as that of the sdist, has one fixed sample
+
+
+def _key(config: pytest.Config) -> str:
+    return config.getoption("sample_key") or _key_of_commit()
+
+
+def _selection(config: pytest.Config) -> str | None:
     names_path = config.args_source is pytest.Config.ArgsSource.ARGS
     if names_path or config.getoption("lf", False):
-        return "all"
+        return None
     return config.getoption("selection")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    choices = ("quick", "rest", "all")
-    parser.addoption("--selection", choices=choices, default="all", help="see support/plugins/selection.py")
+    choices = ("quick", "sample", "interpreter")
+    parser.addoption("--selection", choices=choices, help="see tests/support/plugins/selection.py")
+    parser.addoption("--sample-key", help="take another sample than that of this commit")
 
 
 def pytest_collection(session: pytest.Session) -> None:
@@ -89,25 +179,35 @@ def pytest_collection(session: pytest.Session) -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Leave out the files of the other selection."""
-    selection = _selection(config)
-    if selection == "all" or collection_path not in all_files():
+    selection, name = _selection(config), _all_files().get(collection_path)
+    if selection is None or name is None or _has_file(selection, name):
         return None
-    name = collection_path.relative_to(ROOT).as_posix()
-    is_selected = is_quick_file(name) == (selection == "quick")
-    return None if is_selected else True
+    return True
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None, None, None]:
+    """Take the sample after the other plugins have left out their tests, such as those with the mark ``soak``."""
+    yield
+    if _selection(config) in (None, "quick"):
+        return
+    slow_tests = {item.nodeid for item in items if _is_slow(item)}
+    left_out = slow_tests - sample_of(slow_tests, _key(config))
+    config.hook.pytest_deselected(items=[item for item in items if item.nodeid in left_out])
+    items[:] = [item for item in items if item.nodeid not in left_out]
 
 
 @pytest.hookimpl(trylast=True)
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
-    """Say what the quick selection has left out."""
-    if _selection(config) != "quick":
+    """Say what the selection has left out."""
+    selection = _selection(config)
+    if selection is None:
         return
-    names = (path.relative_to(ROOT).as_posix() for path in all_files())
-    folders = Counter(name.split("/")[1] for name in names if not is_quick_file(name))
-    counts = ", ".join(f"{folder} {count}" for folder, count in sorted(folders.items()))
-    terminalreporter.write_line(
-        f"Left out: {folders.total()} files that are slow or need more libraries ({counts}).\n"
-        "`make test-all` runs everything, `make test-rest` what was left out, and `make test ARGS=path` all of a path.",
-        yellow=True,
-    )
+    if selection == "quick":
+        folders = Counter(name.split("/")[1] for name in _all_files().values() if name not in _quick_files())
+        counts = ", ".join(f"{folder} {count}" for folder, count in sorted(folders.items()))
+        left_out = f"{folders.total()} files that are slow or need more libraries ({counts})"
+    else:
+        left_out = f"all but one in {SAMPLE_STEP} of the slow tests, by --sample-key={_key(config)}"
+    advice = "`make test-all` runs everything, and `make test ARGS=path` all of a path."
+    terminalreporter.write_line(f"Left out: {left_out}.\n{advice}", yellow=True)

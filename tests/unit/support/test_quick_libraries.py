@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.plugins.ci_part import ROOT
+from tests.support.plugins.durations import ROOT
 from tests.support.plugins.quick_libraries import needs_more
 
 TEST = """
@@ -40,7 +40,7 @@ def test_imports_tell_whether_a_file_needs_more(source: str, expected: bool, tmp
     assert needs_more(tmp_path / "test_one.py") == expected
 
 
-@pytest.mark.parametrize(("selection", "outcome"), [("quick", "No module named 'yarl'"), ("rest", "1 passed")])
+@pytest.mark.parametrize(("selection", "outcome"), [("quick", "No module named 'yarl'"), ("sample", "1 passed")])
 def test_only_a_quick_test_cannot_import_another_library(selection: str, outcome: str, tmp_path: Path) -> None:
     pytest.importorskip("yarl")  # aiohttp brings it, as pydantic brings pydantic_core
     (tmp_path / "test_one.py").write_text(TEST)

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.plugins.ci_part import ROOT
+from tests.support.plugins.durations import ROOT
 
 TEST = """
 import os, pathlib

@@ -78,6 +78,7 @@ async def deposit() -> int:
 
 @both_layouts
 @pytest.mark.parametrize("how", ["cast", "call", "cast of the caller"])
+@pytest.mark.always
 def test_transfer_without_a_letter_is_found(how: str) -> None:
     with pytest.raises(AssertionError, match=r"the balances are .*\nafter these faults:\n.* is killed .*\nreplay: "):
         check_transfer(how)
@@ -85,6 +86,7 @@ def test_transfer_without_a_letter_is_found(how: str) -> None:
 
 @both_layouts
 @pytest.mark.parametrize("where", ["call", "stateless call", "letter", "stateless letter", "alarm", "step"])
+@pytest.mark.always
 def test_mail_without_an_idempotency_key_is_found(where: str) -> None:
     with pytest.raises(AssertionError, match=r"returned False\nafter these faults:\n.* is killed before"):
         check_mail(where, None)
@@ -172,6 +174,7 @@ def test_always_sees_a_state_that_does_not_last() -> None:
     check_transfer("on_commit", always=lambda states: len(states["checked accounts"]) <= 2, **FEW)
 
 
+@pytest.mark.always
 def test_own_retry_without_a_key_is_found() -> None:
     async def scenario() -> int:
         while True:

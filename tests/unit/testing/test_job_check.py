@@ -195,6 +195,7 @@ def test_long_log_is_shown_where_it_differs() -> None:
     assert failure_of("notes_much")[1] == "  orders['ada'].events[20]: 'paid' after the kill, '<absent>' without"
 
 
+@pytest.mark.always
 def test_arguments_of_a_step_differ_at_each_attempt() -> None:
     async def scenario() -> None:
         await orders["ada"].place("has_random_argument")

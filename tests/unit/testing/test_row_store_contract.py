@@ -204,6 +204,7 @@ class PlantedPostgresContract(ServerRowStoreContract):
 
 
 @pytest.mark.parametrize(("bug", "test"), (BUGS | SERVER_BUGS).items(), ids=[*BUGS, *SERVER_BUGS])
+@pytest.mark.always
 def test_rule_bites_on_planted_bug(bug: str, test: str, monkeypatch: pytest.MonkeyPatch) -> None:
     contract: Any = TestStoreWithoutBug() if bug in BUGS else PlantedPostgresContract()
     contract.bug = bug

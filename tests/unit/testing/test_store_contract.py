@@ -217,6 +217,7 @@ class PlantedRedisContract(RedisContract):
 
 
 @pytest.mark.parametrize(("bug", "test"), (BUGS | SERVER_BUGS).items(), ids=[*BUGS, *SERVER_BUGS])
+@pytest.mark.always
 def test_rule_bites_on_planted_bug(bug: str, test: str) -> None:
     contract: Any = TestStoreWithoutBug() if bug in BUGS else PlantedRedisContract()
     contract.bug = bug

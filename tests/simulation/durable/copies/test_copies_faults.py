@@ -10,16 +10,15 @@ from collections.abc import Callable, Iterable, Sequence
 import pytest
 
 from tests.simulation.durable import durable_bugs
-from tests.simulation.durable.campaigns import every
 from tests.simulation.durable.copies.copies_faults import run_seed
-
-SEEDS_PER_BUG = 100  # at most: one in ten finds the rarest
+from tests.simulation.planted_bugs import search_from
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
 
+@pytest.mark.seeds(range(0, 200, 10))
 def test_faults_of_a_minority_then_every_acknowledged_change_is_there(seeds: Sequence[int]) -> None:
-    for seed in every(10, seeds):
+    for seed in seeds:
         run_seed(seed)
 
 
@@ -30,20 +29,21 @@ def test_faults_with_more_seeds(soak_seeds: Iterable[int]) -> None:
 
 
 @pytest.mark.parametrize(
-    "plant",
+    ("plant", "seed"),
     [
-        durable_bugs.no_quorum,
-        durable_bugs.no_terms,
-        durable_bugs.pause_is_not_noticed,
-        durable_bugs.default_for_unreachable_state,
+        (durable_bugs.no_quorum, 0),
+        (durable_bugs.no_terms, 48),
+        (durable_bugs.pause_is_not_noticed, 3),
+        (durable_bugs.default_for_unreachable_state, 14),
     ],
 )
-def test_a_planted_bug_is_found_by_one_of_a_few_seeds(
-    plant: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch
+@pytest.mark.always
+def test_planted_bug_is_found(
+    plant: Callable[[pytest.MonkeyPatch], None], seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     plant(monkeypatch)
     # With shards it takes twice the seeds.
     monkeypatch.setattr("tests.simulation.durable.campaigns.SHARDS_COUNTS", [None])
     with pytest.raises(AssertionError, match=r"acknowledged were .* in the store is|has rung 0 times"):
-        for seed in range(SEEDS_PER_BUG):
-            run_seed(seed)
+        for each in search_from(seed):
+            run_seed(each)

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from tests.simulation.durable.indexes.index_faults import Deploys
+from tests.simulation.planted_bugs import search_from
 from zmqcluster.durable.indexes.catalog import Catalog
 from zmqcluster.durable.indexes.index import Query
 from zmqcluster.stores.memory import MemoryStore
@@ -16,7 +17,6 @@ from zmqcluster.stores.memory_tables import EntryTable
 from zmqcluster.stores.store import Key
 
 SEEDS_COUNT = 8  # a run has three deploys
-SEEDS_PER_BUG = 40  # at most
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
@@ -60,12 +60,19 @@ def repair_ignores_the_revision(patch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize(
-    "plant", [rollback_withdraws_nothing, incomplete_index_answers, forget_leaves_entries, repair_ignores_the_revision]
+    ("plant", "seed"),
+    [
+        (rollback_withdraws_nothing, 2),
+        (incomplete_index_answers, 0),
+        (forget_leaves_entries, 0),
+        (repair_ignores_the_revision, 4),
+    ],
 )
 @pytest.mark.usefixtures("unshrunk")
-def test_planted_bug_is_found_by_one_of_a_few_seeds(
-    plant: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch
+@pytest.mark.always
+def test_planted_bug_is_found(
+    plant: Callable[[pytest.MonkeyPatch], None], seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     plant(monkeypatch)
     with pytest.raises(AssertionError, match="the index differs"):
-        Deploys.run_seeds(range(SEEDS_PER_BUG))
+        Deploys.run_seeds(search_from(seed))

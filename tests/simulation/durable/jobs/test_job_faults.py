@@ -9,14 +9,16 @@ import pytest
 
 from tests.simulation.durable.jobs import job_bugs
 from tests.simulation.durable.jobs.job_faults import Jobs
+from tests.simulation.planted_bugs import search_from
 
-SEEDS_PER_BUG = 200  # at most
+SEEDS_COUNT_MAX = 200
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
 
+@pytest.mark.seeds(range(0, 200, 2))
 def test_faults_then_each_step_is_recorded_once_and_nothing_is_left(seeds: Sequence[int]) -> None:
-    Jobs.run_seeds(seeds[::2])
+    Jobs.run_seeds(seeds)
 
 
 @pytest.mark.soak
@@ -28,7 +30,7 @@ def test_seeds_have_repeated_steps_cancels_and_stale_instances() -> None:
     wanted = {"resumed", "repeated", "woken", "cancelled", "refused", "commit arrives late", "commit loses its answer"}
     wanted |= {"inline", "in a row"}
     counts: Counter[str] = Counter()
-    for first in range(0, SEEDS_PER_BUG, 5):
+    for first in range(0, SEEDS_COUNT_MAX, 5):
         counts += Jobs.run_seeds(range(first, first + 5))
         if wanted <= counts.keys():
             break
@@ -43,21 +45,22 @@ def test_seed_is_replayed_exactly(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 @pytest.mark.parametrize(
-    ("plant", "problem"),
+    ("plant", "problem", "seed"),
     [
-        (job_bugs.finished_steps_are_not_loaded, "runs again after its commit"),
-        (job_bugs.inline_steps_are_not_loaded, "runs again after its commit"),
-        (job_bugs.calls_of_steps_have_no_key, "counts twice"),
-        (job_bugs.job_begins_before_the_commit, "its handler has not committed"),
-        (job_bugs.stale_attempt_reaches_the_live_worker, "has written"),
-        (job_bugs.resumed_sleep_ends_at_once, "is cut short"),
-        (job_bugs.steps_are_not_deleted, "a row is left"),
+        (job_bugs.finished_steps_are_not_loaded, "runs again after its commit", 2),
+        (job_bugs.inline_steps_are_not_loaded, "runs again after its commit", 0),
+        (job_bugs.calls_of_steps_have_no_key, "counts twice", 0),
+        (job_bugs.job_begins_before_the_commit, "its handler has not committed", 0),
+        (job_bugs.stale_attempt_reaches_the_live_worker, "has written", 1),
+        (job_bugs.resumed_sleep_ends_at_once, "is cut short", 28),
+        (job_bugs.steps_are_not_deleted, "a row is left", 1),
     ],
 )
 @pytest.mark.usefixtures("unshrunk")
-def test_planted_bug_is_found_by_one_of_a_few_seeds(
-    plant: Callable[[pytest.MonkeyPatch], None], problem: str, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.always
+def test_planted_bug_is_found(
+    plant: Callable[[pytest.MonkeyPatch], None], problem: str, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     plant(monkeypatch)
     with pytest.raises(AssertionError, match=problem):
-        Jobs.run_seeds(range(SEEDS_PER_BUG))
+        Jobs.run_seeds(search_from(seed))

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.simulation.durable.campaigns import every
 from tests.simulation.durable.jobs.job_operator import ACTIONS, run_seed
 from tests.support.releases import PYTHON_0_4, needs_0_4
 
@@ -24,10 +23,11 @@ def test_jobs_are_safe_and_make_progress_under_an_operator(seed: int) -> None:
 
 @pytest.mark.soak
 def test_operator_with_more_seeds(soak_seeds: Sequence[int]) -> None:
-    for seed in every(7, soak_seeds):
+    for seed in soak_seeds[::7]:
         run_seed(seed)
 
 
+@pytest.mark.always
 def test_begun_jobs_may_keep_their_permits_only_within_the_shutdown_time(monkeypatch: pytest.MonkeyPatch) -> None:
     run_seed(120)
     monkeypatch.setattr("tests.simulation.durable.jobs.operated_jobs.SHUTDOWN_S", 0.0)
@@ -36,6 +36,7 @@ def test_begun_jobs_may_keep_their_permits_only_within_the_shutdown_time(monkeyp
 
 
 @pytest.mark.parametrize(("seed", "problem"), [(6, "hides stuck jobs"), (14, "miscounts failed jobs")])
+@pytest.mark.always
 def test_headline_that_leaves_out_jobs_is_found(seed: int, problem: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("zmqcluster.dashboard.sentences._of_work", lambda work: ())
     with pytest.raises(AssertionError, match=problem):

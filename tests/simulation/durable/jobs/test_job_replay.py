@@ -13,6 +13,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.simulation.durable.jobs.random_jobs import Program, draw
+from tests.simulation.planted_bugs import search_from
 from zmqcluster.durable.jobs.pool import node_jobs
 from zmqcluster.durable.jobs.replay import JobHistory, Turn
 from zmqcluster.durable.jobs.steps import STEPS
@@ -109,8 +110,9 @@ def test_a_resumed_job_takes_the_same_branches(seeds: Sequence[int]) -> None:
         Run(seed, {}).check()
 
 
+@pytest.mark.seeds(range(0, 200, 10))
 def test_a_loss_at_any_commit_changes_no_branch(seeds: Sequence[int]) -> None:
-    check_seeds(seeds[::10])
+    check_seeds(seeds)
 
 
 @pytest.mark.soak
@@ -133,7 +135,7 @@ class HistoryByName(JobHistory):
         ("waits.status_of", lambda _: "sleeping", 0, "hung"),
     ],
 )
+@pytest.mark.always
 def test_planted_bug_is_found(target: str, bug: object, seed: int, problem: str) -> None:
-    """The search begins at a seed that has found the bug."""
     with patch(f"zmqcluster.durable.jobs.{target}", bug), pytest.raises(AssertionError, match=problem):
-        test_a_resumed_job_takes_the_same_branches(range(seed, seed + 500))
+        test_a_resumed_job_takes_the_same_branches(search_from(seed))

@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 
 from tests.simulation.durable.jobs.limit_faults import Limits
+from tests.simulation.planted_bugs import search_from
 from zmqcluster.durable.jobs import commands
 from zmqcluster.durable.limits.permits import ServerPermits
 from zmqcluster.durable.limits.protocol import GrantPace, RateWindow
 from zmqcluster.durable.limits.server import LimitServer
 
 SEEDS_COUNT = 28
-SEEDS_PER_BUG = 60  # at most
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
@@ -92,21 +92,22 @@ def retry_waits_behind_its_own_turn(patch: pytest.MonkeyPatch) -> str:
     return "stalled"
 
 
-BUGS = (
-    cancellation_leaks_a_permit,
-    free_slot_wakes_nobody,
-    grant_counts_twice,
-    no_group_is_full,
-    rate_forgets_spent_grants,
-    retry_loses_its_turn,
-    retry_waits_behind_its_own_turn,
+@pytest.mark.parametrize(
+    ("plant", "seed"),
+    [
+        (cancellation_leaks_a_permit, 0),
+        (free_slot_wakes_nobody, 0),
+        (grant_counts_twice, 10),
+        (no_group_is_full, 0),
+        (rate_forgets_spent_grants, 7),
+        (retry_loses_its_turn, 2),
+        (retry_waits_behind_its_own_turn, 2),
+    ],
 )
-
-
-@pytest.mark.parametrize("plant", BUGS)
 @pytest.mark.usefixtures("unshrunk")
-def test_planted_bug_is_found_by_one_of_a_few_seeds(
-    plant: Callable[[pytest.MonkeyPatch], str], monkeypatch: pytest.MonkeyPatch
+@pytest.mark.always
+def test_planted_bug_is_found(
+    plant: Callable[[pytest.MonkeyPatch], str], seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with pytest.raises(AssertionError, match=plant(monkeypatch)):
-        Limits.run_seeds(range(SEEDS_PER_BUG))
+        Limits.run_seeds(search_from(seed))

@@ -9,8 +9,9 @@ import pytest
 
 from tests.simulation.durable.rows import bank_bugs
 from tests.simulation.durable.rows.bank_faults import Bank
+from tests.simulation.planted_bugs import search_from
 
-SEEDS_PER_BUG = 200  # at most
+SEEDS_COUNT_MAX = 200
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
@@ -28,7 +29,7 @@ def test_seeds_have_refunds_stale_instances_and_lost_answers() -> None:
     wanted = {"refunded", "refused", "commit arrives late", "commit loses its answer", "read_mail loses its answer"}
     wanted |= {"stop_after_lost_answer", "clock", "box is forgotten", "deletion is refused"}
     counts: Counter[str] = Counter()
-    for first in range(0, SEEDS_PER_BUG, 5):
+    for first in range(0, SEEDS_COUNT_MAX, 5):
         counts += Bank.run_seeds(range(first, first + 5))
         if wanted <= counts.keys():
             break
@@ -43,23 +44,24 @@ def test_seed_is_replayed_exactly(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 @pytest.mark.parametrize(
-    ("plant", "problem"),
+    ("plant", "problem", "seed"),
     [
-        (bank_bugs.repeated_batch_applied_twice, r"money is made|money has vanished|is paid \d times"),
-        (bank_bugs.delete_in_own_transaction, "money is made"),
-        (bank_bugs.hint_taken_for_the_message, r"money is made|is paid \d times"),
-        (bank_bugs.lost_hint_is_not_made_up_for, "unfinished: a letter"),
-        (bank_bugs.retry_loses_its_place, "was overtaken"),
-        (bank_bugs.delay_is_ignored, "is early"),
-        (bank_bugs.rows_of_later_handlers_are_dropped, "the audit log says"),
-        (bank_bugs.self_deletion_is_not_fenced, "is forgotten with the deposits"),
-        (bank_bugs.lost_answer_is_forgotten_at_a_stop, r"is paid \d times|has a deposit twice"),
+        (bank_bugs.repeated_batch_applied_twice, r"money is made|money has vanished|is paid \d times", 3),
+        (bank_bugs.delete_in_own_transaction, "money is made", 0),
+        (bank_bugs.hint_taken_for_the_message, r"money is made|is paid \d times", 0),
+        (bank_bugs.lost_hint_is_not_made_up_for, "unfinished: a letter", 0),
+        (bank_bugs.retry_loses_its_place, "was overtaken", 0),
+        (bank_bugs.delay_is_ignored, "is early", 0),
+        (bank_bugs.rows_of_later_handlers_are_dropped, "the audit log says", 0),
+        (bank_bugs.self_deletion_is_not_fenced, "is forgotten with the deposits", 6),
+        (bank_bugs.lost_answer_is_forgotten_at_a_stop, r"is paid \d times|has a deposit twice", 9),
     ],
 )
 @pytest.mark.usefixtures("unshrunk")
-def test_planted_bug_is_found_by_one_of_a_few_seeds(
-    plant: Callable[[pytest.MonkeyPatch], None], problem: str, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.always
+def test_planted_bug_is_found(
+    plant: Callable[[pytest.MonkeyPatch], None], problem: str, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     plant(monkeypatch)
     with pytest.raises(AssertionError, match=problem):
-        Bank.run_seeds(range(SEEDS_PER_BUG))
+        Bank.run_seeds(search_from(seed))

@@ -7,20 +7,18 @@ from typing import Any
 
 import pytest
 
-from tests.simulation.durable.campaigns import every
 from tests.simulation.durable.rows.follow_faults import Followers
+from tests.simulation.planted_bugs import search_from
 from zmqcluster.durable.commit.committer import Committer
 from zmqcluster.durable.workers.follow.follower import Feed
 from zmqcluster.durable.workers.follow.publisher import LogPublisher
 
-SEEDS_PER_BUG = 200  # at most
-SEEDS_STEP = 10  # a run takes four nodes and a long virtual time, so CI takes every tenth seed
-
 pytestmark = pytest.mark.usefixtures("quiet")
 
 
+@pytest.mark.seeds(range(0, 200, 10))
 def test_faults_then_each_reader_has_each_item_once_and_in_order(seeds: Sequence[int]) -> None:
-    Followers.run_seeds(every(SEEDS_STEP, seeds))
+    Followers.run_seeds(seeds)
 
 
 @pytest.mark.soak
@@ -57,17 +55,18 @@ def followers_are_never_removed(patch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize(
-    ("plant", "problem"),
+    ("plant", "problem", "seed"),
     [
-        (push_before_the_commit, "is not the next item of the committed log"),
-        (pushes_are_trusted_to_arrive, "is behind"),
-        (followers_are_never_removed, "keeps something"),
+        (push_before_the_commit, "is not the next item of the committed log", 0),
+        (pushes_are_trusted_to_arrive, "is behind", 11),
+        (followers_are_never_removed, "keeps something", 0),
     ],
 )
 @pytest.mark.usefixtures("unshrunk")
-def test_planted_bug_is_found_by_one_of_a_few_seeds(
-    plant: Callable[[pytest.MonkeyPatch], None], problem: str, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.always
+def test_planted_bug_is_found(
+    plant: Callable[[pytest.MonkeyPatch], None], problem: str, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     plant(monkeypatch)
     with pytest.raises(AssertionError, match=problem):
-        Followers.run_seeds(range(SEEDS_PER_BUG))
+        Followers.run_seeds(search_from(seed))

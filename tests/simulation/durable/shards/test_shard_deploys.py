@@ -107,6 +107,7 @@ def test_deploys_with_more_seeds(soak_seeds: Iterable[int]) -> None:
 
 
 @pytest.mark.usefixtures("quiet")
+@pytest.mark.always
 def test_a_switch_that_ignores_former_holders_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(LayoutServer, "holder_of", lambda self, key: self.agreement.shards)
     monkeypatch.setattr("zmqcluster.durable.workers.directory.SwitchingLayout.layout_of", lambda self, _: self._new)

@@ -98,6 +98,7 @@ SYNC = {
 @pytest.mark.parametrize("is_in_thread", [False, True])
 @pytest.mark.parametrize("kind", SYNC)
 @on_node
+@pytest.mark.always
 async def test_sync_connections_send_what_they_commit(url, kind, is_in_thread):
     def view():
         with closing(SYNC[kind](url)) as connection:
@@ -114,6 +115,7 @@ async def test_sync_connections_send_what_they_commit(url, kind, is_in_thread):
 
 @pytest.mark.parametrize("kind", ["psycopg", "Connection asyncpg", "Session asyncpg", "scoped psycopg"])
 @on_node
+@pytest.mark.always
 async def test_async_connections_send_what_they_commit(url, kind):
     engine = engine_of(url, kind.split()[-1], create_async_engine)
     if kind.startswith(("Session", "scoped")):
