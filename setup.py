@@ -26,7 +26,7 @@ from setuptools.command.build_ext import build_ext
 if sys.platform == "win32":
     raise SystemExit(
         "zmqcluster does not run on Windows: install it in WSL 2, and connect programs that must run natively "
-        "through its gateway (see docs/guides/gateway.md)."
+        "through its gateway (see docs/bus/gateway.md)."
     )
 
 # Compiled are each .pyx, and each .py that has a .pxd beside it: Cython's pure Python mode.

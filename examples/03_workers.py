@@ -1,6 +1,6 @@
 """A durable worker per donor on three nodes. One node is killed, and no total is lost.
 
-python examples/03_workers.py         runs the nodes in a simulation; docs/start/tutorial.md uses real ones
+python examples/03_workers.py         runs the nodes in a simulation; docs/workers/tutorial.md uses real ones
 """
 
 import zmqcluster as zc

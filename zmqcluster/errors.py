@@ -157,7 +157,7 @@ class NotInProcess(UsageError):
     """{0.user} needs {0.place}.
 
     Functions such as ``self`` and ``receive`` work only in a process. ``send`` and calls need a node on this event
-    loop: use ``zc.run``, or make your web server a client, as in docs/guides/web.md.
+    loop: use ``zc.run``, or make your web server a client, as in docs/workers/web.md.
     """
 
     FIELDS: tuple[str, ...] = ("what",)
@@ -183,7 +183,7 @@ class NotInProcess(UsageError):
             return (
                 "a node: start main with zc.run, not asyncio.run; give a test the fixture node; where a loop runs"
                 " already, as in a web server, use zc.client or zc.running. In synchronous code, pass the function and"
-                " its arguments to a client, as in cluster.run(bus.broadcast, topic, message): see docs/guides/web.md"
+                " its arguments to a client, as in cluster.run(bus.broadcast, topic, message): see docs/workers/web.md"
             )
         place = "a process: the function that zc.run runs, or one that is spawned; a Task is none"
         if self.what == "receive()":
@@ -236,7 +236,7 @@ class RemoteProtocolError(ProtocolError):
 class EncodeError(LocalProtocolError, TypeError):
     """Cannot send {0.path}: {0.problem}. {0.consequence}.
 
-    Declare the class of the value, or send plain data: see docs/guides/messages.md.
+    Declare the class of the value, or send plain data: see docs/servers/messages.md.
     """
 
     FIELDS = ("path", "problem")
@@ -259,7 +259,7 @@ class CommitTooLarge(StateNotEncodable):
 class DecodeError(RemoteProtocolError, ValueError):
     """Malformed value at byte {0.offset}: {0.problem}.{0.advice}
 
-    The class of a message or state may also be unknown, or have changed incompatibly: see docs/guides/messages.md.
+    The class of a message or state may also be unknown, or have changed incompatibly: see docs/servers/messages.md.
     """
 
     FIELDS = ("offset", "problem")
@@ -698,7 +698,7 @@ class IndexNotReady(ProcessError):
 class JobFailed(ProcessError):
     """The job {0.job} ({0.job_id}) has failed with {0.error_type}: {0.text}
 
-    Remove the cause, and retry the job: see docs/guides/job-repair.md.
+    Remove the cause, and retry the job: see docs/workers/job-repair.md.
     """
 
     FIELDS = ("job", "job_id", "error_type", "text")

@@ -1,7 +1,7 @@
 """Measure workers in shards on up to eight nodes, and compare each figure with its goal: ``make bench-scale``.
 
 With --record, a run of all parts at their full sizes writes benchmarks/scale.json, and the table in
-docs/guides/scaling.md.
+docs/operation/scaling.md.
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ import zmqcluster as zc
 from benchmarks.scale.parts import Figure
 
 ROOT = Path(__file__).parents[2]
-RESULTS, PAGE = ROOT / "benchmarks/scale.json", ROOT / "docs/guides/scaling.md"
+RESULTS, PAGE = ROOT / "benchmarks/scale.json", ROOT / "docs/operation/scaling.md"
 QUOTED = re.compile(r"\| [\d.,]+(?P<rest>[^|]* \| `(?P<name>\w+\.\w+)` \|)$", re.MULTILINE)
 
 

@@ -6,7 +6,7 @@ A page asks for a table with two comments, which name a function of ``TABLES`` a
     <!-- end of generated -->
 
 The tables are committed, so that the pages can be read in the repository. To change one, edit the help text or the
-docstring that it comes from. There, a path such as docs/guides/bus.md#streams becomes a link.
+docstring that it comes from. There, a path such as docs/bus/guide.md#streams becomes a link.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ python examples/from_elixir/16_consistency.py
 
 With ``Uniform``, as with Horde's default, each side runs the worker. With ``UniformQuorum`` only the majority does, and
 the other side refuses at once. Both may run it until the cut is noticed; with a name of a ``StrongRegistry`` it never
-runs twice, see docs/guides/cluster-registry.md.
+runs twice, see docs/servers/cluster-registry.md.
 """
 
 from functools import partial

@@ -5,7 +5,7 @@ python examples/from_elixir/19_partition_test.py
 One of the three nodes is cut off from the others, but not from the store. Both sides process donations, and each builds
 on what the other has saved: the receipts of a donor stay consecutive. After the heal there is one worker for each donor
 again, and no donation is missing. The test kit runs whole nodes in virtual time, and has a pytest plugin: see
-docs/start/testing.md.
+docs/workers/testing.md.
 """
 
 from decimal import Decimal

@@ -92,7 +92,7 @@ def test_pod_with_the_resolv_conf_of_a_kubelet_finds_the_name_that_it_has(
 @pytest.mark.parametrize("kind", ["statefulset", "deployment"])
 def test_pods_run_the_image_and_the_program_that_the_guide_builds(kind: str) -> None:
     """An image without a tag, or with ``latest``, would be pulled from a registry."""
-    container, guide = container_of(kind), (ROOT / "docs/guides/deploy-kubernetes.md").read_text(encoding="utf-8")
+    container, guide = container_of(kind), (ROOT / "docs/operation/deploy-kubernetes.md").read_text(encoding="utf-8")
     assert container["image"].partition(":")[2] not in ("", "latest")
     assert f"docker build -t {container['image']} deploy/kubernetes/shop\n" in guide
     module, name = parse_path(container["args"][-1])
@@ -108,10 +108,10 @@ def test_image_has_what_the_manifests_need() -> None:
 def test_service_may_write_to_the_folder_that_the_docs_name_for_its_store() -> None:
     unit = (ROOT / "deploy/systemd/shop.service").read_text(encoding="utf-8")
     (folder,) = re.findall(r"^StateDirectory=(\w+)$", unit, re.MULTILINE)
-    assert f'store = "/var/lib/{folder}/state.db"' in (ROOT / "docs/guides/deploy-machines.md").read_text("utf-8")
+    assert f'store = "/var/lib/{folder}/state.db"' in (ROOT / "docs/operation/deploy-machines.md").read_text("utf-8")
 
 
-@pytest.mark.parametrize("path", ["deploy/systemd/shop.service", "docs/start/tutorial.md"])
+@pytest.mark.parametrize("path", ["deploy/systemd/shop.service", "docs/workers/tutorial.md"])
 def test_services_restart_also_after_exit_code_0(path: str) -> None:
     text = (ROOT / path).read_text(encoding="utf-8")
     assert re.findall(r"^Restart=(.+)$", text, re.MULTILINE) == ["always"] * text.count("[Service]")

@@ -130,10 +130,20 @@ def test_block_that_is_not_marked_is_left_alone() -> None:
 
 
 @pytest.mark.parametrize(
-    "stem", ["bus", "from-elixir", "from-nats", "from-other-systems", "from-temporal", "names", "workers", "tutorial"]
+    "path",
+    [
+        "bus/start",
+        "comparisons/from-elixir",
+        "comparisons/from-nats",
+        "comparisons/from-other-systems",
+        "comparisons/from-temporal",
+        "names",
+        "workers/workers",
+        "workers/tutorial",
+    ],
 )
-def test_page_names_only_what_the_package_has(stem: str) -> None:
-    page = (ROOT / f"docs/start/{stem}.md").read_text(encoding="utf-8")
+def test_page_names_only_what_the_package_has(path: str) -> None:
+    page = (ROOT / f"docs/{path}.md").read_text(encoding="utf-8")
     names = set(re.findall(r"\bzc((?:\.\w+)+)", page))
     assert names
     for name in names:
@@ -141,6 +151,6 @@ def test_page_names_only_what_the_package_has(stem: str) -> None:
 
 
 def test_docstring_of_the_package_is_the_page_of_names() -> None:
-    _title, _, text = (ROOT / "docs/start/names.md").read_text(encoding="utf-8").partition("\n\n")
+    _title, _, text = (ROOT / "docs/names.md").read_text(encoding="utf-8").partition("\n\n")
     assert zmqcluster.__doc__ == text
     assert text.startswith("zmqcluster is a ZeroMQ message bus")

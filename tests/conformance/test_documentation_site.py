@@ -37,7 +37,7 @@ def test_navigation_has_every_page_of_the_manual() -> None:
     assert "(docs/index.md)" in pages[INDEX]
     assert "(../index.md)" in pages["docs/index.md"]
     listed = [f"docs/{name}.md" for rows in read_tables(pages["docs/index.md"]).values() for name, _ in rows]
-    assert listed[0] == "docs/start/bus.md"
+    assert listed[0] == "docs/bus/start.md"
     assert {page for page in manual if "/decisions/" not in page} - set(listed) == {"docs/index.md"}
 
 

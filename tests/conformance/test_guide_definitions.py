@@ -19,7 +19,7 @@ def own_run_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def load_guide(stem: str) -> ModuleType:
-    page = f"guides/{stem}.md"
+    page = f"servers/{stem}.md"
     return run_page(page, (ROOT / "docs" / page).read_text(encoding="utf-8"))
 
 

@@ -234,7 +234,7 @@ def same(reason: Any) -> Callable[[Any], bool]:
 @pytest.mark.parametrize("trap", [True, False])
 @pytest.mark.parametrize("reason", [Normal(), Kill(), Killed(), "reason", Shutdown()])
 def test_exit_to_a_remote_process_then_as_on_one_node(pair: Simulation, reason: Any, trap: bool) -> None:
-    """The rows ``exit(P, R)`` in docs/guides/processes.md: a process that traps exits gets all but Kill."""
+    """The rows ``exit(P, R)`` in docs/servers/processes.md: a process that traps exits gets all but Kill."""
 
     async def main(remote: RemoteNode) -> Any:
         pid = remote.spawn(forward, this_process(), None, trap)

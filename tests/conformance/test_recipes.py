@@ -1,4 +1,4 @@
-"""The code of docs/guides/recipes.md keeps its promises under faults. Only ``post`` is replaced."""
+"""The code of docs/workers/recipes.md keeps its promises under faults. Only ``post`` is replaced."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.support.postgres_server import new_database
 from tests.support.readme import ROOT
 from zmqcluster.testing import SimulatedStore, Simulation, check_faults, check_jobs
 
-PAGE = (ROOT / "docs/guides/recipes.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs/workers/recipes.md").read_text(encoding="utf-8")
 SEEDS = 4
 posted: dict[str, Any] = {}  # the bodies that a service has accepted, by their idempotency keys
 

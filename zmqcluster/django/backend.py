@@ -52,7 +52,7 @@ _tasks_of_tests: dict[str, tuple[Record, Record]] = {}
 
 
 class TaskBackend(BaseTaskBackend):
-    """Stores tasks for the nodes of ``manage.py runnode``. See docs/start/django.md."""
+    """Stores tasks for the nodes of ``manage.py runnode``. See docs/workers/django.md."""
 
     supports_defer = True
     supports_async_task = True

@@ -96,7 +96,7 @@ def run(
         shutdown_s: the time that the program has to stop, after SIGTERM, Ctrl-C or the end of ``main``; by default 60.
             Whatever still runs then is killed.
         health: the ``host:port`` on which a node with a name answers HTTP probes: /live, /startup and /ready, and
-            /metrics. See docs/guides/nodes.md#probes.
+            /metrics. See docs/operation/nodes.md#probes.
         freeze: hide what exists before the node starts, such as imported modules, from the garbage collector until the
             node has stopped: see docs/reference/limits.md#garbage-collection.
         pace_collector: collect garbage less often while the node is busy. That saves CPU time, but connections and

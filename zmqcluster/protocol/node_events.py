@@ -28,7 +28,7 @@ class NodeUp:
 @message(tag="node.down")
 @frozen
 class NodeDown:
-    """The session with ``node`` ended; ``nodes()`` no longer lists it. docs/guides/nodes.md has the reasons."""
+    """The session with ``node`` ended; ``nodes()`` no longer lists it. docs/operation/nodes.md has the reasons."""
 
     node: str
     reason: str

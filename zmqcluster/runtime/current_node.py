@@ -50,7 +50,7 @@ def is_connected(peer: str) -> bool:
 def node_state(name: str) -> NodeState:
     """Return the state of a node: ``up``, ``stalled`` (its loop is blocked), ``suspect`` (silent) or ``down``.
 
-    All but ``down`` are connected. See docs/guides/failure-detection.md.
+    All but ``down`` are connected. See docs/operation/failure-detection.md.
     """
     return node().state(name)
 

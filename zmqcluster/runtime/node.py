@@ -93,12 +93,12 @@ class Node:
         cluster: the name of the cluster. Nodes of another cluster are refused.
         listen: the ``host:port`` to listen on, if it differs from the address in the name.
         encryption: "curve" encrypts connections; "none" only authenticates them. "listen_none" and "listen_curve" are
-            the steps between the two: see docs/guides/security.md.
+            the steps between the two: see docs/operation/security.md.
         allow: the networks whose machines may connect, such as ``["10.0.0.0/8"]``; by default all.
         spawn_allow: modules whose public functions other nodes may run here, besides those decorated with ``remote``.
         store: where durable servers persist their state: the path of a SQLite file, ``postgresql://...``, ``"copies"``
             for the memory of the nodes themselves, or a store object. Use the same on all nodes: see
-            docs/guides/stores.md.
+            docs/workers/stores.md.
         inspect_values: the dashboard may show the values of workers and the texts of their errors, without secrets.
         hidden: the node can connect and call, but other nodes do not list it and get no NodeUp. Meant for tools.
         connect_all: also connect to the peers of each peer, so that the nodes form a full mesh, as Erlang's option of
@@ -115,7 +115,7 @@ class Node:
             four more than the cores, and at most 32. If it is given, the node replaces the default executor of an event
             loop that the program has made.
         timing: heartbeat intervals and timeouts; by default ``Timing.lan()``. Use the same on all nodes.
-        topologies: find other nodes and keep this node connected to them: see docs/guides/discovery.md.
+        topologies: find other nodes and keep this node connected to them: see docs/operation/discovery.md.
         services: async functions that run as processes from the start of a node with a name, to answer other nodes.
             Unless it is given, ``zc.run`` starts the inspector; ``()`` turns that off.
         transport: replaces the sockets, for example in a simulation.

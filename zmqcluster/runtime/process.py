@@ -177,7 +177,7 @@ def exit(*arguments: Any) -> None:
     """``exit(reason)`` terminates the running process; ``exit(pid, reason)`` sends an exit signal.
 
     A signal to oneself (``exit(self(), reason)``) cannot be caught, not even by code that catches every exception.
-    The table in docs/guides/processes.md shows the effect of each signal on its receiver. Source: erlang:exit/1,2.
+    The table in docs/servers/processes.md shows the effect of each signal on its receiver. Source: erlang:exit/1,2.
     """
     match arguments:
         case (reason,):

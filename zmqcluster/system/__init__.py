@@ -19,5 +19,5 @@ package needs POSIX, ``flock`` and Unix sockets. Each entry says what a file nee
     threads.py      the default size of a thread's stack; where it is unknown, our threads ask for their own
     c_library.pxd   the same for compiled code. Its clocks must be those of clocks.py
 
-docs/guides/installing.md tells users what a Mac lacks.
+docs/operation/installing.md tells users what a Mac lacks.
 """

@@ -97,7 +97,7 @@ def test_records_arrive_and_the_program_ends(start, case):
 
 
 def test_handler_of_the_guide(start):
-    section = (ROOT / "docs/guides/bus.md").read_text(encoding="utf-8").split("## Logging over the bus")[1]
+    section = (ROOT / "docs/bus/guide.md").read_text(encoding="utf-8").split("## Logging over the bus")[1]
     reader = start("""
         with zc.Bus("factory") as bus, bus.subscribe("logs.WARNING") as records:
             print("ready")

@@ -33,7 +33,7 @@ def test_cluster_keeps_its_promises_under_faults(tmp_path: Path) -> None:
 
 
 def test_documented_program_passes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    page = (ROOT / "docs/guides/chaos.md").read_text("utf-8")
+    page = (ROOT / "docs/operation/chaos.md").read_text("utf-8")
     (program,) = re.findall(r"```python program\n(.*?)```", page, re.DOTALL)
     (tmp_path / "carts_of_a_shop.py").write_text(program, encoding="utf-8")
     monkeypatch.syspath_prepend(tmp_path)  # as PYTHONPATH, for the command, which runs in this process

@@ -1,4 +1,4 @@
-"""docs/start/django.md, followed in a fresh project with real processes."""
+"""docs/workers/django.md, followed in a fresh project with real processes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The commands of docs/guides/backups.md, run as they stand there, beside a real node."""
+"""The commands of docs/operation/backups.md, run as they stand there, beside a real node."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ import pytest
 from tests.support.node_process import ROOT
 from tests.support.postgres_server import new_database, postgres_program
 
-PAGE = (ROOT / "docs/guides/backups.md").read_text()
+PAGE = (ROOT / "docs/operation/backups.md").read_text()
 SECTIONS = {
     section.partition("\n")[0]: "".join(re.findall(r"```sh\n(.*?)```", section, re.DOTALL))
     for section in PAGE.split("\n## ")[1:]

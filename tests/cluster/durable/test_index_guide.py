@@ -1,4 +1,4 @@
-"""The example, the page and the reports of docs/guides/indexes.md, on both databases."""
+"""The example, the page and the reports of docs/workers/indexes.md, on both databases."""
 
 import re
 import sqlite3
@@ -11,7 +11,7 @@ from tests.support.readme import ROOT, run_python
 
 pytestmark = pytest.mark.cluster
 
-GUIDE = (ROOT / "docs/guides/indexes.md").read_text("utf-8")
+GUIDE = (ROOT / "docs/workers/indexes.md").read_text("utf-8")
 PROGRAM = """
 import sys
 sys.path.insert(0, sys.argv[1])

@@ -19,7 +19,7 @@ from tests.support.node_process import free_port
 from tests.support.readme import ROOT
 from zmqcluster.testing import check_faults
 
-PAGE = (ROOT / "docs/start/from-other-systems.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs/comparisons/from-other-systems.md").read_text(encoding="utf-8")
 TASKS, SEND = re.findall(r"```python program\n(.*?)```", PAGE, re.DOTALL)
 
 

@@ -21,7 +21,7 @@ from tests.support.readme import ROOT
 pytestmark = pytest.mark.cluster
 
 EXAMPLE = ROOT / "examples/bus/bus.py"
-PAGE = (ROOT / "docs/start/bus.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs/bus/start.md").read_text(encoding="utf-8")
 NEW_USER = {"ZMQCLUSTER_COOKIE": None, "XDG_CONFIG_HOME": None}
 
 

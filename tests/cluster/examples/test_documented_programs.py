@@ -44,7 +44,7 @@ def terminal(program: Path, *arguments: str, pass_fds: tuple[int, ...] = ()) -> 
 
 def saved(page: str, *files: Path, hosts: str = "10.0.0.") -> None:
     """Save the programs of a page as ``files``, with ``hosts`` in place of the addresses in the examples."""
-    programs = re.findall(r"```python program\n(.*?)```", (ROOT / "docs/guides" / page).read_text("utf-8"), re.DOTALL)
+    programs = re.findall(r"```python program\n(.*?)```", (ROOT / "docs" / page).read_text("utf-8"), re.DOTALL)
     for file, program in zip(files, programs, strict=True):
         file.write_text(program.replace("10.0.0.", hosts), encoding="utf-8")
 
@@ -91,7 +91,7 @@ def test_picture_of_the_readme_can_be_taken_again(tmp_path: Path) -> None:
 
 def test_greeter_and_greet_programs(tmp_path: Path) -> None:
     greeter, greet = tmp_path / "greeter.py", tmp_path / "greet.py"
-    saved("nodes.md", greeter, greet)
+    saved("operation/nodes.md", greeter, greet)
     with terminal(greeter), terminal(greet) as caller:
         assert caller.communicate(timeout=30)[0] == "hello world\n"
 
@@ -100,7 +100,7 @@ def test_greeter_and_greet_programs(tmp_path: Path) -> None:
 def test_program_for_several_machines_then_all_nodes_are_connected(tmp_path: Path) -> None:
     hosts = f"127.{os.getpid() % 250 + 1}.{os.getpid() // 250 % 250}."
     shop = tmp_path / "shop.py"
-    saved("discovery.md", shop, hosts=hosts)
+    saved("operation/discovery.md", shop, hosts=hosts)
     nodes = [f"shop@{hosts}{number}" for number in (5, 6, 7)]
     with terminal(shop, nodes[0]) as a, terminal(shop, nodes[1]), terminal(shop, nodes[2]):
         assert a.stdout is not None
@@ -108,19 +108,19 @@ def test_program_for_several_machines_then_all_nodes_are_connected(tmp_path: Pat
 
 
 def test_application_program_shuts_down_gracefully_on_ctrl_c(tmp_path: Path) -> None:
-    saved("application.md", tmp_path / "finance.py")
+    saved("servers/application.md", tmp_path / "finance.py")
     with terminal(tmp_path / "finance.py") as program:
         assert program.stdout is not None
         first = program.stdout.readline()
         program.send_signal(signal.SIGINT)
         output = first + program.communicate(timeout=30)[0]
-    shown = (ROOT / "docs/guides/application.md").read_text("utf-8").partition("Ctrl-C after the first line:")[2]
+    shown = (ROOT / "docs/servers/application.md").read_text("utf-8").partition("Ctrl-C after the first line:")[2]
     assert shown.startswith(f"\n\n```text\n{output}```\n")
     assert program.returncode == 0
 
 
 def test_watchdog_program_prints_the_stack_of_a_blocked_loop(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
-    saved("failure-detection.md", tmp_path / "orders.py")
+    saved("operation/failure-detection.md", tmp_path / "orders.py")
     text = (tmp_path / "orders.py").read_text(encoding="utf-8")
     hangs = "await asyncio.sleep(0.1)\n    __import__('threading').Event().wait()"
     # Not 2 s, when the node's own watchdog reports: faulthandler can crash on the frames of a thread that is running.
@@ -133,7 +133,7 @@ def test_watchdog_program_prints_the_stack_of_a_blocked_loop(tmp_path: Path, cap
 
 
 def test_web_program_keeps_its_total_after_a_kill(tmp_path: Path) -> None:
-    saved("asyncio.md", tmp_path / "web.py")
+    saved("servers/asyncio.md", tmp_path / "web.py")
     (tmp_path / "serve.py").write_text("import uvicorn\nuvicorn.main()\n", encoding="utf-8")
     for total in (10, 20):
         with (
@@ -146,7 +146,7 @@ def test_web_program_keeps_its_total_after_a_kill(tmp_path: Path) -> None:
 
 
 def test_web_client_calls_the_workers_of_a_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    saved("web.md", tmp_path / "shop.py")
+    saved("workers/web.md", tmp_path / "shop.py")
     monkeypatch.setenv("ZMQCLUSTER_STORE", "shop.db")
     (tmp_path / "serve.py").write_text("import uvicorn\nuvicorn.main()\n", encoding="utf-8")
     (tmp_path / "command.py").write_text("from zmqcluster.__main__ import main\nmain()\n", encoding="utf-8")

@@ -1,4 +1,4 @@
-"""docs/start/tutorial.md works as it is written: with real nodes, FastAPI, uvicorn, curl and PostgreSQL.
+"""docs/workers/tutorial.md works as it is written: with real nodes, FastAPI, uvicorn, curl and PostgreSQL.
 
 A listing whose first line is ``# name`` is saved as that file. A ``console`` block is typed into a shell, and must
 print the lines that it shows; ``...`` stands for any text. Its first line may name a terminal, or machines.
@@ -170,7 +170,7 @@ def reader() -> Iterator[Reader]:
 
 @pytest.mark.timeout(600)
 def test_tutorial_works_from_its_text(reader: Reader) -> None:
-    page = (ROOT / "docs/start/tutorial.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/workers/tutorial.md").read_text(encoding="utf-8")
     page = page.replace("@10.0.0.9/", "@/")  # the server that PGHOST names
     page = page.replace("10.0.0.", reader.hosts).replace("8000", str(free_port()))
     blocks = BLOCK.findall(page)

@@ -16,7 +16,7 @@ from tests.support.web.browser import chromium, expect, open_page
 pytestmark = pytest.mark.cluster
 
 # The whole site builds too slowly for a test, so these are the pages that compete for the queries.
-PAGES = ("tasks", "guides/indexes", "guides/job-repair", "guides/jobs", "guides/rate-limits")
+PAGES = ("tasks", "workers/indexes", "workers/job-repair", "workers/jobs", "workers/rate-limits")
 FIRST_RESULTS = {
     "webhook": "Index by task",
     "rate limit": "Index by task",
@@ -27,7 +27,7 @@ FIRST_RESULTS = {
 
 
 def build_site(folder: Path) -> Path:
-    (folder / "pages/docs/guides").mkdir(parents=True)
+    (folder / "pages/docs/workers").mkdir(parents=True)
     (folder / "pages/index.md").write_text("# Home\n", encoding="utf-8")
     for page in PAGES:
         shutil.copy(ROOT / f"docs/{page}.md", folder / f"pages/docs/{page}.md")

@@ -1,4 +1,4 @@
-"""Event streams on each real web server of docs/guides/browser.md, with the settings that the guide names."""
+"""Event streams on each real web server of docs/workers/browser.md, with the settings that the guide names."""
 
 from __future__ import annotations
 

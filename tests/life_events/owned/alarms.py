@@ -1,4 +1,4 @@
-"""An alarm stays saved until its handler has returned: docs/guides/alarms.md.
+"""An alarm stays saved until its handler has returned: docs/workers/alarms.md.
 
 Seen: the values of ``alarm.attempt``, which only an exception raises.
 """

@@ -1,4 +1,4 @@
-"""A whole job waits in the backlog of a limit, and has had no attempt yet: docs/guides/rate-limits.md."""
+"""A whole job waits in the backlog of a limit, and has had no attempt yet: docs/workers/rate-limits.md."""
 
 from tests.life_events.life import Life
 from tests.life_events.owned.awaited_step_permits import AwaitedStepPermits

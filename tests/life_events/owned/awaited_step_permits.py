@@ -1,4 +1,4 @@
-"""A step waits for a limit, whose only permit a partner has until it is due: docs/guides/rate-limits.md."""
+"""A step waits for a limit, whose only permit a partner has until it is due: docs/workers/rate-limits.md."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""A failed job is kept with its steps, inline and in rows, until a retry: docs/guides/job-repair.md."""
+"""A failed job is kept with its steps, inline and in rows, until a retry: docs/workers/job-repair.md."""
 
 import zmqcluster as zc
 from tests.life_events.owned.jobs import Jobs

@@ -1,4 +1,4 @@
-"""A follower of a Log gets each committed item once and in order: docs/guides/rows.md, "Following a log".
+"""A follower of a Log gets each committed item once and in order: docs/workers/rows.md, "Following a log".
 
 Seen: the items. After ``LogReplaced`` the reader follows again, as the guide advises.
 """

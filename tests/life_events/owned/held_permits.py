@@ -1,4 +1,4 @@
-"""A job holds a permit from its start, and its step one of another limit. None leaks: docs/guides/rate-limits.md."""
+"""A job holds a permit from its start, and its step one of another limit. None leaks: docs/workers/rate-limits.md."""
 
 import zmqcluster as zc
 from tests.life_events.life import Life

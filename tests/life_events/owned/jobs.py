@@ -1,4 +1,4 @@
-"""A job resumes, and repeats only its unfinished step: docs/guides/jobs.md, "Failures".
+"""A job resumes, and repeats only its unfinished step: docs/workers/jobs.md, "Failures".
 
 Seen: each run of its first step, and then its result. Nobody waits for that earlier, which would wake the worker.
 """

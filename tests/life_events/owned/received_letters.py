@@ -1,4 +1,4 @@
-"""A letter takes effect on its receiver exactly once, and belongs to the key: docs/guides/sends.md.
+"""A letter takes effect on its receiver exactly once, and belongs to the key: docs/workers/sends.md.
 
 The events happen to the receiver. Seen: the errors of letters that were returned to their sender.
 """

@@ -1,4 +1,4 @@
-"""The stored replies of ``once``: docs/start/workers.md, "Idempotency keys".
+"""The stored replies of ``once``: docs/workers/workers.md, "Idempotency keys".
 
 Seen: the caller's answer. In the end both calls are repeated, and exactly those run whose change is not saved.
 """

@@ -1,4 +1,4 @@
-"""A step keeps the count of its tries, and the time of the next: docs/guides/jobs.md."""
+"""A step keeps the count of its tries, and the time of the next: docs/workers/jobs.md."""
 
 import asyncio
 from unittest.mock import patch

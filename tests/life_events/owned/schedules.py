@@ -1,4 +1,4 @@
-"""A worker in ``start=`` sets its alarm in ``init``, and needs no call: docs/guides/alarms.md, "Schedules".
+"""A worker in ``start=`` sets its alarm in ``init``, and needs no call: docs/workers/alarms.md, "Schedules".
 
 Seen: the values of ``alarm.attempt``.
 """

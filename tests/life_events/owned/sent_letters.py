@@ -1,4 +1,4 @@
-"""A letter is sent if and only if its sender's change is committed: docs/guides/sends.md, "Guarantees".
+"""A letter is sent if and only if its sender's change is committed: docs/workers/sends.md, "Guarantees".
 
 The events happen to the sender. Seen: what the receiver has.
 """

@@ -1,4 +1,4 @@
-"""The call of a step counts once, and waits out a failover: docs/guides/jobs.md, "Calling workers".
+"""The call of a step counts once, and waits out a failover: docs/workers/jobs.md, "Calling workers".
 
 The events happen to the receiver, and to the job if it is on the same node. Seen: the result of the job.
 """

@@ -1,4 +1,4 @@
-"""The rows of a Table are committed with the attributes, and so have their promises: docs/guides/rows.md."""
+"""The rows of a Table are committed with the attributes, and so have their promises: docs/workers/rows.md."""
 
 import zmqcluster as zc
 from tests.life_events.owned.attributes import Attributes

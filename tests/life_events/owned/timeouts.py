@@ -1,4 +1,4 @@
-"""The timeout of a StateMachine is saved with its state, and retried as an alarm is: docs/guides/state-machine.md.
+"""The timeout of a StateMachine is saved with its state, and retried as an alarm is: docs/servers/state-machine.md.
 
 Seen: the state in which the machine ends.
 """

@@ -1,4 +1,4 @@
-"""A letter of ``enqueue.using`` takes effect once if its transaction commits: docs/guides/sends.md.
+"""A letter of ``enqueue.using`` takes effect once if its transaction commits: docs/workers/sends.md.
 
 The simulated store cannot join a transaction, so this is the path of SQLite.
 """

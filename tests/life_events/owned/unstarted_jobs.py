@@ -1,4 +1,4 @@
-"""A job whose start is a letter runs once, under the id that it had from its enqueue: docs/guides/job-repair.md.
+"""A job whose start is a letter runs once, under the id that it had from its enqueue: docs/workers/job-repair.md.
 
 Until it is due it is a letter, and so outlives a ``forget``. Seen: the error of a returned letter, and the result.
 """

@@ -1,4 +1,4 @@
-"""A job keeps its wait, and a signal that came early: docs/guides/jobs.md, "Waiting for a signal"."""
+"""A job keeps its wait, and a signal that came early: docs/workers/jobs.md, "Waiting for a signal"."""
 
 import zmqcluster as zc
 from tests.life_events.owned.jobs import Jobs

@@ -11,6 +11,6 @@ __all__ = ["commands_of"]
 
 def commands_of(heading: str) -> list[tuple[str, str]]:
     """Return the commands of a section, each with the output that is shown below it."""
-    page = (ROOT / "docs/guides/deploy-kubernetes.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/operation/deploy-kubernetes.md").read_text(encoding="utf-8")
     section = page.split(f"\n## {heading}\n")[1].split("\n## ")[0]
     return re.findall(r"^\$ (.+)\n((?:[^$`].*\n)*)", section, re.MULTILINE)

@@ -6,7 +6,7 @@
 
 At most one live process of the cluster holds a name, also during a partition: a majority of the voters decides. A node
 that loses the majority stops the holders of its names before others can acquire them. It refuses requests where
-``ClusterRegistry`` stays available; docs/guides/cluster-registry.md says when to use which.
+``ClusterRegistry`` stays available; docs/servers/cluster-registry.md says when to use which.
 """
 
 from __future__ import annotations
