@@ -236,7 +236,7 @@ class RemoteProtocolError(ProtocolError):
 class EncodeError(LocalProtocolError, TypeError):
     """Cannot send {0.path}: {0.problem}. {0.consequence}.
 
-    Declare the class of the value, or send plain data: see docs/servers/messages.md.
+    Declare the class of the value, or send plain data: see docs/bus/types.md.
     """
 
     FIELDS = ("path", "problem")

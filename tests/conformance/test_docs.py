@@ -138,6 +138,7 @@ def test_block_that_is_not_marked_is_left_alone() -> None:
         "comparisons/from-other-systems",
         "comparisons/from-temporal",
         "names",
+        "servers/start",
         "workers/workers",
         "workers/tutorial",
     ],

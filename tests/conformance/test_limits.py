@@ -1,4 +1,4 @@
-"""The figures in the tables of queues in docs/reference/limits.md are those of the constants."""
+"""The figures in the tables of docs/reference/limits.md and docs/bus/limits.md are those of the constants."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ def figures() -> dict[str, list[float]]:
             of("native.bus.last_messages.REMEMBERED_PUBLISHERS_MAX"),
         ],
         "new messages of one publisher": [of("runtime.broadcasts.replay.recovery.HELD_BYTES_MAX") / MIB],
-        "first broadcasts of": [
+        "first messages of": [
             of("runtime.broadcasts.protocol.first_broadcasts.SCOPE_BYTES_MAX") / MIB,
             of("runtime.broadcasts.protocol.first_broadcasts.BYTES_MAX") / MIB,
         ],
@@ -226,9 +226,10 @@ def test_a_move_has_the_limits_of_its_constants() -> None:
 def test_each_queue_has_the_figures_of_its_constants() -> None:
     text = (ROOT / "docs/reference/limits.md").read_text("utf-8")
     tables = text[text.index("## Queues") : text.index("### What your program bounds")]
+    tables += (ROOT / "docs/bus/limits.md").read_text("utf-8").partition("## Bounds")[2]
     pytest.importorskip("django")  # which some modules with constants import
     expected, documented = figures(), {}
-    for queue, rest in re.findall(r"^\| (?!queue \|)(.+?) \| (.+) \|$", tables, re.MULTILINE):
+    for queue, rest in re.findall(r"^\| (?!(?:queue|what) \|)(.+?) \| (.+) \|$", tables, re.MULTILINE):
         row = next((beginning for beginning in expected if queue.startswith(beginning)), queue)
         assert row not in documented
         documented[row] = [float(each.replace(",", "")) for each in re.findall(r"\d+(?:[,.]\d+)*", rest)]

@@ -21,7 +21,8 @@ from tests.support.readme import ROOT
 pytestmark = pytest.mark.cluster
 
 EXAMPLE = ROOT / "examples/bus/bus.py"
-PAGE = (ROOT / "docs/bus/start.md").read_text(encoding="utf-8")
+# The second page continues the first, and uses its programs.
+PAGE = "".join((ROOT / page).read_text(encoding="utf-8") for page in ("docs/bus/start.md", "docs/servers/start.md"))
 NEW_USER = {"ZMQCLUSTER_COOKIE": None, "XDG_CONFIG_HOME": None}
 
 

@@ -1,4 +1,4 @@
-"""Event streams on each real web server of docs/workers/browser.md, with the settings that the guide names."""
+"""Event streams on each real web server of docs/reference/event-streams.md, with the settings that it names."""
 
 from __future__ import annotations
 

@@ -282,7 +282,7 @@ def test_excluded_fields_stay_within_the_cluster() -> None:
 def test_the_recipe_for_data_frames_refuses_what_arrow_would_change() -> None:
     pandas = pytest.importorskip("pandas")
     names = {"pd": pandas, "pa": pytest.importorskip("pyarrow")}
-    guide = (ROOT / "docs/servers/messages.md").read_text(encoding="utf-8")
+    guide = (ROOT / "docs/bus/types.md").read_text(encoding="utf-8")
     exec(guide[guide.index("def to_arrow") : guide.index("zc.message(pd.DataFrame")], names)
     assert names["to_arrow"](pandas.DataFrame({"city": pandas.Series(["oslo"], dtype=object)}))
     with pytest.raises(TypeError, match="'tags' holds Python objects"):
