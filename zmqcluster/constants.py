@@ -12,7 +12,7 @@ DEFAULT_PORT = 7100  # for names without a port; below the ephemeral range, wher
 ACCEPTED = "accepted://"  # in place of an endpoint: the connection on which the peer's HELLO came
 NODE_NAME_BYTES_MAX = 255  # gossip frames have one byte for the length
 
-# --- scheduling (docs/decisions: turn length against timer lateness)
+# --- scheduling (docs/internals/decisions: turn length against timer lateness)
 TURN_NS_MAX = 200_000  # the run queue yields to the loop after this; under a flood, timers are a few turns late
 LONG_TURN_NS_MAX = 5 * TURN_NS_MAX  # hard limit for a turn, however long the loop's other callbacks took
 TURNS_MAX = 8  # consecutive turns before the loop reads its sockets and fires its timers

@@ -1,4 +1,4 @@
-"""What a network cut loses, as docs/guides/delivery.md says it."""
+"""What a network cut loses, as docs/bus/delivery.md says it."""
 
 from __future__ import annotations
 

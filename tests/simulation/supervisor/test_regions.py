@@ -22,7 +22,7 @@ CUSTOMERS = ["eu:ada", "eu:bob", "eu:eve", "us:joe", "ap:kim"]
 @pytest.fixture(scope="module")
 def guide():
     module = sys.modules["regions_guide"] = ModuleType("regions_guide")
-    for block in blocks((ROOT / "docs/guides/regions.md").read_text()):
+    for block in blocks((ROOT / "docs/operation/regions.md").read_text()):
         exec(block.code.replace("regional-accounts", "tested-regional-accounts"), vars(module))
     yield module
     del sys.modules["regions_guide"]

@@ -1,4 +1,4 @@
-"""``forget_after_s`` in a simulated cluster: docs/guides/retention.md."""
+"""``forget_after_s`` in a simulated cluster: docs/workers/retention.md."""
 
 from __future__ import annotations
 
