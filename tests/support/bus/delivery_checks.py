@@ -361,7 +361,7 @@ class Flow:
             return self.has_ended_unseen(gap.read_s) or self.has_stayed_away_after_reset(gap)
         if gap.cause == "unreachable" and (self.has_ended_unseen(gap.read_s) or self.has_stayed_away(gap)):
             return True
-        if gap.cause == "lost" and self.has_unknown_past():
+        if gap.cause == "lost" and (self.has_unknown_past() or self.has_unknown_start(gap)):
             return True
         if gap.cause != "slow" and self.has_excuse_of_pubsub(gap):
             return True
@@ -376,6 +376,15 @@ class Flow:
         until_s = self.pair.settled_s(subscription.entered_s)
         of_past = [each for each in self.messages if self.earliest_s <= each.began_s <= until_s]
         return subscription.past_s > 0 and not all(self.is_sent_again(each, until_s) for each in of_past)
+
+    def has_unknown_start(self, gap: Gap) -> bool:
+        """A message has arrived before the publisher confirmed the subscription, and cannot be replayed.
+
+        The replay then says only that at least this one was published, so the subscription reports a possible gap.
+        """
+        early = (each for each in self.received if self.may_be_unconfirmed(each.began_s))
+        recent = (each for each in early if each.began_s <= gap.read_s <= self.settled_s(each) + READING_S_MAX)
+        return gap.lost_count == 0 and any("lost" in self.excuses(each) for each in recent)
 
     def has_ended_unseen(self, until_s: float) -> bool:
         return self.publisher.ended_s <= until_s and not self.pair.has_goodbye
