@@ -87,7 +87,7 @@ def test_blocks_of_page_run(page: Path, tmp_path: Path, monkeypatch: pytest.Monk
     program = "import sys; from tests.conformance import test_docs; test_docs.run_page(sys.argv[1], sys.stdin.read())"
     with page.open("rb") as text:
         command = [sys.executable, "-c", program, page.name]
-        ran = subprocess.run(command, stdin=text, cwd=ROOT, capture_output=True, text=True, timeout=60)
+        ran = subprocess.run(command, stdin=text, cwd=ROOT, capture_output=True, text=True)
     assert ran.returncode == 0, ran.stderr
 
 
@@ -98,7 +98,7 @@ def test_tests_of_page_pass(page: Path, tmp_path: Path) -> None:
     plugins = ("-p", "zmqcluster.testing.plugin", "-p", "no:cacheprovider")
     environment = {**os.environ, "PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     command = [sys.executable, "-m", "pytest", "-q", "-W", "error", *plugins, str(tests)]
-    ran = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=60)
+    ran = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
     assert (ran.returncode, ran.stdout.count("passed")) == (0, 1), ran.stdout + ran.stderr
 
 

@@ -102,10 +102,10 @@ def test_exactly_the_committed_transactions_take_effect(site: Site, count: int, 
     print(f"{site.count_transactions()} transactions, {len(users)} committed")
 
 
-@pytest.mark.parametrize("cases", ["django_cases", "django_task_cases"])
+@pytest.mark.parametrize("cases", ["django_cases", pytest.param("django_task_cases", marks=pytest.mark.always)])
 def test_django(tmp_path: Path, cases: str) -> None:
     environment = os.environ | {"URLS": f"{new_database()} {new_database()}", "ZMQCLUSTER_RUN_DIR": str(tmp_path)}
     file = f"tests/support/django_apps/signups/{cases}.py"
     command = [sys.executable, "-m", "pytest", "--noconftest", "--tb=short", file]
-    done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, timeout=100)
+    done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr

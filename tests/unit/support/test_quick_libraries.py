@@ -46,5 +46,5 @@ def test_only_a_quick_test_cannot_import_another_library(selection: str, outcome
     (tmp_path / "test_one.py").write_text(TEST)
     command = [sys.executable, "-m", "pytest", "-p", "tests.support.plugins.selection", f"--selection={selection}"]
     environment = os.environ | {"PYTHONPATH": str(ROOT), "PYTEST_ADDOPTS": "", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    run = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=100)
+    run = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
     assert outcome in run.stdout

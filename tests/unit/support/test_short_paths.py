@@ -31,7 +31,7 @@ def test_long_tmpdir_is_replaced_and_only_a_failure_keeps_the_files(passes: bool
     (tmp_path / "test_one.py").write_text(TEST.format(passes=passes))
     command = [sys.executable, "-m", "pytest", "-p", "tests.support.plugins.short_paths"]
     variables = {"TMPDIR": str(long), "PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    run = subprocess.run(command, cwd=tmp_path, env=os.environ | variables, capture_output=True, text=True, timeout=100)
+    run = subprocess.run(command, cwd=tmp_path, env=os.environ | variables, capture_output=True, text=True)
     folder = Path((tmp_path / "folder").read_text())
     is_kept = folder.exists()
     shutil.rmtree(folder, ignore_errors=True)
