@@ -127,7 +127,7 @@ clean:  ## remove the venvs and everything that was built
 test-sample: $(venv)/.built released  ## run what CI adds to `make test`: the other fast tests, and a sample of the slow ones
 	@$(with_released) $(pytest) -n auto --selection=sample $(ARGS)
 
-test-all: $(venv)/.built releases  ## run all tests, with all their seeds and cells, and against all releases
+test-all: $(venv)/.built tools releases  ## run all tests, with all their seeds and cells, and against all releases
 	@$(with_released) $(with_earlier) $(pytest) -n auto $(ARGS)
 
 instructions: $(venv)/.built  ## compare the instructions of the hot paths with recorded ones: ARGS=--record writes them
@@ -277,7 +277,7 @@ $(venv)/.required: $(venv)/.python pyproject.toml
 	@echo '$(CURDIR)' >"$(call libraries_of,$(python))/zmqcluster.pth"
 	@$(python) setup.py --quiet egg_info --egg-base "$(call libraries_of,$(python))" 2>$(venv)/egg_info.log \
 		|| { cat $(venv)/egg_info.log; exit 1; }
-	@rm "$(call libraries_of,$(python))/zmqcluster.egg-info/SOURCES.txt"
+	@rm -rf zmqcluster.egg-info "$(call libraries_of,$(python))/zmqcluster.egg-info/SOURCES.txt"
 	@touch $@
 
 # The C files lie with the object files of this Python, so that two Pythons can be built at once. What `make develop` has

@@ -142,6 +142,7 @@ def is_accounted_for(scene, messages):
 
 @pytest.mark.cluster
 @pytest.mark.skipif(sys.platform != "linux", reason="needs CPU clocks for threads")
+@pytest.mark.always
 def test_columns_in_a_real_process(tmp_path):
     environment = {**os.environ, "ZMQCLUSTER_RUN_DIR": str(tmp_path), "ZMQCLUSTER_COOKIE": "neighbours"}
     command = [sys.executable, "-m", real_node.__name__, free_name("a"), str(tmp_path / "state.db")]

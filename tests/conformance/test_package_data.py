@@ -45,6 +45,7 @@ def test_wheel_has_the_pages(installed: Path) -> None:
     assert sum(len(zlib.compress(path.read_bytes())) for path in built) < PACKED_BYTES_MAX
 
 
+@pytest.mark.always
 def test_installed_package_serves_the_pages(installed: Path) -> None:
     environment = {**os.environ, "PYTHONPATH": str(installed)}
     command = [sys.executable, "-c", FETCH]

@@ -211,6 +211,7 @@ def test_sql_runs_once_on_postgresql(recipes: Any, monkeypatch: pytest.MonkeyPat
     check_sql(recipes, new_database(), monkeypatch)
 
 
+@pytest.mark.always
 def test_sql_runs_once_on_sqlite(recipes: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     class Connection(sqlite3.Connection):
         def execute(self, sql: str, parameters: Any = (), /) -> sqlite3.Cursor:

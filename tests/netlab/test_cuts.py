@@ -70,7 +70,6 @@ def test_cable_unplugged_then_down_after_the_silence(quick: LabCluster) -> None:
     assert [quick.events(name) for name in "abd"] == [["down c silence"]] * 3
 
 
-@pytest.mark.soak  # it waits until an earlier attempt to connect has failed
 def test_host_changes_its_address_then_down_until_it_has_the_old_one_again(quick: LabCluster) -> None:
     """The name of a node contains its address."""
     quick.lab["b"].move("10.77.0.99")

@@ -72,7 +72,7 @@ class TransportProcess:
         self.process.stdout.close()
 
 
-@pytest.mark.parametrize("one_way", [True, pytest.param(False, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("one_way", [True, False])
 def test_cut_then_a_connection_with_unacknowledged_data_ends_after_the_limit(one_way: bool) -> None:
     with Lab(2) as lab:
         listener = TransportProcess(lab, lab["b"])

@@ -506,14 +506,17 @@ def fails_with(monkeypatch: Any, owner: object, name: str, replacement: Any) -> 
     return False
 
 
+@pytest.mark.always
 def test_model_when_a_duplicate_is_not_stopped_then_it_fails(monkeypatch: Any) -> None:
     assert fails_with(monkeypatch, HostedChildren, "stop", lambda self, run, reason: [])
 
 
+@pytest.mark.always
 def test_model_when_no_node_takes_over_then_it_fails(monkeypatch: Any) -> None:
     assert fails_with(monkeypatch, ChildReconciler, "_take_over", lambda self, child, now_ms: [])
 
 
+@pytest.mark.always
 def test_model_when_replies_do_not_wait_for_another_member_then_it_fails(monkeypatch: Any) -> None:
     flush = UpdateSender.flush
 
@@ -530,6 +533,7 @@ def test_model_when_replies_do_not_wait_for_another_member_then_it_fails(monkeyp
             world.network.run(50)
 
 
+@pytest.mark.always
 def test_model_when_nothing_is_compared_at_node_up_then_it_fails(monkeypatch: Any) -> None:
     class NeverDiffers(ReplicatedTable):  # a compiled class cannot be patched
         def differing_records(self, buckets: list[int]) -> list[ChildRecord]:

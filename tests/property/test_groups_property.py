@@ -185,6 +185,7 @@ def test_members_when_the_network_fails_and_heals_then_every_node_sees_them(
 
 @MODELS
 @pytest.mark.parametrize(("name", "bug"), PLANTED_BUGS)
+@pytest.mark.always
 def test_model_fails_on_a_bug_of_replication(monkeypatch: Any, model: type[Any], name: str, bug: Any) -> None:
     assert fails_with(monkeypatch, model, name, bug)
 

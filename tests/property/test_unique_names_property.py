@@ -200,5 +200,6 @@ def test_model_when_the_loser_keeps_its_entry_then_it_fails(monkeypatch: Any) ->
 
 
 @pytest.mark.parametrize(("name", "bug"), PLANTED_BUGS)
+@pytest.mark.always
 def test_model_fails_on_a_bug_of_replication(monkeypatch: Any, name: str, bug: Any) -> None:
     assert fails_with(monkeypatch, Names, name, bug)

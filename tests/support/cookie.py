@@ -1,7 +1,7 @@
 """The cookie of this run of the tests.
 
-Two runs side by side, as CI has them for two Pythons, give their nodes the same names, and a node chooses its port by
-its name. With the same cookie a node of one run could take the place of a dead one of the other.
+Two runs side by side give their nodes the same names, and a node chooses its port by its name. With the same cookie a
+node of one run could take the place of a dead one of the other.
 """
 
 from __future__ import annotations

@@ -52,7 +52,7 @@ def await_rows(page: Any, status: str, count: int) -> None:
     raise AssertionError(page.inner_text("body"))
 
 
-@pytest.mark.parametrize("server", ["runserver", pytest.param("uvicorn", marks=pytest.mark.soak)])
+@pytest.mark.parametrize("server", [pytest.param("runserver", marks=pytest.mark.always), "uvicorn"])
 def test_operator_finds_retries_and_cancels(tmp_path: Path, capfd: pytest.CaptureFixture[str], server: str) -> None:
     name = f"django@127.0.0.1:{free_port()}"
     with tutorial_project(tmp_path) as project, chromium() as browser:

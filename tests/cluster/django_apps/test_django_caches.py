@@ -51,7 +51,12 @@ def accepts(path: str) -> bool:
 @pytest.mark.parametrize(
     ("host", "database", "cases"),
     [
-        ("runnode", "postgresql", [*IN_THREADS, "forked_child_connects_anew", "changed_asgiref_is_reported"]),
+        pytest.param(
+            "runnode",
+            "postgresql",
+            [*IN_THREADS, "forked_child_connects_anew", "changed_asgiref_is_reported"],
+            marks=pytest.mark.always,
+        ),
         ("run", "sqlite", [*IN_THREADS, "nested_loop_is_refused", "overridden_settings_apply"]),
         ("background", "postgresql", EVERYWHERE),
         ("async_to_sync", "sqlite", ["calls_run_in_the_outer_thread"]),

@@ -186,17 +186,13 @@ with transaction.atomic():
 """
 
 
-def soak(*values: object) -> list[object]:
-    return [pytest.param(each, marks=pytest.mark.soak) for each in values]
-
-
 @pytest.fixture
 def project(tmp_path: Path) -> Iterator[Project]:
     with tutorial_project(tmp_path) as project:
         yield project
 
 
-@pytest.mark.parametrize("server", ["runserver", *soak("gunicorn", "uvicorn")])
+@pytest.mark.parametrize("server", ["runserver", "gunicorn", "uvicorn"])
 def test_task_waits_for_a_node_and_survives_its_kill(project: Project, server: str) -> None:
     project.manage("migrate")
     project.serve(server)
@@ -234,7 +230,10 @@ def test_task_forks_as_a_script_does(project: Project) -> None:
     assert node.poll() is None
 
 
-@pytest.mark.parametrize("flags", [["cluster"], *soak(["teams"], ["cluster", "--processes", "2", "--reload"])])
+@pytest.mark.parametrize(
+    "flags",
+    [pytest.param(["cluster"], marks=pytest.mark.always), ["teams"], ["cluster", "--processes", "2", "--reload"]],
+)
 def test_task_calls_a_worker_and_both_enqueue(project: Project, flags: list[str]) -> None:
     project.append("settings.py", 'TASKS["default"]["OPTIONS"] = {"CLIENT": "shop.workers.cluster"}')
     project.append("tasks.py", MORE_TASKS)
@@ -286,7 +285,7 @@ def test_client_that_an_import_has_started_does_not_serve_tests(project: Project
     assert "would join the real cluster" in project.shell(EARLY_START.format(use))
 
 
-@pytest.mark.parametrize("store", ["same database", *soak("sqlite", "other database")])
+@pytest.mark.parametrize("store", ["same database", "sqlite", "other database"])
 def test_task_is_stored_only_with_its_transaction(project: Project, store: str) -> None:
     """The process dies in the user's first hook; in the store's own database, right after the commit."""
     url = new_database()

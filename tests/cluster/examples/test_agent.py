@@ -100,6 +100,7 @@ def test_the_python_is_short() -> None:
     assert len((AGENT / "agent.py").read_text(encoding="utf-8").splitlines()) < 120
 
 
+@pytest.mark.always
 def test_answer_survives_a_kill_and_a_reload_and_can_be_stopped(tmp_path: Path) -> None:
     folder, port = tmp_path / "agent", free_port()
     with chromium() as browser, running(folder, port) as script:

@@ -1,1 +1,1 @@
-"""Plugins of pytest, which tests/conftest.py loads, and the division of the tests in CI."""
+"""Plugins of pytest, which tests/conftest.py loads."""

@@ -4,10 +4,12 @@
     sample        make test-sample   a sample of each other file
     interpreter   CI's newer Python  a sample of each file that depends on the version of Python
 
-A *sample* has all fast tests of its file, and one in SAMPLE_STEP of the slow ones, but at least one. A test is *slow*
-if tests/durations.txt lists its function, unless it has the mark ``always``. So a new test runs until its time is
-recorded. The *key* of the sample decides which slow tests it takes. It is git's name for the committed package, so the
-tests take turns as the package changes, and a commit always gets the same ones.
+A test is *slow* if tests/durations.txt lists its function, unless it has the mark ``always``. So a new test is not slow
+until its time is recorded. A *sample* has all other tests of its file, and one in SAMPLE_STEP of the slow ones. A file
+that would lose all its tests, or its real processes, keeps its cheapest slow test, unless that takes LONG_S or more.
+
+The *key* of the sample decides which slow tests it draws. It is git's name for the committed package, so the tests take
+turns as the package changes, and a commit always gets the same ones.
 
 A path on the command line runs completely, and so does ``--lf``.
 """
@@ -30,6 +32,7 @@ __all__ = [
     "ALWAYS_QUICK",
     "BUDGET_S",
     "INTERPRETER",
+    "LONG_S",
     "NETLAB",
     "REAL_PROCESSES",
     "SAMPLE_STEP",
@@ -56,7 +59,8 @@ ALWAYS_QUICK = (
 BUDGET_S = 380.0  # of all workers together: about three minutes for four workers on two cores
 COLLECTION_S = 0.2  # for each file: every worker imports it, which the recorded durations leave out
 
-SAMPLE_STEP = 10
+SAMPLE_STEP = 20
+LONG_S = 30.0
 
 # These depend on the version of Python, and so does each file that mentions sys.version_info.
 INTERPRETER = (
@@ -64,7 +68,7 @@ INTERPRETER = (
     "tests/unit/native/",
     "tests/unit/durable/server/test_releases_of_classes.py",
     "tests/unit/test_errors.py",
-    # asyncio, whose own loop only the newer Python tests: the older one has uvloop
+    # asyncio, whose own loop is the default only on the newer Python: the older one has uvloop
     "tests/conformance/test_asyncio_interoperability.py",
     "tests/conformance/test_processes.py",
     "tests/unit/durable/jobs/test_lost_signals.py",
@@ -109,18 +113,20 @@ def within_budget(names: Iterable[str], durations_s: Mapping[str, float]) -> set
     return chosen
 
 
-def sample_of(slow_tests: Iterable[str], key: str) -> set[str]:
-    """Return the ids of the slow tests that the sample with this key takes."""
+def sample_of(slow_tests_s: Mapping[str, float], key: str, *, needs_one: bool) -> list[str]:
+    """Return which slow tests of one file the sample with this key takes. They are given with their seconds."""
 
-    def drawn(name: str) -> bytes:
-        return hashlib.sha256(f"{key} {name}".encode()).digest()
+    def drawn(name: str) -> int:
+        return int.from_bytes(hashlib.sha256(f"{key} {name}".encode()).digest())
 
     # The cases of a function stay together, so that each function gets its share.
-    shuffled = sorted(slow_tests, key=lambda test: (drawn(function_of(test)), drawn(test)))
-    files = defaultdict(list)
-    for test in shuffled:
-        files[file_of(test)].append(test)
-    return {test for tests in files.values() for test in tests[::SAMPLE_STEP]}
+    shuffled = sorted(slow_tests_s, key=lambda test: (drawn(function_of(test)), drawn(test)))
+    first = drawn(file_of(shuffled[0])) % SAMPLE_STEP
+    chosen = shuffled[first::SAMPLE_STEP]
+    cheapest = min(shuffled, key=lambda test: slow_tests_s[test])
+    if needs_one and not chosen and slow_tests_s[cheapest] < LONG_S:
+        return [cheapest]
+    return chosen
 
 
 @cache
@@ -143,8 +149,25 @@ def _has_file(selection: str, name: str) -> bool:
     return name not in _quick_files()
 
 
-def _is_slow(item: pytest.Item) -> bool:
-    return function_of(item.nodeid) in recorded_durations_s() and item.get_closest_marker("always") is None
+def _will_be_skipped(item: pytest.Item) -> bool:
+    return any(mark.args[0] for mark in item.iter_markers("skipif"))
+
+
+def _left_out(name: str, items: list[pytest.Item], key: str) -> set[str]:
+    """Return the ids of the tests of one file that are not in the sample."""
+    durations_s = recorded_durations_s()
+    running = [item for item in items if not _will_be_skipped(item)]
+    cases_counts = Counter(function_of(item.nodeid) for item in running)
+    slow_tests_s = {}
+    for item in running:
+        function = function_of(item.nodeid)
+        if function in durations_s and item.get_closest_marker("always") is None:
+            slow_tests_s[item.nodeid] = durations_s[function] / cases_counts[function]
+    if not slow_tests_s:
+        return set()
+    has_marked = any(item.get_closest_marker("always") for item in running)
+    needs_one = len(slow_tests_s) == len(running) or (name.startswith(REAL_PROCESSES) and not has_marked)
+    return slow_tests_s.keys() - sample_of(slow_tests_s, key, needs_one=needs_one)
 
 
 @cache
@@ -191,8 +214,10 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     yield
     if _selection(config) in (None, "quick"):
         return
-    slow_tests = {item.nodeid for item in items if _is_slow(item)}
-    left_out = slow_tests - sample_of(slow_tests, _key(config))
+    files = defaultdict(list)
+    for item in items:
+        files[file_of(item.nodeid)].append(item)
+    left_out = {test for name, of_file in files.items() for test in _left_out(name, of_file, _key(config))}
     config.hook.pytest_deselected(items=[item for item in items if item.nodeid in left_out])
     items[:] = [item for item in items if item.nodeid not in left_out]
 
@@ -208,6 +233,6 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
         counts = ", ".join(f"{folder} {count}" for folder, count in sorted(folders.items()))
         left_out = f"{folders.total()} files that are slow or need more libraries ({counts})"
     else:
-        left_out = f"all but one in {SAMPLE_STEP} of the slow tests, by --sample-key={_key(config)}"
+        left_out = f"most of the slow tests, by --sample-key={_key(config)}"
     advice = "`make test-all` runs everything, and `make test ARGS=path` all of a path."
     terminalreporter.write_line(f"Left out: {left_out}.\n{advice}", yellow=True)

@@ -12,10 +12,18 @@ from functools import cache
 import pytest
 
 from tests.support.plugins.durations import ROOT, SLOW_S, file_of, function_of, recorded_durations_s, updated
-from tests.support.plugins.selection import ALWAYS_QUICK, BUDGET_S, INTERPRETER, SAMPLE_STEP, sample_of, within_budget
+from tests.support.plugins.selection import (
+    ALWAYS_QUICK,
+    BUDGET_S,
+    INTERPRETER,
+    LONG_S,
+    SAMPLE_STEP,
+    sample_of,
+    within_budget,
+)
 
-# A campaign and a real cluster, which have one name, a fast file, and one of the core
-SOME_FILES = ("-o", "python_files=test_bank.py test_backoff.py test_heartbeat.py")
+# A campaign and a long test of real processes, which have one name; a fast file, one of the core, and a real example
+SOME_FILES = ("-o", "python_files=test_bank.py test_backoff.py test_heartbeat.py test_room.py")
 BANK = "tests/simulation/durable/rows/test_bank.py"
 CELLS = [f"table.py::test_cell[{number}]" for number in range(10 * SAMPLE_STEP)]
 SEEDS = [f"table.py::test_seed[{number}]" for number in range(2 * SAMPLE_STEP)]
@@ -41,7 +49,9 @@ def files_of(tests: set[str]) -> set[str]:
 def test_ci_has_each_file_once_and_leaves_out_only_slow_tests() -> None:
     quick, sample = collected("--selection=quick"), collected("--selection=sample")
     assert quick and sample
-    assert files_of(quick) ^ files_of(sample) == files_of(collected())
+    assert not files_of(quick) & files_of(sample)
+    assert files_of(collected()) - files_of(quick | sample) <= {"tests/cluster/durable/test_bank.py"}  # the long one
+    assert [test for test in collected() - sample if "examples/test_room.py" in test] == []
     left_out = collected() - quick - sample
     assert left_out and set(map(function_of, left_out)) <= recorded_durations_s().keys()
     assert [test for test in left_out if "planted_bug" in test or "known seeds" in test] == []
@@ -50,7 +60,7 @@ def test_ci_has_each_file_once_and_leaves_out_only_slow_tests() -> None:
 def test_the_printed_key_repeats_a_sample_and_another_key_changes_it() -> None:
     key = re.search(r"--sample-key=\w+", collection("--selection=sample"))[0]
     assert collected("--selection=sample", key) == collected("--selection=sample")
-    assert collected("--selection=sample", "--sample-key=other") != collected("--selection=sample")
+    assert collected("--selection=sample", "--sample-key=a") != collected("--selection=sample", "--sample-key=b")
 
 
 def test_the_newer_python_has_only_what_depends_on_the_interpreter() -> None:
@@ -67,16 +77,27 @@ def test_only_a_selection_says_what_it_left_out() -> None:
 
 
 @pytest.mark.parametrize("key", "abcde")
-def test_each_function_gets_its_share_of_a_sample_and_each_file_a_test(key: str) -> None:
-    sample = sample_of([*CELLS, *SEEDS, "other.py::test_alone"], key)
-    counts = {"table.py::test_cell": 10, "table.py::test_seed": 2, "other.py::test_alone": 1}
-    assert Counter(map(function_of, sample)) == counts
-    assert sample_of(reversed([*CELLS, *SEEDS, "other.py::test_alone"]), key) == sample
+def test_each_function_gets_its_share_of_a_sample_in_any_order(key: str) -> None:
+    sample = sample_of(dict.fromkeys([*CELLS, *SEEDS], 1.0), key, needs_one=False)
+    assert Counter(map(function_of, sample)) == {"table.py::test_cell": 10, "table.py::test_seed": 2}
+    assert sample_of(dict.fromkeys([*SEEDS, *reversed(CELLS)], 1.0), key, needs_one=False) == sample
+
+
+def samples_of(tests_s: dict[str, float], *, needs_one: bool) -> Counter[tuple[str, ...]]:
+    return Counter(tuple(sample_of(tests_s, str(key), needs_one=needs_one)) for key in range(20 * SAMPLE_STEP))
 
 
 def test_each_slow_test_gets_its_turn() -> None:
-    tests = [*CELLS, *(f"table.py::test_{number}" for number in range(20))]
-    assert set().union(*(sample_of(tests, str(key)) for key in range(10 * SAMPLE_STEP))) == set(tests)
+    tests = [*CELLS, *(f"table.py::test_{number}" for number in range(5))]
+    assert set().union(*samples_of(dict.fromkeys(tests, LONG_S), needs_one=False)) == set(tests)
+
+
+def test_a_file_that_needs_one_test_keeps_its_cheapest_unless_that_is_long() -> None:
+    cheap, long = "real.py::test_cheap", "real.py::test_long"
+    samples = samples_of({long: LONG_S, cheap: 2.0}, needs_one=True)
+    assert [sample for sample, _ in samples.most_common()] == [(cheap,), (long,)]
+    assert samples_of({cheap: 2.0}, needs_one=False).keys() == {(), (cheap,)}
+    assert samples_of({long: LONG_S}, needs_one=True).keys() == {(), (long,)}
 
 
 def test_recording_replaces_the_lines_of_the_files_that_have_run() -> None:

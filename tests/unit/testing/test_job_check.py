@@ -210,6 +210,7 @@ def test_outside_effect_without_an_idempotency_key() -> None:
     assert difference.startswith("  the scenario's result: {'charge 0': 500, 'charge 1': 500} after the kill")
 
 
+@pytest.mark.always
 def test_timestamp_differs_unless_it_is_ignored() -> None:
     assert failure_of("stamps")[1].startswith("  orders['ada'].paid_at: ")
     check_jobs(placing("stamps"), orders, ignore=["paid_at"])

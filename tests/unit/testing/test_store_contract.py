@@ -233,6 +233,7 @@ def test_each_rule_has_a_planted_bug() -> None:
     assert rules == {*BUGS.values(), *SERVER_BUGS.values()}
 
 
+@pytest.mark.always
 def test_contract_runs_in_another_project_and_explains_failures(tmp_path: Path) -> None:
     (tmp_path / "test_own.py").write_text(
         "from zmqcluster.stores.memory import MemoryStore\n"

@@ -155,6 +155,7 @@ def test_signal_that_the_scenario_forgets_is_named(check: Any) -> None:
 
 
 @both_checks
+@pytest.mark.always
 def test_held_job_is_named_with_its_problem_unless_it_is_repaired(check: Any) -> None:
     async def scenario(accepts: bool) -> None:
         job_id = await claims["ada"].misfit.start()
