@@ -98,7 +98,8 @@ class Checks:
 
     def has_withheld_past(self, publisher: Life, subscription: Subscription) -> bool:
         """A publisher that stops just as it is asked leaves open whether its past has any message."""
-        return subscription.past_s > 0 and abs(publisher.ended_s - subscription.asked_s) < self.calm_s
+        is_stopping = publisher.open_until_s - self.calm_s < subscription.asked_s < publisher.ended_s + self.calm_s
+        return subscription.past_s > 0 and is_stopping
 
     def check_attributes(self) -> None:
         numbers: dict[Published, int] = {}
