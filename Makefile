@@ -36,13 +36,13 @@ with_released = RELEASED_PYTHON="$(released_python)"
 with_earlier = $(foreach each,$(earlier),PYTHON_$(each)="$(call python_of,$(commit_$(each)))")
 upgrade_tests = $(sort $(wildcard tests/cluster/upgrade/test_*.py) $(shell grep -rlE --include='test_*.py' 'RELEASED_PYTHON|support.releases ' tests))
 # The tests that use a library of pyproject.toml, for test-lowest.
-library_tests := tests/unit/transport tests/unit/wire tests/unit/native tests/cluster/transport/test_zmq_transport.py \
+library_tests := tests/unit/network/transport tests/unit/network/wire tests/unit/native tests/cluster/transport/test_zmq_transport.py \
 	tests/conformance/test_wire_format.py tests/conformance/test_transport_security.py tests/cluster/nodes/test_node_connections.py \
 	tests/cluster/runtime/test_uvloop.py tests/unit/runtime/test_other_loop.py tests/unit/integrations/test_sentry.py tests/cluster/web/test_event_servers.py \
-	tests/unit/monitoring tests/cluster/commands/test_top_command.py tests/cluster/dashboard/test_prometheus_alerts.py \
-	tests/unit/dashboard tests/unit/web tests/cluster/dashboard/test_mounted_dashboard.py tests/cluster/dashboard/test_lab_page.py \
-	tests/unit/etcd tests/cluster/nodes/test_etcd_access.py tests/cluster/names/test_strong_registry_etcd.py \
-	tests/unit/discovery tests/cluster/nodes/test_discovery.py tests/conformance/test_deploy.py \
+	tests/unit/tools/monitoring tests/cluster/commands/test_top_command.py tests/cluster/dashboard/test_prometheus_alerts.py \
+	tests/unit/tools/dashboard tests/unit/tools/web tests/cluster/dashboard/test_mounted_dashboard.py tests/cluster/dashboard/test_lab_page.py \
+	tests/unit/network/etcd tests/cluster/nodes/test_etcd_access.py tests/cluster/names/test_strong_registry_etcd.py \
+	tests/unit/network/discovery tests/cluster/nodes/test_discovery.py tests/conformance/test_deploy.py \
 	tests/unit/stores $(wildcard tests/netlab/test_postgres*.py) \
 	tests/unit/testing tests/conformance/test_plugin.py tests/conformance/test_asyncio_interoperability.py \
 	tests/unit/durable/server/test_fields.py tests/unit/durable/mail/test_transactional.py tests/unit/test_django_tasks.py \

@@ -104,14 +104,14 @@ def test_demo_counts_every_donation_once() -> None:
 def test_pages_are_served_with_all_their_files() -> None:
     from starlette.testclient import TestClient
 
-    from zmqcluster.dashboard.application import dashboard_app
-    from zmqcluster.lab.app import lab_app
+    from zmqcluster.tools.dashboard.application import dashboard_app
+    from zmqcluster.tools.lab.app import lab_app
 
-    for application, folder in (dashboard_app(), "dashboard/page"), (lab_app({}, 5), "lab/page"):
+    for application, folder in (dashboard_app(), "tools/dashboard/page"), (lab_app({}, 5), "tools/lab/page"):
         client = TestClient(application)
         assert "<html" in client.get("/").text
         files = {path.name: path for path in (ROOT / "zmqcluster" / folder).iterdir() if path.suffix != ".html"}
-        files |= {f"shared/{path.name}": path for path in (ROOT / "zmqcluster/web/shared").iterdir()}
+        files |= {f"shared/{path.name}": path for path in (ROOT / "zmqcluster/tools/web/shared").iterdir()}
         assert [name for name, path in files.items() if client.get(name).content != path.read_bytes()] == []
 
 

@@ -49,7 +49,7 @@ Make a message count exactly once:
 Each name has its own help, such as `help(zc.step)`.
 """
 
-from zmqcluster import constants, errors, telemetry
+from zmqcluster import errors, telemetry
 from zmqcluster.core import (  # first of all, because it explains how to build a missing extension module
     TIMEOUT,
     Call,
@@ -67,7 +67,8 @@ from zmqcluster.core import (  # first of all, because it explains how to build 
     time_left_s,
 )
 from zmqcluster.errors import *  # noqa: F403  all names in errors.__all__ are public
-from zmqcluster.lazy_imports import IMPORTERS, import_name, is_common, make_slotted, names_in, use_slots
+from zmqcluster.support import constants
+from zmqcluster.support.lazy_imports import IMPORTERS, import_name, is_common, make_slotted, names_in, use_slots
 
 __version__ = constants.VERSION
 
@@ -89,22 +90,22 @@ NAMES_OF_MODULES = {
     "durable.limits.limit": "Limit",
     "durable.limits.settings": "LimitHolder LimitStatus",
     "durable.workers.api": "Workers",
-    "discovery.discovery": "Discovery",
-    "discovery.dns": "DNS DNSSRV KubernetesDNS KubernetesDNSSRV",
-    "discovery.etcd": "EtcdDiscovery",
-    "discovery.hosts_file": "HostsFile",
-    "discovery.kubernetes": "Kubernetes",
-    "discovery.local": "Local",
-    "discovery.multicast": "Multicast",
-    "discovery.static": "Static",
-    "etcd.settings": "Etcd",
+    "network.discovery.discovery": "Discovery",
+    "network.discovery.dns": "DNS DNSSRV KubernetesDNS KubernetesDNSSRV",
+    "network.discovery.etcd": "EtcdDiscovery",
+    "network.discovery.hosts_file": "HostsFile",
+    "network.discovery.kubernetes": "Kubernetes",
+    "network.discovery.local": "Local",
+    "network.discovery.multicast": "Multicast",
+    "network.discovery.static": "Static",
+    "network.etcd.settings": "Etcd",
     "exits": (
         "BadReturn Crashed Kill Killed NameConflict NameLost NoConnection NoProcess Normal Shutdown Superseded "
         "TimedOut is_expected"
     ),
     "ids": "NodeName Pid Ref",
-    "monitoring": "inspect",
-    "monitoring.observability": "metrics_collector trace_calls",
+    "tools.monitoring": "inspect",
+    "tools.monitoring.observability": "metrics_collector trace_calls",
     "otp": "erpc sys",
     "otp.agent": "Agent",
     "otp.application": "Application",
@@ -146,7 +147,7 @@ NAMES_OF_MODULES = {
     "runtime.current_node": "connect disconnect joined monitor_node monitor_nodes node node_state nodes set_cookie",
     "runtime.lifecycle.run_node": "run_node",
     "runtime.node": "Node",
-    "protocol.node_events": "Gossip NodeDown NodeUp",
+    "network.protocol.node_events": "Gossip NodeDown NodeUp",
     "runtime.process": (
         "Destination TimerFired Via alias asend cancel_timer demonitor dictionary exit forever hibernate "
         "is_alive link monitor process_info read_timer receive register self send send_after set_label spawn "
@@ -156,12 +157,12 @@ NAMES_OF_MODULES = {
     "runtime.remote.remote_spawn": "spawn_link_on spawn_monitor_on spawn_on",
     "runtime.subscribers": "Lagged",
     "runtime.topologies": "Topology",
-    "protocol.timing": "Timing",
+    "network.protocol.timing": "Timing",
     "runtime.wall_clock": "now",
-    "transport.security.keyring": "Keyring",
+    "network.transport.security.keyring": "Keyring",
 }
 MODULE_OF = {name: f"{__name__}.{module}" for module, names in NAMES_OF_MODULES.items() for name in names.split()}
-MODULE_OF["dashboard"] = __name__  # a package
+MODULE_OF["dashboard"] = __name__  # a module
 
 __all__ = [  # noqa: PLE0604  # pyright: ignore[reportUnsupportedDunderAll]  the stub has them all as literals
     "TIMEOUT",
@@ -203,7 +204,7 @@ def load_all() -> None:
 
 
 def _load(everything: bool) -> None:
-    import zmqcluster.transport.zeromq.transport  # noqa: F401  each node with a name needs it
+    import zmqcluster.network.transport.zeromq.transport  # noqa: F401  each node with a name needs it
 
     for name in MODULE_OF.keys() - names_in(__name__).keys():
         if everything or is_common(MODULE_OF[name]):

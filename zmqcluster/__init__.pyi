@@ -43,14 +43,6 @@ from zmqcluster.core import (
     message,
     time_left_s,
 )
-from zmqcluster.discovery.discovery import Discovery
-from zmqcluster.discovery.dns import DNS, DNSSRV, KubernetesDNS, KubernetesDNSSRV
-from zmqcluster.discovery.etcd import EtcdDiscovery
-from zmqcluster.discovery.hosts_file import HostsFile
-from zmqcluster.discovery.kubernetes import Kubernetes
-from zmqcluster.discovery.local import Local
-from zmqcluster.discovery.multicast import Multicast
-from zmqcluster.discovery.static import Static
 from zmqcluster.durable.alarms.alarms import cancel_alarm, get_alarm, set_alarm
 from zmqcluster.durable.cleanup.forgetting import forget
 from zmqcluster.durable.indexes.index import Index
@@ -64,7 +56,6 @@ from zmqcluster.durable.state.after_commit import after_commit
 from zmqcluster.durable.state.saved_state import own_key, saved
 from zmqcluster.durable.workers.api import Workers
 from zmqcluster.errors import *  # noqa: F403  all names in errors.__all__ are public
-from zmqcluster.etcd.settings import Etcd
 from zmqcluster.exits import (
     BadReturn,
     Crashed,
@@ -81,8 +72,18 @@ from zmqcluster.exits import (
     is_expected,
 )
 from zmqcluster.ids import NodeName, Pid, Ref
-from zmqcluster.monitoring import inspect
-from zmqcluster.monitoring.observability import metrics_collector, trace_calls
+from zmqcluster.network.discovery.discovery import Discovery
+from zmqcluster.network.discovery.dns import DNS, DNSSRV, KubernetesDNS, KubernetesDNSSRV
+from zmqcluster.network.discovery.etcd import EtcdDiscovery
+from zmqcluster.network.discovery.hosts_file import HostsFile
+from zmqcluster.network.discovery.kubernetes import Kubernetes
+from zmqcluster.network.discovery.local import Local
+from zmqcluster.network.discovery.multicast import Multicast
+from zmqcluster.network.discovery.static import Static
+from zmqcluster.network.etcd.settings import Etcd
+from zmqcluster.network.protocol.node_events import Gossip, NodeDown, NodeUp
+from zmqcluster.network.protocol.timing import Timing
+from zmqcluster.network.transport.security.keyring import Keyring
 from zmqcluster.otp import erpc, sys
 from zmqcluster.otp.agent import Agent
 from zmqcluster.otp.application import Application
@@ -107,8 +108,6 @@ from zmqcluster.otp.task_supervisor import TaskServer, TaskSupervisor
 from zmqcluster.program.background import Background, aevents
 from zmqcluster.program.client import Client, client
 from zmqcluster.program.run import run, running
-from zmqcluster.protocol.node_events import Gossip, NodeDown, NodeUp
-from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.current_node import (
     connect,
     disconnect,
@@ -160,7 +159,8 @@ from zmqcluster.runtime.remote.remote_spawn import spawn_link_on, spawn_monitor_
 from zmqcluster.runtime.subscribers import Lagged
 from zmqcluster.runtime.topologies import Topology
 from zmqcluster.runtime.wall_clock import now
-from zmqcluster.transport.security.keyring import Keyring
+from zmqcluster.tools.monitoring import inspect
+from zmqcluster.tools.monitoring.observability import metrics_collector, trace_calls
 
 __version__: str
 

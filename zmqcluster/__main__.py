@@ -1,6 +1,6 @@
 """Command line: ``python -m zmqcluster COMMAND``, or ``zmqcluster COMMAND`` if the package is installed.
 
-Each command is a module of ``commands``, and is listed in commands/all_commands.py. The exit codes are in
+Each command is a module of ``commands``, and is listed in tools/commands/all_commands.py. The exit codes are in
 docs/reference/command-line.md.
 """
 
@@ -16,14 +16,23 @@ import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
-from zmqcluster.commands.command import DONE, FAILED, INTERRUPTED, WRONG, Command, Options, print_remark, writes_utf_8
-from zmqcluster.commands.node import NODE
-from zmqcluster.commands.selection import parse_words
-from zmqcluster.constants import VERSION
 from zmqcluster.errors import ClusterError, ConfigError
-from zmqcluster.shown_text import printable
+from zmqcluster.network.transport.run_directory import TEMPORARY_DIRECTORY
 from zmqcluster.stores.store_address import without_password
-from zmqcluster.transport.run_directory import TEMPORARY_DIRECTORY
+from zmqcluster.support.constants import VERSION
+from zmqcluster.support.shown_text import printable
+from zmqcluster.tools.commands.command import (
+    DONE,
+    FAILED,
+    INTERRUPTED,
+    WRONG,
+    Command,
+    Options,
+    print_remark,
+    writes_utf_8,
+)
+from zmqcluster.tools.commands.node import NODE
+from zmqcluster.tools.commands.selection import parse_words
 
 __all__ = ["main"]
 
@@ -105,7 +114,7 @@ def _commands(first_word: str | None) -> Mapping[str, Command]:
     """
     if first_word == "node":
         return {"node": NODE}
-    from zmqcluster.commands.all_commands import COMMANDS
+    from zmqcluster.tools.commands.all_commands import COMMANDS
 
     return COMMANDS
 

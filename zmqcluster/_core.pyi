@@ -24,7 +24,7 @@ from zmqcluster.ids import Destination
 from zmqcluster.native.frame_io import FrameReceiver, FrameSender
 from zmqcluster.native.ids import Pid, Ref
 from zmqcluster.native.long_payload import LongPayload, Payload
-from zmqcluster.node_local import NodeKey, NodeLocal
+from zmqcluster.support.node_local import NodeKey, NodeLocal
 
 Ts = TypeVarTuple("Ts")
 V = TypeVar("V")

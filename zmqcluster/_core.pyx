@@ -145,7 +145,7 @@ from zmqcluster.native.timer_wheel cimport (
     LEVELS, SLOTS, TimerEntry, Wheel, entry_due, wheel_add, wheel_next, wheel_pop, wheel_remove, wheel_reset,
     wheel_take_slot,
 )
-from zmqcluster.system.c_library cimport COARSE_CLOCK, LEASE_CLOCK, MONOTONIC_CLOCK, current_thread, trim_heap
+from zmqcluster.support.system.c_library cimport COARSE_CLOCK, LEASE_CLOCK, MONOTONIC_CLOCK, current_thread, trim_heap
 
 import asyncio
 import collections
@@ -161,7 +161,8 @@ from functools import partial
 from types import GenericAlias, MemberDescriptorType, UnionType
 from typing import Any
 
-from zmqcluster import constants, errors
+from zmqcluster import errors
+from zmqcluster.support import constants
 from zmqcluster.native.brief_text import brief_call
 from zmqcluster.native.codec import decode, encode, encode_stored
 from zmqcluster.native.data_copies import copy_data

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import field
 from typing import Any
 
-from zmqcluster.frozen import frozen
+from zmqcluster.support.frozen import frozen
 
 __all__ = [
     "BadReturn",

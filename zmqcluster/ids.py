@@ -11,10 +11,10 @@ from collections.abc import Awaitable
 from functools import lru_cache
 from typing import Any, Protocol, runtime_checkable
 
-from zmqcluster.constants import DEFAULT_PORT
 from zmqcluster.core import register_str
 from zmqcluster.errors import ConfigError
 from zmqcluster.native.ids import Pid, Ref
+from zmqcluster.support.constants import DEFAULT_PORT
 
 __all__ = ["Addressee", "Destination", "NodeName", "Pid", "Ref", "Via", "is_name", "other_spelling"]
 

@@ -23,7 +23,7 @@ REFUSED = {
 PRINTED = {
     "spawn": ("import multiprocessing; print(multiprocessing.get_start_method())", "spawn"),
     "long TMPDIR": ("import os, tempfile; print(len(os.path.realpath(tempfile.gettempdir())))", "56"),
-    "darwin": ("import sys; __name__ = 'zmqcluster.system'; print(sys.platform)", "darwin"),
+    "darwin": ("import sys; __name__ = 'zmqcluster.support.system'; print(sys.platform)", "darwin"),
 }
 
 

@@ -10,7 +10,7 @@ from typing import Any
 import zmqcluster as zc
 from benchmarks.harness.contender import scaled
 from zmqcluster.core import message_bytes
-from zmqcluster.protocol.timing import Timing
+from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.runtime.process import forever
 from zmqcluster.testing import Conditions, Simulation
 

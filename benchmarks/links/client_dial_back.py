@@ -7,5 +7,5 @@ from unittest.mock import patch
 from benchmarks.links.client_ours import main
 
 if __name__ == "__main__":
-    with patch("zmqcluster.runtime.node_identity.DIALS", "unused"), patch("zmqcluster.Static.any_port", True):
+    with patch("zmqcluster.network.node_identity.DIALS", "unused"), patch("zmqcluster.Static.any_port", True):
         main(is_duplex=False)

@@ -20,13 +20,13 @@ from zmqcluster.cluster.groups.handle import Groups
 from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor
 from zmqcluster.durable.workers.api import Workers
+from zmqcluster.network.protocol.timing import Timing
+from zmqcluster.network.transport.memory.network import MemoryNetwork, MemoryTransport
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.supervisor import Supervisor
-from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.connections.peer_connections import PeerConnections
 from zmqcluster.runtime.process import forever
 from zmqcluster.testing import Conditions, Simulation
-from zmqcluster.transport.memory.network import MemoryNetwork, MemoryTransport
 
 SIZES = (3, 10, 30, 100)
 WORKERS_COUNT = 10  # on each node, in the mean

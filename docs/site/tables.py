@@ -18,12 +18,12 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
 import zmqcluster as zc
-from zmqcluster.commands.all_commands import COMMANDS
-from zmqcluster.commands.chosen_store import add_store
-from zmqcluster.commands.command import add_security
-from zmqcluster.monitoring.metrics import METRICS
 from zmqcluster.program.settings import PARSERS, PREFIX, ProgramSettings
 from zmqcluster.runtime.log_escaping import LOGGERS
+from zmqcluster.tools.commands.all_commands import COMMANDS
+from zmqcluster.tools.commands.chosen_store import add_store
+from zmqcluster.tools.commands.command import add_security
+from zmqcluster.tools.monitoring.metrics import METRICS
 
 __all__ = ["GENERATED", "PAGES", "with_current_tables"]
 

@@ -12,7 +12,7 @@ from tests.support.repository.ownership import foreign_assignments
 ROOT = Path(__file__).parents[2]
 # What the syntax does not show. Most are objects of other libraries, with an attribute that one of our classes has too.
 EXCEPTIONS = {
-    "discovery/kubernetes.py: direct.stream",  # a request of httpx
+    "network/discovery/kubernetes.py: direct.stream",  # a request of httpx
     "django/management/commands/runnode.py: options.local",  # argparse's namespace, like the next two
     "django/management/commands/runnode.py: options.name",
     "django/management/commands/zmqcluster.py: options.node",
@@ -20,7 +20,7 @@ EXCEPTIONS = {
     "durable/jobs/saved_errors/reader.py: error.args",  # that of Python's BaseException
     "integrations/sentry.py: client.is_active",  # Sentry's, like the next
     "integrations/sentry.py: sdk.Scope.get_current_scope().client",
-    "lab/own_program.py: zmqcluster.run",  # the one patch: see CONTRIBUTING.md
+    "tools/lab/own_program.py: zmqcluster.run",  # the one patch: see CONTRIBUTING.md
     "native/shapes/library_shape.py: value._url",  # a URL of Pydantic
     "native/shapes/record_fields.py: field.name",  # a dataclasses.Field, like the next
     "native/shapes/record_fields.py: field.type",

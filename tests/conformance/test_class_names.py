@@ -16,7 +16,7 @@ CLASS = re.compile(r"^(?:cdef )?class ([A-Z]\w*)", re.MULTILINE)
 # The names that are not ours to choose, each with the files that may repeat it.
 EXCEPTIONS = {
     "Command": "zmqcluster/django/management/commands/",  # Django requires this name
-    "Event": "zmqcluster/monitoring/recent_events.py",  # zc.inspect.Event and zc.sys.Event are both released
+    "Event": "zmqcluster/tools/monitoring/recent_events.py",  # zc.inspect.Event and zc.sys.Event are both released
     "Task": "zmqcluster/django/models.py",  # the model's name is in users' permissions and in the admin's URLs
     "Worker": "zmqcluster/demo/partition/",  # three versions of one program
 }

@@ -15,8 +15,8 @@ import yaml
 from dns.asyncresolver import Resolver
 
 from tests.support.discovery.name_server import NameServer, needs_dnsmasq
-from zmqcluster.discovery import dns_lookup
-from zmqcluster.discovery.kubernetes import Kubernetes
+from zmqcluster.network.discovery import dns_lookup
+from zmqcluster.network.discovery.kubernetes import Kubernetes
 from zmqcluster.program.load import parse_path
 from zmqcluster.program.settings import find_settings
 from zmqcluster.runtime.lifecycle.shutdown import SHUTDOWN_S

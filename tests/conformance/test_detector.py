@@ -13,9 +13,9 @@ import pytest
 
 from tests.support.protocols.detectors import Detectors
 from zmqcluster import telemetry
-from zmqcluster.protocol.failure_detector.broadcast_queue import BroadcastQueue, transmits_max
-from zmqcluster.protocol.failure_detector.suspicion import suspicion_timeout_ms
-from zmqcluster.protocol.timing import Timing
+from zmqcluster.network.protocol.failure_detector.broadcast_queue import BroadcastQueue, transmits_max
+from zmqcluster.network.protocol.failure_detector.suspicion import suspicion_timeout_ms
+from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.testing import Conditions, Simulation, checkers
 
 TIMING = Timing.local()

@@ -13,10 +13,10 @@ import pytest
 from tests.support.loops import eventually, on_loop
 from tests.support.transport import transport_network
 from tests.support.transport.transport_network import RecordingDial, RecordingNode, TransportNetwork
-from zmqcluster.transport.interface import GOSSIP_BYTES_MAX, Dial, DialEvent
-from zmqcluster.transport.security.keyring import Keyring
-from zmqcluster.transport.zeromq.cuttable_transport import CutPeer, CuttableTransport
-from zmqcluster.transport.zeromq.sockets import GOSSIP_DOMAIN, ServerSocket
+from zmqcluster.network.transport.interface import GOSSIP_BYTES_MAX, Dial, DialEvent
+from zmqcluster.network.transport.security.keyring import Keyring
+from zmqcluster.network.transport.zeromq.cuttable_transport import CutPeer, CuttableTransport
+from zmqcluster.network.transport.zeromq.sockets import GOSSIP_DOMAIN, ServerSocket
 
 
 @pytest.fixture(params=["tcp-cookie", "tcp-pyzmq-cookie"])

@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.repository.layers import GROUPING_FOLDERS
+
 PACKAGE = Path(__file__).parents[2] / "zmqcluster"
 SOURCE_SUFFIXES = {".py", ".pyx", ".pxi"}
 NAME = r"[\w/]+(?:\.p[xy]\w?|/)"
@@ -39,7 +41,8 @@ def mistakes_of(folder: Path) -> list[str]:
 
 
 FOLDERS = sorted(file.parent for file in PACKAGE.glob("*/**/__init__.py"))
-MAPPED = [folder for folder in FOLDERS if folder.parent == PACKAGE or entries_of(folder)]
+TOPS = [PACKAGE, *(PACKAGE / name for name in GROUPING_FOLDERS)]
+MAPPED = [folder for folder in FOLDERS if folder.parent in TOPS or entries_of(folder)]
 
 
 @pytest.mark.parametrize("folder", MAPPED, ids=lambda folder: folder.relative_to(PACKAGE).as_posix())

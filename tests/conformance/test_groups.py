@@ -17,8 +17,13 @@ from zmqcluster.core import Down, encode
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.exits import Kill, Shutdown
 from zmqcluster.ids import Pid, Ref
+from zmqcluster.network.protocol.replication.replication_messages import (
+    StreamDelta,
+    StreamFetch,
+    StreamHello,
+    StreamSnapshot,
+)
 from zmqcluster.otp.gen_server import GenServer, stop
-from zmqcluster.protocol.replication.replication_messages import StreamDelta, StreamFetch, StreamHello, StreamSnapshot
 from zmqcluster.runtime.process import exit, forever, is_alive, receive, self, send, spawn, spawn_monitor, whereis
 from zmqcluster.testing.simulation import Simulation
 

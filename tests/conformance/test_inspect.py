@@ -15,7 +15,6 @@ from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor
 from zmqcluster.core import decode, encode
 from zmqcluster.errors import ConfigError
-from zmqcluster.monitoring import child_search, inspect, supervision_tree
 from zmqcluster.otp import sys
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.dynamic_supervisor import DynamicSupervisor
@@ -24,6 +23,7 @@ from zmqcluster.otp.registry import Registry
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.process import forever, link, monitor, self, send, set_label, spawn, spawn_link
 from zmqcluster.testing.simulation import Simulation
+from zmqcluster.tools.monitoring import child_search, inspect, supervision_tree
 
 
 class Ledger(GenServer):

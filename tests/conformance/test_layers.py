@@ -21,8 +21,8 @@ from tests.support.repository.layers import (
     module_of,
     sources,
 )
-from zmqcluster.lazy_imports import DURABLE_PACKAGE, is_durable
-from zmqcluster.transport.run_directory import TEMPORARY_DIRECTORY
+from zmqcluster.network.transport.run_directory import TEMPORARY_DIRECTORY
+from zmqcluster.support.lazy_imports import DURABLE_PACKAGE, is_durable
 
 ROOT = Path(__file__).parents[2]
 DOOR_FILE, DOOR_TARGET = DURABLE_DOOR
@@ -103,11 +103,11 @@ PLANTED = {
             {"zmqcluster/bus/values.py": f"def decode():\n    from zmqcluster.{module} import name\n"},
             f"zmqcluster/bus/values.py:2: the Bus imports zmqcluster.{module}, which does not lie below it",
         )
-        for module in ("durable.jobs.record", "monitoring.metrics")
+        for module in ("durable.jobs.record", "tools.monitoring.metrics")
     },
     "the Bus imports the health endpoint at its start": (
-        {"zmqcluster/bus/scope.py": "from zmqcluster.monitoring.health import health_service\n"},
-        "zmqcluster/bus/scope.py:1: the Bus imports zmqcluster.monitoring.health, which does not lie below it",
+        {"zmqcluster/bus/scope.py": "from zmqcluster.tools.monitoring.health import health_service\n"},
+        "zmqcluster/bus/scope.py:1: the Bus imports zmqcluster.tools.monitoring.health, which does not lie below it",
     ),
     "durable workers import the Bus": (
         {"zmqcluster/durable/jobs/host.py": "from zmqcluster.bus.blocking import Bus\n"},
@@ -130,24 +130,24 @@ PLANTED = {
         "zmqcluster/runtime/node.py:1: zmqcluster.integrations.django.lender is imported, not one of DJANGO_DOORS",
     ),
     "a row imports a higher one": (
-        {"zmqcluster/wire/frames.py": "import struct\nfrom zmqcluster.runtime.node import Node\n"},
-        "zmqcluster/wire/frames.py:2: wire imports runtime, a higher row",
+        {"zmqcluster/network/wire/frames.py": "import struct\nfrom zmqcluster.runtime.node import Node\n"},
+        "zmqcluster/network/wire/frames.py:2: wire imports runtime, a higher row",
     ),
     "a higher row by a relative import": (
         {"zmqcluster/otp/task.py": "from ..cluster import registry\n"},
         "zmqcluster/otp/task.py:1: otp imports cluster, a higher row",
     ),
     "a higher row for its types alone": (
-        {"zmqcluster/wire/frames.py": "if TYPE_CHECKING:\n    from zmqcluster.runtime.node import Node\n"},
-        "zmqcluster/wire/frames.py:2: wire imports runtime, a higher row",
+        {"zmqcluster/network/wire/frames.py": "if TYPE_CHECKING:\n    from zmqcluster.runtime.node import Node\n"},
+        "zmqcluster/network/wire/frames.py:2: wire imports runtime, a higher row",
     ),
     "a .pyx cimports a higher row": (
-        {"zmqcluster/_core.pyx": "from zmqcluster.wire.frames cimport KIND\n"},
+        {"zmqcluster/_core.pyx": "from zmqcluster.network.wire.frames cimport KIND\n"},
         "zmqcluster/_core.pyx:1: core imports wire, a higher row",
     ),
     "siblings of a row, folders": (
-        {"zmqcluster/protocol/session/session.py": "from zmqcluster.transport.interface import Dial\n"},
-        "zmqcluster/protocol/session/session.py:1: protocol imports transport, a sibling of its row",
+        {"zmqcluster/network/protocol/session/session.py": "from zmqcluster.network.transport.interface import Dial\n"},
+        "zmqcluster/network/protocol/session/session.py:1: protocol imports transport, a sibling of its row",
     ),
     "siblings of a row, files": (
         {"zmqcluster/exits.py": "from zmqcluster.errors import ClusterError\n"},
@@ -175,16 +175,16 @@ PLANTED = {
     ),
     "zmq outside its module": (
         {"zmqcluster/runtime/node.py": "import zmq.asyncio\n"},
-        "zmqcluster/runtime/node.py:1: zmq is imported outside zmqcluster/transport/zeromq/sockets.py",
+        "zmqcluster/runtime/node.py:1: zmq is imported outside zmqcluster/network/transport/zeromq/sockets.py",
     ),
     "msgpack outside its module": (
-        {"zmqcluster/wire/frames.py": "from msgpack import packb\n"},
-        "zmqcluster/wire/frames.py:1: msgpack is imported outside zmqcluster/wire/msgpack_codec.py",
+        {"zmqcluster/network/wire/frames.py": "from msgpack import packb\n"},
+        "zmqcluster/network/wire/frames.py:1: msgpack is imported outside zmqcluster/network/wire/msgpack_codec.py",
     ),
     **{
         f"a protocol core imports {module}": (
-            {"zmqcluster/protocol/session/session.py": f"import {module}\n"},
-            f"zmqcluster/protocol/session/session.py:1: a protocol core imports {module}",
+            {"zmqcluster/network/protocol/session/session.py": f"import {module}\n"},
+            f"zmqcluster/network/protocol/session/session.py:1: a protocol core imports {module}",
         )
         for module in ("asyncio", "socket", "time", "random")
     },
@@ -248,12 +248,12 @@ def test_rule_bites_on_cycle_between_cython_modules() -> None:
 
 ALLOWED = {
     "the door to durable workers": {DOOR_FILE: f"def durability_of():\n    from {DOOR_TARGET} import define_class\n"},
-    "a lower row": {"zmqcluster/wire/frames.py": "from zmqcluster.protocol.effects import Send\n"},
+    "a lower row": {"zmqcluster/network/wire/frames.py": "from zmqcluster.network.protocol.effects import Send\n"},
     "a module of its folder": {"zmqcluster/otp/task.py": "from zmqcluster.otp.agent import Agent\n"},
-    "zmq at home": {"zmqcluster/transport/zeromq/sockets.py": "import zmq\n"},
-    "msgpack at home": {"zmqcluster/wire/msgpack_codec.py": "import msgpack\n"},
+    "zmq at home": {"zmqcluster/network/transport/zeromq/sockets.py": "import zmq\n"},
+    "msgpack at home": {"zmqcluster/network/wire/msgpack_codec.py": "import msgpack\n"},
     "random for its types in a protocol core": {
-        "zmqcluster/protocol/session/session.py": "if TYPE_CHECKING:\n    from random import Random\n"
+        "zmqcluster/network/protocol/session/session.py": "if TYPE_CHECKING:\n    from random import Random\n"
     },
     "the facade by the demo": {"zmqcluster/demo/node.py": "import zmqcluster as zc\n"},
     "modules of the core": {"zmqcluster/_core.pyx": "from zmqcluster.native.hash_ring cimport HashRing  # owners\n"},

@@ -21,11 +21,11 @@ from zmqcluster.durable.jobs.saved_errors.reader import find_class
 from zmqcluster.durable.limits.limit import _server_class
 from zmqcluster.native.message_types import MESSAGE_TYPES_BY_TAG
 from zmqcluster.native.wire_names import wire_name
+from zmqcluster.network.transport.memory.pipe import Pipe
 from zmqcluster.otp.child_spec import child_spec
 from zmqcluster.otp.server.server_classes import resolve_server
 from zmqcluster.runtime.remote.exported_functions import _exported, exported_function, function_name
 from zmqcluster.testing import SimulatedStore, Simulation
-from zmqcluster.transport.memory.pipe import Pipe
 
 # The servers that the package itself starts on other nodes. A limit has a class of its own, here that of "printers".
 OWN_SERVERS = {

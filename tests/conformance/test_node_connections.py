@@ -18,10 +18,10 @@ from zmqcluster.core import Down, Exit
 from zmqcluster.errors import ClusterError, ConfigError, NoConnectionError, UsageError
 from zmqcluster.exits import NoConnection, NoProcess
 from zmqcluster.ids import Pid
+from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
+from zmqcluster.network.protocol.session import nodedown_reasons
+from zmqcluster.network.protocol.session.handshake import HIDDEN, MESH, WATCH, Terms
 from zmqcluster.otp.gen_server import call, cast
-from zmqcluster.protocol.node_events import NodeDown, NodeUp
-from zmqcluster.protocol.session import nodedown_reasons
-from zmqcluster.protocol.session.handshake import HIDDEN, MESH, WATCH, Terms
 from zmqcluster.runtime.connections.node_monitors import SWEPT_MIN
 from zmqcluster.runtime.current_node import monitor_node, monitor_nodes, nodes
 from zmqcluster.runtime.lifecycle.first_process import start_first_process

@@ -27,7 +27,6 @@ from zmqcluster.errors import (
 )
 from zmqcluster.exits import Crashed, Kill, Killed, NoConnection, NoProcess, Normal, Shutdown
 from zmqcluster.ids import Pid, Ref
-from zmqcluster.monitoring import inspect
 from zmqcluster.otp import sys
 from zmqcluster.otp.gen_server import GenServer, call, cast, reply, stop
 from zmqcluster.otp.requests import Requests, send_request
@@ -51,6 +50,7 @@ from zmqcluster.runtime.process import (
 )
 from zmqcluster.runtime.process import self as this_process
 from zmqcluster.testing.simulation import Simulation
+from zmqcluster.tools.monitoring import inspect
 
 UNREACHABLE = "nobody@10.0.0.99:7100"
 

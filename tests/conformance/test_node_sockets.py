@@ -12,8 +12,8 @@ from tests.support.loops import eventually, on_loop
 from tests.support.nodes.socket_cluster import SocketCluster
 from tests.support.nodes.socket_cluster import cluster as cluster
 from zmqcluster.errors import NameInUse
-from zmqcluster.transport.security.key_derivation import derive_key
-from zmqcluster.transport.zeromq import sockets
+from zmqcluster.network.transport.security.key_derivation import derive_key
+from zmqcluster.network.transport.zeromq import sockets
 
 COOKIE = "a secret of a cluster"
 

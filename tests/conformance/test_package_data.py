@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-PAGES = ("web/shared", "lab/page", "dashboard/page", "django/templates/admin/zmqcluster")
+PAGES = ("tools/web/shared", "tools/lab/page", "tools/dashboard/page", "django/templates/admin/zmqcluster")
 PACKED_BYTES_MAX = 100_000
 FETCH = """
 import re
 from starlette.testclient import TestClient
-from zmqcluster.dashboard.application import dashboard_app
-from zmqcluster.lab.app import lab_app
+from zmqcluster.tools.dashboard.application import dashboard_app
+from zmqcluster.tools.lab.app import lab_app
 for app in dashboard_app(), lab_app({}, 5):
     client = TestClient(app)
     page = client.get("/").raise_for_status().text

@@ -20,10 +20,10 @@ from zmqcluster.core import Exit
 from zmqcluster.errors import AlreadyRegistered
 from zmqcluster.exits import NameConflict
 from zmqcluster.ids import Pid
+from zmqcluster.network.protocol.failure_detector.suspicion import Suspicion
+from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.supervisor import Supervisor
-from zmqcluster.protocol.failure_detector.suspicion import Suspicion
-from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.process import receive, spawn, trap_exits
 from zmqcluster.testing import Conditions, Simulation, checkers, note
 

@@ -11,9 +11,9 @@ from pydantic_ai import Agent
 from pydantic_ai.durable_exec.conformance import DurableEngineSuite, EngineRun
 
 import zmqcluster as zc
-from zmqcluster.commands.readable_jobs import jobs_with_steps
 from zmqcluster.durable.jobs.api import current_steps
 from zmqcluster.pydantic_ai import JobDurability
+from zmqcluster.tools.commands.readable_jobs import jobs_with_steps
 
 
 class Cell(zc.GenServer, durable="engine cells"):

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import zmqcluster as zc
 from docs.site.tables import GENERATED, PAGES, with_current_tables
-from zmqcluster.commands.all_commands import COMMANDS
 from zmqcluster.program.settings import find_settings
 from zmqcluster.runtime.log_escaping import LOGGERS
+from zmqcluster.tools.commands.all_commands import COMMANDS
 
 ROOT = Path(__file__).parents[2]
 SETTINGS = (ROOT / "docs/reference/settings.md").read_text("utf-8")

@@ -18,12 +18,12 @@ from tests.support.nodes.memory_cluster import cluster as cluster
 from zmqcluster import errors
 from zmqcluster.core import encode
 from zmqcluster.native.codec import encode_varint
-from zmqcluster.protocol.session.handshake import Terms, is_too_old
+from zmqcluster.network.protocol.session.handshake import Terms, is_too_old
+from zmqcluster.network.wire import control_messages
+from zmqcluster.network.wire.msgpack_codec import pack, unpack
 from zmqcluster.runtime.connections import session_driver
 from zmqcluster.runtime.node import Node
 from zmqcluster.testing import Simulation
-from zmqcluster.wire import control_messages
-from zmqcluster.wire.msgpack_codec import pack, unpack
 
 WARP = "warp"  # the capability of the later version
 UNKNOWN_KIND = 15  # of a control frame

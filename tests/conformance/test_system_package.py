@@ -1,4 +1,4 @@
-"""Only ``zmqcluster/system`` holds code for particular systems, and each rule bites on a planted line."""
+"""Only ``zmqcluster/support/system`` holds code for particular systems, and each rule bites on a planted line."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 from tests.support.repository.layers import sources
 
 ROOT = Path(__file__).parents[2]
-HOME = "zmqcluster/system/"
+HOME = "zmqcluster/support/system/"
 SYSTEM_MODULES = "os|socket|time|select|selectors|signal|fcntl|errno|mmap|resource"
 SYSTEM_NAMES = [
     r"CLOCK_(MONOTONIC|BOOTTIME|UPTIME)\w*",

@@ -15,7 +15,7 @@ from tests.support.loops import on_loop
 from tests.support.transport.transport_network import KINDS, RecordingNode, TransportNetwork
 from zmqcluster.errors import NameInUse
 from zmqcluster.native.lease_table import ACK_PREFIX_BYTES
-from zmqcluster.transport.interface import DialEvent
+from zmqcluster.network.transport.interface import DialEvent
 
 HEARTBEAT = struct.Struct(">QI")
 FAILED = {DialEvent.AUTH_FAILED, DialEvent.HANDSHAKE_FAILED}

@@ -25,14 +25,14 @@ from tests.support.platforms import needs_loopback_network
 from tests.support.transport.zmtp import ZmtpConnection, greeting
 from zmqcluster.core import decode
 from zmqcluster.errors import ConfigError, DatagramRefused, DecodeError
+from zmqcluster.network.transport.security.auth_mechanisms import Encryption
+from zmqcluster.network.transport.security.datagram_crypto import OVERHEAD_BYTES, DatagramCrypto
+from zmqcluster.network.transport.security.key_derivation import derive_key
+from zmqcluster.network.transport.security.keyring import Keyring
+from zmqcluster.network.transport.security.mutual_auth import Identity, Prover, Verifier
+from zmqcluster.network.transport.zeromq.udp_socket import DATAGRAM_BYTES_MAX, UdpSocket
+from zmqcluster.network.wire.msgpack_codec import unpack
 from zmqcluster.runtime.node import Node
-from zmqcluster.transport.security.auth_mechanisms import Encryption
-from zmqcluster.transport.security.datagram_crypto import OVERHEAD_BYTES, DatagramCrypto
-from zmqcluster.transport.security.key_derivation import derive_key
-from zmqcluster.transport.security.keyring import Keyring
-from zmqcluster.transport.security.mutual_auth import Identity, Prover, Verifier
-from zmqcluster.transport.zeromq.udp_socket import DATAGRAM_BYTES_MAX, UdpSocket
-from zmqcluster.wire.msgpack_codec import unpack
 
 COOKIE = "twenty random letters"
 HOUR_MS = 3_600_000

@@ -31,10 +31,10 @@ from tests.support.native.wire_samples import (
 from zmqcluster.core import decode
 from zmqcluster.errors import DecodeError
 from zmqcluster.native import extension_types
+from zmqcluster.network.wire.control_messages import decode_control
+from zmqcluster.network.wire.frames import Kind, decode_gossip
+from zmqcluster.network.wire.udp_probe import decode_udp_probe, is_authentic
 from zmqcluster.runtime.connections.relay.protocol import packets
-from zmqcluster.wire.control_messages import decode_control
-from zmqcluster.wire.frames import Kind, decode_gossip
-from zmqcluster.wire.udp_probe import decode_udp_probe, is_authentic
 
 ROOT = Path(__file__).parents[2]
 NEW_ON_THE_WIRE = "new on the wire: python -m tests.support.native.wire_samples"

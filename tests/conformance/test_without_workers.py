@@ -6,16 +6,16 @@ import subprocess
 import sys
 
 import zmqcluster
-from zmqcluster.lazy_imports import is_durable
 from zmqcluster.runtime.remote import exported_functions
 from zmqcluster.runtime.remote.without_workers import WITHOUT_WORKERS
 from zmqcluster.stores.index_store import IndexRange
+from zmqcluster.support.lazy_imports import is_durable
 
 ASKED_ONLY_OF_HOSTS = {"zmqcluster.workers:work_if_stopping"}
 
 PROGRAM = """
 import zmqcluster as zc
-from zmqcluster.lazy_imports import uses_durable
+from zmqcluster.support.lazy_imports import uses_durable
 
 RANGE = {index_range}
 ARGUMENTS = {{

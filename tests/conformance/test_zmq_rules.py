@@ -20,11 +20,11 @@ from tests.support.transport.transport_network import COOKIE, TransportNetwork
 from zmqcluster.errors import AlreadyRunning, ConfigError, FrameTooLarge, NameInUse, UsageError
 from zmqcluster.ids import NodeName
 from zmqcluster.native.frame_io import CallableFrameReceiver
+from zmqcluster.network.transport.addresses import FREE_PORT_MAX, FREE_PORT_MIN, tcp_address
+from zmqcluster.network.transport.interface import GOSSIP_BYTES_MAX, DialEvent
+from zmqcluster.network.transport.run_directory import RunDirectories, local_endpoint
+from zmqcluster.network.transport.zeromq import sockets
 from zmqcluster.runtime.connections.network import dial_endpoints
-from zmqcluster.transport.addresses import FREE_PORT_MAX, FREE_PORT_MIN, tcp_address
-from zmqcluster.transport.interface import GOSSIP_BYTES_MAX, DialEvent
-from zmqcluster.transport.run_directory import RunDirectories, local_endpoint
-from zmqcluster.transport.zeromq import sockets
 
 # By which a node reads the frames of others.
 WAYS = pytest.mark.parametrize("options", [{}, {"raw": False}, {"direct_ipc": True}], ids=["libzmq", "pyzmq", "direct"])

@@ -22,7 +22,15 @@ from tests.support.protocols import sessions
 from zmqcluster.bus.values import encode_value
 from zmqcluster.core import encode
 from zmqcluster.ids import Pid, Ref
-from zmqcluster.protocol.session.handshake import Goodbye, GoodbyeAck, Ready, Refused
+from zmqcluster.network.protocol.session.handshake import Goodbye, GoodbyeAck, Ready, Refused
+from zmqcluster.network.transport.security.auth_token import TOKEN_USER, make_token
+from zmqcluster.network.transport.security.datagram_crypto import DatagramCrypto
+from zmqcluster.network.transport.security.key_derivation import derive_key
+from zmqcluster.network.transport.security.keyring import Keyring
+from zmqcluster.network.transport.security.mutual_auth import Prover, Verifier
+from zmqcluster.network.wire.control_messages import encode_control
+from zmqcluster.network.wire.frames import Kind, delta_frame, heartbeat_prefix
+from zmqcluster.network.wire.udp_probe import UdpProbe, encode_udp_probe
 from zmqcluster.runtime.broadcasts.protocol.notices import (
     LISTED,
     Confirmed,
@@ -34,14 +42,6 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
     Listening,
     Total,
 )
-from zmqcluster.transport.security.auth_token import TOKEN_USER, make_token
-from zmqcluster.transport.security.datagram_crypto import DatagramCrypto
-from zmqcluster.transport.security.key_derivation import derive_key
-from zmqcluster.transport.security.keyring import Keyring
-from zmqcluster.transport.security.mutual_auth import Prover, Verifier
-from zmqcluster.wire.control_messages import encode_control
-from zmqcluster.wire.frames import Kind, delta_frame, heartbeat_prefix
-from zmqcluster.wire.udp_probe import UdpProbe, encode_udp_probe
 
 PID, REF = Pid("a@10.0.0.1:7100", 17, 5), Ref("a@10.0.0.1:7100", 17, 9)
 

@@ -19,8 +19,8 @@ from tests.support.kubernetes.control_plane import (
     running_control_plane,
 )
 from tests.support.node_process import ROOT
-from zmqcluster.discovery import kubernetes
-from zmqcluster.discovery.kubernetes import Kubernetes
+from zmqcluster.network.discovery import kubernetes
+from zmqcluster.network.discovery.kubernetes import Kubernetes
 
 pytestmark = [pytest.mark.kubernetes, pytest.mark.timeout(600)]
 

@@ -8,8 +8,8 @@ import zmqcluster as zc
 from tests.life_events.life import HOSTS, TIMING
 from zmqcluster.durable.jobs import steps
 from zmqcluster.durable.limits.settings import key_of_limit
-from zmqcluster.monitoring.open_work.saved_holder import read_reservations
 from zmqcluster.testing import SimulatedStore, Simulation
+from zmqcluster.tools.monitoring.open_work.saved_holder import read_reservations
 
 KIND = "ordered updates"
 

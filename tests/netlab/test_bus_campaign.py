@@ -43,7 +43,7 @@ from tests.support.cookie import COOKIE
 from tests.support.netlab import Lab
 from tests.support.node_process import ROOT
 from tests.support.releases import NEW, OLD, needs_release
-from zmqcluster.constants import BUFFER_BYTES_MAX
+from zmqcluster.support.constants import BUFFER_BYTES_MAX
 
 pytestmark = needs_release
 

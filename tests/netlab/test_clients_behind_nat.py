@@ -22,7 +22,7 @@ from tests.support.cookie import COOKIE
 from tests.support.forked_program import ROOT
 from tests.support.netlab.nat import FRAME_PORTS, GOSSIP_PORTS, NODES_ADDRESS, Nat, masquerading
 from tests.support.node_process import WITHIN_S
-from zmqcluster.constants import BUFFER_BYTES_MAX, WINDOW_BYTES_MAX
+from zmqcluster.support.constants import BUFFER_BYTES_MAX, WINDOW_BYTES_MAX
 
 A, B = (f"{letter}@{NODES_ADDRESS}:{port}" for letter, port in zip("ab", FRAME_PORTS, strict=True))
 CONTAINER = ("unshare", "--pid", "--fork", "--mount-proc")

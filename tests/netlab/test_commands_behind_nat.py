@@ -14,7 +14,7 @@ from tests.support.netlab.nat import FRAME_PORTS, NODES_ADDRESS, Nat, masqueradi
 from tests.support.releases import OLD, needs_release
 from tests.support.transport.open_ports import open_ports
 from tests.unit.stores.test_sqlite_files import OLD_TABLES
-from zmqcluster.commands.doctor import EXIT_CODES
+from zmqcluster.tools.commands.doctor import EXIT_CODES
 
 A, B = (f"{name}@{NODES_ADDRESS}:{port}" for name, port in zip("ab", FRAME_PORTS, strict=True))
 WEB, NODES = ((*Nat().prefix(host), sys.executable) for host in ("web", "nodes"))

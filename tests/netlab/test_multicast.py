@@ -17,7 +17,7 @@ from tests.support.cookie import COOKIE
 from tests.support.netlab import Host, Lab
 from tests.support.netlab.namespaces import enter_host, inside
 from tests.support.node_process import ROOT, NodeProcess
-from zmqcluster.discovery.multicast import DATAGRAM_BYTES_MAX, GROUP, PORT, SILENT_INTERVALS
+from zmqcluster.network.discovery.multicast import DATAGRAM_BYTES_MAX, GROUP, PORT, SILENT_INTERVALS
 
 GROUP_V6 = "ff15::7a6d"
 INTERVAL_S = 0.1

@@ -17,7 +17,7 @@ PROGRAM = """
 import asyncio, sys, time
 from zmqcluster.native.frame_io import CallableFrameReceiver
 from zmqcluster.ids import NodeName
-from zmqcluster.transport.zeromq.transport import ZmqTransport
+from zmqcluster.network.transport.zeromq.transport import ZmqTransport
 
 class IgnoringHandler:
     frame_receiver = CallableFrameReceiver(lambda source, frame: None)

@@ -46,8 +46,8 @@ from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
 from zmqcluster.cluster.supervisor.protocol.update_sender import UpdateSender
 from zmqcluster.exits import Crashed
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.effects import Effect, Emit, ReplicaJoined, Respond
-from zmqcluster.protocol.restart_policy import PAUSE_MS_MAX
+from zmqcluster.network.protocol.effects import Effect, Emit, ReplicaJoined, Respond
+from zmqcluster.network.protocol.restart_policy import PAUSE_MS_MAX
 
 REPORTS = (ReplicaJoined, ChildFailed, ChildrenGiven, ChildrenTaken, LifeEnded)  # events that start or end no process
 NODES = ("a@h", "b@h", "c@h", "d@h")

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from tests.support.protocols.core_network import CoreNetwork
 from zmqcluster.core import decode, encode
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.effects import Effect, Respond
+from zmqcluster.network.protocol.effects import Effect, Respond
 from zmqcluster.stores.copies.protocol import copy_transfer
 from zmqcluster.stores.copies.protocol import rows as copy_rows
 from zmqcluster.stores.copies.protocol.replicated_copies import ReplicatedCopies

@@ -15,8 +15,8 @@ from zmqcluster.cluster.groups.protocol.group_monitors import Joined, Left
 from zmqcluster.cluster.groups.protocol.memberships import Memberships
 from zmqcluster.cluster.groups.protocol.presences import PresenceDiff, Presences, Tracked
 from zmqcluster.ids import Ref
-from zmqcluster.protocol.effects import Effect
-from zmqcluster.protocol.replication.stream_copy import StreamCopy
+from zmqcluster.network.protocol.effects import Effect
+from zmqcluster.network.protocol.replication.stream_copy import StreamCopy
 
 GROUPS = ("g", "h", 1, 1.0, ("m", True))
 STEPS = ("join", "join", "join", "leave", *FAULTS)

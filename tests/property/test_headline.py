@@ -16,10 +16,10 @@ from typing import NamedTuple
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.dashboard.watch import ClusterWatch
-from zmqcluster.monitoring import inspect
-from zmqcluster.monitoring.open_work import survey, waiting_mail
 from zmqcluster.testing import SimulatedStore, Simulation
+from zmqcluster.tools.dashboard.watch import ClusterWatch
+from zmqcluster.tools.monitoring import inspect
+from zmqcluster.tools.monitoring.open_work import survey, waiting_mail
 
 KIND = "headline orders"
 SOON_S, MONTH_S = 20, 30 * 86_400

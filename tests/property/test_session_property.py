@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 
 from tests.support.protocols.session_network import SessionNetwork
 from tests.support.protocols.sessions import SETUP_MS, VERIFY_MS
-from zmqcluster.protocol.session.handshake import Hello
-from zmqcluster.protocol.session.session import TABLE, Session, State
-from zmqcluster.protocol.session.session_events import Action
+from zmqcluster.network.protocol.session.handshake import Hello
+from zmqcluster.network.protocol.session.session import TABLE, Session, State
+from zmqcluster.network.protocol.session.session_events import Action
 
 SIDES = st.integers(0, 1)
 NUMBERS = st.integers(0, 5)

@@ -21,12 +21,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from zmqcluster.commands.index_values import readings_of
 from zmqcluster.durable.indexes.keys import TYPE_NAMES, encode_value, first_value
-from zmqcluster.monitoring.readable_state import readable_value, shown
-from zmqcluster.monitoring.typed_arguments import typed_arguments
 from zmqcluster.native.codec import encode_noted
 from zmqcluster.native.declarations import declare
+from zmqcluster.tools.commands.index_values import readings_of
+from zmqcluster.tools.monitoring.readable_state import readable_value, shown
+from zmqcluster.tools.monitoring.typed_arguments import typed_arguments
 
 
 class Size(Enum):

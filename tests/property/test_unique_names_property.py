@@ -14,11 +14,11 @@ from tests.support.protocols.map_model import FAULTS, NODES, PLANTED_BUGS, MapMo
 from zmqcluster.cluster.registry.protocol.unique_names import Conflict, UniqueNames, precedence
 from zmqcluster.errors import AlreadyRegistered
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.effects import Broadcast
-from zmqcluster.protocol.replication.change_stream import ChangeStream
-from zmqcluster.protocol.replication.entries import PID, VALUE, Entry
-from zmqcluster.protocol.replication.keys import Key
-from zmqcluster.protocol.replication.replication_messages import StreamDelta, StreamSnapshot
+from zmqcluster.network.protocol.effects import Broadcast
+from zmqcluster.network.protocol.replication.change_stream import ChangeStream
+from zmqcluster.network.protocol.replication.entries import PID, VALUE, Entry
+from zmqcluster.network.protocol.replication.keys import Key
+from zmqcluster.network.protocol.replication.replication_messages import StreamDelta, StreamSnapshot
 
 KEYS = ("k", "l", 1, 1.0, ("m", True))
 

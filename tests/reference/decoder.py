@@ -8,7 +8,6 @@ from functools import partial
 from typing import Any
 
 from tests.reference.encoder import encode
-from zmqcluster.constants import DEPTH_MAX
 from zmqcluster.errors import DecodeError
 from zmqcluster.native.declarations import find_by_tag, unknown_tag
 from zmqcluster.native.extension_types import (
@@ -28,6 +27,7 @@ from zmqcluster.native.extension_types import (
 from zmqcluster.native.ids import Pid, Ref
 from zmqcluster.native.message_types import MessageType
 from zmqcluster.native.notes import ESSENTIAL, Undecoded, with_zone
+from zmqcluster.support.constants import DEPTH_MAX
 
 __all__ = ["decode", "decode_varint"]
 

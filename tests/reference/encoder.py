@@ -6,7 +6,6 @@ import struct
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from zmqcluster.constants import DEPTH_MAX, MESSAGE_BYTES_MAX
 from zmqcluster.errors import EncodeError, FrameTooLarge
 from zmqcluster.native.declarations import find_by_class
 from zmqcluster.native.encode_errors import describe_problem, path_to_problem
@@ -28,6 +27,7 @@ from zmqcluster.native.ids import Pid, Ref
 from zmqcluster.native.message_types import MESSAGE_TYPES, STR_TYPES, MessageType
 from zmqcluster.native.newer_types import check_newer_type
 from zmqcluster.native.notes import DETAIL, ESSENTIAL, LAYOUT, Undecoded, zone_note
+from zmqcluster.support.constants import DEPTH_MAX, MESSAGE_BYTES_MAX
 
 __all__ = ["encode", "encode_noted", "encode_varint"]
 

@@ -32,7 +32,7 @@ def preload(*modules: str) -> None:
     context.set_forkserver_preload(preloaded)
 
 
-preload("pytest", "tests.support.node_process", "zmqcluster.__main__", "zmqcluster.commands.all_commands")
+preload("pytest", "tests.support.node_process", "zmqcluster.__main__", "zmqcluster.tools.commands.all_commands")
 
 
 class ForkedProgram:

@@ -33,14 +33,14 @@ import zmqcluster as zc
 from tests.support.cookie import COOKIE
 from tests.support.forked_program import ROOT, ForkedProgram
 from tests.support.nodes.message_stream import StreamReceiver, send_stream
-from zmqcluster.discovery.local import Local
-from zmqcluster.discovery.static import Static
 from zmqcluster.errors import ClusterError, NotInProcess
-from zmqcluster.monitoring import inspect
-from zmqcluster.protocol.node_events import NodeDown, NodeUp
-from zmqcluster.protocol.timing import Timing
+from zmqcluster.network.discovery.local import Local
+from zmqcluster.network.discovery.static import Static
+from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
+from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.process import receive, send
+from zmqcluster.tools.monitoring import inspect
 
 files: list[IO[str]] = []  # opened by ``exhaust_descriptors``
 stream_end = asyncio.Event()

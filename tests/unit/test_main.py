@@ -12,7 +12,7 @@ import pytest
 
 import zmqcluster
 from zmqcluster.__main__ import main, run_dir_of
-from zmqcluster.transport import addresses
+from zmqcluster.network.transport import addresses
 
 PROJECT = Path(__file__).parents[2] / "pyproject.toml"
 

@@ -14,8 +14,8 @@ from typing import Any, NoReturn, TypeVar
 
 from zmqcluster.core import BaseAwaitChecks
 from zmqcluster.errors import UsageError
-from zmqcluster.private_names import PYTHON, private_attribute
 from zmqcluster.runtime.introspection import is_awaited, is_dropped_or_tested
+from zmqcluster.support.private_names import PYTHON, private_attribute
 
 __all__ = ["AWAIT_CHECKS", "Done", "MustAwait", "mark_async", "refuse_await", "require_await"]
 

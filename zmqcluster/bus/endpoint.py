@@ -15,8 +15,8 @@ from zmqcluster.bus.scope import bus_scope_of
 from zmqcluster.bus.subscriptions.open_subscriptions import OpenSubscriptions, start_on_node
 from zmqcluster.core import Delivery, current_scheduler
 from zmqcluster.errors import UsageError
+from zmqcluster.network.node_identity import program_name
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, SHUTDOWN_S
-from zmqcluster.runtime.node_identity import program_name
 
 if TYPE_CHECKING:
     from zmqcluster.bus.handlers.handler import Handlers

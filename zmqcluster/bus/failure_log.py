@@ -13,7 +13,7 @@ from collections.abc import Hashable
 from contextlib import suppress
 
 from zmqcluster.errors import RemoteError
-from zmqcluster.node_log import RateLimit
+from zmqcluster.support.node_log import RateLimit
 
 __all__ = ["FailureLimit", "FailureLog"]
 
@@ -85,7 +85,7 @@ class FailureLog(FailureLimit):
         line = last_frame.partition("\n")[0] if has_frames else ""
         if not self.allows((failure.kind, line)):
             return
-        from zmqcluster.secret_text import masked_text  # slow to import
+        from zmqcluster.support.secret_text import masked_text  # slow to import
 
         summary = (self._name, failure.kind, masked_text(failure.text))
         if has_frames:

@@ -15,8 +15,8 @@ from concurrent.futures import Future, wait
 from math import inf
 
 from zmqcluster.core import TaskWaiter
-from zmqcluster.daemon_threads import DaemonThreads
 from zmqcluster.errors import UsageError
+from zmqcluster.support.daemon_threads import DaemonThreads
 
 __all__ = ["HANDLERS", "REQUESTS", "SERVERS", "STREAMS", "SUBSCRIBERS", "SUBSCRIPTIONS", "LateImport"]
 

@@ -10,8 +10,8 @@ import logging
 import sys
 from types import FrameType
 
-from zmqcluster.frozen import frozen
 from zmqcluster.runtime.introspection import variable_in
+from zmqcluster.support.frozen import frozen
 
 __all__ = ["LogCall", "current_log_call"]
 

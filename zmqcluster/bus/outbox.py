@@ -7,9 +7,9 @@ import time
 from concurrent.futures import Future
 
 from zmqcluster.core import BaseOutbox, Scheduler
-from zmqcluster.node_log import RateLimit
 from zmqcluster.program.host.futures import SharedFuture, settle
 from zmqcluster.runtime.overload import report_overload
+from zmqcluster.support.node_log import RateLimit
 
 __all__ = ["OUTBOX_BYTES_MAX", "OUTBOX_MAX", "Outbox", "Unsent"]
 

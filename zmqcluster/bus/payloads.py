@@ -8,7 +8,7 @@ from typing import Any
 from zmqcluster.core import BaseDecoder, allocate_slot
 from zmqcluster.errors import DecodeError
 from zmqcluster.native.long_payload import Payload
-from zmqcluster.transport.shared_memory.sharing import PROCESS
+from zmqcluster.network.transport.shared_memory.sharing import PROCESS
 from zmqcluster.values.plain import Encoded, plain_by_parts, unknown_record
 
 __all__ = ["PlainDecoder", "allocate_shared"]

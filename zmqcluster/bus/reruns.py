@@ -13,8 +13,8 @@ from types import CodeType, FrameType, FunctionType
 from typing import Protocol, Self
 
 from zmqcluster.core import current_scheduler
-from zmqcluster.frozen import frozen
-from zmqcluster.node_local import NodeKey
+from zmqcluster.support.frozen import frozen
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["Origin", "origin_of", "replace_earlier"]
 

@@ -45,7 +45,7 @@ def bus_scope_of(scheduler: Scheduler, scope: str) -> BusScope:
 
 
 class BusScope:
-    """monitoring/traffic reads its attributes, in any thread."""
+    """tools/monitoring/traffic reads its attributes, in any thread."""
 
     def __init__(self, scheduler: Scheduler, name: str) -> None:
         self.topics = topics_of(scheduler, name)

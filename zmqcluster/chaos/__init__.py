@@ -1,13 +1,5 @@
-"""The chaos run of ``python -m zmqcluster chaos``: real nodes under load, with one fault after the other.
+"""The programs that the command ``chaos`` tests unless it is given another. The run itself is in tools/chaos/.
 
-    campaign.py      the run, in the parent process
-    faults.py        draws the faults from a seed
-    flood.py         the fault in which all nodes overload one server
-    checks.py        what must hold after each fault
-    node_process.py  the OS process of a node, as the parent controls it
-
-    node_program.py  what runs in that process
-    snapshot.py      the state of one node, for the checks
-    counters.py      the default program under test
-    accounts.py      the program under test with shards
+    counters.py  the default program, and the ``Journal`` that the load of a user's program imports
+    accounts.py  the program with shards
 """

@@ -17,13 +17,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Literal
 
-from zmqcluster.daemon_threads import in_own_thread
 from zmqcluster.errors import UsageError
+from zmqcluster.network.transport.security.key_derivation import derive_key
+from zmqcluster.network.transport.security.keyring import Keyring
 from zmqcluster.otp import erpc
 from zmqcluster.runtime.current_node import node, nodes
 from zmqcluster.runtime.remote.exported_functions import remote
-from zmqcluster.transport.security.key_derivation import derive_key
-from zmqcluster.transport.security.keyring import Keyring
+from zmqcluster.support.daemon_threads import in_own_thread
 
 __all__ = ["KeyringReport", "add", "ids", "remove", "use"]
 

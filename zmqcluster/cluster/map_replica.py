@@ -21,25 +21,25 @@ from zmqcluster.cluster.replica_readers import ReplicaReaders
 from zmqcluster.core import Down, LocalMessage, at_end, current_scheduler, message
 from zmqcluster.errors import ClusterError
 from zmqcluster.exits import is_expected
-from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
-from zmqcluster.node_log import RateLimit
-from zmqcluster.protocol.effects import Effect, ReplicaJoined
-from zmqcluster.protocol.replication.entries import PID, Entry
-from zmqcluster.protocol.replication.keys import Key
-from zmqcluster.protocol.replication.reader_window import SLOW_BYTES
-from zmqcluster.protocol.replication.replicated_map import ReplicatedMap
-from zmqcluster.protocol.replication.replication_messages import (
+from zmqcluster.network.protocol.effects import Effect, ReplicaJoined
+from zmqcluster.network.protocol.replication.entries import PID, Entry
+from zmqcluster.network.protocol.replication.keys import Key
+from zmqcluster.network.protocol.replication.reader_window import SLOW_BYTES
+from zmqcluster.network.protocol.replication.replicated_map import ReplicatedMap
+from zmqcluster.network.protocol.replication.replication_messages import (
     ReadMarkReached,
     StreamDelta,
     StreamFetch,
     StreamSnapshot,
 )
-from zmqcluster.protocol.replication.undecoded_entries import EntryUndecoded
+from zmqcluster.network.protocol.replication.undecoded_entries import EntryUndecoded
 from zmqcluster.runtime.barrier import CATCH_UPS
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.process import monitor, send, trap_exits
-from zmqcluster.shown_text import printable
+from zmqcluster.support.frozen import frozen
+from zmqcluster.support.node_log import RateLimit
+from zmqcluster.support.shown_text import printable
 
 __all__ = ["CatchUp", "MapReplica", "pause_writer", "stale_names"]
 

@@ -21,18 +21,18 @@ from typing import Any, ClassVar, Protocol, TypeVar
 from zmqcluster.core import Scheduler, at_end, current_scheduler, message, never_pause, parent
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import FrameTooLarge, UsageError
-from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
-from zmqcluster.node_local import NodeKey, ScopedKeys
+from zmqcluster.network.protocol.core_driver import CoreDriver, Tick
+from zmqcluster.network.protocol.effects import Core, Effect
+from zmqcluster.network.protocol.node_events import Gossip, NodeDown, NodeUp
+from zmqcluster.network.protocol.replication.digest_schedule import DigestSchedule
 from zmqcluster.otp.server.system_server import SystemServer
-from zmqcluster.protocol.core_driver import CoreDriver, Tick
-from zmqcluster.protocol.effects import Core, Effect
-from zmqcluster.protocol.node_events import Gossip, NodeDown, NodeUp
-from zmqcluster.protocol.replication.digest_schedule import DigestSchedule
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import FAILURE
 from zmqcluster.runtime.process import send, send_after
-from zmqcluster.system.clocks import host_suspended_s, real_monotonic_s
+from zmqcluster.support.frozen import frozen
+from zmqcluster.support.node_local import NodeKey, ScopedKeys
+from zmqcluster.support.system.clocks import host_suspended_s, real_monotonic_s
 
 __all__ = [
     "SUCCESSOR_S",

@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.node_local import ScopedKeys
-from zmqcluster.wire.frames import TOPIC_BYTES_MAX
+from zmqcluster.network.wire.frames import TOPIC_BYTES_MAX
+from zmqcluster.support.node_local import ScopedKeys
 
 if TYPE_CHECKING:
     from zmqcluster.cluster.groups.protocol.memberships import Memberships

@@ -7,9 +7,9 @@ from collections.abc import Callable
 from typing import Any
 
 from zmqcluster.core import message_bytes
-from zmqcluster.protocol.patience import Patience
-from zmqcluster.protocol.replication.reader_window import LIMITS, ReaderWindow
-from zmqcluster.protocol.replication.replication_messages import ReadMarkReached, StreamDelta, StreamSnapshot
+from zmqcluster.network.protocol.patience import Patience
+from zmqcluster.network.protocol.replication.reader_window import LIMITS, ReaderWindow
+from zmqcluster.network.protocol.replication.replication_messages import ReadMarkReached, StreamDelta, StreamSnapshot
 
 __all__ = ["ReplicaReaders"]
 

@@ -15,7 +15,7 @@ from zmqcluster.demo.page import show_dashboard
 from zmqcluster.demo.reader import BadRow, UnreadableFile, read
 from zmqcluster.demo.report import Progress, fund_table, fund_totals, miscounted, table, total_table, totals
 from zmqcluster.demo.run import DemoRun
-from zmqcluster.shown_text import printable
+from zmqcluster.support.shown_text import printable
 
 SAMPLE = Path(__file__).with_name("donations.csv")
 BAD_ROWS_SHOWN = 10

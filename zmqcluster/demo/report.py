@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from zmqcluster.demo.finance import Donation
 from zmqcluster.demo.run import DemoRun
-from zmqcluster.shown_text import printable
+from zmqcluster.support.shown_text import printable
 
 BAR_COUNT = 40
 FUNDS_SHOWN = 12

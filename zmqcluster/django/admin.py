@@ -31,7 +31,7 @@ from zmqcluster.django.models import Task
 from zmqcluster.django.records import ID
 from zmqcluster.errors import ClusterError, IndexNotReady
 from zmqcluster.runtime.current_node import node
-from zmqcluster.shown_text import printable, printable_lines
+from zmqcluster.support.shown_text import printable, printable_lines
 
 __all__ = ["Task", "TaskAdmin"]
 

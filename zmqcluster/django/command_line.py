@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 
-from zmqcluster.own_command import set_python_arguments
+from zmqcluster.support.own_command import set_python_arguments
 
 __all__ = ["split_django_options", "suggest_manage_py"]
 

@@ -52,7 +52,7 @@ from zmqcluster.native.newer_types import check_newer_type
 from zmqcluster.native.notes import with_zone, zone_note
 from zmqcluster.native.shapes import model_shape
 from zmqcluster.native.shapes.numpy_dtypes import describe_dtype, plain_dtype
-from zmqcluster.constants import BUFFER_BYTES_MAX, DEPTH_MAX, LONG_ENVELOPE_BYTES, MESSAGE_BYTES_MAX
+from zmqcluster.support.constants import BUFFER_BYTES_MAX, DEPTH_MAX, LONG_ENVELOPE_BYTES, MESSAGE_BYTES_MAX
 from zmqcluster.errors import DecodeError, EncodeError, FrameTooLarge
 
 __all__ = [

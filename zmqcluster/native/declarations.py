@@ -25,7 +25,6 @@ from itertools import chain
 from typing import Any, TypeVar
 
 from zmqcluster.errors import EncodeError
-from zmqcluster.lazy_imports import import_all, import_common
 from zmqcluster.native.annotations import Scope, local_names
 from zmqcluster.native.declared_classes import DeclaredClasses, class_in
 from zmqcluster.native.extension_types import TO_PAYLOAD
@@ -43,6 +42,7 @@ from zmqcluster.native.notes import warn_once
 from zmqcluster.native.shapes.library_shape import LibraryShape
 from zmqcluster.native.shapes.numpy_shapes import NUMPY_PREFIX
 from zmqcluster.native.wire_names import imported_module, wire_name
+from zmqcluster.support.lazy_imports import import_all, import_common
 
 __all__ = [
     "COPIES_BY_TAG",

@@ -1,6 +1,6 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, initializedcheck=False
 # cython: cdivision=True
-"""Effects of protocol cores: see protocol/effects.py.
+"""Effects of protocol cores: see network/protocol/effects.py.
 
 Compiled, because a core makes some for each message, and a dataclass takes five times as long to make.
 """

@@ -18,7 +18,7 @@ from libc.errno cimport EAGAIN, EHOSTUNREACH, EINTR
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy
 
-from zmqcluster.constants import PART_BYTES_MAX
+from zmqcluster.support.constants import PART_BYTES_MAX
 
 cdef extern from "dlfcn.h" nogil:
     void* dlopen(const char*, int)

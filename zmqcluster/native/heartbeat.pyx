@@ -47,7 +47,7 @@ from zmqcluster.native.lease_table cimport (
     unlock,
     unlock_acks,
 )
-from zmqcluster.system.c_library cimport LEASE_CLOCK, MONOTONIC_CLOCK, create_thread, pthread_t
+from zmqcluster.support.system.c_library cimport LEASE_CLOCK, MONOTONIC_CLOCK, create_thread, pthread_t
 
 from zmqcluster.errors import AlreadyRunning
 

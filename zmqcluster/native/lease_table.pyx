@@ -30,7 +30,7 @@ cdef extern from "pthread.h" nogil:
     int pthread_mutex_unlock(pthread_mutex_t*)
 
 cdef enum:
-    ACK_BYTES = 17  # what the acks of a voter begin with: see wire/frames.py
+    ACK_BYTES = 17  # what the acks of a voter begin with: see network/wire/frames.py
     NUMBER_BYTES = 8  # of the heartbeat, which follows
     HEARTBEATS_MAX = 64
     VOTERS_MAX = 64  # the bits of a set

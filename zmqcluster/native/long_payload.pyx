@@ -1,8 +1,8 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, initializedcheck=False
 """``LongPayload``: encoded bytes that are passed on without a copy, and the shared memory in which they may lie.
 
-transport/shared_memory decides what a segment holds. A forked child inherits no mapping and releases no lock, so it
-can neither read nor change what its parent shares.
+network/transport/shared_memory decides what a segment holds. A forked child inherits no mapping and releases no lock,
+so it can neither read nor change what its parent shares.
 """
 cimport cython
 from cpython.buffer cimport PyBuffer_FillInfo
@@ -13,8 +13,8 @@ from posix.mman cimport MAP_FAILED, MAP_SHARED, PROT_NONE, PROT_READ, PROT_WRITE
 from posix.mman cimport madvise, mmap, mprotect, munlock, munmap
 from posix.unistd cimport close, getpid
 
-from zmqcluster.system.c_library cimport F_RDLCK, F_UNLCK, F_WRLCK, fallocate, lock_range
-from zmqcluster.system.c_library cimport MADV_DONTDUMP, MADV_DONTFORK, MADV_POPULATE_WRITE, MADV_REMOVE
+from zmqcluster.support.system.c_library cimport F_RDLCK, F_UNLCK, F_WRLCK, fallocate, lock_range
+from zmqcluster.support.system.c_library cimport MADV_DONTDUMP, MADV_DONTFORK, MADV_POPULATE_WRITE, MADV_REMOVE
 
 from zmqcluster.errors import UsageError
 

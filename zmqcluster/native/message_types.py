@@ -15,7 +15,6 @@ from typing import Any, TypeVar, overload
 
 from zmqcluster import exits
 from zmqcluster.errors import ConfigError
-from zmqcluster.frozen import frozen, has_deferred_init
 from zmqcluster.native.annotations import Scope, local_names, signature
 from zmqcluster.native.extension_types import TO_PAYLOAD
 from zmqcluster.native.json_number import NUMBER_SHAPE, NUMBER_TAG, Number
@@ -29,6 +28,7 @@ from zmqcluster.native.shapes.record_shapes import record_shape
 from zmqcluster.native.shapes.shape import FieldError, Shape
 from zmqcluster.native.shapes.tuple_shape import TupleShape
 from zmqcluster.native.wire_names import wire_name
+from zmqcluster.support.frozen import frozen, has_deferred_init
 
 __all__ = [
     "MessageType",

@@ -20,7 +20,7 @@ from functools import lru_cache
 from typing import Final
 
 from zmqcluster.errors import DecodeError
-from zmqcluster.frozen import frozen
+from zmqcluster.support.frozen import frozen
 
 __all__ = ["DETAIL", "ESSENTIAL", "LAYOUT", "Undecoded", "warn_once", "with_zone", "zone_note"]
 

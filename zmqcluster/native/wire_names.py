@@ -18,6 +18,7 @@ RELEASED_PATHS = {
     "zmqcluster.durable.workers.call": "zmqcluster.cluster.workers.job_calls",
     "zmqcluster.durable.workers.shards.shard": "zmqcluster.cluster.workers.shards.shard",
     "zmqcluster.durable.workers.starter": "zmqcluster.cluster.workers.via",
+    "zmqcluster.network.etcd.transactions": "zmqcluster.etcd.transactions",
 }
 
 

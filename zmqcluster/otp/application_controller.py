@@ -19,7 +19,6 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.errors import AlreadyStarted, ClusterError, NotRegistered, ProcessExit, Refusal, StartFailed
 from zmqcluster.exits import Normal, Shutdown, is_expected
 from zmqcluster.ids import Pid
-from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.backoff import Backoff
 from zmqcluster.otp.child_spec import Child, ChildSpec, Restart
 from zmqcluster.otp.gen_server import call
@@ -32,6 +31,7 @@ from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.lifecycle.first_process import end_last, first_pid
 from zmqcluster.runtime.process import exit, trap_exits
 from zmqcluster.runtime.scheduler_hooks import reason_of
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["Applications", "StartApplications", "running_applications"]
 

@@ -18,13 +18,13 @@ from typing import Any, Literal, Protocol, get_args, runtime_checkable
 from zmqcluster.core import message
 from zmqcluster.errors import ConfigError
 from zmqcluster.exits import is_expected
-from zmqcluster.frozen import frozen
 from zmqcluster.ids import is_name
 from zmqcluster.native.message_types import register_stand_in
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.server.server_classes import resolve_server
 from zmqcluster.runtime.process import Via, is_duration
+from zmqcluster.support.frozen import frozen
 
 __all__ = ["Child", "ChildSpec", "RemoteChildSpec", "Restart", "child_spec", "child_specs", "is_restarted"]
 

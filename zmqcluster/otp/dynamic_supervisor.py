@@ -31,6 +31,8 @@ from zmqcluster.errors import (
 )
 from zmqcluster.exits import Shutdown, is_expected
 from zmqcluster.ids import Pid
+from zmqcluster.network.protocol import restart_policy
+from zmqcluster.network.protocol.restart_policy import GAVE_UP
 from zmqcluster.otp.backoff import Backoff, check_backoff
 from zmqcluster.otp.child_spec import Child, ChildSpec, RemoteChildSpec, child_spec, is_restarted
 from zmqcluster.otp.gen_server import call, cast
@@ -40,8 +42,6 @@ from zmqcluster.otp.supervision.restart_intensity import RestartIntensity
 from zmqcluster.otp.supervision.start_child import NotStarted, Started, start_child_nowait
 from zmqcluster.otp.supervision.start_requests import StartChildren, StartingChild, StartRequest, StartResult
 from zmqcluster.otp.supervision.stop_child import STEP_CHILDREN_MAX, stop_child, stop_children
-from zmqcluster.protocol import restart_policy
-from zmqcluster.protocol.restart_policy import GAVE_UP
 from zmqcluster.runtime.fairness import let_others_run
 from zmqcluster.runtime.process import TimerFired, now_s, trap_exits
 

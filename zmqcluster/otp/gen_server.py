@@ -23,7 +23,6 @@ import logging
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, Self
 
-from zmqcluster.constants import KEEP_FAILED_JOBS_S
 from zmqcluster.core import Addressed, Behaviour, Call, call, caller, cast, check_reason, current_scheduler, new_handle
 from zmqcluster.errors import ConfigError, NotRegistered, Refusal, ServerExited, UsageError
 from zmqcluster.exits import Normal
@@ -46,6 +45,7 @@ from zmqcluster.otp.server.server_classes import (
 from zmqcluster.otp.server.start import start_server, start_server_on
 from zmqcluster.runtime.process import Destination, Via
 from zmqcluster.runtime.remote.callers import Caller
+from zmqcluster.support.constants import KEEP_FAILED_JOBS_S
 
 __all__ = ["GenServer", "call", "caller", "cast", "reply", "stop"]
 

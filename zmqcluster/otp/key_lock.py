@@ -17,7 +17,7 @@ from zmqcluster.core import Call, current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import NotInProcess, UsageError
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.replication.keys import Key
+from zmqcluster.network.protocol.replication.keys import Key
 from zmqcluster.runtime.fairness import let_others_run
 
 __all__ = ["KeyLock", "LockScope"]

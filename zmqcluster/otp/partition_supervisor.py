@@ -18,14 +18,14 @@ from typing import Any
 from zmqcluster.core import Stop, current_scheduler, hash64
 from zmqcluster.errors import AlreadyRegistered, ConfigError, Refusal, UsageError
 from zmqcluster.ids import Pid
-from zmqcluster.node_local import ScopedKeys
+from zmqcluster.network.protocol.replication.keys import encode_key
 from zmqcluster.otp.backoff import Backoff
 from zmqcluster.otp.child_spec import Child, ChildSpec, child_spec
 from zmqcluster.otp.gen_server import call
 from zmqcluster.otp.server.start import start_server
 from zmqcluster.otp.supervision.child_table import ChildInfo, Strategy
 from zmqcluster.otp.supervisor import Supervisor
-from zmqcluster.protocol.replication.keys import encode_key
+from zmqcluster.support.node_local import ScopedKeys
 
 __all__ = ["PartitionSupervisor", "PartitionTree", "PartitionVia"]
 

@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, get_args
 
 from zmqcluster import core
 from zmqcluster.errors import AlreadyRegistered, ConfigError, NoMeta, NotHeld, UsageError
-from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
+from zmqcluster.network.protocol.replication.keys import Key, decode_key, encode_key
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.key_lock import LockScope
 from zmqcluster.otp.registry_table import (
@@ -41,8 +41,8 @@ from zmqcluster.otp.registry_table import (
 from zmqcluster.otp.registry_tree import RegistryTree
 from zmqcluster.otp.server.start import start_server
 from zmqcluster.otp.task import Task
-from zmqcluster.protocol.replication.keys import Key, decode_key, encode_key
 from zmqcluster.runtime.process import link, unlink
+from zmqcluster.support.frozen import frozen
 
 __all__ = ["Entry", "LocalRegistryVia", "Registered", "Registry", "Row", "Unregistered"]
 

@@ -20,12 +20,12 @@ from typing import Any, Literal, NamedTuple
 
 from zmqcluster.core import current_scheduler, hash64, matches, message
 from zmqcluster.errors import ConfigError
-from zmqcluster.frozen import frozen, mutable
 from zmqcluster.ids import Pid
-from zmqcluster.node_local import ScopedKeys
+from zmqcluster.network.protocol.replication.keys import Key
 from zmqcluster.otp.key_lock import KeyLock
-from zmqcluster.protocol.replication.keys import Key
 from zmqcluster.runtime.subscribers import publish_locally
+from zmqcluster.support.frozen import frozen, mutable
+from zmqcluster.support.node_local import ScopedKeys
 
 __all__ = [
     "ENTRIES",

@@ -10,11 +10,11 @@ from typing import Any
 from zmqcluster.core import Exit, Stop, current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.ids import Pid
+from zmqcluster.network.protocol.replication.keys import decode_key
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.registry_table import ENTRIES, TABLES, PartitionTable, RegistrySettings, RegistryTable, Unregistered
 from zmqcluster.otp.server.system_server import SystemServer
 from zmqcluster.otp.supervisor import Supervisor
-from zmqcluster.protocol.replication.keys import decode_key
 from zmqcluster.runtime.process import trap_exits
 
 __all__ = ["Partition", "RegistryTree"]

@@ -22,9 +22,9 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.exits import Normal
 from zmqcluster.native.annotations import signature
-from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.lifecycle.first_process import close_at_end
 from zmqcluster.runtime.process import register
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["Shared", "shared"]
 

@@ -30,8 +30,8 @@ from zmqcluster.errors import (
     StartFailed,
 )
 from zmqcluster.exits import Shutdown, is_expected
-from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
+from zmqcluster.network.protocol.restart_policy import GAVE_UP, IGNORED
 from zmqcluster.otp.backoff import Backoff, check_backoff
 from zmqcluster.otp.child_spec import Child, ChildSpec, RemoteChildSpec, child_spec, child_specs, is_restarted
 from zmqcluster.otp.gen_server import call, cast
@@ -50,9 +50,9 @@ from zmqcluster.otp.supervision.child_table import (
 from zmqcluster.otp.supervision.restart_intensity import RestartIntensity
 from zmqcluster.otp.supervision.start_child import NotStarted, Started, is_stop_request, start_child
 from zmqcluster.otp.supervision.stop_child import stop_child
-from zmqcluster.protocol.restart_policy import GAVE_UP, IGNORED
 from zmqcluster.runtime.fairness import end_long_turn
 from zmqcluster.runtime.process import TimerFired, now_s, trap_exits
+from zmqcluster.support.frozen import frozen
 
 __all__ = ["Supervisor"]
 

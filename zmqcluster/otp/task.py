@@ -20,11 +20,11 @@ from zmqcluster.core import Down, MessageAbout, current_scheduler, monitor, regi
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import CallTimeout, ConfigError, NotInProcess, ServerExited, UsageError
 from zmqcluster.exits import Kill, Killed, Shutdown
-from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.native.plain_function import qualified_name
 from zmqcluster.runtime.fairness import let_others_run
 from zmqcluster.runtime.process import demonitor, exit, link, receive, send, spawn, spawn_link, unlink
+from zmqcluster.support.frozen import frozen
 
 __all__ = ["DEFAULT_TIMEOUT_S", "Exited", "Finished", "Outcome", "Task", "TaskResult", "call_function"]
 

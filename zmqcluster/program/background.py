@@ -24,11 +24,9 @@ from concurrent.futures import Future
 from functools import partial
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
-from zmqcluster.daemon_threads import in_own_thread
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.integrations.django.detection import imported_django
 from zmqcluster.integrations.django.private_names import is_django_test
-from zmqcluster.lazy_imports import uses_durable
 from zmqcluster.program.event_stream.bodies import AsyncEvents, Events
 from zmqcluster.program.event_stream.response import Response
 from zmqcluster.program.host.futures import SharedFuture, settle
@@ -46,6 +44,8 @@ from zmqcluster.runtime.lazy_nodes import LAZY_NODES
 from zmqcluster.runtime.lifecycle.first_process import FINISH_S_MAX
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_options import NodeOptions
+from zmqcluster.support.daemon_threads import in_own_thread
+from zmqcluster.support.lazy_imports import uses_durable
 
 __all__ = ["Background", "aevents"]
 

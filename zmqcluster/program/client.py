@@ -20,7 +20,6 @@ from zmqcluster.cluster.groups.presence import Presence
 from zmqcluster.cluster.pubsub.handle import PubSub
 from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.errors import ConfigError, NoConnectionError, UsageError
-from zmqcluster.lazy_imports import uses_durable
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.program.background import Background
 from zmqcluster.program.client_options import JOIN_S_MAX, client_options
@@ -31,6 +30,7 @@ from zmqcluster.runtime.current_test import CurrentTest
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_options import NodeOptions
+from zmqcluster.support.lazy_imports import uses_durable
 
 if TYPE_CHECKING:
     from zmqcluster.cluster.strong_registry.handle import StrongRegistry

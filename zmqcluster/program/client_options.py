@@ -9,18 +9,18 @@ import socket
 from collections.abc import Sequence
 from contextlib import suppress
 
-from zmqcluster.discovery.local import Local
-from zmqcluster.discovery.multicast import Multicast
-from zmqcluster.discovery.static import Static
 from zmqcluster.ids import NodeName
+from zmqcluster.network.discovery.local import Local
+from zmqcluster.network.discovery.multicast import Multicast
+from zmqcluster.network.discovery.static import Static
+from zmqcluster.network.node_identity import unique_name
+from zmqcluster.network.transport.addresses import is_loopback, own_address
+from zmqcluster.network.transport.security.cookie import CookieSource, find_keyring
 from zmqcluster.program.run import SERVICES
 from zmqcluster.program.settings import complete
-from zmqcluster.runtime.node_identity import unique_name
 from zmqcluster.runtime.node_options import NodeOptions, checked_options
 from zmqcluster.runtime.topologies import Topology
 from zmqcluster.stores.open_store import COPIES
-from zmqcluster.transport.addresses import is_loopback, own_address
-from zmqcluster.transport.security.cookie import CookieSource, find_keyring
 
 __all__ = ["JOIN_S_MAX", "client_options"]
 

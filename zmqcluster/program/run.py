@@ -19,11 +19,11 @@ from functools import partial
 from typing import Any, TypeVar, Unpack, overload
 
 from zmqcluster.core import current_scheduler, set_label
-from zmqcluster.discovery.local import AnnounceOnly, Local
 from zmqcluster.errors import ConfigError
 from zmqcluster.exits import Shutdown
 from zmqcluster.integrations.django.private_names import is_django_test
-from zmqcluster.lazy_imports import import_all, import_common, uses_durable
+from zmqcluster.network.discovery.local import AnnounceOnly, Local
+from zmqcluster.network.node_identity import NO_NAME
 from zmqcluster.program.node_arguments import NodeArguments
 from zmqcluster.program.settings import ProgramSettings, complete
 from zmqcluster.runtime.current_test import current_test
@@ -33,9 +33,9 @@ from zmqcluster.runtime.lifecycle.phase import set_phase
 from zmqcluster.runtime.lifecycle.run_node import LoopFactory, run_in_new_loop, stop_node
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, stop_program
 from zmqcluster.runtime.node import Node
-from zmqcluster.runtime.node_identity import NO_NAME
 from zmqcluster.runtime.node_options import NodeOptions
 from zmqcluster.runtime.process import forever
+from zmqcluster.support.lazy_imports import import_all, import_common, uses_durable
 
 __all__ = ["SERVICES", "completed_options", "run", "running", "running_node", "running_with"]
 
@@ -43,7 +43,7 @@ T = TypeVar("T")
 
 
 def _import_inspector() -> Callable[[], Coroutine[Any, Any, None]]:
-    from zmqcluster.monitoring import inspect  # a node without a name is spared this import
+    from zmqcluster.tools.monitoring import inspect  # a node without a name is spared this import
 
     return inspect.serve
 
@@ -221,7 +221,7 @@ def completed_options(
     if address := health or program.health:
         if not has_name:
             raise ConfigError(f"health={address!r}: only a node with a name answers probes")
-        from zmqcluster.monitoring.health import health_service  # its HTTP server is slow to import
+        from zmqcluster.tools.monitoring.health import health_service  # its HTTP server is slow to import
 
         options["services"] = (*options["services"], health_service(address))
     if has_name and node.get("transport") is None:

@@ -17,17 +17,17 @@ from difflib import get_close_matches
 from pathlib import Path
 from typing import Any, cast
 
-from zmqcluster.discovery.discovery import Discovery, DiscoveryOptions
 from zmqcluster.errors import ConfigError
-from zmqcluster.frozen import frozen
 from zmqcluster.integrations.django.private_names import is_django_test
 from zmqcluster.native.annotations import signature
+from zmqcluster.network.discovery.discovery import Discovery, DiscoveryOptions
+from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.program.load import load
 from zmqcluster.program.typed_options import flag, list_of_texts, with_types
-from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.current_test import current_test
 from zmqcluster.runtime.lifecycle.shutdown import SHUTDOWN_S
 from zmqcluster.runtime.node_options import OPTIONS, NodeOptions, SettingForm
+from zmqcluster.support.frozen import frozen
 
 __all__ = ["PARSERS", "TIMINGS", "ProgramSettings", "Setting", "complete", "find_settings", "overriding_settings"]
 

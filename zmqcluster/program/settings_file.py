@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.text_encoding import encoding_of
+from zmqcluster.support.text_encoding import encoding_of
 
 __all__ = ["parse_toml", "read_settings_file"]
 

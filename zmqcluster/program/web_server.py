@@ -23,8 +23,8 @@ import traceback
 from functools import cache
 from types import FrameType
 
-from zmqcluster.private_names import changed_in, private_attribute
-from zmqcluster.system.descriptors import PEER_HAS_CLOSED
+from zmqcluster.support.private_names import changed_in, private_attribute
+from zmqcluster.support.system.descriptors import PEER_HAS_CLOSED
 
 __all__ = [
     "CHECK_S",

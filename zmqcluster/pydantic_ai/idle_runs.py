@@ -21,8 +21,8 @@ from typing import Any, ClassVar
 from pydantic_ai import AgentRun, RunContext
 
 from zmqcluster.durable.jobs.awaited_tasks import TaskWaits, is_timeout, waits_of
-from zmqcluster.private_names import changed_in
 from zmqcluster.runtime.introspection import chain_of, held_by, module_of
+from zmqcluster.support.private_names import changed_in
 
 __all__ = ["RUN", "IdleRuns"]
 

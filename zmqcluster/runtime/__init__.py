@@ -4,7 +4,6 @@ The compiled core does what each message needs. This folder owns it, and decides
 
     node.py               ``Node``, which owns all the rest
     node_options.py       its options
-    node_identity.py      its name, incarnation and capabilities
     node_loop.py          ties it to its event loop and thread
     scheduler_hooks.py    what the core reports to it, and asks of it
     lifecycle/            the run of a node with its program: start, signals and graceful shutdown

@@ -12,7 +12,7 @@ from typing import Any, Self
 
 from zmqcluster.core import Scheduler
 from zmqcluster.errors import ClusterError, NoConnectionError, NoProcessError
-from zmqcluster.node_local import NodeKey
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["CATCH_UPS", "Barrier", "catch_up"]
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from zmqcluster.core import current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.failure_detector.detector_events import NodeState
+from zmqcluster.network.protocol.failure_detector.detector_events import NodeState
 from zmqcluster.runtime.connections.node_subscriptions import NodeSelection
 from zmqcluster.runtime.node import Node, NodeKind
 

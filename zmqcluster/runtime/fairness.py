@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable
 
 from zmqcluster.core import Scheduler, has_used_turn
-from zmqcluster.node_local import NodeKey
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["AWAITS_MAX", "count_await", "end_long_turn", "let_others_run", "wait_until"]
 

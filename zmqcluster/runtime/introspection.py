@@ -30,7 +30,7 @@ from types import AsyncGeneratorType, CellType, CoroutineType, FrameType, Method
 from typing import Any
 
 from zmqcluster.core import Process
-from zmqcluster.private_names import PYTHON, changed_in, private_attribute
+from zmqcluster.support.private_names import PYTHON, changed_in, private_attribute
 
 __all__ = [
     "async_generators_of",

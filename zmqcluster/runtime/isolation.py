@@ -11,7 +11,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 
-from zmqcluster.node_log import log_fields
+from zmqcluster.support.node_log import log_fields
 
 __all__ = ["Isolation"]
 

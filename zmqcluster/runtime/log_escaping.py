@@ -11,7 +11,7 @@ import logging
 import re
 from collections.abc import Mapping
 
-from zmqcluster.shown_text import printable, printable_lines
+from zmqcluster.support.shown_text import printable, printable_lines
 
 __all__ = ["LOGGERS", "escape_logs"]
 

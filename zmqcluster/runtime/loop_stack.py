@@ -51,7 +51,7 @@ class BlockFile:
     """Tells the tools of this host where the user's code blocks the loop, because the node cannot answer them.
 
     It is JSON: the ``pid``, ``since_s`` by the monotonic clock, and ``calls``, each a file, a line and a function.
-    monitoring/traffic/blocked_loop.py reads it. If it cannot be written, the log still has the same.
+    tools/monitoring/traffic/blocked_loop.py reads it. If it cannot be written, the log still has the same.
     """
 
     def __init__(self, paths: Sequence[Path]) -> None:

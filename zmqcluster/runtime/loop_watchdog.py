@@ -30,9 +30,9 @@ from pathlib import Path
 from types import FrameType
 
 from zmqcluster import telemetry
-from zmqcluster.node_log import log_fields
 from zmqcluster.runtime.loop_stack import BlockFile, Stack
-from zmqcluster.system.threads import Thread
+from zmqcluster.support.node_log import log_fields
+from zmqcluster.support.system.threads import Thread
 
 __all__ = ["Repeats", "Watchdog", "is_idle"]
 

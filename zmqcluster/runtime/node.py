@@ -22,14 +22,14 @@ from pathlib import Path
 from random import Random, SystemRandom
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, Unpack, get_args
 
-from zmqcluster.constants import BUSY_POLL_NS
 from zmqcluster.core import THREAD_POOL, BusyPoll, Scheduler
 from zmqcluster.errors import AlreadyRunning, ConfigError, UsageError
 from zmqcluster.ids import NodeName, Pid
 from zmqcluster.integrations.django.detection import imported_django
-from zmqcluster.protocol.failure_detector.detector_events import NodeState
-from zmqcluster.protocol.session import nodedown_reasons
-from zmqcluster.protocol.session.handshake import (
+from zmqcluster.network.node_identity import NO_NAME, capabilities_of, new_incarnation, of_client
+from zmqcluster.network.protocol.failure_detector.detector_events import NodeState
+from zmqcluster.network.protocol.session import nodedown_reasons
+from zmqcluster.network.protocol.session.handshake import (
     CLIENT,
     COPIES,
     DIALS,
@@ -41,7 +41,13 @@ from zmqcluster.protocol.session.handshake import (
     Terms,
     terms,
 )
-from zmqcluster.protocol.timing import Timing
+from zmqcluster.network.protocol.timing import Timing
+from zmqcluster.network.transport.interface import Endpoints, Transport
+from zmqcluster.network.transport.name_holder import NameHolder
+from zmqcluster.network.transport.run_directory import RunDirectories, is_of_this_host
+from zmqcluster.network.transport.security.auth_mechanisms import Encryption
+from zmqcluster.network.transport.security.cookie import find_keyring
+from zmqcluster.network.transport.shared_memory import segments
 from zmqcluster.runtime.barrier import catch_up
 from zmqcluster.runtime.connections.gossip_channel import GossipChannel
 from zmqcluster.runtime.connections.node_monitors import NodeMonitors
@@ -51,7 +57,6 @@ from zmqcluster.runtime.fairness import let_others_run
 from zmqcluster.runtime.isolation import Isolation
 from zmqcluster.runtime.log_escaping import escape_logs
 from zmqcluster.runtime.loop_lag import LoopLag
-from zmqcluster.runtime.node_identity import NO_NAME, capabilities_of, new_incarnation, of_client
 from zmqcluster.runtime.node_loop import AFTER_STOP, check_main_guard, claim_thread, keep_node, release_node
 from zmqcluster.runtime.node_options import KeywordOptions, NodeOptions, checked_options, init_signature
 from zmqcluster.runtime.remote.callers import Callers
@@ -62,17 +67,12 @@ from zmqcluster.runtime.topologies import StartedTopologies, Topology
 from zmqcluster.stores.open_store import COPIES as COPIES_STORE
 from zmqcluster.stores.open_store import open_store
 from zmqcluster.stores.store import Store
-from zmqcluster.transport.interface import Endpoints, Transport
-from zmqcluster.transport.name_holder import NameHolder
-from zmqcluster.transport.run_directory import RunDirectories, is_of_this_host
-from zmqcluster.transport.security.auth_mechanisms import Encryption
-from zmqcluster.transport.security.cookie import find_keyring
-from zmqcluster.transport.shared_memory import segments
+from zmqcluster.support.constants import BUSY_POLL_NS
 
 if TYPE_CHECKING:
+    from zmqcluster.network.transport.zeromq.transport import ZmqTransport
     from zmqcluster.runtime.connections.network import Network
     from zmqcluster.stores.copies.store import CopiesStore
-    from zmqcluster.transport.zeromq.transport import ZmqTransport
 
 __all__ = ["Node", "NodeKind"]
 
@@ -199,7 +199,8 @@ class Node:
         cls.transport_type = transport_type
 
     def _sockets(self, options: NodeOptions) -> Transport:
-        from zmqcluster.transport.zeromq.transport import ZmqTransport  # a node without a name is spared this import
+        # A node without a name is spared this import.
+        from zmqcluster.network.transport.zeromq.transport import ZmqTransport
 
         transport_type = self.transport_type or ZmqTransport
         return transport_type(
@@ -314,8 +315,8 @@ class Node:
 
     async def _open(self, transport: Transport) -> None:
         # A node without a name is spared these imports.
+        from zmqcluster.network.transport.zeromq.transport import ZmqTransport
         from zmqcluster.runtime.connections.network import Network
-        from zmqcluster.transport.zeromq.transport import ZmqTransport
 
         if DIALS in self.capabilities and isinstance(transport, ZmqTransport):
             transport.listen_without_ports(raises_fd_limit=CLIENT not in self.capabilities)

@@ -13,9 +13,9 @@ from weakref import WeakKeyDictionary, WeakSet
 
 from zmqcluster.core import reset_after_fork
 from zmqcluster.errors import NameInUse, UsageError
-from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.forked_child import forbid_loop
 from zmqcluster.runtime.introspection import is_importing_main
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = [
     "AFTER_STOP",

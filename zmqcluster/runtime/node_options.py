@@ -12,15 +12,15 @@ from inspect import Parameter, Signature
 from os import PathLike
 from typing import Annotated, Any, Literal, NamedTuple, TypedDict, cast
 
-from zmqcluster.constants import MAILBOX_BYTES_MAX
 from zmqcluster.errors import ConfigError
-from zmqcluster.protocol.timing import Timing
+from zmqcluster.network.protocol.timing import Timing
+from zmqcluster.network.transport.interface import Transport
+from zmqcluster.network.transport.security.auth_mechanisms import Encryption
+from zmqcluster.network.transport.security.cookie import CookieSource
 from zmqcluster.runtime.topologies import Topology, check_topologies
-from zmqcluster.shown_text import encodable
 from zmqcluster.stores.store import Store
-from zmqcluster.transport.interface import Transport
-from zmqcluster.transport.security.auth_mechanisms import Encryption
-from zmqcluster.transport.security.cookie import CookieSource
+from zmqcluster.support.constants import MAILBOX_BYTES_MAX
+from zmqcluster.support.shown_text import encodable
 
 __all__ = ["OPTIONS", "KeywordOptions", "NodeOptions", "SettingForm", "checked_options", "init_signature"]
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 
-from zmqcluster.protocol.session.handshake import is_too_old
+from zmqcluster.network.protocol.session.handshake import is_too_old
 from zmqcluster.runtime.node import Node
 
 __all__ = ["find_old_nodes"]

@@ -18,9 +18,9 @@ from typing import Any, NamedTuple
 
 from zmqcluster import telemetry
 from zmqcluster.core import Scheduler
-from zmqcluster.frozen import mutable
-from zmqcluster.node_log import log_fields
-from zmqcluster.shown_text import printable
+from zmqcluster.support.frozen import mutable
+from zmqcluster.support.node_log import log_fields
+from zmqcluster.support.shown_text import printable
 
 __all__ = [
     "REASONS",

@@ -16,9 +16,9 @@ from typing import Any, Literal, NoReturn, TypeVarTuple, cast, overload
 from zmqcluster import core
 from zmqcluster.core import Scheduler, message
 from zmqcluster.errors import ConfigError, ProcessExit
-from zmqcluster.frozen import frozen
 from zmqcluster.ids import Destination, Pid, Ref, Via
 from zmqcluster.runtime.fairness import count_await
+from zmqcluster.support.frozen import frozen
 
 __all__ = [
     "Destination",

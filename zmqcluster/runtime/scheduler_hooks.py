@@ -17,13 +17,13 @@ from zmqcluster.errors import UsageError, find_process_exit
 from zmqcluster.exits import Crashed, is_expected
 from zmqcluster.ids import NodeName
 from zmqcluster.integrations.sentry import NodeScope
-from zmqcluster.node_log import RateLimit
 from zmqcluster.runtime.connections.peer_connections import PeerConnections
 from zmqcluster.runtime.forked_child import BACK_IN_LOOP, end_child_of_loop
 from zmqcluster.runtime.overload import OverloadReports
 from zmqcluster.runtime.remote.call_cycles import CycleSearch
 from zmqcluster.runtime.remote.lost_callers import tell_lost_callers
 from zmqcluster.runtime.remote.service import NodeMessage
+from zmqcluster.support.node_log import RateLimit
 
 __all__ = ["SchedulerHooks", "reason_of"]
 

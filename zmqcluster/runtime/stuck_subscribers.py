@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
+from zmqcluster.support.frozen import frozen
 
 __all__ = ["SubscriberBacklog", "beyond_spared", "is_far_costlier"]
 

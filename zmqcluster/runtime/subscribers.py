@@ -20,7 +20,6 @@ from collections.abc import Hashable, Iterable
 from dataclasses import field, fields
 from typing import Any, Literal, Self, cast
 
-from zmqcluster.constants import SUBSCRIBER_PERCENT
 from zmqcluster.core import (
     Gap,
     Receivers,
@@ -32,11 +31,12 @@ from zmqcluster.core import (
     evictable_backlogs,
     is_never_paused,
 )
-from zmqcluster.frozen import frozen, mutable
 from zmqcluster.ids import Pid, Ref
-from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.overload import count_missed, report_overload
 from zmqcluster.runtime.stuck_subscribers import SubscriberBacklog, beyond_spared, is_far_costlier
+from zmqcluster.support.constants import SUBSCRIBER_PERCENT
+from zmqcluster.support.frozen import frozen, mutable
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = [
     "Kind", "Lagged", "Pattern", "Subscribers", "Subscription", "gap_notice", "gaps_of", "lagged_of", "publish_locally",

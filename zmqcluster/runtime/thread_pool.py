@@ -26,12 +26,12 @@ from contextvars import Context
 from functools import partial
 from typing import Any, TypeVar
 
-from zmqcluster.daemon_threads import DaemonThreads
 from zmqcluster.integrations.sentry import scope_of_caller
-from zmqcluster.node_log import RateLimit, log_fields
 from zmqcluster.runtime.computing import ComputeWatch, RunningFunction
 from zmqcluster.runtime.forked_child import call_or_end_child
-from zmqcluster.system.threads import ThreadExecutor
+from zmqcluster.support.daemon_threads import DaemonThreads
+from zmqcluster.support.node_log import RateLimit, log_fields
+from zmqcluster.support.system.threads import ThreadExecutor
 
 __all__ = ["ThreadPool", "call_wrapped", "make_default", "pool_for_node", "use_daemon_threads"]
 

@@ -9,7 +9,7 @@ from datetime import UTC, datetime, tzinfo
 
 from zmqcluster.core import Scheduler, current_scheduler
 from zmqcluster.errors import ConfigError, UsageError
-from zmqcluster.node_local import NodeKey
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["DELAY_S_MAX", "WallClock", "now", "wall_clock"]
 

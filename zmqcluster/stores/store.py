@@ -20,9 +20,9 @@ Our stores declare what else they can do by optional attributes, so that nobody 
     forget_step                  makes a deletion a compare-and-swap: durable/cleanup/forgetting.py
     batch_count                  the best size of a transaction
     shares_round_trips           concurrent reads take one round trip, so a node begins them together: committer.py
-    count_parked, count_letters  count letters without reading them: monitoring/open_work/waiting_mail.py
-    mail_kinds                   lists the kinds that have letters: monitoring/open_work/survey.py
-    kinds                        lists the kinds that have or had a state: commands/limits.py
+    count_parked, count_letters  count letters without reading them: tools/monitoring/open_work/waiting_mail.py
+    mail_kinds                   lists the kinds that have letters: tools/monitoring/open_work/survey.py
+    kinds                        lists the kinds that have or had a state: tools/commands/limits.py
     has_last_commit              an empty check detects a restore: last_commit.py
     unconfirmed_s                after how long an instance may have missed its tombstone: store_requests.py
     is_in_cluster                it is the memory of the nodes, which no other cluster or later release can open

@@ -41,7 +41,7 @@ The modules are imported at their first use, because pytest imports the plugin i
     fault_proxy.py                the proxy that causes the faults of the last two
 """
 
-from zmqcluster.lazy_imports import import_name
+from zmqcluster.support.lazy_imports import import_name
 
 MODULE_OF = {
     "Conditions": "zmqcluster.testing.seeded_faults",

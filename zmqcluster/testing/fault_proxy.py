@@ -12,7 +12,7 @@ import threading
 from contextlib import suppress
 from typing import Literal
 
-from zmqcluster.system.threads import Thread
+from zmqcluster.support.system.threads import Thread
 
 __all__ = ["FaultProxy", "ServerAddress"]
 

@@ -23,7 +23,7 @@ from zmqcluster.durable.state.state_format import decode_state, is_placeholder
 from zmqcluster.durable.workers.send_queue import current_send_queue
 from zmqcluster.exits import Crashed
 from zmqcluster.native.annotations import signature
-from zmqcluster.protocol.timing import Timing
+from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.testing.fault_injector import FaultInjector
 from zmqcluster.testing.fault_plan import Fault
 from zmqcluster.testing.scenario_run import CALLER, NEVER_MS, STEP_S, ScenarioRun, leaves_of

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any
 
 from zmqcluster.durable.rows.saved_rows import SavedLog, SavedTable, states
-from zmqcluster.protocol.timing import Timing
+from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.stores.store import Key
 from zmqcluster.testing.job_boundaries import Boundary, JobBoundaries, name_of
 from zmqcluster.testing.scenario_run import CALLER, NEVER_MS, NotDone, ScenarioRun

@@ -31,7 +31,7 @@ from warnings import WarningMessage
 
 import pytest
 
-from zmqcluster.private_names import changed_in
+from zmqcluster.support.private_names import changed_in
 
 if TYPE_CHECKING:
     from zmqcluster.otp.shared import Shared

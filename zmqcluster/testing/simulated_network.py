@@ -13,10 +13,10 @@ import random
 from collections.abc import Iterable
 from typing import Any
 
+from zmqcluster.network.transport.memory.network import MemoryNetwork
 from zmqcluster.testing.seeded_faults import Conditions, SeededFaults
 from zmqcluster.testing.trace import WHOLE_NETWORK, Trace
 from zmqcluster.testing.virtual_loop import VirtualLoop
-from zmqcluster.transport.memory.network import MemoryNetwork
 
 __all__ = ["Conditions", "SimulatedNetwork", "short_name"]
 

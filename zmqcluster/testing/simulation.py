@@ -35,13 +35,12 @@ from typing import Any, TypeVar, overload
 
 from zmqcluster.cluster.replica_keys import SUPERVISORS
 from zmqcluster.core import call_outside, coroutine_of
-from zmqcluster.discovery.static import Static
 from zmqcluster.errors import ConfigError, ProcessExit, ServerExited, UsageError
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import NodeName, Pid
-from zmqcluster.node_local import NodeKey
-from zmqcluster.protocol.node_events import NodeDown, NodeUp
-from zmqcluster.protocol.timing import Timing
+from zmqcluster.network.discovery.static import Static
+from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
+from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.runtime.lifecycle.first_process import run_tree, stop_remaining, wait_for_children
 from zmqcluster.runtime.lifecycle.run_node import stop_node
 from zmqcluster.runtime.lifecycle.shutdown import SHUTDOWN_S, ShutdownTime, drain
@@ -51,6 +50,7 @@ from zmqcluster.runtime.process import self as this_process
 from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Store
+from zmqcluster.support.node_local import NodeKey
 from zmqcluster.testing.seeded_faults import Conditions
 from zmqcluster.testing.simulated_network import SimulatedNetwork, short_name
 from zmqcluster.testing.simulated_store import SimulatedStore

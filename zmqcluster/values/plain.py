@@ -7,7 +7,6 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any
 
-from zmqcluster.constants import DEPTH_MAX
 from zmqcluster.errors import DecodeError
 from zmqcluster.native import extension_types as types
 from zmqcluster.native.codec import decode, split_parts
@@ -18,6 +17,7 @@ from zmqcluster.native.shapes.custom_shape import ENCODED
 from zmqcluster.native.shapes.library_shape import COLLECTIONS
 from zmqcluster.native.shapes.numpy_shapes import NUMPY_PREFIX
 from zmqcluster.native.shapes.shape import EXCLUDED, MISSING, STRUCT_TAG
+from zmqcluster.support.constants import DEPTH_MAX
 
 __all__ = [
     "CLASS",

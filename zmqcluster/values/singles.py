@@ -15,7 +15,7 @@ from zmqcluster.native.codec import decode
 from zmqcluster.native.json_number import Number
 from zmqcluster.native.message_types import MessageType
 from zmqcluster.native.shapes.library_shape import SECRET, library_shape
-from zmqcluster.secret_text import MASK
+from zmqcluster.support.secret_text import MASK
 from zmqcluster.values.converter import BASIC, AnnotationReader, Converter, Making, Misfit, Plan
 from zmqcluster.values.hint import Hint
 from zmqcluster.values.parsers import Parser, pydantic_parser

@@ -1,4 +1,4 @@
-"""Values from their text: the inverse of ``shown`` in monitoring/readable_state.py, for what JSON does not have.
+"""Values from their text: the inverse of ``shown`` in tools/monitoring/readable_state.py, for what JSON does not have.
 
 Each form takes what the commands print, and what a person would type instead, such as ``0x00ff`` for ``b'\\x00\\xff'``.
 Nothing is evaluated. The functions of this file raise only ValueError.

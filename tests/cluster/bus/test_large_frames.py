@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from zmqcluster.transport.shared_memory.segments import IS_SUPPORTED
+from zmqcluster.network.transport.shared_memory.segments import IS_SUPPORTED
 
 pytestmark = pytest.mark.skipif(not IS_SUPPORTED, reason="needs Linux")
 

@@ -14,8 +14,8 @@ from tests.support.command_line.commands import command_host
 from tests.support.loops import eventually, on_loop
 from tests.support.nodes.socket_cluster import SocketCluster, Traffic, cluster
 from tests.support.readme import ROOT
+from zmqcluster.network.transport.zeromq.cuttable_transport import CutPeer, CuttableTransport
 from zmqcluster.runtime.node import Node
-from zmqcluster.transport.zeromq.cuttable_transport import CutPeer, CuttableTransport
 
 __all__ = ["cluster"]
 

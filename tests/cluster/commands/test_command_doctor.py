@@ -12,10 +12,10 @@ import pytest
 
 from tests.support.command_line.commands import CommandHost, NodeCommand, Result, command_host
 from tests.support.node_process import free_name, free_port
-from zmqcluster.commands.doctor import EXIT_CODES
-from zmqcluster.monitoring import connection_diagnosis
-from zmqcluster.transport.interface import Endpoints, TransportHandler
-from zmqcluster.transport.zeromq.transport import ZmqTransport
+from zmqcluster.network.transport.interface import Endpoints, TransportHandler
+from zmqcluster.network.transport.zeromq.transport import ZmqTransport
+from zmqcluster.tools.commands.doctor import EXIT_CODES
+from zmqcluster.tools.monitoring import connection_diagnosis
 
 pytestmark = pytest.mark.cluster
 

@@ -12,11 +12,11 @@ import pytest
 
 from tests.support.command_line.commands import CommandHost, command_host
 from tests.support.node_process import free_port
-from zmqcluster.dashboard.watch import ClusterWatch
-from zmqcluster.discovery.local import Local
-from zmqcluster.monitoring import host_nodes
-from zmqcluster.monitoring.hidden_node import run_hidden_node
+from zmqcluster.network.discovery.local import Local
 from zmqcluster.runtime.current_node import node
+from zmqcluster.tools.dashboard.watch import ClusterWatch
+from zmqcluster.tools.monitoring import host_nodes
+from zmqcluster.tools.monitoring.hidden_node import run_hidden_node
 
 pytestmark = pytest.mark.cluster
 

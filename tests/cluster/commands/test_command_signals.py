@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.command_line.commands import READY_S_MAX, command_host
-from zmqcluster.commands.command import DONE, INTERRUPTED
+from zmqcluster.tools.commands.command import DONE, INTERRUPTED
 
 pytestmark = pytest.mark.cluster
 

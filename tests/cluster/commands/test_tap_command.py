@@ -19,8 +19,8 @@ import pytest
 from tests.support.command_line.commands import command_host
 from tests.support.node_process import ROOT
 from tests.support.releases import OLD, needs_release
-from zmqcluster.commands.tap_backlog import BACKLOG_MAX
-from zmqcluster.secret_text import MASK
+from zmqcluster.support.secret_text import MASK
+from zmqcluster.tools.commands.tap_backlog import BACKLOG_MAX
 
 pytestmark = pytest.mark.cluster
 

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.web.browser import OpenPage, chromium, expect, open_page
-from zmqcluster.dashboard.cluster_history import ClusterHistory
-from zmqcluster.monitoring.inspect import NodeReport, Overview, PeerOverview
+from zmqcluster.tools.dashboard.cluster_history import ClusterHistory
+from zmqcluster.tools.monitoring.inspect import NodeReport, Overview, PeerOverview
 
 pytestmark = pytest.mark.cluster
 

@@ -22,14 +22,14 @@ from tests.support.running import end_of, now_ms, run_real, until
 from tests.unit.cluster.strong_registry.test_strong_registry import cases
 from zmqcluster.cluster.strong_registry.handle import StrongRegistry
 from zmqcluster.errors import AlreadyRegistered, EtcdUnavailable
-from zmqcluster.etcd.client import EtcdClient
-from zmqcluster.etcd.settings import Etcd
-from zmqcluster.etcd.transactions import WatchEnded, put
 from zmqcluster.exits import Kill, NameLost
-from zmqcluster.monitoring.voters_diagnosis import voter_problems
+from zmqcluster.network.etcd.client import EtcdClient
+from zmqcluster.network.etcd.settings import Etcd
+from zmqcluster.network.etcd.transactions import WatchEnded, put
 from zmqcluster.otp.gen_server import stop
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.process import exit, forever, is_alive, spawn, whereis
+from zmqcluster.tools.monitoring.voters_diagnosis import voter_problems
 
 pytestmark = [pytest.mark.cluster, needs_etcd]
 

@@ -14,7 +14,7 @@ from tests.support.discovery.discovery_partners import PARTNERS, PartnerFactory
 from tests.support.discovery.name_server import NameServer, needs_dnsmasq, resolver_at
 from tests.support.node_process import NodeProcess, free_name, free_port
 from tests.support.platforms import needs_loopback_network
-from zmqcluster.discovery.dns import DNS, DNSSRV, KubernetesDNSSRV
+from zmqcluster.network.discovery.dns import DNS, DNSSRV, KubernetesDNSSRV
 
 pytestmark = pytest.mark.cluster
 

@@ -22,10 +22,10 @@ import pytest
 
 from tests.support.discovery.etcd_cluster import STARTED_WITHIN_S, needs_etcd
 from tests.support.node_process import free_port
-from zmqcluster.discovery import etcd as discovery
-from zmqcluster.etcd.client import EtcdClient
-from zmqcluster.etcd.settings import Etcd
-from zmqcluster.etcd.transactions import EtcdRefusal, EtcdUnanswered
+from zmqcluster.network.discovery import etcd as discovery
+from zmqcluster.network.etcd.client import EtcdClient
+from zmqcluster.network.etcd.settings import Etcd
+from zmqcluster.network.etcd.transactions import EtcdRefusal, EtcdUnanswered
 
 pytestmark = [
     pytest.mark.cluster,

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from tests.support.node_process import WITHIN_S, NodeProcess, free_name
-from zmqcluster.discovery.node_entries import list_entries
-from zmqcluster.protocol.timing import Timing
-from zmqcluster.transport.run_directory import RunDirectories, socket_path
+from zmqcluster.network.discovery.node_entries import list_entries
+from zmqcluster.network.protocol.timing import Timing
+from zmqcluster.network.transport.run_directory import RunDirectories, socket_path
 
 pytestmark = pytest.mark.cluster
 

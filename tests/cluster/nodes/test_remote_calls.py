@@ -18,9 +18,9 @@ from tests.support.running import arriving, run_real
 from zmqcluster.core import Down, Exit, current_scheduler
 from zmqcluster.errors import CallTimeout, ClusterError, NoConnectionError, NotExported, RemoteError, RemoteExit
 from zmqcluster.exits import Killed, NoConnection
+from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.otp import erpc
 from zmqcluster.otp.requests import abcast
-from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.process import receive, send, trap_exits
 from zmqcluster.runtime.process import self as this_process
 from zmqcluster.runtime.remote.remote_spawn import spawn_link_on, spawn_monitor_on, spawn_on

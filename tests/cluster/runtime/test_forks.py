@@ -15,7 +15,7 @@ import pytest
 
 from tests.support.command_line.commands import READY_S_MAX, CommandHost
 from tests.support.node_process import ROOT, free_port
-from zmqcluster.transport.run_directory import BLOCKED_SUFFIX
+from zmqcluster.network.transport.run_directory import BLOCKED_SUFFIX
 
 pytestmark = pytest.mark.cluster
 

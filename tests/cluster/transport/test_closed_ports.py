@@ -18,7 +18,7 @@ from tests.support.nodes.socket_cluster import cluster as cluster
 from tests.support.platforms import needs_proc
 from tests.support.releases import NEW, OLD, needs_release
 from tests.support.transport.open_ports import open_ports
-from zmqcluster.protocol.session.handshake import RELAYED
+from zmqcluster.network.protocol.session.handshake import RELAYED
 
 pytestmark = [pytest.mark.cluster, needs_proc]
 

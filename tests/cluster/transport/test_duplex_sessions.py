@@ -14,12 +14,12 @@ from tests.support.cookie import COOKIE
 from tests.support.loops import eventually, on_loop
 from tests.support.nodes.socket_cluster import SocketCluster, Traffic
 from tests.support.nodes.socket_cluster import cluster as cluster
-from zmqcluster.protocol.session.handshake import Hello
+from zmqcluster.network.protocol.session.handshake import Hello
+from zmqcluster.network.transport.security.mutual_auth import Identity
+from zmqcluster.network.transport.zeromq import transport
+from zmqcluster.network.wire.control_messages import encode_control
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.process import receive, send
-from zmqcluster.transport.security.mutual_auth import Identity
-from zmqcluster.transport.zeromq import transport
-from zmqcluster.wire.control_messages import encode_control
 
 pytestmark = pytest.mark.cluster
 

@@ -12,9 +12,9 @@ from tests.support.nodes.socket_cluster import SocketCluster
 from tests.support.nodes.socket_cluster import cluster as cluster
 from zmqcluster.cluster import keyring
 from zmqcluster.errors import UsageError
+from zmqcluster.network.transport.security.keyring import Keyring
 from zmqcluster.runtime.lifecycle.first_process import start_first_process
 from zmqcluster.runtime.node import Node
-from zmqcluster.transport.security.keyring import Keyring
 
 pytestmark = pytest.mark.cluster
 

@@ -10,8 +10,8 @@ from tests.support.loops import eventually, on_loop
 from tests.support.nodes.socket_cluster import SocketCluster, Traffic
 from tests.support.nodes.socket_cluster import cluster as cluster
 from zmqcluster.errors import UsageError
+from zmqcluster.network.transport.security.keyring import Keyring
 from zmqcluster.runtime.node import Node
-from zmqcluster.transport.security.keyring import Keyring
 
 pytestmark = pytest.mark.cluster
 

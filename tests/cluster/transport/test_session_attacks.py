@@ -23,14 +23,14 @@ from tests.support.transport.tampering_proxy import Change, TamperingProxy
 from tests.support.transport.target_node import Counter, TargetNode
 from tests.support.transport.zmtp import ZmtpConnection, frame, greeting, ready
 from zmqcluster.core import encode
-from zmqcluster.protocol.session.handshake import Hello, NodeDescription
+from zmqcluster.network.protocol.session.handshake import Hello, NodeDescription
+from zmqcluster.network.transport.security.auth_mechanisms import Encryption, server_credentials
+from zmqcluster.network.transport.security.key_derivation import derive_key
+from zmqcluster.network.transport.security.mutual_auth import Identity, Prover
+from zmqcluster.network.transport.zeromq.sockets import FRAMES_DOMAIN, authenticate_client
+from zmqcluster.network.wire.control_messages import encode_control
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.process import send
-from zmqcluster.transport.security.auth_mechanisms import Encryption, server_credentials
-from zmqcluster.transport.security.key_derivation import derive_key
-from zmqcluster.transport.security.mutual_auth import Identity, Prover
-from zmqcluster.transport.zeromq.sockets import FRAMES_DOMAIN, authenticate_client
-from zmqcluster.wire.control_messages import encode_control
 
 pytestmark = pytest.mark.cluster
 

@@ -14,9 +14,9 @@ import pytest
 from tests.support.node_process import free_name
 from zmqcluster.ids import NodeName
 from zmqcluster.native.frame_io import CallableFrameReceiver
-from zmqcluster.transport.interface import DialEvent
-from zmqcluster.transport.run_directory import RunDirectories
-from zmqcluster.transport.zeromq.transport import ZmqTransport
+from zmqcluster.network.transport.interface import DialEvent
+from zmqcluster.network.transport.run_directory import RunDirectories
+from zmqcluster.network.transport.zeromq.transport import ZmqTransport
 
 pytestmark = [
     pytest.mark.cluster,

@@ -19,7 +19,7 @@ from tests.support.node_process import ROOT, free_port
 from tests.support.platforms import needs_descriptors
 from tests.support.transport.transport_network import COOKIE, TransportNetwork
 from zmqcluster.ids import NodeName
-from zmqcluster.transport.interface import DialEvent
+from zmqcluster.network.transport.interface import DialEvent
 
 pytestmark = pytest.mark.cluster
 
@@ -31,8 +31,8 @@ import asyncio, sys
 from pathlib import Path
 from zmqcluster.native.frame_io import CallableFrameReceiver
 from zmqcluster.ids import NodeName
-from zmqcluster.transport.run_directory import RunDirectories
-from zmqcluster.transport.zeromq.transport import ZmqTransport
+from zmqcluster.network.transport.run_directory import RunDirectories
+from zmqcluster.network.transport.zeromq.transport import ZmqTransport
 
 class Handler:
     frame_receiver = CallableFrameReceiver(lambda source, frame: None)

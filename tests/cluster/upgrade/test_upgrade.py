@@ -46,13 +46,13 @@ from tests.unit.stores.test_sqlite_files import OLD_TABLES
 from zmqcluster.durable.server.store_upgrade import StoreUpgrade
 from zmqcluster.durable.state.state_format import decode_entries
 from zmqcluster.durable.workers.directory import directory_of
-from zmqcluster.protocol.session.handshake import TOO_OLD
+from zmqcluster.network.protocol.session.handshake import TOO_OLD
+from zmqcluster.network.transport.node_entry import list_entries
 from zmqcluster.runtime.lifecycle.first_process import first_pid
 from zmqcluster.stores.migrations import MIGRATIONS
 from zmqcluster.stores.open_store import open_store
 from zmqcluster.stores.row_store import Stage
 from zmqcluster.stores.store import Key
-from zmqcluster.transport.node_entry import list_entries
 
 pytestmark = pytest.mark.cluster
 

@@ -10,11 +10,11 @@ import zmqcluster as zc
 from tests.support.bus.broadcast_world import BURST, PADDING, Bus, bus, groups, start_with
 from tests.support.nodes.slow_links import SlowLinks
 from zmqcluster.core import Delivery
+from zmqcluster.network.node_identity import capabilities_of
 from zmqcluster.runtime.broadcasts import link
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.broadcasts.protocol.ledger import RETURN_S
 from zmqcluster.runtime.broadcasts.source import SessionSource
-from zmqcluster.runtime.node_identity import capabilities_of
 from zmqcluster.testing import Simulation
 
 

@@ -11,11 +11,11 @@ from zmqcluster.bus import retained
 from zmqcluster.bus.endpoint import Endpoint
 from zmqcluster.bus.subscriptions import receiver
 from zmqcluster.bus.subscriptions.backlog import Backlog
-from zmqcluster.constants import HUGE_BROADCAST_BYTES
 from zmqcluster.core import Delivery, Gap
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import Greeting
 from zmqcluster.runtime.overload import overload_counts
+from zmqcluster.support.constants import HUGE_BROADCAST_BYTES
 from zmqcluster.testing import Simulation
 
 plain = zc.PubSub("bus")

@@ -13,8 +13,8 @@ from tests.support.bus.bus_world import world as world
 from zmqcluster.bus import retained
 from zmqcluster.bus.asynchronous import attachment_of
 from zmqcluster.bus.headers import HEADERS_BYTES_MAX
-from zmqcluster.constants import LONG_ENVELOPE_BYTES
 from zmqcluster.core import Delivery, headers_prefix
+from zmqcluster.support.constants import LONG_ENVELOPE_BYTES
 
 pytestmark = pytest.mark.usefixtures("quiet")
 

@@ -12,11 +12,11 @@ from tests.support.bus.bus_world import pair as pair
 from tests.support.bus.bus_world import world as world
 from zmqcluster.bus.asynchronous import attachment_of
 from zmqcluster.core import Gap
-from zmqcluster.gateway.merged import MergedSubscription
 from zmqcluster.runtime.broadcasts import interest
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.broadcasts.replay import recovery, sender
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import ReplayWanted
+from zmqcluster.tools.gateway.merged import MergedSubscription
 
 pytestmark = pytest.mark.usefixtures("quiet")
 

@@ -14,8 +14,8 @@ from zmqcluster.cluster.groups.handle import Groups
 from zmqcluster.cluster.groups.presence import Presence
 from zmqcluster.cluster.pubsub.handle import PubSub
 from zmqcluster.cluster.registry.handle import ClusterRegistry
+from zmqcluster.network.protocol.node_events import NodeDown
 from zmqcluster.otp.supervisor import Supervisor
-from zmqcluster.protocol.node_events import NodeDown
 from zmqcluster.runtime.current_node import monitor_nodes
 from zmqcluster.runtime.process import forever, receive, register, scheduler, self, send, spawn
 from zmqcluster.runtime.subscribers import Lagged

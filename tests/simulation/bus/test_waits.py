@@ -9,10 +9,10 @@ import zmqcluster as zc
 from tests.support.bus.bus_world import pair as pair
 from tests.support.bus.bus_world import world as world
 from zmqcluster.bus.services.caller import ServiceCaller
-from zmqcluster.monitoring.traffic.node_counts import node_traffic
 from zmqcluster.runtime.broadcasts import publishing
 from zmqcluster.runtime.broadcasts.protocol.pacing import CALM_MS, REVIEW_MS, STALL_MS, Pacing
 from zmqcluster.runtime.broadcasts.publishing import Publishing
+from zmqcluster.tools.monitoring.traffic.node_counts import node_traffic
 
 BURST = [bytes(2_000_000)] * 20  # more than a link holds
 

@@ -1,8 +1,8 @@
 """A tool that watches a program does not change what the program does."""
 
 import zmqcluster as zc
+from zmqcluster.network.node_identity import capabilities_of
 from zmqcluster.runtime import node as node_module
-from zmqcluster.runtime.node_identity import capabilities_of
 from zmqcluster.testing import Simulation
 
 groups = zc.Groups("watched")

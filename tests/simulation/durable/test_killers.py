@@ -12,16 +12,16 @@ import pytest
 
 import zmqcluster as zc
 from tests.simulation.durable.test_agenda import running
-from zmqcluster.dashboard.watch import ClusterWatch
 from zmqcluster.durable.jobs import suspects
 from zmqcluster.durable.jobs.record import RELEASES_MAX, Job
 from zmqcluster.durable.state.state_writer import current_writer
-from zmqcluster.monitoring import inspect
-from zmqcluster.monitoring.open_work.survey import Survey
-from zmqcluster.monitoring.saved_worker import saved_worker
-from zmqcluster.monitoring.shown_values import ShownValues
 from zmqcluster.runtime.overload import overload_counts
 from zmqcluster.stores.store import Key
+from zmqcluster.tools.dashboard.watch import ClusterWatch
+from zmqcluster.tools.monitoring import inspect
+from zmqcluster.tools.monitoring.open_work.survey import Survey
+from zmqcluster.tools.monitoring.saved_worker import saved_worker
+from zmqcluster.tools.monitoring.shown_values import ShownValues
 
 HOUR_S = 3_600
 DOOMED = []  # the nodes that have run out of memory

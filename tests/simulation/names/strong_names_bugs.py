@@ -19,7 +19,7 @@ from zmqcluster.cluster.strong_registry.protocol.lease_messages import (
     NameGranted,
 )
 from zmqcluster.cluster.strong_registry.protocol.strong_names import StrongNames
-from zmqcluster.protocol.effects import Effect, Send
+from zmqcluster.network.protocol.effects import Effect, Send
 
 __all__ = ["BUGS", "LIMITS", "NO_BUG", "Bug"]
 

@@ -27,8 +27,8 @@ from zmqcluster.cluster.strong_registry.protocol.voter import HeartbeatCounted
 from zmqcluster.errors import AlreadyRegistered, NoQuorum, Refusal
 from zmqcluster.ids import Pid
 from zmqcluster.native.lease_table import LeaseTable
-from zmqcluster.protocol.effects import Effect, Emit, Respond, Send
-from zmqcluster.wire.frames import heartbeat_ack, heartbeat_ack_prefix
+from zmqcluster.network.protocol.effects import Effect, Emit, Respond, Send
+from zmqcluster.network.wire.frames import heartbeat_ack, heartbeat_ack_prefix
 
 __all__ = ["DRIFT_MAX", "TICK_MS", "Machine", "Prepare", "World"]
 

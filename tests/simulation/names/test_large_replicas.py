@@ -13,8 +13,8 @@ import pytest
 import zmqcluster as zc
 from tests.support.nodes.slow_links import SlowLinks
 from zmqcluster.cluster.replica import running_replica
-from zmqcluster.constants import BUFFER_BYTES_MAX, BUSY_BYTES, INTERNAL_BYTES_MAX
 from zmqcluster.core import current_scheduler
+from zmqcluster.support.constants import BUFFER_BYTES_MAX, BUSY_BYTES, INTERNAL_BYTES_MAX
 from zmqcluster.testing import Conditions, Simulation
 
 names, groups, online = zc.ClusterRegistry("names"), zc.Groups("groups"), zc.Presence("online")

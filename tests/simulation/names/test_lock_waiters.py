@@ -13,8 +13,8 @@ from zmqcluster.cluster.strong_registry.protocol.lease_limits import LeaseLimits
 from zmqcluster.cluster.strong_registry.protocol.strong_names import StrongNames
 from zmqcluster.errors import AlreadyRegistered, NoQuorum
 from zmqcluster.exits import Kill
+from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.otp.supervisor import Supervisor
-from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.process import exit, forever, scheduler, send
 from zmqcluster.testing.simulated_network import Conditions
 from zmqcluster.testing.simulation import Simulation

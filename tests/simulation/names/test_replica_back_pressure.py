@@ -14,10 +14,10 @@ from zmqcluster.cluster.groups.handle import Groups
 from zmqcluster.cluster.groups.presence import Presence
 from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.replica import Replica
+from zmqcluster.network.protocol.replication import reader_window
+from zmqcluster.network.protocol.replication.replication_messages import ReadMark, StreamDelta, StreamSnapshot
 from zmqcluster.otp import sys
 from zmqcluster.otp.supervisor import Supervisor
-from zmqcluster.protocol.replication import reader_window
-from zmqcluster.protocol.replication.replication_messages import ReadMark, StreamDelta, StreamSnapshot
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import forever, spawn
 from zmqcluster.testing.simulated_network import Conditions

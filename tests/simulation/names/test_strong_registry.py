@@ -17,10 +17,10 @@ from zmqcluster.core import Exit
 from zmqcluster.errors import AlreadyRegistered, NoQuorum, VotersDiffer
 from zmqcluster.exits import Kill, NameLost
 from zmqcluster.ids import Pid
+from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.gen_server import GenServer, call, stop
 from zmqcluster.otp.supervisor import Supervisor
-from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.process import exit, forever, receive, send, trap_exits, whereis
 from zmqcluster.runtime.process import self as this_process
 from zmqcluster.testing.simulated_network import Conditions

@@ -20,8 +20,8 @@ from zmqcluster.cluster.strong_registry.handle import StrongRegistry
 from zmqcluster.cluster.strong_registry.protocol.lease_limits import LeaseLimits
 from zmqcluster.errors import AlreadyRegistered, NoQuorum
 from zmqcluster.ids import Pid
+from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.otp.supervisor import Supervisor
-from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.process import self as this_process
 from zmqcluster.runtime.process import spawn
 from zmqcluster.testing.simulation import Simulation

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.constants import MAILBOX_BYTES_MAX, UNACKED_MESSAGES_MAX
 from zmqcluster.core import _core
+from zmqcluster.support.constants import MAILBOX_BYTES_MAX, UNACKED_MESSAGES_MAX
 from zmqcluster.testing import Simulation
 
 BUDGET_BYTES = 16 * 2**20

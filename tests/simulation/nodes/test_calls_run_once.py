@@ -15,9 +15,9 @@ from tests.support.bus.services import ask, started
 from tests.support.layouts import both_layouts
 from tests.support.nodes.slow_links import SlowLinks
 from zmqcluster.bus.services.member import ServiceMember
-from zmqcluster.constants import BUFFER_BYTES_MAX
 from zmqcluster.core import decode
 from zmqcluster.otp import erpc
+from zmqcluster.support.constants import BUFFER_BYTES_MAX
 
 INVOICE = bytes(100_000)  # not sent in parts
 COUNT = 3 * BUFFER_BYTES_MAX // 2 // len(INVOICE)

@@ -14,13 +14,13 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.protocol.failure_detector.watch_list import PING_BEATS, WATCHERS, position
-from zmqcluster.protocol.session.handshake import WATCH
+from zmqcluster.network.node_identity import capabilities_of
+from zmqcluster.network.protocol.failure_detector.watch_list import PING_BEATS, WATCHERS, position
+from zmqcluster.network.protocol.session.handshake import WATCH
+from zmqcluster.network.transport.memory.network import MemoryNetwork, MemoryTransport
+from zmqcluster.network.wire.frames import Kind
 from zmqcluster.runtime import node as node_module
-from zmqcluster.runtime.node_identity import capabilities_of
 from zmqcluster.testing import Conditions, Simulation, checkers
-from zmqcluster.transport.memory.network import MemoryNetwork, MemoryTransport
-from zmqcluster.wire.frames import Kind
 
 pytestmark = pytest.mark.usefixtures("quiet")
 

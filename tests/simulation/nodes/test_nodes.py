@@ -7,11 +7,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from zmqcluster.constants import BUSY_BYTES
-from zmqcluster.protocol.node_events import NodeDown, NodeUp
-from zmqcluster.protocol.timing import Timing
+from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
+from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.runtime.process import receive, register, send, spawn
 from zmqcluster.runtime.process import self as this_process
+from zmqcluster.support.constants import BUSY_BYTES
 from zmqcluster.testing import Conditions, checkers
 from zmqcluster.testing.simulation import Simulation
 

@@ -12,9 +12,9 @@ import pytest
 
 import zmqcluster as zc
 from zmqcluster.core import encode
+from zmqcluster.network.protocol.replication.digest_schedule import DigestSchedule
+from zmqcluster.network.protocol.session.session_events import ConnectRequested
 from zmqcluster.program.client import meet_peers
-from zmqcluster.protocol.replication.digest_schedule import DigestSchedule
-from zmqcluster.protocol.session.session_events import ConnectRequested
 from zmqcluster.runtime.connections.relay import outbox
 from zmqcluster.runtime.connections.relay.protocol.send_window import WINDOW_BYTES
 from zmqcluster.runtime.fairness import wait_until

@@ -25,9 +25,9 @@ from zmqcluster.cluster.supervisor.handle import ClusterSupervisor
 from zmqcluster.errors import CallTimeout, ClusterError
 from zmqcluster.exits import Kill
 from zmqcluster.ids import Pid
+from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.otp.gen_server import GenServer, call
 from zmqcluster.otp.supervisor import Supervisor
-from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.process import exit as exit_process
 from zmqcluster.runtime.process import receive
 from zmqcluster.testing import checkers

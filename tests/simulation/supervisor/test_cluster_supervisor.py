@@ -12,10 +12,10 @@ import pytest
 from tests.simulation.supervisor.scenario import CONDITIONS, TIMING, Worker, main, names, workers
 from zmqcluster.cluster.supervisor.handle import NAME_S_MAX
 from zmqcluster.ids import Pid
+from zmqcluster.network.protocol.node_events import NodeUp
+from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.supervisor import Supervisor
-from zmqcluster.protocol.node_events import NodeUp
-from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.current_node import monitor_nodes
 from zmqcluster.runtime.process import now_s, receive, spawn
 from zmqcluster.testing import checkers

@@ -5,8 +5,8 @@ from collections import defaultdict
 from itertools import count, pairwise
 
 import zmqcluster as zc
+from zmqcluster.network.node_identity import capabilities_of
 from zmqcluster.runtime import node as node_module
-from zmqcluster.runtime.node_identity import capabilities_of
 
 PADDING = b"x" * 100_000
 BURST = 800  # more than twice what a queue holds

@@ -36,7 +36,7 @@ from itertools import pairwise, product
 from math import inf
 
 from tests.support.bus.delivery_record import Arrival, Gap, Life, Pair, Published, Subscription
-from zmqcluster.constants import LONG_ENVELOPE_BYTES
+from zmqcluster.support.constants import LONG_ENVELOPE_BYTES
 
 __all__ = ["Checks"]
 

@@ -1,7 +1,7 @@
 """A simulation in which some nodes are like those that a Bus starts."""
 
 from zmqcluster.ids import NodeName
-from zmqcluster.protocol.session.handshake import QUIET, Hello
+from zmqcluster.network.protocol.session.handshake import QUIET, Hello
 from zmqcluster.runtime.connections import session_driver
 from zmqcluster.testing import Simulation
 

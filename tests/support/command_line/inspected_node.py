@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from zmqcluster.ids import Pid
-from zmqcluster.monitoring.inspect import NodeInfo, ProcessInfo
+from zmqcluster.tools.monitoring.inspect import NodeInfo, ProcessInfo
 
 __all__ = ["NODE", "PROCESS"]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from zmqcluster.commands import node
-from zmqcluster.protocol.timing import Timing
+from zmqcluster.network.protocol.timing import Timing
+from zmqcluster.tools.commands import node
 
 node.TIMINGS["lan"] = lambda: replace(Timing.lan(), setup_ms=1_500)

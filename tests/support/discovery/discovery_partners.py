@@ -21,7 +21,7 @@ from tests.support.node_process import free_port
 
 __all__ = ["PARTNERS", "Partner"]
 
-preload("zmqcluster.discovery.dns_lookup", "zmqcluster.etcd.client")
+preload("zmqcluster.network.discovery.dns_lookup", "zmqcluster.network.etcd.client")
 preload("httpcore2", "httpx2", "lightkube.resources.core_v1")
 
 OPTIONS = "interval_s=0.1, prune_after=2"

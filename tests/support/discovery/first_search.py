@@ -9,9 +9,9 @@ import asyncio
 import sys
 from importlib import import_module
 
-from zmqcluster.discovery.discovery import Discovery
-from zmqcluster.discovery.dns import DNS
-from zmqcluster.discovery.kubernetes import Kubernetes
+from zmqcluster.network.discovery.discovery import Discovery
+from zmqcluster.network.discovery.dns import DNS
+from zmqcluster.network.discovery.kubernetes import Kubernetes
 
 
 async def imported_by(topology: Discovery) -> list[str]:

@@ -23,22 +23,22 @@ from django.utils import timezone
 import zmqcluster as zc
 from tests.support.django_apps.django_project import FRAMEWORK
 from zmqcluster.__main__ import main
-from zmqcluster.commands.job_repairs import JobRepairs
-from zmqcluster.commands.job_selection import JobSelection
 from zmqcluster.core import encode
 from zmqcluster.django import execution, framework, operations
 from zmqcluster.django.backend import the_backend
 from zmqcluster.django.framework import InvalidTask, TaskResultDoesNotExist, signals
 from zmqcluster.django.options import Options
 from zmqcluster.durable.indexes.job_search import JobFilter
-from zmqcluster.monitoring.open_work.unasked_backlog import UnaskedBacklog
-from zmqcluster.monitoring.saved_worker import shown_letter
-from zmqcluster.monitoring.shown_values import ShownValues
 from zmqcluster.runtime.current_test import BACKGROUNDS
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.testing import SimulatedStore, Simulation
+from zmqcluster.tools.commands.job_repairs import JobRepairs
+from zmqcluster.tools.commands.job_selection import JobSelection
+from zmqcluster.tools.monitoring.open_work.unasked_backlog import UnaskedBacklog
+from zmqcluster.tools.monitoring.saved_worker import shown_letter
+from zmqcluster.tools.monitoring.shown_values import ShownValues
 
 OPTIONS = {"STORE": "unused.db", "LIMITS": {"mail": {"running": 1}}, "KEEP_RESULTS_S": 100}
 ENTRY = {"BACKEND": "zmqcluster.django.TaskBackend", "QUEUES": ["default", "mail"], "OPTIONS": OPTIONS}

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from typing import Any
 
 import zmqcluster as zc
-from zmqcluster.protocol.session.handshake import CLIENT
+from zmqcluster.network.protocol.session.handshake import CLIENT
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.testing import Simulation
 

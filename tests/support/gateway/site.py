@@ -17,7 +17,7 @@ import zmq.auth
 
 from tests.support.command_line.commands import CommandHost
 from tests.support.node_process import ROOT, await_text
-from zmqcluster.transport.run_directory import TEMPORARY_DIRECTORY
+from zmqcluster.network.transport.run_directory import TEMPORARY_DIRECTORY
 
 NODE_MODULES = ROOT / "build/node/node_modules"
 with_and_without_curve = pytest.mark.parametrize("has_curve", [False, True], ids=["plain", "curve"])
@@ -52,7 +52,7 @@ import sys
 from unittest import mock
 from zmqcluster.__main__ import main
 
-with mock.patch.multiple("zmqcluster.gateway.relay", **{limits}):
+with mock.patch.multiple("zmqcluster.tools.gateway.relay", **{limits}):
     sys.exit(main())
 """
 

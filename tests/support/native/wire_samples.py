@@ -29,22 +29,18 @@ from tests.support.native.broadcast_ends import link_over
 from tests.support.native.scheduler_network import DATA_HEADER_BYTES, Echo, Recorder, SchedulerNetwork, start_echo
 from zmqcluster import _core as core
 from zmqcluster import exits
-from zmqcluster.constants import LONG_ENVELOPE_BYTES
 from zmqcluster.core import encode, message
 from zmqcluster.errors import CallTimeout
 from zmqcluster.native.ids import Pid, Ref
 from zmqcluster.native.message_types import MESSAGE_TYPES_BY_TAG
-from zmqcluster.protocol.failure_detector import probes
-from zmqcluster.protocol.session import handshake
-from zmqcluster.runtime.connections.relay.outbox import encode_packet
-from zmqcluster.runtime.connections.relay.protocol import packets
-from zmqcluster.runtime.connections.relay.protocol.packets import Packet
-from zmqcluster.transport.security.auth_token import make_token
-from zmqcluster.transport.security.key_derivation import derive_key
-from zmqcluster.transport.security.keyring import Keyring
-from zmqcluster.transport.security.mutual_auth import Identity, Prover, Verifier
-from zmqcluster.wire.control_messages import encode_control
-from zmqcluster.wire.frames import (
+from zmqcluster.network.protocol.failure_detector import probes
+from zmqcluster.network.protocol.session import handshake
+from zmqcluster.network.transport.security.auth_token import make_token
+from zmqcluster.network.transport.security.key_derivation import derive_key
+from zmqcluster.network.transport.security.keyring import Keyring
+from zmqcluster.network.transport.security.mutual_auth import Identity, Prover, Verifier
+from zmqcluster.network.wire.control_messages import encode_control
+from zmqcluster.network.wire.frames import (
     Kind,
     delta_frame,
     heartbeat_ack,
@@ -52,7 +48,11 @@ from zmqcluster.wire.frames import (
     heartbeat_prefix,
     lost_frame,
 )
-from zmqcluster.wire.udp_probe import UdpProbe, encode_udp_probe
+from zmqcluster.network.wire.udp_probe import UdpProbe, encode_udp_probe
+from zmqcluster.runtime.connections.relay.outbox import encode_packet
+from zmqcluster.runtime.connections.relay.protocol import packets
+from zmqcluster.runtime.connections.relay.protocol.packets import Packet
+from zmqcluster.support.constants import LONG_ENVELOPE_BYTES
 
 A, B = "a@10.0.0.1:7100", "b@10.0.0.2:7100"
 INCARNATION = 450_000_000_000_007

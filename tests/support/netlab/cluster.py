@@ -8,7 +8,7 @@ from types import TracebackType
 
 from tests.support.netlab.lab import Lab
 from tests.support.node_process import WITHIN_S, NodeProcess
-from zmqcluster.protocol.timing import Timing
+from zmqcluster.network.protocol.timing import Timing
 
 __all__ = ["LabCluster"]
 

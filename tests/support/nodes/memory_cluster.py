@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.timing import Timing
+from zmqcluster.network.protocol.timing import Timing
+from zmqcluster.network.transport.memory.network import MemoryNetwork
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.process import receive
 from zmqcluster.testing.virtual_loop import VirtualLoop
-from zmqcluster.transport.memory.network import MemoryNetwork
 
 A, B, C = "a@10.0.0.1:7100", "b@10.0.0.2:7100", "c@10.0.0.3:7100"
 

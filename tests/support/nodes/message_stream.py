@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from zmqcluster import telemetry
 from zmqcluster.errors import LinkBusy
-from zmqcluster.protocol.node_events import NodeDown, NodeUp
+from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.overload import overload_counts
 from zmqcluster.runtime.process import receive, send

@@ -16,7 +16,7 @@ from pathlib import Path
 from tests.support.cookie import COOKIE
 from tests.support.node_process import ROOT, free_name
 from tests.support.nodes import remote_functions
-from zmqcluster.protocol.timing import Timing
+from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.runtime.lifecycle.run_node import run_in_new_loop
 
 

@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from zmqcluster.transport.memory.pipe import Pipe
+from zmqcluster.network.transport.memory.pipe import Pipe
 
 
 class SlowLinks:

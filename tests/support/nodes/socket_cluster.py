@@ -13,8 +13,8 @@ import pytest
 
 from tests.support.loops import eventually
 from tests.support.node_process import free_port
-from zmqcluster.protocol.node_events import NodeDown, NodeUp
-from zmqcluster.protocol.timing import Timing
+from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
+from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.process import receive, send
 

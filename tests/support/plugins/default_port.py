@@ -10,7 +10,7 @@ import socket
 
 import pytest
 
-from zmqcluster.constants import DEFAULT_PORT
+from zmqcluster.support.constants import DEFAULT_PORT
 
 OCCUPANT = pytest.StashKey[socket.socket]()
 

@@ -17,7 +17,7 @@ from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
 )
 from zmqcluster.exits import Crashed
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.effects import Effect, Emit, Respond, Send
+from zmqcluster.network.protocol.effects import Effect, Emit, Respond, Send
 
 T = TypeVar("T")
 

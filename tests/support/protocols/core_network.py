@@ -21,10 +21,10 @@ from pytest import MonkeyPatch
 
 from zmqcluster.core import decode, encode
 from zmqcluster.ids import Pid
-from zmqcluster.protocol import backlog
-from zmqcluster.protocol.effects import Broadcast, Core, Effect, Send
-from zmqcluster.protocol.replication import parts, replicated_map
-from zmqcluster.protocol.transfer import Transfer
+from zmqcluster.network.protocol import backlog
+from zmqcluster.network.protocol.effects import Broadcast, Core, Effect, Send
+from zmqcluster.network.protocol.replication import parts, replicated_map
+from zmqcluster.network.protocol.transfer import Transfer
 
 C = TypeVar("C", bound=Core)
 

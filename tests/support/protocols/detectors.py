@@ -11,10 +11,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from random import Random
 
-from zmqcluster.protocol.effects import Effect, Emit, Send
-from zmqcluster.protocol.failure_detector.detector import FailureDetector
-from zmqcluster.protocol.failure_detector.detector_events import PeerSilent
-from zmqcluster.protocol.timing import Timing
+from zmqcluster.network.protocol.effects import Effect, Emit, Send
+from zmqcluster.network.protocol.failure_detector.detector import FailureDetector
+from zmqcluster.network.protocol.failure_detector.detector_events import PeerSilent
+from zmqcluster.network.protocol.timing import Timing
 
 __all__ = ["Detectors"]
 

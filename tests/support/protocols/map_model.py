@@ -6,9 +6,9 @@ from typing import Any
 
 from tests.support.protocols.core_network import CoreNetwork
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.effects import Effect, Emit, ReplicaJoined, Send
-from zmqcluster.protocol.replication.replicated_map import DIGEST_MS
-from zmqcluster.protocol.replication.replication_messages import StreamDelta
+from zmqcluster.network.protocol.effects import Effect, Emit, ReplicaJoined, Send
+from zmqcluster.network.protocol.replication.replicated_map import DIGEST_MS
+from zmqcluster.network.protocol.replication.replication_messages import StreamDelta
 
 __all__ = ["FAULTS", "NODES", "PLANTED_BUGS", "MapModel", "fails_with"]
 

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 from zmqcluster.cluster.registry.protocol.unique_names import Conflict, UniqueNames
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.effects import Broadcast, Effect, Emit, Send
-from zmqcluster.protocol.transfer import Transfer
+from zmqcluster.network.protocol.effects import Broadcast, Effect, Emit, Send
+from zmqcluster.network.protocol.transfer import Transfer
 
 A, B, C = "a@host", "b@host", "c@host"
 

@@ -14,10 +14,10 @@ from dataclasses import dataclass, field
 from random import Random
 
 from tests.support.protocols.sessions import SETUP_MS, VERIFY_MS, A, B
-from zmqcluster.protocol.session import nodedown_reasons, session_events
-from zmqcluster.protocol.session.handshake import NodeDescription
-from zmqcluster.protocol.session.session import Session, State
-from zmqcluster.protocol.session.session_events import (
+from zmqcluster.network.protocol.session import nodedown_reasons, session_events
+from zmqcluster.network.protocol.session.handshake import NodeDescription
+from zmqcluster.network.protocol.session.session import Session, State
+from zmqcluster.network.protocol.session.session_events import (
     Action,
     ConnectRequested,
     DialConnected,

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from itertools import count
 
-from zmqcluster.protocol.session.handshake import Hello, NodeDescription, Ready, Welcome
-from zmqcluster.protocol.session.session import Session
-from zmqcluster.protocol.session.session_events import Action, ConnectRequested, DialConnected
+from zmqcluster.network.protocol.session.handshake import Hello, NodeDescription, Ready, Welcome
+from zmqcluster.network.protocol.session.session import Session
+from zmqcluster.network.protocol.session.session_events import Action, ConnectRequested, DialConnected
 
 SETUP_MS = 7_000
 VERIFY_MS = 2_000

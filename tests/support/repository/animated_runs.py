@@ -3,7 +3,7 @@
     python -m tests.support.repository.animated_runs
 
 They are SVG without script, so that GitHub shows them, and have the reader's light or dark colours. The layout is that
-of ``zmqcluster/web/shared/picture.js``. Elements that change alike share a class, which keeps the files small.
+of ``zmqcluster/tools/web/shared/picture.js``. Elements that change alike share a class, which keeps the files small.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from dataclasses import dataclass, field
 from itertools import combinations, count, pairwise
 from pathlib import Path
 
-from zmqcluster.lab.frame import LabFrame
-from zmqcluster.lab.programs import PROGRAMS
-from zmqcluster.lab.script import DOWN, UP, Action, Script
-from zmqcluster.lab.sentences import describe
-from zmqcluster.lab.simulated_run import SimulatedRun, run_script
-from zmqcluster.lab.story import story
 from zmqcluster.program.load import load
 from zmqcluster.testing.simulation import Simulation
+from zmqcluster.tools.lab.frame import LabFrame
+from zmqcluster.tools.lab.programs import PROGRAMS
+from zmqcluster.tools.lab.script import DOWN, UP, Action, Script
+from zmqcluster.tools.lab.sentences import describe
+from zmqcluster.tools.lab.simulated_run import SimulatedRun, run_script
+from zmqcluster.tools.lab.story import story
 
 IMAGES = Path(__file__).parents[3] / "docs" / "images"
 PICTURES = {"partition.svg": ["available"], "consistency.svg": list(PROGRAMS)}  # with the programs that each shows

@@ -22,9 +22,10 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from zmqcluster.lazy_imports import DURABLE_PACKAGE, is_durable
+from zmqcluster.support.lazy_imports import DURABLE_PACKAGE, is_durable
 
 PACKAGE = "zmqcluster"
+GROUPING_FOLDERS = ("support", "network", "tools")  # each of their entries has its own place in the rows
 ROWS = [
     ["frozen", "system"],
     [
@@ -35,10 +36,11 @@ ROWS = [
     ["core", "daemon_threads"],
     ["ids", "host_lookup", "values"],
     ["protocol", "transport", "etcd"],
-    ["wire", "stores", "integrations"],
+    ["wire", "stores", "integrations", "node_identity"],
+    ["discovery"],
     ["runtime"],
     ["otp"],
-    ["cluster", "discovery"],
+    ["cluster"],
     ["durable"],
     ["pydantic_ai"],
     ["monitoring", "testing", "web"],
@@ -63,12 +65,12 @@ ROW_OF = {group: row for row, groups in enumerate(ROWS) for group in groups}
 SQL_STORES = (f"{PACKAGE}.stores.sqlite", f"{PACKAGE}.stores.postgres", "sqlite3", "psycopg")
 # The one import of durable workers from below: in a function of this file, which runs where a class says ``durable=``.
 DURABLE_DOOR = (f"{PACKAGE}/otp/server/durability.py", f"{DURABLE_PACKAGE}.assembly.durable_class")
-HEALTH_ENDPOINT = f"{PACKAGE}.monitoring.health"
+HEALTH_ENDPOINT = f"{PACKAGE}.tools.monitoring.health"
 IMPURE = {"asyncio", "socket", "time", "random"}
 HOME_OF = {
-    "zmq": f"{PACKAGE}/transport/zeromq/sockets.py",
-    "msgpack": f"{PACKAGE}/wire/msgpack_codec.py",
-    "aiohttp": f"{PACKAGE}/etcd/client.py",
+    "zmq": f"{PACKAGE}/network/transport/zeromq/sockets.py",
+    "msgpack": f"{PACKAGE}/network/wire/msgpack_codec.py",
+    "aiohttp": f"{PACKAGE}/network/etcd/client.py",
 }
 DJANGO_LIBRARIES = {"django", "django_tasks", "asgiref"}
 DJANGO_INTEGRATION = f"{PACKAGE}.integrations.django"
@@ -121,6 +123,8 @@ def group_of(module: str) -> str:
     parts = module.split(".")
     if len(parts) == 1:
         return "__init__"
+    if parts[1] in GROUPING_FOLDERS and len(parts) > 2:
+        return parts[2]
     return "core" if parts[1] in CORE else parts[1]
 
 

@@ -23,9 +23,9 @@ from typing import Any
 import zmqcluster as zc
 from tests.support.node_process import free_port
 from zmqcluster.core import current_scheduler
-from zmqcluster.monitoring.metrics import METRICS
 from zmqcluster.native.codec import decode, encode
 from zmqcluster.runtime.loop_stack import Stack
+from zmqcluster.tools.monitoring.metrics import METRICS
 
 HAS_GIL = getattr(sys, "_is_gil_enabled", lambda: True)()
 PROCESSES_COUNT = 20

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections import deque
 
-from zmqcluster.transport.zeromq.socket_protocols import MonitorEvent
+from zmqcluster.network.transport.zeromq.socket_protocols import MonitorEvent
 
 __all__ = ["FakeMonitor", "ReadableFd"]
 

@@ -20,10 +20,10 @@ from types import TracebackType
 from typing import Any
 
 from tests.support.node_process import ROOT, free_port
+from zmqcluster.network.protocol.timing import Timing
+from zmqcluster.network.transport.addresses import tcp_address
 from zmqcluster.otp.gen_server import GenServer, call
-from zmqcluster.protocol.timing import Timing
 from zmqcluster.runtime.node import Node
-from zmqcluster.transport.addresses import tcp_address
 
 __all__ = ["Counter", "TargetNode"]
 

@@ -14,10 +14,10 @@ from typing import Any
 from tests.support.node_process import free_port
 from zmqcluster.ids import NodeName
 from zmqcluster.native.frame_io import CallableFrameReceiver
-from zmqcluster.transport.interface import Dial, DialEvent, Endpoints, Transport
-from zmqcluster.transport.memory.network import MemoryNetwork
-from zmqcluster.transport.run_directory import RunDirectories
-from zmqcluster.transport.zeromq.transport import ZmqTransport
+from zmqcluster.network.transport.interface import Dial, DialEvent, Endpoints, Transport
+from zmqcluster.network.transport.memory.network import MemoryNetwork
+from zmqcluster.network.transport.run_directory import RunDirectories
+from zmqcluster.network.transport.zeromq.transport import ZmqTransport
 
 __all__ = ["COOKIE", "KINDS", "RecordingDial", "RecordingNode", "TransportNetwork"]
 

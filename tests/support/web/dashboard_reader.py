@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import sys
 
-from zmqcluster.dashboard.watch import ClusterWatch
 from zmqcluster.ids import NodeName
-from zmqcluster.monitoring.hidden_node import run_hidden_node
 from zmqcluster.runtime.current_node import node
+from zmqcluster.tools.dashboard.watch import ClusterWatch
+from zmqcluster.tools.monitoring.hidden_node import run_hidden_node
 
 
 async def main(target: str) -> None:

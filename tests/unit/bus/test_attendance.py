@@ -9,7 +9,7 @@ import pytest
 
 import zmqcluster as zc
 from zmqcluster.bus.handlers.program_watch import CHANGES_MAX, Changes
-from zmqcluster.runtime.node_identity import program_name
+from zmqcluster.network.node_identity import program_name
 
 
 async def test_the_buses_of_a_test_are_programs_with_their_own_names(node):

@@ -9,7 +9,7 @@ import sys
 import tempfile
 
 MODULES_MAX = 388  # of this package, with those of the server
-COMPILATIONS_MAX = 40  # of the methods of dataclasses: see zmqcluster/frozen.py
+COMPILATIONS_MAX = 40  # of the methods of dataclasses: see zmqcluster/support/frozen.py
 UNUSED = (
     "aiohttp",
     "ctypes",
@@ -20,15 +20,15 @@ UNUSED = (
     "zmqcluster.cluster.registry",
     "zmqcluster.cluster.strong_registry",
     "zmqcluster.cluster.supervisor",
-    "zmqcluster.commands",
+    "zmqcluster.tools.commands",
     "zmqcluster.durable",
-    "zmqcluster.monitoring.hidden_node",
+    "zmqcluster.tools.monitoring.hidden_node",
     "zmqcluster.otp.registry",
     "zmqcluster.otp.supervisor",
     "zmqcluster.program.client",
     "zmqcluster.stores.store_address",
     "zmqcluster.testing",
-    "zmqcluster.transport.direct_ipc",
+    "zmqcluster.network.transport.direct_ipc",
 )
 SCRIPT = """
 import asyncio, json, sys

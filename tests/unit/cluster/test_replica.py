@@ -16,8 +16,8 @@ from zmqcluster.cluster.supervisor.protocol.child_record import RUNNING, ChildRe
 from zmqcluster.cluster.supervisor.protocol.supervisor_messages import ChildrenUpdate
 from zmqcluster.core import encode
 from zmqcluster.ids import Pid
+from zmqcluster.network.protocol.replication.replication_messages import StreamHello, StreamSnapshot, ValuesUpdate
 from zmqcluster.otp.supervisor import Supervisor
-from zmqcluster.protocol.replication.replication_messages import StreamHello, StreamSnapshot, ValuesUpdate
 from zmqcluster.runtime.process import receive, self, send
 from zmqcluster.testing.simulation import Simulation
 

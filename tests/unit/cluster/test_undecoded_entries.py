@@ -16,7 +16,7 @@ from tests.support.program_releases import release as release
 from zmqcluster.cluster.replica import replica_core
 from zmqcluster.cluster.replica_keys import REGISTRIES
 from zmqcluster.native.notes import Undecoded
-from zmqcluster.protocol.replication.replication_messages import StreamDelta
+from zmqcluster.network.protocol.replication.replication_messages import StreamDelta
 from zmqcluster.testing.simulation import Simulation
 
 STATUS = "@zc.message\nclass Status(enum.Enum):\n    BUSY = 1"

@@ -23,10 +23,10 @@ from tests.support.native.values import (
     same,
 )
 from zmqcluster import exits
-from zmqcluster.constants import DEPTH_MAX, MESSAGE_BYTES_MAX
 from zmqcluster.errors import DecodeError, EncodeError, FrameTooLarge
 from zmqcluster.native import codec as compiled
 from zmqcluster.native.ids import Pid, Ref
+from zmqcluster.support.constants import DEPTH_MAX, MESSAGE_BYTES_MAX
 
 # --- bytes: nodes of different versions exchange them, so they must not change
 

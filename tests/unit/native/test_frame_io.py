@@ -21,8 +21,8 @@ from zmqcluster.native.frame_io import (
     drain_raw,
     load_library,
 )
-from zmqcluster.transport.zeromq.router_socket import drain_pyzmq
-from zmqcluster.transport.zeromq.sockets import ZmqFrameSocket
+from zmqcluster.network.transport.zeromq.router_socket import drain_pyzmq
+from zmqcluster.network.transport.zeromq.sockets import ZmqFrameSocket
 
 
 class Recorder:

@@ -22,10 +22,10 @@ from zmqcluster.errors import AlreadyRunning
 from zmqcluster.native.frame_io import load_library
 from zmqcluster.native.heartbeat import HeartbeatThread
 from zmqcluster.native.lease_table import ACK_PREFIX_BYTES
-from zmqcluster.system.clocks import lease_clock_ms
-from zmqcluster.transport.security.zap_handler import key_refusal, zap_reply
-from zmqcluster.transport.zeromq.gossip_sockets import HeartbeatPublisher
-from zmqcluster.transport.zeromq.python_heartbeat import PythonHeartbeatThread, until_heartbeat_ns
+from zmqcluster.network.transport.security.zap_handler import key_refusal, zap_reply
+from zmqcluster.network.transport.zeromq.gossip_sockets import HeartbeatPublisher
+from zmqcluster.network.transport.zeromq.python_heartbeat import PythonHeartbeatThread, until_heartbeat_ns
+from zmqcluster.support.system.clocks import lease_clock_ms
 
 KEY, OTHER = bytes(range(32)), bytes(range(32, 64))
 REQUEST = [b"1.0", b"7", b"zmqcluster", b"10.0.0.7", b"", b"CURVE", KEY]

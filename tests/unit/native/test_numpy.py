@@ -15,8 +15,8 @@ import pytest
 from tests import reference
 from zmqcluster import _core
 from zmqcluster.errors import DecodeError, EncodeError, FrameTooLarge
-from zmqcluster.monitoring.readable_state import readable_value, shown
 from zmqcluster.native import codec
+from zmqcluster.tools.monitoring.readable_state import readable_value, shown
 
 PADDED = np.dtype([("flag", "?"), ("point", [("xy", ">f4", (2,)), ("name", "U3")], (2,)), ("at", "M8[s]")], align=True)
 GRID = np.arange(24.0).reshape(2, 3, 4)

@@ -31,7 +31,7 @@ from zmqcluster.durable.state.state_format import decode_state, encode_state
 from zmqcluster.native import codec as compiled
 from zmqcluster.native.notes import DETAIL, warn_once
 from zmqcluster.native.shapes.library_shape import library_shape
-from zmqcluster.protocol.replication.keys import encode_key
+from zmqcluster.network.protocol.replication.keys import encode_key
 
 T = TypeVar("T")
 BERLIN = ZoneInfo("Europe/Berlin")

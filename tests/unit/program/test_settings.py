@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from zmqcluster.discovery.dns import DNS
-from zmqcluster.discovery.local import Local
-from zmqcluster.discovery.static import Static
 from zmqcluster.errors import ConfigError
+from zmqcluster.network.discovery.dns import DNS
+from zmqcluster.network.discovery.local import Local
+from zmqcluster.network.discovery.static import Static
+from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.program.settings import ProgramSettings, complete, find_settings
-from zmqcluster.protocol.timing import Timing
 
 NAME = "shop@10.0.0.5"
 TEXT = f'# the shop\n\nname = "{NAME}"\nhidden = true\nallow = ["10.0.0.0/8"]\n'

@@ -13,7 +13,7 @@ import pytest
 
 import zmqcluster as zc
 from zmqcluster.runtime import computing, thread_pool
-from zmqcluster.system.clocks import HAS_CPU_CLOCKS
+from zmqcluster.support.system.clocks import HAS_CPU_CLOCKS
 
 pytestmark = pytest.mark.skipif(
     not HAS_CPU_CLOCKS or not getattr(sys, "_is_gil_enabled", lambda: True)(),

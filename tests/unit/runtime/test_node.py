@@ -9,9 +9,9 @@ import pytest
 from tests.support.nodes.memory_cluster import A, B, C, MemoryCluster, as_process
 from tests.support.nodes.memory_cluster import cluster as cluster
 from tests.support.nodes.memory_cluster import pair as pair
-from zmqcluster.discovery.static import Static
 from zmqcluster.errors import AlreadyRunning, ConfigError, EncodeError, NameInUse, UsageError
-from zmqcluster.protocol.node_events import NodeUp
+from zmqcluster.network.discovery.static import Static
+from zmqcluster.network.protocol.node_events import NodeUp
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.process import receive, register, send, whereis
 

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.discovery.local import Local
 from zmqcluster.errors import ConfigError
+from zmqcluster.network.discovery.local import Local
 from zmqcluster.runtime.node import Node
 
 

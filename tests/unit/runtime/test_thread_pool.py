@@ -17,9 +17,9 @@ from tests.support.node_process import free_port
 from tests.support.runtime.busy_threads import busy_threads
 from zmqcluster.core import THREAD_POOL
 from zmqcluster.durable.jobs.tries import run_in_thread
-from zmqcluster.host_lookup import look_up
-from zmqcluster.monitoring.metrics import METRICS
 from zmqcluster.runtime import thread_pool
+from zmqcluster.support.host_lookup import look_up
+from zmqcluster.tools.monitoring.metrics import METRICS
 
 
 @pytest.fixture(params=["asyncio", "uvloop"])

@@ -227,7 +227,7 @@ def test_a_store_of_a_later_release_is_used_but_not_backed_up(url: str, caplog) 
 
 @pytest.mark.parametrize("words", ["upgrade --check", "upgrade --sql", "states donors", "mail"])
 def test_a_command_that_only_reads_creates_nothing(url: str, words: str, monkeypatch) -> None:
-    monkeypatch.setattr("zmqcluster.commands.upgrade.list_entries", list)
+    monkeypatch.setattr("zmqcluster.tools.commands.upgrade.list_entries", list)
     assert command([*words.split(), "--store", url]) == (0 if "--sql" in words else 2)
     assert sql(url, SHAPE) == []
     sql(url, OF_0_1)

@@ -22,10 +22,10 @@ import zmqcluster as zc
 from tests.support.bus.values import exported, foreign, imported, received
 from tests.support.node_process import ROOT
 from zmqcluster.bus.values import Decoder, encode_value
-from zmqcluster.commands.shell_values import typed_value
-from zmqcluster.monitoring.readable_state import readable_value
-from zmqcluster.monitoring.typed_arguments import typed_arguments
 from zmqcluster.native.codec import encode_noted
+from zmqcluster.tools.commands.shell_values import typed_value
+from zmqcluster.tools.monitoring.readable_state import readable_value
+from zmqcluster.tools.monitoring.typed_arguments import typed_arguments
 
 T = TypeVar("T")
 LONG = "12345678901234567.89"

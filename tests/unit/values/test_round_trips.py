@@ -17,8 +17,8 @@ from pydantic import BaseModel, BeforeValidator, Field, RootModel
 import zmqcluster as zc
 from tests.support.bus.values import exported, foreign, imported, received
 from zmqcluster.bus.values import encode_value
-from zmqcluster.gateway.counts import MessageRefused
-from zmqcluster.gateway.formats import Json
+from zmqcluster.tools.gateway.counts import MessageRefused
+from zmqcluster.tools.gateway.formats import Json
 
 FORMATS = pytest.mark.parametrize("format_name", ["json", "msgpack"])
 

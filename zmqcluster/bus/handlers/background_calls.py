@@ -71,7 +71,7 @@ class BackgroundCalls(ABC):
 
     @abstractmethod
     def waiting_work(self) -> WaitingWork:
-        """In any thread, for monitoring/traffic."""
+        """In any thread, for tools/monitoring/traffic."""
 
     @property
     def callback(self) -> BusCallback:

@@ -22,8 +22,8 @@ from typing import Any, NamedTuple
 from zmqcluster.bus.failure_log import FailureLimit
 from zmqcluster.bus.portal import Portal
 from zmqcluster.core import THREAD_POOL, current_scheduler
-from zmqcluster.daemon_threads import DaemonThreads, wait_in_virtual_time
-from zmqcluster.secret_text import masked_text
+from zmqcluster.support.daemon_threads import DaemonThreads, wait_in_virtual_time
+from zmqcluster.support.secret_text import masked_text
 
 __all__ = ["BusCallback", "Running"]
 

@@ -29,7 +29,6 @@ from zmqcluster.core import PendingRequest, RequestRoute, Scheduler, at_end
 from zmqcluster.errors import UsageError
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
-from zmqcluster.node_local import NodeKey
 from zmqcluster.program.host.blocked_loop import waits_for_stop
 from zmqcluster.program.host.futures import SharedFuture, settle
 from zmqcluster.runtime.broadcasts.stopping import ANY_NODE
@@ -37,6 +36,7 @@ from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
 from zmqcluster.runtime.lifecycle.shutdown import LAST_CALLS, ShutdownTime
 from zmqcluster.runtime.node_loop import AFTER_STOP
 from zmqcluster.runtime.process import forever
+from zmqcluster.support.node_local import NodeKey
 
 if TYPE_CHECKING:
     from zmqcluster.bus.services.servers import Services

@@ -6,18 +6,18 @@ import re
 from collections.abc import Mapping
 from difflib import get_close_matches
 
-from zmqcluster.discovery.discovery import Discovery
-from zmqcluster.discovery.local import AnnounceOnly, Local, LocalBuses, default_local
-from zmqcluster.discovery.multicast import Multicast
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName
+from zmqcluster.network.discovery.discovery import Discovery
+from zmqcluster.network.discovery.local import AnnounceOnly, Local, LocalBuses, default_local
+from zmqcluster.network.discovery.multicast import Multicast
+from zmqcluster.network.protocol.session.handshake import CLIENT
+from zmqcluster.network.transport.run_directory import is_of_this_host
 from zmqcluster.program.client_options import client_options
 from zmqcluster.program.run import completed_options
 from zmqcluster.program.settings import complete
-from zmqcluster.protocol.session.handshake import CLIENT
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_options import OPTIONS, NodeOptions
-from zmqcluster.transport.run_directory import is_of_this_host
 
 __all__ = [
     "BusOptions", "check_options", "comparable", "dial_round_s", "has_addresses", "own_node", "unreached_addresses",
@@ -72,7 +72,7 @@ def _client_node(given: NodeOptions, health: str | None) -> Node:
     options, _ = client_options(given, label)
     options = _with_local_buses(options)
     if health:
-        from zmqcluster.monitoring.health import health_service  # its HTTP server is slow to import
+        from zmqcluster.tools.monitoring.health import health_service  # its HTTP server is slow to import
 
         options["services"] = (*options.get("services", ()), health_service(health))
     return Node(**options)

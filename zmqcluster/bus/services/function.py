@@ -18,10 +18,10 @@ from zmqcluster.bus.services.call_errors import CallErrors
 from zmqcluster.bus.services.function_kinds import may_be_async
 from zmqcluster.bus.values import Decoder
 from zmqcluster.core import THREAD_POOL, BaseDecoder, EncodedFunction, QueuedRequest, current_scheduler
-from zmqcluster.daemon_threads import DaemonThreads, wait_in_virtual_time
 from zmqcluster.errors import ConfigError, RemoteError
 from zmqcluster.native.annotations import named_by, scope_of, signature
 from zmqcluster.runtime.remote.remote_errors import remote_error
+from zmqcluster.support.daemon_threads import DaemonThreads, wait_in_virtual_time
 from zmqcluster.values.hint import Hint
 
 __all__ = ["OUTCOMES", "RUNNING_FUNCTION", "Outcome", "ServiceFunction", "result_of_thread"]

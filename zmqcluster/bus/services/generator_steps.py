@@ -18,13 +18,13 @@ from typing import Any, TypeVar
 
 from zmqcluster.bus.services.function import result_of_thread
 from zmqcluster.bus.values import encode_value
-from zmqcluster.constants import MESSAGE_BYTES_MAX
 from zmqcluster.core import THREAD_POOL, current_scheduler
-from zmqcluster.daemon_threads import perform
 from zmqcluster.errors import FrameTooLarge
 from zmqcluster.otp.streams.source import BUFFERED_BYTES_MAX
 from zmqcluster.program.host.futures import SharedFuture, settle
-from zmqcluster.system.threads import Thread
+from zmqcluster.support.constants import MESSAGE_BYTES_MAX
+from zmqcluster.support.daemon_threads import perform
+from zmqcluster.support.system.threads import Thread
 
 __all__ = ["StreamThread", "TaskSteps", "ThreadSteps"]
 

@@ -35,8 +35,8 @@ from zmqcluster.core import (
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import NoProcessError, Refusal, UsageError
 from zmqcluster.ids import Pid
+from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.otp.server.system_server import SystemServer
-from zmqcluster.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.runtime.current_node import node
 
 __all__ = ["ServiceMember"]
@@ -107,7 +107,7 @@ class ServiceMember(SystemServer):
 
     @property
     def queue(self) -> ServiceQueue:
-        """For monitoring/traffic, which reads its counts."""
+        """For tools/monitoring/traffic, which reads its counts."""
         return self._queue
 
     def runner_of(self, request: QueuedRequest) -> object:

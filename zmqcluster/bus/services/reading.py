@@ -10,13 +10,13 @@ from contextlib import suppress
 from typing import cast
 
 from zmqcluster.bus.services.caller import ServiceCaller
-from zmqcluster.constants import CLEANUP_S_MAX
 from zmqcluster.core import Call, PendingRequest, current_scheduler
 from zmqcluster.errors import CallTimeout, RemoteError, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.otp.streams.reading import Reading
 from zmqcluster.otp.streams.source import NEXT
 from zmqcluster.runtime.remote.remote_errors import restored
+from zmqcluster.support.constants import CLEANUP_S_MAX
 
 __all__ = ["ServiceReading"]
 

@@ -15,7 +15,6 @@ from zmqcluster.bus.services.caller import ServiceCaller
 from zmqcluster.cluster.groups.handle import KIND as GROUPS
 from zmqcluster.cluster.groups.handle import Groups, drain_member, drain_members, start_for_node
 from zmqcluster.cluster.pubsub.topics import KIND as PUBSUB
-from zmqcluster.constants import CLEANUP_S_MAX
 from zmqcluster.core import QueuedRequest, current_scheduler
 from zmqcluster.errors import UsageError
 from zmqcluster.exits import Shutdown
@@ -24,6 +23,7 @@ from zmqcluster.otp.server.start import start_server
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, SHUTDOWN_S
+from zmqcluster.support.constants import CLEANUP_S_MAX
 
 if TYPE_CHECKING:
     from zmqcluster.bus.services.function import ServiceFunction

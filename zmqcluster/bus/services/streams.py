@@ -19,9 +19,9 @@ from zmqcluster.bus.late_imports import STREAMS
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.services.requester import GRACE_S, REQUESTER
-from zmqcluster.constants import CLEANUP_S_MAX
 from zmqcluster.core import PendingRequest
 from zmqcluster.errors import CallTimeout, UsageError
+from zmqcluster.support.constants import CLEANUP_S_MAX
 
 __all__ = ["AsyncServiceStream", "ServiceStream"]
 

@@ -14,9 +14,9 @@ from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.core import Delivery, Gap
 from zmqcluster.errors import DecodeError
-from zmqcluster.node_log import RateLimit
 from zmqcluster.program.host.node_host import HOST
 from zmqcluster.runtime.subscribers import Lagged, lagged_of
+from zmqcluster.support.node_log import RateLimit
 
 __all__ = ["OnLagged", "SubscriptionBlock"]
 

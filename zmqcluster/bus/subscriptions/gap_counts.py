@@ -1,4 +1,4 @@
-"""``GapCounts``: the gaps that one subscription has had, by their cause, for monitoring/traffic."""
+"""``GapCounts``: the gaps that one subscription has had, by their cause, for tools/monitoring/traffic."""
 
 from __future__ import annotations
 

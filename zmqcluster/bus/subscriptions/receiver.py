@@ -15,10 +15,10 @@ from contextlib import suppress
 from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.core import BacklogSink, BaseBudget, Delivery, Gap, Scheduler, current_scheduler
-from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.overload import count_missed, report_overload
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["Receiver"]
 

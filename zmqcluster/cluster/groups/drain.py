@@ -26,7 +26,7 @@ from zmqcluster.core import Call, current_scheduler, deferred_calls, work_at
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ClusterError, NotInProcess
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.replication.keys import Key
+from zmqcluster.network.protocol.replication.keys import Key
 from zmqcluster.runtime.barrier import Barrier
 from zmqcluster.runtime.fairness import wait_until
 

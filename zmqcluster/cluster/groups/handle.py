@@ -36,10 +36,10 @@ from zmqcluster.core import Call, NoReply, current_scheduler, get_node_local
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import AlreadyStarted, ConfigError, LinkBusy, NoMember
 from zmqcluster.ids import Pid, Ref
+from zmqcluster.network.protocol.effects import Effect, Emit, ReplicaJoined
+from zmqcluster.network.protocol.replication.keys import Key, encode_key
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.server.start import start_server
-from zmqcluster.protocol.effects import Effect, Emit, ReplicaJoined
-from zmqcluster.protocol.replication.keys import Key, encode_key
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.phase import phase_of

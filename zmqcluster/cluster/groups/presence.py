@@ -28,9 +28,9 @@ from zmqcluster.core import current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, NoProcessError, NotInProcess, UsageError
 from zmqcluster.ids import Pid
+from zmqcluster.network.protocol.effects import Effect, Emit
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.server.start import start_server
-from zmqcluster.protocol.effects import Effect, Emit
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import is_alive
 

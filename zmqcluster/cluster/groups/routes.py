@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from zmqcluster.cluster.groups.protocol.memberships import Memberships
 from zmqcluster.core import Route, Scheduler
-from zmqcluster.protocol.replication.keys import Key, decode_key
-from zmqcluster.protocol.timing import Timing
+from zmqcluster.network.protocol.replication.keys import Key, decode_key
+from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.publishing import Publishing
 from zmqcluster.runtime.broadcasts.routes import ScopeRoutes

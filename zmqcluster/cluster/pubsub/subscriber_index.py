@@ -12,8 +12,8 @@ from typing import NamedTuple
 
 from zmqcluster.cluster.pubsub.subscription import MailboxSubscription, text_of
 from zmqcluster.ids import Pid
+from zmqcluster.network.protocol.replication.keys import Key, decode_key, encode_key
 from zmqcluster.otp.registry_table import PartitionTable
-from zmqcluster.protocol.replication.keys import Key, decode_key, encode_key
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
 from zmqcluster.runtime.subscribers import Pattern, Subscribers

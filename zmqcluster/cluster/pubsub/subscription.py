@@ -6,9 +6,9 @@ from enum import Enum
 from typing import Any
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.frozen import frozen
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.broadcasts.protocol.patterns import check_pattern
+from zmqcluster.support.frozen import frozen
 
 __all__ = ["MailboxSubscription", "check_topic", "text_of"]
 

@@ -20,7 +20,7 @@ from zmqcluster.cluster.pubsub.subscriber_index import SubscriberIndex
 from zmqcluster.cluster.pubsub.subscription import check_topic, text_of
 from zmqcluster.core import Gap, Route, Scheduler, Sink, Tallies
 from zmqcluster.errors import DecodeError
-from zmqcluster.protocol.replication.keys import Key
+from zmqcluster.network.protocol.replication.keys import Key
 from zmqcluster.runtime.broadcasts.addressing import Addressing, addressing_of
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches

@@ -30,11 +30,11 @@ from zmqcluster.core import DEFAULT_TIMEOUT_S, check_pattern, current_scheduler,
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, NameTimeout, NoMeta
 from zmqcluster.ids import Pid
+from zmqcluster.network.protocol.replication.entries import PID, VALUE
+from zmqcluster.network.protocol.replication.keys import encode_key
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.registry_table import Entry, Row, accepts, call_plain
 from zmqcluster.otp.server.start import start_server
-from zmqcluster.protocol.replication.entries import PID, VALUE
-from zmqcluster.protocol.replication.keys import encode_key
 from zmqcluster.runtime.fairness import let_others_run
 
 __all__ = ["ClusterRegistry"]

@@ -15,9 +15,9 @@ from zmqcluster.cluster.replica import replica_core
 from zmqcluster.core import DEFAULT_TIMEOUT_S, Scheduler, current_scheduler
 from zmqcluster.errors import AlreadyRegistered, ConfigError
 from zmqcluster.ids import Pid
-from zmqcluster.node_local import NodeKey
-from zmqcluster.protocol.replication.keys import encode_key
+from zmqcluster.network.protocol.replication.keys import encode_key
 from zmqcluster.runtime.fairness import count_await
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["register_name", "unregister_name"]
 

@@ -21,14 +21,14 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.errors import AlreadyRegistered, ClusterError, EncodeError, NoProcessError, NotRegistered, Refusal
 from zmqcluster.exits import NameConflict
 from zmqcluster.ids import Pid
+from zmqcluster.network.protocol.effects import Effect
+from zmqcluster.network.protocol.replication import entries
+from zmqcluster.network.protocol.replication.entries import PID, VALUE
+from zmqcluster.network.protocol.replication.keys import Key, decode_key
+from zmqcluster.network.protocol.replication.replication_messages import ValuesUpdate
+from zmqcluster.network.protocol.replication.shared_values import UnsentValues
 from zmqcluster.otp.gen_server import call
 from zmqcluster.otp.registry_table import Entry, Registered, Unregistered, call_plain, notify
-from zmqcluster.protocol.effects import Effect
-from zmqcluster.protocol.replication import entries
-from zmqcluster.protocol.replication.entries import PID, VALUE
-from zmqcluster.protocol.replication.keys import Key, decode_key
-from zmqcluster.protocol.replication.replication_messages import ValuesUpdate
-from zmqcluster.protocol.replication.shared_values import UnsentValues
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import exit, spawn
 

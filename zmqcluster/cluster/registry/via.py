@@ -14,8 +14,8 @@ from zmqcluster.cluster.replica_keys import REGISTRIES
 from zmqcluster.core import current_scheduler
 from zmqcluster.ids import Pid
 from zmqcluster.native.message_types import register_signal
-from zmqcluster.protocol.replication.entries import PID
-from zmqcluster.protocol.replication.keys import encode_key
+from zmqcluster.network.protocol.replication.entries import PID
+from zmqcluster.network.protocol.replication.keys import encode_key
 from zmqcluster.runtime.process import send
 
 __all__ = ["RegistryVia"]

@@ -27,13 +27,13 @@ from zmqcluster.cluster.strong_registry.server import PREFIX, ClaimWithdrawn, St
 from zmqcluster.core import current_scheduler, encode, message
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError
-from zmqcluster.etcd.settings import Etcd
 from zmqcluster.ids import NodeName, Pid
+from zmqcluster.network.etcd.settings import Etcd
+from zmqcluster.network.protocol.replication.entries import PID, VALUE
+from zmqcluster.network.protocol.replication.keys import Key, decode_key, encode_key
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.server.maybe_await import maybe_await
 from zmqcluster.otp.server.start import start_server
-from zmqcluster.protocol.replication.entries import PID, VALUE
-from zmqcluster.protocol.replication.keys import Key, decode_key, encode_key
 from zmqcluster.runtime.fairness import let_others_run
 from zmqcluster.runtime.process import Destination, is_duration, send
 

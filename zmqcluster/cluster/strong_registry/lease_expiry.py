@@ -18,7 +18,7 @@ from zmqcluster.cluster.strong_registry.protocol.lock_names import user_key
 from zmqcluster.cluster.strong_registry.protocol.strong_names import StrongNames
 from zmqcluster.exits import Kill, NameLost
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.effects import Emit
+from zmqcluster.network.protocol.effects import Emit
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.process import exit
 

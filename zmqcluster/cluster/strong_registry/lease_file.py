@@ -18,8 +18,8 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from zmqcluster.ids import NodeName
-from zmqcluster.transport.name_holder import has_process_ended
-from zmqcluster.transport.run_directory import LOCK_SUFFIX, is_of_this_host, socket_path
+from zmqcluster.network.transport.name_holder import has_process_ended
+from zmqcluster.network.transport.run_directory import LOCK_SUFFIX, is_of_this_host, socket_path
 
 __all__ = ["LeaseFile"]
 

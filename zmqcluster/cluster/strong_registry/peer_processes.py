@@ -11,8 +11,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from zmqcluster.network.transport.name_holder import NameHolder
 from zmqcluster.runtime.node import Node
-from zmqcluster.transport.name_holder import NameHolder
 
 __all__ = ["PeerProcesses"]
 

@@ -35,13 +35,13 @@ from zmqcluster.cluster.strong_registry.protocol.voter import HeartbeatCounted, 
 from zmqcluster.cluster.strong_registry.thread_lease import ThreadLease
 from zmqcluster.core import NoReply, message
 from zmqcluster.errors import DecodeError, NoProcessError, Refusal, UsageError
-from zmqcluster.etcd.settings import Etcd
 from zmqcluster.exits import is_expected
 from zmqcluster.ids import Pid
+from zmqcluster.network.etcd.settings import Etcd
+from zmqcluster.network.protocol.effects import Effect, Respond, Send
+from zmqcluster.network.protocol.node_events import BlockedHeartbeat, NodeDown, NodeUp
+from zmqcluster.network.protocol.replication.keys import Key
 from zmqcluster.otp.gen_server import call
-from zmqcluster.protocol.effects import Effect, Respond, Send
-from zmqcluster.protocol.node_events import BlockedHeartbeat, NodeDown, NodeUp
-from zmqcluster.protocol.replication.keys import Key
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import is_alive, send
 

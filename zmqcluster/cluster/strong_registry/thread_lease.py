@@ -13,8 +13,8 @@ from collections.abc import Iterable
 from zmqcluster.cluster.strong_registry.protocol.strong_names import StrongNames
 from zmqcluster.cluster.strong_registry.protocol.voter import HeartbeatCounted
 from zmqcluster.native.lease_table import LeaseTable
+from zmqcluster.network.wire.frames import heartbeat_ack_prefix
 from zmqcluster.runtime.node import Node
-from zmqcluster.wire.frames import heartbeat_ack_prefix
 
 __all__ = ["ThreadLease"]
 

@@ -11,7 +11,7 @@ import logging
 from zmqcluster.cluster.supervisor.protocol.placement import ChildId, Member, Placement, Uniform, is_steady
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import NoMember
-from zmqcluster.node_log import RateLimit
+from zmqcluster.support.node_log import RateLimit
 
 __all__ = ["CheckedPlacement"]
 

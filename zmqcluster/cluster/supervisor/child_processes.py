@@ -41,13 +41,13 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, DecodeError
 from zmqcluster.exits import Kill, NameConflict
 from zmqcluster.ids import Pid, Ref
-from zmqcluster.node_local import ScopedKeys
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.server.durability import LoadedState
 from zmqcluster.otp.server.server_classes import resolve_server
 from zmqcluster.otp.supervision.start_child import start_child_nowait
 from zmqcluster.runtime.process import cancel_timer, exit, send, send_after
 from zmqcluster.runtime.scheduler_hooks import reason_of
+from zmqcluster.support.node_local import ScopedKeys
 
 __all__ = ["DRAIN_SHARES", "PROCESSES", "ChildProcesses", "Departing", "ShutdownTimeout", "SpawnFailed"]
 

@@ -64,10 +64,10 @@ from zmqcluster.errors import (
 )
 from zmqcluster.exits import NameConflict
 from zmqcluster.ids import Pid
+from zmqcluster.network.protocol.restart_policy import IGNORED
 from zmqcluster.otp.backoff import Backoff, check_backoff
 from zmqcluster.otp.child_spec import ChildSpec, Restart
 from zmqcluster.otp.gen_server import call
-from zmqcluster.protocol.restart_policy import IGNORED
 from zmqcluster.runtime.current_node import connect
 from zmqcluster.runtime.current_node import node as current_node
 from zmqcluster.runtime.fairness import let_others_run

@@ -69,12 +69,12 @@ from zmqcluster.errors import DecodeError, Overloaded
 from zmqcluster.exits import NoConnection, is_expected
 from zmqcluster.ids import Pid
 from zmqcluster.native.message_types import register_signal
+from zmqcluster.network.protocol.core_driver import Tick
+from zmqcluster.network.protocol.effects import Effect, ReplicaJoined
+from zmqcluster.network.protocol.node_events import Gossip
+from zmqcluster.network.protocol.transfer_pacer import is_transferring, start_transfer
 from zmqcluster.otp.backoff import Backoff
 from zmqcluster.otp.supervision.start_child import NotStarted, Started
-from zmqcluster.protocol.core_driver import Tick
-from zmqcluster.protocol.effects import Effect, ReplicaJoined
-from zmqcluster.protocol.node_events import Gossip
-from zmqcluster.protocol.transfer_pacer import is_transferring, start_transfer
 from zmqcluster.runtime.current_node import node as current_node
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import monitor, receive, send, trap_exits

@@ -29,7 +29,6 @@ from itertools import islice
 from types import CoroutineType
 from typing import Any, ClassVar
 
-from zmqcluster.constants import STATE_BYTES_MAX
 from zmqcluster.core import current_scheduler, hide_from_collector
 from zmqcluster.durable.alarms.schedule import Schedule, time_of, unix_ms_of
 from zmqcluster.durable.state import tracing
@@ -49,6 +48,7 @@ from zmqcluster.exits import Crashed
 from zmqcluster.otp.server.callback_arguments import Alarm
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.wall_clock import DELAY_S_MAX, wall_clock
+from zmqcluster.support.constants import STATE_BYTES_MAX
 
 __all__ = [
     "TRACES",

@@ -26,7 +26,7 @@ from zmqcluster.durable.server.other_stores import NAME, OtherStores
 from zmqcluster.durable.server.store_upgrade import StoreUpgrade
 from zmqcluster.durable.state.state_writer import LISTENER, StateWriter
 from zmqcluster.errors import ConfigError
-from zmqcluster.protocol.node_events import NodeDown, NodeUp
+from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
 from zmqcluster.runtime.process import receive, register, spawn

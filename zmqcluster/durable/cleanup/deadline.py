@@ -28,10 +28,10 @@ from zmqcluster.durable.commit.committer import Committer
 from zmqcluster.durable.once.reply_rows import GENERATIONS, window_s_of
 from zmqcluster.durable.state.fields import DurableFields
 from zmqcluster.durable.state.state_format import DEADLINE, REPLIES
-from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.process import spawn
 from zmqcluster.runtime.wall_clock import DELAY_S_MAX
 from zmqcluster.stores.store import Change, Key
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["AGE_CLOCKS", "AgeClock", "Deadline", "period_ms_of"]
 

@@ -53,10 +53,10 @@ from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.durable.state.walker import WalkPace, pages_of, walk
 from zmqcluster.errors import ClusterError, DecodeError
 from zmqcluster.exits import Shutdown
-from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.process import spawn, spawn_link
 from zmqcluster.stores.row_store import Page, Stage
 from zmqcluster.stores.store import Change, Key, Saved
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["EXPIRED", "RETAINED", "DeadlineBackfill", "RetainedKind", "Retention", "retained_kind"]
 

@@ -44,11 +44,11 @@ from zmqcluster.durable.state.state_format import decode_entries
 from zmqcluster.durable.state.state_writer import AWAKE, CHECK_S, AwakeServers, awake_servers
 from zmqcluster.errors import ClusterError
 from zmqcluster.ids import Pid, Ref
-from zmqcluster.node_log import RateLimit
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.introspection import ids_used_by_tasks
 from zmqcluster.runtime.process import cancel_timer, send_after
 from zmqcluster.stores.row_store import Stage
+from zmqcluster.support.node_log import RateLimit
 
 __all__ = ["AwakeLimit", "IdleRound", "SweepRoundDue", "Sweeper"]
 

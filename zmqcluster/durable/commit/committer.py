@@ -46,13 +46,13 @@ from zmqcluster.durable.commit.store_queries import AnswerReceiver, Read, StoreQ
 from zmqcluster.durable.commit.store_requests import CatalogLease, ChangeBatch, LockedChanges, Request, StoreRequests
 from zmqcluster.durable.commit.store_stage import StoreStage
 from zmqcluster.ids import Pid
-from zmqcluster.node_log import RateLimit
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import send
 from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowChange, RowStore, Stage
 from zmqcluster.stores.sql_store import RowLocked
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack, Saved, Store
+from zmqcluster.support.node_log import RateLimit
 
 __all__ = ["ROWS_MAX", "Committer", "FirstPage", "LoadBatches", "Wake"]
 

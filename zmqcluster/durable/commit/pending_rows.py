@@ -19,12 +19,12 @@ from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from typing import Any, TypeVar
 
-from zmqcluster.constants import COMMIT_BYTES_MAX
 from zmqcluster.core import CommitTracker, hash64, new_tuple
 from zmqcluster.durable.commit.committer import Committer
 from zmqcluster.errors import CommitTooLarge
 from zmqcluster.stores.row_store import Letter, RowChange, RowWrites
 from zmqcluster.stores.store import Change
+from zmqcluster.support.constants import COMMIT_BYTES_MAX
 
 __all__ = ["LIFE", "ROW_BYTES", "PendingRows", "WriteSet"]
 

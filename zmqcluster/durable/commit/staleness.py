@@ -21,8 +21,8 @@ import time
 from zmqcluster.core import (
     ChangeQueue,
 )
-from zmqcluster.protocol.aligned_timers import until_multiple
-from zmqcluster.protocol.node_events import NodeDown, NodeUp
+from zmqcluster.network.protocol.aligned_timers import until_multiple
+from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.runtime.node import Node
 
 __all__ = ["MISSING_S_MAX", "SETTLE_S", "Staleness"]

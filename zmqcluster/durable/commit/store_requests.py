@@ -30,9 +30,9 @@ from typing import Any, Protocol, TypeVar
 
 from zmqcluster.core import CommitTracker, find_unconfirmed
 from zmqcluster.errors import ConfigError, StoreTimeout
-from zmqcluster.node_log import RateLimit
 from zmqcluster.stores.sql_store import RowLocked
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack, Store
+from zmqcluster.support.node_log import RateLimit
 
 __all__ = [
     "UNCONFIRMED_S",

@@ -23,8 +23,8 @@ from functools import lru_cache
 from typing import Any, Literal
 
 from zmqcluster.core import current_scheduler
-from zmqcluster.node_local import NodeKey
 from zmqcluster.stores.index_store import IndexStore
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = [
     "CATALOGS",

@@ -18,10 +18,10 @@ from zmqcluster.durable.jobs.record import JOBS
 from zmqcluster.durable.state.peer_requests import ask_all, ask_any
 from zmqcluster.durable.state.state_writer import awake_servers
 from zmqcluster.errors import IndexNotReady, NoConnectionError, NoProcessError, NotExported, RemoteExit
-from zmqcluster.node_local import NodeKey
 from zmqcluster.otp import erpc
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.remote.exported_functions import remote
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = [
     "HOSTED", "Declared", "Hosts",

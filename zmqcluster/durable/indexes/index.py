@@ -39,11 +39,11 @@ from zmqcluster.errors import (
     StateNotEncodable,
     UsageError,
 )
-from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.index_store import Hit, IndexRange
 from zmqcluster.stores.store import Key
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["ATTRIBUTES_MAX", "Hits", "Index", "IndexReader", "Query", "indexes_in", "install_indexes"]
 

@@ -25,7 +25,6 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from zmqcluster.constants import KEEP_FAILED_JOBS_S
 from zmqcluster.core import Call, NoReply, caller, current_scheduler, decode, encode
 from zmqcluster.durable.commit.pending_rows import WriteSet
 from zmqcluster.durable.jobs.attempt import Attempt
@@ -47,6 +46,7 @@ from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.otp.server.server_classes import alike
 from zmqcluster.runtime.process import is_duration, send, spawn
 from zmqcluster.stores.store import Key
+from zmqcluster.support.constants import KEEP_FAILED_JOBS_S
 
 __all__ = [
     "KEPT_MS", "POLL_S", "TELL_END", "UNKNOWN", "Outcomes",

@@ -22,9 +22,9 @@ from zmqcluster.core import current_scheduler
 from zmqcluster.durable.jobs.attempt import Attempt
 from zmqcluster.durable.jobs.suspects import Suspects
 from zmqcluster.durable.state.orphans import Orphans
-from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.lifecycle.shutdown import DRAINING, DRAINS
 from zmqcluster.stores.store import Key
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["NODE_JOBS", "QUEUED_MAX", "Drain", "NodeJobs", "node_jobs"]
 

@@ -24,9 +24,9 @@ from zmqcluster.durable.mail.letter import Body, body_of, describe, letter_id, n
 from zmqcluster.durable.state.state_format import SENT
 from zmqcluster.errors import DecodeError
 from zmqcluster.otp.server.job_info import JobInfo
-from zmqcluster.secret_text import masked_text
 from zmqcluster.stores.row_store import Letter, RowStore
 from zmqcluster.stores.store import Key
+from zmqcluster.support.secret_text import masked_text
 
 __all__ = [
     "REPAIR", "Unstarted",

@@ -57,13 +57,13 @@ from zmqcluster.durable.state.state_writer import AWAKE, awake_servers, current_
 from zmqcluster.durable.workers.call import NotHosted, call_job, is_running, stored_jobs
 from zmqcluster.errors import CallTimeout, ClusterError, DecodeError, RemoteError, RestartsExceeded, StartFailed
 from zmqcluster.exits import Crashed, TimedOut
-from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import send, spawn
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.row_store import Letter
 from zmqcluster.stores.sql_rows import REVISION_BITS
 from zmqcluster.stores.store import Key, Saved
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = [
     "ANSWER_S",

@@ -47,13 +47,13 @@ from zmqcluster.durable.state.state_writer import AWAKE, current_writer
 from zmqcluster.durable.workers.call import stored_jobs, wake_job, wakeups_in_flight
 from zmqcluster.errors import ClusterError, DecodeError, UsageError
 from zmqcluster.ids import Pid
-from zmqcluster.own_command import own_command
 from zmqcluster.runtime.current_node import is_connected, node
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.process import send
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.row_store import InboxRange
 from zmqcluster.stores.store import Key, Store
+from zmqcluster.support.own_command import own_command
 
 __all__ = ["ReservationReport", "audit", "check_not_active", "check_unused", "is_holder", "wake_stranded_jobs"]
 

@@ -14,8 +14,8 @@ from typing import Any, TypedDict
 
 from zmqcluster.core import message
 from zmqcluster.errors import ConfigError
-from zmqcluster.node_local import NodeKey
 from zmqcluster.stores.store import Key
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = [
     "DECLARED",

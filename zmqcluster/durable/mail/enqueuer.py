@@ -23,12 +23,12 @@ from zmqcluster.durable.mail.letter import Body, letter_id, new_letter
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.durable.state.workers_interface import Wakers
 from zmqcluster.errors import CallTimeout, ConfigError, Overloaded
-from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import register
 from zmqcluster.stores.row_store import Letter, RowChange, RowWrites, Stage
 from zmqcluster.stores.store import Change, Key
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["ENQUEUER", "KIND", "Enqueuer", "current_enqueuer"]
 

@@ -27,7 +27,6 @@ import struct
 from hashlib import blake2b
 from typing import Any, NamedTuple
 
-from zmqcluster.constants import STATE_BYTES_MAX
 from zmqcluster.core import decode, encode, failure_code, new_tuple
 from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.saved_state import SavedState
@@ -37,6 +36,7 @@ from zmqcluster.native.brief_text import brief_call
 from zmqcluster.native.codec import decode_stored, encode_stored
 from zmqcluster.stores.row_store import Letter, Stage
 from zmqcluster.stores.store import Key
+from zmqcluster.support.constants import STATE_BYTES_MAX
 
 __all__ = [
     "CLOCK",

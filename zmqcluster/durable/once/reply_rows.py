@@ -34,7 +34,6 @@ from hashlib import blake2b
 from itertools import islice
 from typing import Any
 
-from zmqcluster.constants import STATE_BYTES_MAX
 from zmqcluster.core import Call, current_scheduler, hash64
 from zmqcluster.durable.once.kept_replies import (
     ANY_METHOD,
@@ -54,8 +53,9 @@ from zmqcluster.durable.state.state_format import REPLIES, decode_or_keep
 from zmqcluster.errors import EncodeError, StateNotEncodable, StateTooLarge
 from zmqcluster.native.codec import encode_stored
 from zmqcluster.native.notes import warn_once
-from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.process import is_duration
+from zmqcluster.support.constants import STATE_BYTES_MAX
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = [
     "GENERATIONS",

@@ -10,7 +10,7 @@ from typing import Any
 
 from zmqcluster.core import current_scheduler, message
 from zmqcluster.errors import ConfigError
-from zmqcluster.protocol.node_events import NodeDown, NodeUp
+from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import receive
 from zmqcluster.stores.store import Store

@@ -29,8 +29,7 @@ from zmqcluster.durable.cleanup.stored_state import StoredState, edit_stored
 from zmqcluster.durable.commit.committer import Committer
 from zmqcluster.durable.state.state_format import ALARMS, REPEATS, entry_of, stalled_repeats
 from zmqcluster.errors import ConfigError, DecodeError
-from zmqcluster.own_command import own_command
-from zmqcluster.protocol.session.handshake import CLIENT, HIDDEN, TOO_OLD
+from zmqcluster.network.protocol.session.handshake import CLIENT, HIDDEN, TOO_OLD
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import fail_program
 from zmqcluster.runtime.old_nodes import find_old_nodes
@@ -38,6 +37,7 @@ from zmqcluster.runtime.process import spawn
 from zmqcluster.stores.row_store import RowStore, Stage
 from zmqcluster.stores.sql_store import Schema, SqlStore
 from zmqcluster.stores.store import Change, Key, Store
+from zmqcluster.support.own_command import own_command
 
 __all__ = ["StoreUpgrade", "change_to_upgraded", "is_of_old_release"]
 

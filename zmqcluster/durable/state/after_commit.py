@@ -20,11 +20,11 @@ from zmqcluster.durable.state.saved_state import SavedState, is_dry_run, own_sta
 from zmqcluster.errors import ConfigError, TooManyCallbacks
 from zmqcluster.ids import Pid
 from zmqcluster.native.data_copies import copy_data
-from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import spawn
 from zmqcluster.stores.store import Key
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["after_commit", "start_after_deletion"]
 

@@ -24,7 +24,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager
 from typing import Any
 
-from zmqcluster.constants import STATE_BYTES_MAX
 from zmqcluster.core import decode, encode
 from zmqcluster.durable.state.state_format import decode_entries, encode_state
 from zmqcluster.errors import ConfigError, DecodeError, EncodeError, StateNotEncodable, StateTooLarge, UsageError
@@ -36,6 +35,7 @@ from zmqcluster.native.shapes.library_shape import EMPTY_WHEN_CALLED
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.otp.server.durability import OF_HANDLES
 from zmqcluster.runtime.process import is_duration
+from zmqcluster.support.constants import STATE_BYTES_MAX
 
 __all__ = ["IMMUTABLE", "DurableFields", "claim_kind", "convert", "warn_of_annotations_in_init"]
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import logging
 
 from zmqcluster.core import count_dropped, current_scheduler
-from zmqcluster.node_local import NodeKey
-from zmqcluster.node_log import RateLimit
 from zmqcluster.runtime.overload import report_overload
+from zmqcluster.support.node_local import NodeKey
+from zmqcluster.support.node_log import RateLimit
 
 __all__ = ["report_lost_casts"]
 

@@ -25,8 +25,8 @@ from typing import Any, NamedTuple, cast
 
 from zmqcluster.core import CommitTracker, current_scheduler
 from zmqcluster.durable.commit.committer import Committer
-from zmqcluster.node_local import NodeKey
 from zmqcluster.stores.store import Key
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["SIGN", "Rivalry"]
 

@@ -32,12 +32,12 @@ from zmqcluster.durable.state.lost_casts import report_lost_casts
 from zmqcluster.durable.state.orphans import Orphans
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.ids import Pid
-from zmqcluster.node_local import NodeKey
 from zmqcluster.otp.server.durability import start_state_writer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.stores.index_store import IndexStore
 from zmqcluster.stores.store import Key, Saved, Store
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = [
     "AWAKE",

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from zmqcluster.node_local import NodeKey
 from zmqcluster.stores.row_store import Letter, RowChange
 from zmqcluster.stores.store import Key
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["NODE_WORKERS", "SENT_CASTS", "NodeWorkers", "SentCasts", "Wakers"]
 

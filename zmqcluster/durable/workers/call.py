@@ -103,7 +103,6 @@ from zmqcluster.errors import (
 from zmqcluster.exits import Crashed
 from zmqcluster.ids import Pid
 from zmqcluster.native.error_copies import RefusedCopy
-from zmqcluster.node_local import NodeKey
 from zmqcluster.otp import erpc
 from zmqcluster.otp.streams.method import BoundStream, StreamMethod
 from zmqcluster.runtime.current_node import node
@@ -113,6 +112,7 @@ from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import spawn
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.store import Key
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = [
     "CallRetries",

@@ -27,7 +27,7 @@ from zmqcluster.durable.workers.other_clusters import OtherClusters
 from zmqcluster.durable.workers.stuck_handlers import StuckHandlers
 from zmqcluster.durable.workers.waker import Waker
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.aligned_timers import until_multiple
+from zmqcluster.network.protocol.aligned_timers import until_multiple
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import monitor, receive, register
 

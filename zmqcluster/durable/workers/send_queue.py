@@ -31,7 +31,6 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, NamedTuple
 
-from zmqcluster.constants import BUSY_BYTES
 from zmqcluster.core import (
     STATE_WRITER,
     Call,
@@ -68,11 +67,12 @@ from zmqcluster.errors import (
     UsageError,
 )
 from zmqcluster.ids import Pid
-from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import let_others_run, wait_until
 from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
 from zmqcluster.runtime.overload import report_overload
+from zmqcluster.support.constants import BUSY_BYTES
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = [
     "CALL_BYTES",

@@ -48,12 +48,12 @@ from zmqcluster.errors import (
 from zmqcluster.exits import Crashed, Superseded
 from zmqcluster.ids import Pid
 from zmqcluster.native.message_types import register_stand_in
-from zmqcluster.node_local import ScopedKeys
+from zmqcluster.network.protocol.replication.entries import PID
+from zmqcluster.network.protocol.replication.keys import encode_key
 from zmqcluster.otp import erpc
-from zmqcluster.protocol.replication.entries import PID
-from zmqcluster.protocol.replication.keys import encode_key
 from zmqcluster.runtime.current_node import node
 from zmqcluster.stores.store import Key
+from zmqcluster.support.node_local import ScopedKeys
 
 __all__ = [
     "DIRECTORIES",

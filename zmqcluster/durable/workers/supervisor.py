@@ -40,7 +40,6 @@ from zmqcluster.durable.workers.starter import START_FOR_CALL, START_FOR_CLIENT,
 from zmqcluster.durable.workers.waker import WAKERS, waker_of
 from zmqcluster.errors import ClusterError, NoConnectionError, NoProcessError, Overloaded, UsageError
 from zmqcluster.ids import Pid
-from zmqcluster.node_local import NodeKey
 from zmqcluster.otp import erpc
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.current_node import node
@@ -48,6 +47,7 @@ from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.lifecycle.shutdown import DRAINS
 from zmqcluster.runtime.remote.exported_functions import remote
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["RUNNING", "STAND_INS", "WorkersSupervisor"]
 

@@ -37,13 +37,13 @@ from zmqcluster.durable.workers.send_queue import MAYBE_DONE, NOT_DONE, PAUSES_S
 from zmqcluster.durable.workers.starter import WorkerStarter
 from zmqcluster.errors import NoQuorum, Overloaded, StartFailed, UsageError
 from zmqcluster.ids import Pid
-from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.current_node import is_connected, node
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import register, send
 from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowChange
 from zmqcluster.stores.store import Key
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["PREFIX", "WAKERS", "NodeWakers", "Waker", "on_mail", "waker_of"]
 

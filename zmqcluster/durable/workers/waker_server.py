@@ -15,8 +15,8 @@ from zmqcluster.durable.workers.due_scan import DueScan
 from zmqcluster.durable.workers.starter import WorkerStarter
 from zmqcluster.durable.workers.waker import on_mail, waker_of
 from zmqcluster.ids import Pid
+from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.otp.gen_server import GenServer
-from zmqcluster.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import send_after, spawn_link

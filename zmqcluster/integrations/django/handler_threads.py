@@ -23,10 +23,10 @@ from asgiref.sync import sync_to_async
 from django.apps import apps
 from django.db import connections
 
-from zmqcluster.daemon_threads import DaemonThreads, perform
 from zmqcluster.integrations.django.cache_pool import call_with_caches, holds_caches, release_all_caches, release_caches
 from zmqcluster.integrations.django.lender import ConnectionLender
-from zmqcluster.private_names import changed_in
+from zmqcluster.support.daemon_threads import DaemonThreads, perform
+from zmqcluster.support.private_names import changed_in
 
 __all__ = ["HandlerThreads", "uses_database_server"]
 

@@ -13,7 +13,7 @@ from django.core.cache import caches
 
 from zmqcluster.integrations.django.cache_proxy import use_cache_proxies
 from zmqcluster.integrations.django.handler_threads import HandlerThreads
-from zmqcluster.private_names import private_attribute
+from zmqcluster.support.private_names import private_attribute
 
 __all__ = ["NodeContext", "adopt_node_context"]
 

@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from zmqcluster.private_names import changed_in, private_attribute
+from zmqcluster.support.private_names import changed_in, private_attribute
 
 __all__ = [
     "ConnectionInternals",

@@ -33,7 +33,7 @@ cdef class QueuedRequest:
     cdef double arrived_s
     cdef readonly double deadline_s
     cdef readonly double began_s
-    cdef readonly object thread         # the ident of the one that calls a plain function, for monitoring/traffic
+    cdef readonly object thread         # the ident of the one that calls a plain function, for tools/monitoring/traffic
     cdef readonly double busy_since_s   # for the same: ``began_s``, or when the current step of a stream began
 
     def has_caller(self):

@@ -7,7 +7,7 @@
 #
 # A reference takes the place of an envelope's parts, also of those that were sent already. The bytes in the slot count
 # as bytes of its frame, so order, window and acknowledgements are as on the socket. Without a free slot the parts are
-# sent. transport/shared_memory has the slots and the locks.
+# sent. network/transport/shared_memory has the slots and the locks.
 
 cdef enum:
     MEMORY_OFFER = 0                    # + a value

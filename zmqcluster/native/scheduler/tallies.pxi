@@ -1,4 +1,4 @@
-# Counts of messages, by node and by topic or service, for monitoring/traffic.
+# Counts of messages, by node and by topic or service, for tools/monitoring/traffic.
 #
 #    Tallies ── node ── name ──> Tally <── the Route of a topic keeps its latest ones, so a message needs no lookup
 #

@@ -4,8 +4,8 @@
 #                                 └─ other node: a span, and a carrier in the envelope ─┴──> handler, in that context
 #
 # ``tracer`` is None until the program switches tracing on; until then, this costs one comparison per call and cast. It
-# is an object of the layer above: see monitoring/opentelemetry.py. A carrier is a dict of short texts, for example
-# ``traceparent``. It is not sent while the connection is pending.
+# is an object of the layer above: see tools/monitoring/opentelemetry.py. A carrier is a dict of short texts, for
+# example ``traceparent``. It is not sent while the connection is pending.
 #
 # A server that was sent a context has the flag TRACED. Its messages take the same path as those of observed servers.
 #

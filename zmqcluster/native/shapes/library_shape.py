@@ -10,7 +10,7 @@ from typing import Any
 
 from zmqcluster.errors import EncodeError
 from zmqcluster.native.shapes.shape import Shape
-from zmqcluster.private_names import changed_in
+from zmqcluster.support.private_names import changed_in
 
 __all__ = ["COLLECTIONS", "EMPTY_WHEN_CALLED", "FACTORIES", "SECRET", "LibraryShape", "library_shape"]
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from zmqcluster.native.reachable_code import assigned_names
 from zmqcluster.native.shapes.shape import Shape, excluded_pairs, not_set
-from zmqcluster.private_names import private_attribute
+from zmqcluster.support.private_names import private_attribute
 
 __all__ = ["EXTRA", "FIELDS_SET", "PRIVATE", "UNSET", "ModelShape", "is_model"]
 

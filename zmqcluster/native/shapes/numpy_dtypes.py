@@ -17,9 +17,9 @@ import sys
 from functools import lru_cache
 from typing import Any
 
-from zmqcluster.constants import MESSAGE_BYTES_MAX
 from zmqcluster.errors import EncodeError
 from zmqcluster.native.shapes.shape import FieldError
+from zmqcluster.support.constants import MESSAGE_BYTES_MAX
 
 __all__ = ["build_dtype", "checked_shape", "describe_dtype", "has_padding", "plain_dtype"]
 

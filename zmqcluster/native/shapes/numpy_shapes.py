@@ -15,12 +15,12 @@ from collections.abc import Sequence
 from functools import cache
 from typing import Any
 
-from zmqcluster.constants import MESSAGE_BYTES_MAX
 from zmqcluster.errors import FrameTooLarge
 from zmqcluster.native.newer_types import check_newer_type
 from zmqcluster.native.shapes.library_shape import LibraryShape
 from zmqcluster.native.shapes.numpy_dtypes import build_dtype, checked_shape, describe_dtype, has_padding
 from zmqcluster.native.shapes.shape import FieldError, Shape
+from zmqcluster.support.constants import MESSAGE_BYTES_MAX
 
 __all__ = ["NUMPY_PREFIX", "numpy_classes", "numpy_shape"]
 

@@ -10,7 +10,7 @@ from dataclasses import field
 from typing import Any
 
 from zmqcluster.core import message
-from zmqcluster.frozen import frozen
+from zmqcluster.support.frozen import frozen
 
 __all__ = ["Alarm", "Undelivered"]
 

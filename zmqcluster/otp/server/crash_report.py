@@ -16,8 +16,8 @@ from zmqcluster.ids import Pid
 from zmqcluster.integrations.sentry import report_server_crash
 from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.native.wire_names import wire_name
-from zmqcluster.node_local import NodeKey
-from zmqcluster.node_log import RateLimit
+from zmqcluster.support.node_local import NodeKey
+from zmqcluster.support.node_log import RateLimit
 
 __all__ = ["formatted_status", "report_crash"]
 

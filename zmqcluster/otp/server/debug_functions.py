@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from zmqcluster.core import Call, Cast, Continue, Reply, ServerAction, Stop, message, observe
 from zmqcluster.core import self as current_pid
-from zmqcluster.frozen import frozen
+from zmqcluster.support.frozen import frozen
 
 __all__ = [
     "DONE",

@@ -36,7 +36,7 @@ __all__ = [
 
 # Only handles use these attributes of GenServer, so a durable state may have attributes of the same names.
 OF_HANDLES = ("dest", "pid", "whereis")
-OWN_SERVERS = ("zmqcluster.cluster.", "zmqcluster.protocol.")  # these lie below durable workers
+OWN_SERVERS = ("zmqcluster.cluster.", "zmqcluster.network.protocol.")  # these lie below durable workers
 COLLECTIONS = ("Log", "Table")  # the public classes that only a durable server can have as attributes
 
 LoadedState = Any  # a state that was loaded before its server has a process; only ``Durability`` looks into it

@@ -49,20 +49,20 @@ from zmqcluster.errors import (
     UsageError,
 )
 from zmqcluster.exits import Kill, Normal, TimedOut
-from zmqcluster.frozen import mutable
 from zmqcluster.ids import Pid, is_name
 from zmqcluster.native.wire_names import wire_name
+from zmqcluster.network.protocol.restart_policy import IGNORED
 from zmqcluster.otp.server.callbacks import apply_action, bad_return
 from zmqcluster.otp.server.crash_report import report_crash
 from zmqcluster.otp.server.durability import Durability
 from zmqcluster.otp.server.maybe_await import maybe_await
 from zmqcluster.otp.server.server_classes import resolve_server
-from zmqcluster.protocol.restart_policy import IGNORED
 from zmqcluster.runtime.forked_child import end_child_of_loop
 from zmqcluster.runtime.process import Via, unlink
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.runtime.remote.remote_errors import portable_reason
 from zmqcluster.runtime.scheduler_hooks import reason_of
+from zmqcluster.support.frozen import mutable
 
 __all__ = ["ServerStart", "start_server", "start_server_on"]
 

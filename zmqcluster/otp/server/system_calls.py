@@ -17,7 +17,6 @@ from typing import Any, Final, Literal
 from zmqcluster.core import Stop, become, current_scheduler, message, observe, observer, suspend
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import CallbackFailed, ConfigError, Refusal, UsageError
-from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.otp.server.attributes import attributes_of, set_attributes
@@ -33,6 +32,7 @@ from zmqcluster.otp.server.debug_functions import (
 )
 from zmqcluster.otp.server.server_classes import resolve_server
 from zmqcluster.runtime.process import now_s
+from zmqcluster.support.frozen import frozen
 
 __all__ = ["SYSTEM_CALLS", "Status"]
 

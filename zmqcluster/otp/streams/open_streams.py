@@ -6,7 +6,7 @@ from collections import Counter
 
 from zmqcluster.core import at_end, current_scheduler
 from zmqcluster.ids import Pid
-from zmqcluster.node_local import NodeKey
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["count_stream", "has_open_streams"]
 

@@ -11,7 +11,6 @@ from collections import deque
 from contextlib import suppress
 from typing import Any
 
-from zmqcluster.constants import CLEANUP_S_MAX
 from zmqcluster.core import Call, Down, Process, Scheduler, current_scheduler
 from zmqcluster.errors import (
     CallTimeout,
@@ -26,6 +25,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.otp.streams.source import CLOSE, NEXT
 from zmqcluster.runtime.introspection import has_exception
 from zmqcluster.runtime.process import exit, monitor, receive, set_label, spawn
+from zmqcluster.support.constants import CLEANUP_S_MAX
 
 __all__ = ["Reading"]
 

@@ -14,13 +14,13 @@ from contextlib import aclosing, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from zmqcluster.constants import CLEANUP_S_MAX
 from zmqcluster.core import Call, Down, Exit, copy_value, current_scheduler, is_exiting, message_bytes
 from zmqcluster.errors import Refusal, ServerExited
 from zmqcluster.exits import Kill, Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.runtime.fairness import end_long_turn
 from zmqcluster.runtime.process import exit, monitor, receive, set_label, spawn_link, trap_exits, unlink
+from zmqcluster.support.constants import CLEANUP_S_MAX
 
 if TYPE_CHECKING:
     from zmqcluster.otp.server.durability import StreamState

@@ -15,11 +15,11 @@ from zmqcluster import telemetry
 from zmqcluster.core import hide_from_collector, message
 from zmqcluster.core import self as current_pid
 from zmqcluster.exits import Killed, is_expected
-from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.runtime.process import cancel_timer, start_timer
+from zmqcluster.support.frozen import frozen
 
 __all__ = [
     "ChildEntry",

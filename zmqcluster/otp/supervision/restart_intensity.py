@@ -14,8 +14,8 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError
 from zmqcluster.exits import Superseded
 from zmqcluster.native.timer_failed import TimerFailed
-from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.process import is_duration, now_s
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["RESTARTS", "RestartIntensity"]
 

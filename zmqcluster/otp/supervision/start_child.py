@@ -28,17 +28,17 @@ from zmqcluster.errors import (
     StartFailed,
 )
 from zmqcluster.exits import Kill, Normal, Shutdown, TimedOut
-from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
+from zmqcluster.network.protocol.restart_policy import IGNORED
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.server.durability import LoadedState
 from zmqcluster.otp.server.start import ServerStart
 from zmqcluster.otp.supervision.stop_child import stop_child
-from zmqcluster.protocol.restart_policy import IGNORED
 from zmqcluster.runtime.fairness import end_long_turn
 from zmqcluster.runtime.process import Via, receive
 from zmqcluster.runtime.scheduler_hooks import reason_of
+from zmqcluster.support.frozen import frozen
 
 __all__ = ["NotStarted", "Started", "is_stop_request", "start_child", "start_child_nowait"]
 

@@ -21,7 +21,7 @@ from contextlib import ExitStack
 from functools import partial
 from typing import Any, NoReturn
 
-from zmqcluster.system.processes import process_status
+from zmqcluster.support.system.processes import process_status
 
 __all__ = ["call_at_child_exit"]
 

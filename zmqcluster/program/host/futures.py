@@ -7,7 +7,7 @@ from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from typing import Any, TypeVar
 
-from zmqcluster.private_names import PYTHON, private_attribute
+from zmqcluster.support.private_names import PYTHON, private_attribute
 
 __all__ = ["SharedFuture", "settle"]
 

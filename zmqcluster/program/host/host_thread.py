@@ -11,7 +11,6 @@ from functools import partial
 from typing import Protocol
 from weakref import WeakSet
 
-from zmqcluster.daemon_threads import is_late_thread
 from zmqcluster.errors import UsageError
 from zmqcluster.program.host.futures import SharedFuture, settle
 from zmqcluster.program.host.lease import Lease
@@ -20,7 +19,8 @@ from zmqcluster.runtime.lifecycle.run_node import fastest_loop
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, end_tasks_and_threads
 from zmqcluster.runtime.node_loop import release_thread
 from zmqcluster.runtime.thread_pool import use_daemon_threads
-from zmqcluster.system.threads import Thread
+from zmqcluster.support.daemon_threads import is_late_thread
+from zmqcluster.support.system.threads import Thread
 
 __all__ = ["HostThread", "LoopWatcher", "check_threads"]
 

@@ -15,7 +15,6 @@
     attendance.py                 asks the peers which programs and subscriptions they have
     replay/                       sends a Bus's subscriptions what they have missed, from the history
     stopping.py                   what a graceful shutdown waits for, and what it warns of
-    local_nodes.py                what the run directories say about the other nodes of this host
     protocol/ledger.py            decides who has missed broadcasts
     protocol/first_broadcasts.py  what a starting node keeps for the peers that it has yet to meet
     protocol/first_sessions.py    which of those a peer gets, and the healthy start of mailboxes

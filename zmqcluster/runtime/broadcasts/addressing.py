@@ -22,8 +22,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from zmqcluster.core import BaseAddressing, Delivery, Scheduler, running_sender
 from zmqcluster.errors import LinkBusy
-from zmqcluster.node_local import NodeKey
-from zmqcluster.protocol.session import nodedown_reasons
+from zmqcluster.network.protocol.session import nodedown_reasons
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import (
     JOINED,
@@ -39,6 +38,7 @@ from zmqcluster.runtime.broadcasts.protocol.queue_losses import QueueLosses
 from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTable, QueueTableMember
 from zmqcluster.runtime.broadcasts.publishing import Publishing
 from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.support.node_local import NodeKey
 
 if TYPE_CHECKING:
     from zmqcluster.runtime.broadcasts.attendance import Inquiries

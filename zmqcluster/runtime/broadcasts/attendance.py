@@ -20,11 +20,11 @@ from typing import NamedTuple, Protocol
 
 from zmqcluster.core import Scheduler
 from zmqcluster.errors import UsageError
-from zmqcluster.frozen import mutable
+from zmqcluster.network.node_identity import program_name
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import ATTENDEES_MAX, Attendance, Inquiry
 from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTable
-from zmqcluster.runtime.node_identity import program_name
+from zmqcluster.support.frozen import mutable
 
 __all__ = ["ANSWER_S_MAX", "INQUIRIES_MAX", "Inquiries", "Question"]
 

@@ -16,16 +16,15 @@ from typing import Any
 
 from zmqcluster.core import Gap, Route, Scheduler, current_scheduler
 from zmqcluster.errors import DecodeError, LinkBusy
-from zmqcluster.node_local import NodeKey
-from zmqcluster.node_log import RateLimit, log_fields
-from zmqcluster.protocol.session import nodedown_reasons
-from zmqcluster.protocol.session.handshake import HIDDEN, MESH, NodeDescription
-from zmqcluster.protocol.timing import Timing
+from zmqcluster.network.discovery.local_nodes import LOCAL_NODES
+from zmqcluster.network.node_identity import start_time_s
+from zmqcluster.network.protocol.session import nodedown_reasons
+from zmqcluster.network.protocol.session.handshake import HIDDEN, MESH, NodeDescription
+from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.runtime.broadcasts.addressing import ADDRESSING, Addressing
 from zmqcluster.runtime.broadcasts.greeting import end_kept, greet, send_kept
 from zmqcluster.runtime.broadcasts.interest import InterestDriver
 from zmqcluster.runtime.broadcasts.link import Link
-from zmqcluster.runtime.broadcasts.local_nodes import LOCAL_NODES
 from zmqcluster.runtime.broadcasts.protocol.first_sessions import STARTING_S
 from zmqcluster.runtime.broadcasts.protocol.ledger import Effect, EndOfKept, PeerIncarnation, ReportGap, SendKept, Tell
 from zmqcluster.runtime.broadcasts.protocol.notices import (
@@ -49,8 +48,9 @@ from zmqcluster.runtime.broadcasts.replay.protocol.notices import PositionWanted
 from zmqcluster.runtime.broadcasts.source import SessionSource
 from zmqcluster.runtime.broadcasts.stopping import Stopping
 from zmqcluster.runtime.connections.peer_connections import PeerConnections
-from zmqcluster.runtime.node_identity import start_time_s
 from zmqcluster.runtime.overload import report_overload
+from zmqcluster.support.node_local import NodeKey
+from zmqcluster.support.node_log import RateLimit, log_fields
 
 __all__ = ["BROADCAST_DRIVER", "BroadcastDriver", "on_subscribed"]
 

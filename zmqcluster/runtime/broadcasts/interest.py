@@ -14,9 +14,9 @@ from collections.abc import Iterable
 from math import inf
 
 from zmqcluster.core import Gap, Scheduler
+from zmqcluster.network.discovery.local_nodes import LOCAL_NODES
 from zmqcluster.runtime.broadcasts.greeting import release_held
 from zmqcluster.runtime.broadcasts.link import Link
-from zmqcluster.runtime.broadcasts.local_nodes import LOCAL_NODES
 from zmqcluster.runtime.broadcasts.protocol.ledger import ReportGap
 from zmqcluster.runtime.broadcasts.protocol.notices import (
     ALL_TOPICS,
@@ -30,7 +30,7 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
 from zmqcluster.runtime.broadcasts.protocol.own_interest import Missed, OwnInterest
 from zmqcluster.runtime.broadcasts.publishing import Publishing
 from zmqcluster.runtime.broadcasts.replay.recoveries import Recoveries
-from zmqcluster.shown_text import encodable
+from zmqcluster.support.shown_text import encodable
 
 __all__ = ["CONFIRMATION_S_MAX", "InterestDriver"]
 

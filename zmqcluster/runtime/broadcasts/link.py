@@ -20,10 +20,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Sequence
 
-from zmqcluster.constants import BUFFER_BYTES_MAX, MESSAGE_BYTES_MAX
 from zmqcluster.core import Delivery, PeerConnection, encode
-from zmqcluster.protocol.replication.keys import Key
-from zmqcluster.protocol.session.handshake import CLIENT
+from zmqcluster.network.protocol.replication.keys import Key
+from zmqcluster.network.protocol.session.handshake import CLIENT
 from zmqcluster.runtime.broadcasts.conflating_link import ConflatingLink
 from zmqcluster.runtime.broadcasts.link_pace import LinkPace
 from zmqcluster.runtime.broadcasts.protocol.ledger import PeerAccount
@@ -31,6 +30,7 @@ from zmqcluster.runtime.broadcasts.protocol.notices import ALL_TOPICS, Dropped, 
 from zmqcluster.runtime.broadcasts.protocol.peer_interest import Filters, PeerInterest
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import ReplayNotice
 from zmqcluster.runtime.broadcasts.retained_questions import RetainedQuestions
+from zmqcluster.support.constants import BUFFER_BYTES_MAX, MESSAGE_BYTES_MAX
 
 __all__ = ["Link"]
 

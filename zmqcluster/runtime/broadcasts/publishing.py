@@ -15,11 +15,9 @@ import logging
 import time
 from collections.abc import Callable, Sequence
 
-from zmqcluster.constants import BUSY_BYTES
 from zmqcluster.core import Histories, Publisher, Route, Scheduler, encode, running_sender
 from zmqcluster.errors import LinkBusy
-from zmqcluster.node_log import RateLimit, log_fields
-from zmqcluster.protocol.replication.keys import Key
+from zmqcluster.network.protocol.replication.keys import Key
 from zmqcluster.runtime.broadcasts.greeting import release_if_heard
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import BYTES_MAX, SCOPE_BYTES_MAX, FirstBroadcasts
@@ -27,6 +25,8 @@ from zmqcluster.runtime.broadcasts.protocol.ledger import Ledger
 from zmqcluster.runtime.broadcasts.protocol.notices import Dropped
 from zmqcluster.runtime.broadcasts.protocol.pacing import REVIEW_MS, Pacing
 from zmqcluster.runtime.broadcasts.replay.sender import ReplaySender
+from zmqcluster.support.constants import BUSY_BYTES
+from zmqcluster.support.node_log import RateLimit, log_fields
 
 __all__ = ["RECENT_S", "Publishing", "new_histories"]
 

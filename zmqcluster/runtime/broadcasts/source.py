@@ -7,7 +7,7 @@ from math import ceil, inf
 from typing import Any
 
 from zmqcluster.core import BroadcastSource, Gap, current_scheduler, encode
-from zmqcluster.protocol.replication.keys import Key
+from zmqcluster.network.protocol.replication.keys import Key
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import Discarding, Greeting, Listening
 from zmqcluster.runtime.broadcasts.publishing import RECENT_S

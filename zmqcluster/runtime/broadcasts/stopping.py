@@ -16,16 +16,16 @@ from collections.abc import Callable, Iterable
 from math import inf
 from typing import NamedTuple
 
-from zmqcluster.constants import DEFAULT_PORT
 from zmqcluster.ids import NodeName
-from zmqcluster.node_log import log_fields
-from zmqcluster.protocol.session import nodedown_reasons
-from zmqcluster.protocol.session.handshake import CLIENT
+from zmqcluster.network.discovery.local_nodes import LocalNodes
+from zmqcluster.network.protocol.session import nodedown_reasons
+from zmqcluster.network.protocol.session.handshake import CLIENT
 from zmqcluster.runtime.broadcasts.link import Link
-from zmqcluster.runtime.broadcasts.local_nodes import LocalNodes
 from zmqcluster.runtime.broadcasts.protocol.ledger import LOST_NODES_MAX
 from zmqcluster.runtime.broadcasts.publishing import Publishing
 from zmqcluster.runtime.connections.peer_connections import PeerConnections
+from zmqcluster.support.constants import DEFAULT_PORT
+from zmqcluster.support.node_log import log_fields
 
 __all__ = ["ANY_NODE", "BusRules", "Stopping"]
 

@@ -10,8 +10,17 @@ from __future__ import annotations
 from dataclasses import replace
 from functools import lru_cache
 
-from zmqcluster.protocol.session.handshake import DIALS, DUPLEX, RELAYED, Control, Hello, Neighbour, Neighbours, Welcome
-from zmqcluster.transport.addresses import is_loopback, source_address, tcp_address, tcp_endpoint
+from zmqcluster.network.protocol.session.handshake import (
+    DIALS,
+    DUPLEX,
+    RELAYED,
+    Control,
+    Hello,
+    Neighbour,
+    Neighbours,
+    Welcome,
+)
+from zmqcluster.network.transport.addresses import is_loopback, source_address, tcp_address, tcp_endpoint
 
 __all__ = ["as_dialled", "as_seen_from", "moved_to"]
 

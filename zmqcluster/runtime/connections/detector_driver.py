@@ -25,11 +25,10 @@ from random import Random
 from typing import Any, Protocol
 
 from zmqcluster import telemetry
-from zmqcluster.node_log import log_fields
-from zmqcluster.protocol.effects import Effect, Emit, Send
-from zmqcluster.protocol.failure_detector.broadcast_queue import BroadcastQueue
-from zmqcluster.protocol.failure_detector.detector import FailureDetector
-from zmqcluster.protocol.failure_detector.detector_events import (
+from zmqcluster.network.protocol.effects import Effect, Emit, Send
+from zmqcluster.network.protocol.failure_detector.broadcast_queue import BroadcastQueue
+from zmqcluster.network.protocol.failure_detector.detector import FailureDetector
+from zmqcluster.network.protocol.failure_detector.detector_events import (
     NodeState,
     PeerHung,
     PeerRefuted,
@@ -38,14 +37,15 @@ from zmqcluster.protocol.failure_detector.detector_events import (
     PeerStalled,
     PeerSuspected,
 )
-from zmqcluster.protocol.failure_detector.probes import Lost, PingRequest, Probe, Watch
-from zmqcluster.protocol.failure_detector.quiet_peers import QuietPeers
-from zmqcluster.protocol.failure_detector.watch_list import WatchList
-from zmqcluster.protocol.session import nodedown_reasons
-from zmqcluster.protocol.session.handshake import DIALS, HIDDEN, RELAYED, WATCH, NodeDescription
-from zmqcluster.protocol.timing import Timing
-from zmqcluster.wire.frames import Kind, LostFrame, lost_frame
-from zmqcluster.wire.udp_probe import UdpProbe, decode_udp_probe, encode_udp_probe, is_authentic
+from zmqcluster.network.protocol.failure_detector.probes import Lost, PingRequest, Probe, Watch
+from zmqcluster.network.protocol.failure_detector.quiet_peers import QuietPeers
+from zmqcluster.network.protocol.failure_detector.watch_list import WatchList
+from zmqcluster.network.protocol.session import nodedown_reasons
+from zmqcluster.network.protocol.session.handshake import DIALS, HIDDEN, RELAYED, WATCH, NodeDescription
+from zmqcluster.network.protocol.timing import Timing
+from zmqcluster.network.wire.frames import Kind, LostFrame, lost_frame
+from zmqcluster.network.wire.udp_probe import UdpProbe, decode_udp_probe, encode_udp_probe, is_authentic
+from zmqcluster.support.node_log import log_fields
 
 __all__ = ["DetectorDriver", "PeerSessions"]
 

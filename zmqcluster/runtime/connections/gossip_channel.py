@@ -34,12 +34,11 @@ from zmqcluster.core import decode
 from zmqcluster.errors import ConfigError, DecodeError
 from zmqcluster.ids import Pid
 from zmqcluster.native.codec import encode_noted
-from zmqcluster.protocol.node_events import BlockedHeartbeat, Gossip
-from zmqcluster.protocol.replication.digest_schedule import DigestSchedule
-from zmqcluster.protocol.session.handshake import DIALS, HIDDEN, MESH, WATCH, NodeDescription
-from zmqcluster.runtime.connections.detector_driver import DetectorDriver
-from zmqcluster.transport.interface import Transport
-from zmqcluster.wire.frames import (
+from zmqcluster.network.protocol.node_events import BlockedHeartbeat, Gossip
+from zmqcluster.network.protocol.replication.digest_schedule import DigestSchedule
+from zmqcluster.network.protocol.session.handshake import DIALS, HIDDEN, MESH, WATCH, NodeDescription
+from zmqcluster.network.transport.interface import Transport
+from zmqcluster.network.wire.frames import (
     DeltaFrame,
     HeartbeatFrame,
     Kind,
@@ -49,6 +48,7 @@ from zmqcluster.wire.frames import (
     heartbeat_ack,
     heartbeat_prefix,
 )
+from zmqcluster.runtime.connections.detector_driver import DetectorDriver
 
 __all__ = ["GossipChannel", "paces_digests"]
 

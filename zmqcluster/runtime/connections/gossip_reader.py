@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import asyncio
 
+from zmqcluster.network.wire.frames import HEARTBEAT_TRAILER
 from zmqcluster.runtime.connections.detector_driver import DetectorDriver
 from zmqcluster.runtime.connections.gossip_channel import GossipChannel
-from zmqcluster.wire.frames import HEARTBEAT_TRAILER
 
 __all__ = ["GossipReader"]
 

@@ -24,17 +24,17 @@ from collections.abc import Coroutine
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from zmqcluster.constants import ACCEPTED
 from zmqcluster.core import Scheduler
 from zmqcluster.errors import ClusterError
-from zmqcluster.protocol.session import nodedown_reasons
-from zmqcluster.protocol.session.handshake import MESH, RELAYED, NodeDescription
-from zmqcluster.protocol.timing import Timing
+from zmqcluster.network.protocol.session import nodedown_reasons
+from zmqcluster.network.protocol.session.handshake import MESH, RELAYED, NodeDescription
+from zmqcluster.network.protocol.timing import Timing
+from zmqcluster.network.transport.interface import DialEvent, Transport
 from zmqcluster.runtime.broadcasts.driver import BroadcastDriver
 from zmqcluster.runtime.broadcasts.protocol.ledger import LOST_NODES_MAX, forget_oldest
 from zmqcluster.runtime.connections.detector_driver import DetectorDriver
 from zmqcluster.runtime.connections.peer_connections import PeerConnections
-from zmqcluster.transport.interface import DialEvent, Transport
+from zmqcluster.support.constants import ACCEPTED
 
 __all__ = ["LostPeers"]
 

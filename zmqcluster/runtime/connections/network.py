@@ -23,15 +23,31 @@ from functools import partial
 from math import inf
 from random import Random
 
-from zmqcluster.constants import ACCEPTED, DEFAULT_PORT
 from zmqcluster.core import Scheduler
 from zmqcluster.errors import DecodeError
 from zmqcluster.ids import NodeName
-from zmqcluster.node_log import RateLimit, log_fields
-from zmqcluster.protocol.failure_detector.probes import Probe
-from zmqcluster.protocol.node_events import NodeDown, NodeType, NodeUp
-from zmqcluster.protocol.session.handshake import DIALS, HIDDEN, QUIET, RELAYED, WATCH, Neighbour, NodeDescription
-from zmqcluster.protocol.timing import Timing
+from zmqcluster.network.protocol.failure_detector.probes import Probe
+from zmqcluster.network.protocol.node_events import NodeDown, NodeType, NodeUp
+from zmqcluster.network.protocol.session.handshake import (
+    DIALS,
+    HIDDEN,
+    QUIET,
+    RELAYED,
+    WATCH,
+    Neighbour,
+    NodeDescription,
+)
+from zmqcluster.network.protocol.timing import Timing
+from zmqcluster.network.transport.addresses import free_ports, is_loopback, resolve, tcp_endpoint
+from zmqcluster.network.transport.interface import Endpoints, Transport
+from zmqcluster.network.transport.name_lock import tcp_endpoint_of
+from zmqcluster.network.transport.run_directory import (
+    BLOCKED_SUFFIX,
+    RunDirectories,
+    is_of_this_host,
+    local_endpoint,
+    socket_path,
+)
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER, BroadcastDriver
 from zmqcluster.runtime.connections.detector_driver import DetectorDriver
 from zmqcluster.runtime.connections.gossip_channel import GossipChannel, paces_digests
@@ -43,16 +59,8 @@ from zmqcluster.runtime.connections.peer_connections import PeerConnections
 from zmqcluster.runtime.connections.ticker import Ticker
 from zmqcluster.runtime.loop_lag import LoopLag
 from zmqcluster.runtime.loop_watchdog import Watchdog
-from zmqcluster.transport.addresses import free_ports, is_loopback, resolve, tcp_endpoint
-from zmqcluster.transport.interface import Endpoints, Transport
-from zmqcluster.transport.name_lock import tcp_endpoint_of
-from zmqcluster.transport.run_directory import (
-    BLOCKED_SUFFIX,
-    RunDirectories,
-    is_of_this_host,
-    local_endpoint,
-    socket_path,
-)
+from zmqcluster.support.constants import ACCEPTED, DEFAULT_PORT
+from zmqcluster.support.node_log import RateLimit, log_fields
 
 __all__ = ["Network", "dial_endpoints"]
 

@@ -11,7 +11,7 @@ from typing import Any
 from zmqcluster.core import Scheduler
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.node_events import Gossip, NodeDown, NodeType
+from zmqcluster.network.protocol.node_events import Gossip, NodeDown, NodeType
 from zmqcluster.runtime.subscribers import publish_locally
 
 __all__ = ["SWEPT_MIN", "NodeMonitors", "check_own", "deliver"]

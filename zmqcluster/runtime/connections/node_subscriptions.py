@@ -13,7 +13,7 @@ from typing import Literal, get_args
 from zmqcluster.core import Scheduler
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.node_events import NodeDown, NodeUp
+from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.runtime.connections.node_monitors import SWEPT_MIN, check_own
 from zmqcluster.runtime.subscribers import publish_locally
 

@@ -23,14 +23,12 @@ from itertools import count
 from math import inf
 from random import Random
 
-from zmqcluster.constants import BUSY_BYTES, CONTROL_BYTES_MAX
 from zmqcluster.core import PeerConnection, Scheduler
 from zmqcluster.errors import ClusterError, ConfigError, ConnectionFailed
 from zmqcluster.ids import NodeName
-from zmqcluster.node_log import RateLimit
-from zmqcluster.protocol.failure_detector.probes import Probe
-from zmqcluster.protocol.session import handshake, nodedown_reasons
-from zmqcluster.protocol.session.handshake import (
+from zmqcluster.network.protocol.failure_detector.probes import Probe
+from zmqcluster.network.protocol.session import handshake, nodedown_reasons
+from zmqcluster.network.protocol.session.handshake import (
     DIALS,
     MESH,
     Control,
@@ -42,16 +40,18 @@ from zmqcluster.protocol.session.handshake import (
     Refused,
     Welcome,
 )
-from zmqcluster.protocol.session.session import Session
-from zmqcluster.protocol.session.session_events import ConnectRequested, EndRequested, LeaveRequested
-from zmqcluster.protocol.timing import Timing
+from zmqcluster.network.protocol.session.session import Session
+from zmqcluster.network.protocol.session.session_events import ConnectRequested, EndRequested, LeaveRequested
+from zmqcluster.network.protocol.timing import Timing
+from zmqcluster.network.transport.interface import Transport
+from zmqcluster.network.wire.frames import Kind
 from zmqcluster.runtime.connections.peers import PeerRecord, PeerRecords
 from zmqcluster.runtime.connections.relay.driver import RelayDriver
 from zmqcluster.runtime.connections.relay.outbox import RELAY
 from zmqcluster.runtime.connections.relay.tunnels import TUNNEL_SOURCE
 from zmqcluster.runtime.connections.session_driver import DIAL_SOURCE, SessionDriver, SessionObserver
-from zmqcluster.transport.interface import Transport
-from zmqcluster.wire.frames import Kind
+from zmqcluster.support.constants import BUSY_BYTES, CONTROL_BYTES_MAX
+from zmqcluster.support.node_log import RateLimit
 
 __all__ = ["PeerConnections", "Resolve", "split_neighbours"]
 

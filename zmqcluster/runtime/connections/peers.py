@@ -15,12 +15,12 @@ from collections.abc import Callable, Container
 from itertools import count
 from operator import attrgetter
 
-from zmqcluster.constants import ACCEPTED
 from zmqcluster.core import PeerConnection, Scheduler
-from zmqcluster.protocol.session.handshake import RELAYED
-from zmqcluster.protocol.session.session import Session, State
+from zmqcluster.network.protocol.session.handshake import RELAYED
+from zmqcluster.network.protocol.session.session import Session, State
+from zmqcluster.network.transport.interface import Dial
 from zmqcluster.runtime.connections.relay.outbox import RelayOutbox
-from zmqcluster.transport.interface import Dial
+from zmqcluster.support.constants import ACCEPTED
 
 __all__ = ["PeerRecord", "PeerRecords"]
 

@@ -21,14 +21,12 @@ from functools import partial
 from typing import Any, Final, Protocol
 
 from zmqcluster import telemetry
-from zmqcluster.constants import ACCEPTED
 from zmqcluster.core import Scheduler
 from zmqcluster.errors import ClusterError, ConfigError, DecodeError
 from zmqcluster.ids import other_spelling
-from zmqcluster.node_log import RateLimit, log_fields
-from zmqcluster.protocol.failure_detector.probes import Probe
-from zmqcluster.protocol.session import handshake, nodedown_reasons, session_events
-from zmqcluster.protocol.session.handshake import (
+from zmqcluster.network.protocol.failure_detector.probes import Probe
+from zmqcluster.network.protocol.session import handshake, nodedown_reasons, session_events
+from zmqcluster.network.protocol.session.handshake import (
     CLIENT,
     HIDDEN,
     Control,
@@ -38,15 +36,17 @@ from zmqcluster.protocol.session.handshake import (
     Refused,
     Welcome,
 )
-from zmqcluster.protocol.session.session_events import DialConnected, DialLost
+from zmqcluster.network.protocol.session.session_events import DialConnected, DialLost
+from zmqcluster.network.transport.addresses import published_ports_advice
+from zmqcluster.network.transport.interface import Dial, DialEvent, Transport
+from zmqcluster.network.transport.security.authenticated_dial import AuthenticatedDial
+from zmqcluster.network.transport.shared_memory.sharing import Sharing
+from zmqcluster.network.wire.control_messages import decode_control, encode_control
 from zmqcluster.runtime.connections.advertised_endpoints import as_dialled, as_seen_from
 from zmqcluster.runtime.connections.peers import PeerRecord, PeerRecords
 from zmqcluster.runtime.connections.relay.tunnels import TUNNEL_SOURCE, Tunnels
-from zmqcluster.transport.addresses import published_ports_advice
-from zmqcluster.transport.interface import Dial, DialEvent, Transport
-from zmqcluster.transport.security.authenticated_dial import AuthenticatedDial
-from zmqcluster.transport.shared_memory.sharing import Sharing
-from zmqcluster.wire.control_messages import decode_control, encode_control
+from zmqcluster.support.constants import ACCEPTED
+from zmqcluster.support.node_log import RateLimit, log_fields
 
 __all__ = ["DIAL_SOURCE", "SessionDriver", "SessionObserver"]
 

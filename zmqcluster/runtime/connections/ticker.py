@@ -15,7 +15,7 @@ import contextvars
 import time
 from collections.abc import Callable, Iterable
 
-from zmqcluster.protocol.aligned_timers import until_multiple
+from zmqcluster.network.protocol.aligned_timers import until_multiple
 
 __all__ = ["Ticker"]
 

@@ -27,9 +27,9 @@ import time
 from collections.abc import Iterator
 
 from zmqcluster.core import release_freed_memory
-from zmqcluster.system.memory import ResidentMemory, resident_bytes
-from zmqcluster.system.threads import Thread
-from zmqcluster.transport.fork_cleanup import on_fork
+from zmqcluster.network.transport.fork_cleanup import on_fork
+from zmqcluster.support.system.memory import ResidentMemory, resident_bytes
+from zmqcluster.support.system.threads import Thread
 
 __all__ = ["YOUNG_OBJECTS_MAX", "frozen_objects", "paced_collections"]
 

@@ -29,12 +29,12 @@ from zmqcluster.exits import Normal, Shutdown, is_expected
 from zmqcluster.ids import Pid
 from zmqcluster.integrations.sentry import WorkScope, scope_of_caller
 from zmqcluster.native.plain_function import qualified_name
-from zmqcluster.node_local import NodeKey
-from zmqcluster.protocol.restart_policy import GAVE_UP
+from zmqcluster.network.protocol.restart_policy import GAVE_UP
 from zmqcluster.runtime.forked_child import end_child_of_loop
 from zmqcluster.runtime.lifecycle.phase import Phase, phase_of, set_phase
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, drain
 from zmqcluster.runtime.node import Node
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = [
     "FAILURE",

@@ -1,11 +1,11 @@
-"""The phase of a program: it starts, runs, and stops. Probes ask for it; see monitoring/health.py."""
+"""The phase of a program: it starts, runs, and stops. Probes ask for it; see tools/monitoring/health.py."""
 
 from __future__ import annotations
 
 from typing import Literal
 
 from zmqcluster.core import Scheduler
-from zmqcluster.node_local import NodeKey
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["Phase", "phase_of", "set_phase"]
 

@@ -22,14 +22,14 @@ from zmqcluster.core import Scheduler
 from zmqcluster.errors import ConfigError
 from zmqcluster.exits import Kill, Shutdown
 from zmqcluster.ids import Pid
-from zmqcluster.node_local import NodeKey
-from zmqcluster.node_log import log_fields
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.introspection import is_idle_pool_thread
 from zmqcluster.runtime.lifecycle.phase import phase_of, set_phase
 from zmqcluster.runtime.process import is_duration
 from zmqcluster.runtime.thread_pool import ThreadPool
 from zmqcluster.runtime.thread_stack import calls_of
+from zmqcluster.support.node_local import NodeKey
+from zmqcluster.support.node_log import log_fields
 
 __all__ = [
     "DRAINING", "DRAINS", "DRAIN_SHARE", "LAST_CALLS", "REPORT_S", "SHUTDOWN_S", "ShutdownTime", "begin_to_stop",

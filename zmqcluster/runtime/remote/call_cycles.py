@@ -14,11 +14,11 @@ from collections.abc import Iterator
 from typing import Any
 
 from zmqcluster.core import Call, Scheduler, current_scheduler, message
-from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
 from zmqcluster.native.brief_text import brief_call
 from zmqcluster.runtime.introspection import awaited_by, children_of
 from zmqcluster.runtime.remote.service import NodeMessage, node_pid
+from zmqcluster.support.frozen import frozen
 
 __all__ = ["CycleSearch"]
 

@@ -16,13 +16,13 @@ from typing import Any
 
 from zmqcluster.core import Call, current_scheduler, failure_code, failure_error, message, note_foreign_caller
 from zmqcluster.errors import AlreadyReplied, Refusal, ServerExited, UsageError
-from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
 from zmqcluster.native.message_types import register_stand_in
 from zmqcluster.runtime.process import send
 from zmqcluster.runtime.remote.process_contents import may_have
 from zmqcluster.runtime.remote.remote_errors import portable_reason
 from zmqcluster.runtime.remote.service import NodeMessage, node_pid
+from zmqcluster.support.frozen import frozen
 
 __all__ = ["Caller", "Callers", "is_lost"]
 

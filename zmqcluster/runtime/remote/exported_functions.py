@@ -18,9 +18,9 @@ from functools import reduce
 from typing import Any, TypeVar, overload
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.lazy_imports import import_all, import_common, uses_durable
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.runtime.remote.without_workers import WITHOUT_WORKERS
+from zmqcluster.support.lazy_imports import import_all, import_common, uses_durable
 
 __all__ = ["Function", "exported_function", "function_name", "remote"]
 

@@ -25,7 +25,6 @@ import inspect
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from zmqcluster.constants import REMOTE_CALLS_MAX
 from zmqcluster.core import (
     Behaviour,
     Call,
@@ -42,13 +41,14 @@ from zmqcluster.core import (
 )
 from zmqcluster.errors import ClusterError, NoProcessError, NotExported, ProcessExit, RemoteBusy, RemoteExit
 from zmqcluster.exits import Normal
-from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
 from zmqcluster.native.plain_function import named_after
 from zmqcluster.runtime.forked_child import end_child_of_loop
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.remote.exported_functions import exported_function
 from zmqcluster.runtime.remote.remote_errors import portable_reason, remote_error
+from zmqcluster.support.constants import REMOTE_CALLS_MAX
+from zmqcluster.support.frozen import frozen
 
 __all__ = ["CALL", "SPAWN", "NodeMessage", "Proceed", "RemoteService", "node_pid"]
 

@@ -20,18 +20,18 @@ from typing import Any, Protocol
 from zmqcluster.core import LocalMessage, Scheduler, message, never_pause, receive
 from zmqcluster.errors import StateUnreachable
 from zmqcluster.ids import Pid
-from zmqcluster.node_log import RateLimit
-from zmqcluster.protocol.core_driver import CoreDriver, Tick
-from zmqcluster.protocol.effects import Effect
-from zmqcluster.protocol.node_events import NodeDown, NodeUp
-from zmqcluster.protocol.session.handshake import COPIES, Terms
-from zmqcluster.protocol.session.nodedown_reasons import LEFT
-from zmqcluster.protocol.timing import Timing
+from zmqcluster.network.protocol.core_driver import CoreDriver, Tick
+from zmqcluster.network.protocol.effects import Effect
+from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
+from zmqcluster.network.protocol.session.handshake import COPIES, Terms
+from zmqcluster.network.protocol.session.nodedown_reasons import LEFT
+from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.stores.copies.protocol.copy_limits import CopyLimits
 from zmqcluster.stores.copies.protocol.copy_table import TOMBSTONE_MS
 from zmqcluster.stores.copies.protocol.replicated_copies import ReplicatedCopies
 from zmqcluster.stores.copies.protocol.rows import REVISION, ROWS_MAX, STATE, VERSION, Row, count_for_message
 from zmqcluster.stores.store import Change, Key, Saved
+from zmqcluster.support.node_log import RateLimit
 
 __all__ = ["CopiesStore"]
 

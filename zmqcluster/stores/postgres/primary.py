@@ -13,9 +13,9 @@ import asyncio
 from contextlib import suppress
 from typing import Any
 
-from zmqcluster.host_lookup import look_up
 from zmqcluster.stores.postgres.connection import Connection, Statement
 from zmqcluster.stores.postgres.url import PostgresUrl, ServerAddress
+from zmqcluster.support.host_lookup import look_up
 
 __all__ = ["PrimarySearch"]
 

@@ -17,7 +17,6 @@ from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
-from zmqcluster.constants import STATE_BYTES_MAX
 from zmqcluster.core import new_pair
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.last_commit import LastCommit
@@ -55,6 +54,7 @@ from zmqcluster.stores.sql_rows import (
 )
 from zmqcluster.stores.sql_store import RowLocked, Schema, SqlStore
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack, Saved
+from zmqcluster.support.constants import STATE_BYTES_MAX
 
 __all__ = ["PostgresStore"]
 

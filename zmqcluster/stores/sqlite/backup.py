@@ -27,7 +27,7 @@ from zmqcluster.stores.sqlite.schema import (
     read_stage,
 )
 from zmqcluster.stores.store import Key
-from zmqcluster.system.files import flush_to_disk
+from zmqcluster.support.system.files import flush_to_disk
 
 __all__ = ["read_rows", "restore_rows", "write_backup"]
 

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from zmqcluster.stores.sqlite.lock import wait_for_lock
-from zmqcluster.system.files import HAS_LASTING_LOCKS, flush_to_disk, set_lasting_lock
+from zmqcluster.support.system.files import HAS_LASTING_LOCKS, flush_to_disk, set_lasting_lock
 
 __all__ = ["FileId", "LogIndex", "Pin", "beside", "file_id", "read_index"]
 

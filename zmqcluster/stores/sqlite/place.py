@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.system.files import file_system
+from zmqcluster.support.system.files import file_system
 
 __all__ = ["check_place", "create_privately"]
 

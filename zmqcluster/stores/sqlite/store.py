@@ -12,7 +12,6 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
 
-from zmqcluster.daemon_threads import DaemonThreads
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.index_store import Hit, IndexedState, IndexRange, Repair
 from zmqcluster.stores.last_commit import LastCommit
@@ -25,6 +24,7 @@ from zmqcluster.stores.sqlite.file import SqliteFile, explained_errors
 from zmqcluster.stores.sqlite.long_reader import LongReader
 from zmqcluster.stores.sqlite.schema import apply_next, change_stage, check_library, read_schema, read_stage
 from zmqcluster.stores.store import Change, Key, Saved
+from zmqcluster.support.daemon_threads import DaemonThreads
 
 __all__ = ["SqliteStore"]
 

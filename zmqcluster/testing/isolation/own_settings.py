@@ -15,8 +15,8 @@ from types import CodeType, FrameType
 from typing import Any
 from unittest.mock import patch
 
-from zmqcluster.private_names import PYTHON, private_attribute
 from zmqcluster.runtime.current_test import Callers, callers_of
+from zmqcluster.support.private_names import PYTHON, private_attribute
 
 __all__ = ["OwnSettings"]
 

@@ -17,7 +17,7 @@ import anyio.from_thread
 import anyio.to_thread
 from anyio.from_thread import BlockingPortal
 
-from zmqcluster.private_names import private_attribute
+from zmqcluster.support.private_names import private_attribute
 from zmqcluster.testing.isolation.thread_bridge import real_time
 from zmqcluster.testing.virtual_loop import VirtualLoop
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from zmqcluster.private_names import PYTHON, private_attribute
+from zmqcluster.support.private_names import PYTHON, private_attribute
 from zmqcluster.testing.virtual_loop import REAL_IO, VirtualLoop
 
 __all__ = ["RealSockets"]

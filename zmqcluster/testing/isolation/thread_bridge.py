@@ -26,8 +26,8 @@ from typing import Any
 from unittest.mock import patch
 
 from zmqcluster.core import Scheduler
-from zmqcluster.private_names import PYTHON, private_attribute
-from zmqcluster.system.clocks import real_monotonic_s
+from zmqcluster.support.private_names import PYTHON, private_attribute
+from zmqcluster.support.system.clocks import real_monotonic_s
 from zmqcluster.testing.isolation.real_sockets import RealSockets
 from zmqcluster.testing.virtual_loop import VirtualLoop
 

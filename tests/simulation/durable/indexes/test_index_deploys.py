@@ -27,8 +27,8 @@ from tests.simulation.durable.indexes.indexed_orders import (
 )
 from zmqcluster.durable.indexes.backfill import LEASE_S
 from zmqcluster.durable.indexes.hosts import rewrite_here
-from zmqcluster.monitoring.metrics import METRICS
 from zmqcluster.stores.store import Key
+from zmqcluster.tools.monitoring.metrics import METRICS
 
 
 @pytest.fixture

@@ -29,14 +29,14 @@ from unittest.mock import patch
 import zmqcluster as zc
 from tests.simulation.durable.campaigns import run_command, simulated
 from tests.simulation.durable.jobs.operated_jobs import KIND, SLOTS, Job, Ledger, build_release
-from zmqcluster.commands import repair_letters
 from zmqcluster.core import current_scheduler
-from zmqcluster.dashboard import watch
 from zmqcluster.durable.jobs import suspects
 from zmqcluster.durable.jobs.record import records_in
 from zmqcluster.durable.jobs.unstarted import cancel_unstarted, find_letter, unstarted_work
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import SimulatedStore, Simulation
+from zmqcluster.tools.commands import repair_letters
+from zmqcluster.tools.dashboard import watch
 
 __all__ = ["ACTIONS", "problems_of", "run_seed"]
 

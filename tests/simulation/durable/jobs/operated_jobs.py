@@ -16,8 +16,8 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 import zmqcluster as zc
-from zmqcluster.monitoring import inspect
 from zmqcluster.testing import Simulation
+from zmqcluster.tools.monitoring import inspect
 
 __all__ = ["KIND", "SLOTS", "Job", "Ledger", "build_release"]
 

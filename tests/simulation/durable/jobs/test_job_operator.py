@@ -38,7 +38,7 @@ def test_begun_jobs_may_keep_their_permits_only_within_the_shutdown_time(monkeyp
 @pytest.mark.parametrize(("seed", "problem"), [(6, "hides stuck jobs"), (14, "miscounts failed jobs")])
 @pytest.mark.always
 def test_headline_that_leaves_out_jobs_is_found(seed: int, problem: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("zmqcluster.dashboard.sentences._of_work", lambda work: ())
+    monkeypatch.setattr("zmqcluster.tools.dashboard.sentences._of_work", lambda work: ())
     with pytest.raises(AssertionError, match=problem):
         run_seed(seed)
 

@@ -20,8 +20,8 @@ from zmqcluster.durable.workers.directory import directory_of
 from zmqcluster.durable.workers.switch import server
 from zmqcluster.durable.workers.switch.protocol.agreement import LOST_MS, LayoutReport
 from zmqcluster.durable.workers.switch.server import LayoutServer
-from zmqcluster.monitoring.metrics import METRICS
 from zmqcluster.testing import Simulation
+from zmqcluster.tools.monitoring.metrics import METRICS
 
 KIND = "test switched tills"
 KEYS = [f"till {number}" for number in range(12)]

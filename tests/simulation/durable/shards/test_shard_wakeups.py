@@ -17,10 +17,10 @@ from zmqcluster.durable.jobs.pool import node_jobs
 from zmqcluster.durable.workers import due_scan, inbox_scan
 from zmqcluster.durable.workers.directory import directory_of
 from zmqcluster.durable.workers.starter import WorkerStarter
-from zmqcluster.monitoring import worker_requests
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import SimulatedStore, Simulation
+from zmqcluster.tools.monitoring import worker_requests
 
 KIND, SHARDS = "test kilns", 32
 KEYS = [f"kiln {number}" for number in range(24)]

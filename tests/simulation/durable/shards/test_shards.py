@@ -32,7 +32,7 @@ from zmqcluster.durable.workers.directory import directory_of
 from zmqcluster.durable.workers.send_queue import current_send_queue
 from zmqcluster.durable.workers.shards import shard
 from zmqcluster.durable.workers.shards.shard import ShardedLayout, address_prefix, shard_of
-from zmqcluster.protocol.session.handshake import CLIENT
+from zmqcluster.network.protocol.session.handshake import CLIENT
 from zmqcluster.testing import Simulation
 
 callers = pytest.mark.parametrize("caller", ["a", "b"], ids=["local", "remote"])

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.protocol.replication.replicated_map import KEYS_AT_ONCE_MAX
+from zmqcluster.network.protocol.replication.replicated_map import KEYS_AT_ONCE_MAX
 from zmqcluster.testing import Simulation
 
 

@@ -26,13 +26,13 @@ from zmqcluster.errors import (
 )
 from zmqcluster.exits import Kill, NameConflict, Shutdown
 from zmqcluster.ids import Pid
+from zmqcluster.network.wire.frames import DeltaFrame
 from zmqcluster.otp.gen_server import GenServer, call, stop
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.connections.gossip_channel import GossipChannel
 from zmqcluster.runtime.process import exit, forever, is_alive, receive, send, spawn, trap_exits, whereis
 from zmqcluster.runtime.process import self as this_process
 from zmqcluster.testing.simulation import Simulation
-from zmqcluster.wire.frames import DeltaFrame
 
 names = ClusterRegistry("test.names")
 REPLICA = "zmqcluster.registry:test.names"

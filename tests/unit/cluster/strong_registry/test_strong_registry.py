@@ -24,9 +24,9 @@ from zmqcluster.errors import (
     StartFailed,
     UsageError,
 )
-from zmqcluster.etcd.settings import Etcd
 from zmqcluster.exits import Kill
 from zmqcluster.ids import Pid
+from zmqcluster.network.etcd.settings import Etcd
 from zmqcluster.otp.gen_server import GenServer, stop
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.process import exit, forever, is_alive, spawn

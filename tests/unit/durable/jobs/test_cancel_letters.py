@@ -8,14 +8,14 @@ import pytest
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
 from tests.support.running import run, until
-from zmqcluster.commands import job_repairs, repair_letters
-from zmqcluster.commands.job_selection import JobSelection
 from zmqcluster.durable.indexes.job_search import JobFilter
 from zmqcluster.durable.jobs import commands, pool
 from zmqcluster.durable.server import server_state
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Key
+from zmqcluster.tools.commands import job_repairs, repair_letters
+from zmqcluster.tools.commands.job_selection import JobSelection
 
 pytestmark = both_layouts
 

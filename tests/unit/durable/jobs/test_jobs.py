@@ -21,9 +21,9 @@ from zmqcluster.durable.jobs.saved_errors import decode_error, encode_error
 from zmqcluster.durable.rows.collection import RowReader
 from zmqcluster.durable.state.state_format import entry_of
 from zmqcluster.durable.state.state_writer import current_writer
-from zmqcluster.monitoring.metrics import METRICS
 from zmqcluster.stores.row_store import Stage
 from zmqcluster.stores.store import Key
+from zmqcluster.tools.monitoring.metrics import METRICS
 
 pytestmark = both_layouts
 

@@ -13,10 +13,10 @@ from tests.support.layouts import both_layouts, only_without_shards
 from zmqcluster.durable.commit.store_requests import RETRY_S_MAX
 from zmqcluster.durable.mail import enqueuer
 from zmqcluster.durable.workers import inbox_scan, waker
-from zmqcluster.monitoring.metrics import METRICS
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.row_store import Stage
 from zmqcluster.stores.store import Change, Key, Saved
+from zmqcluster.tools.monitoring.metrics import METRICS
 
 pytestmark = both_layouts
 

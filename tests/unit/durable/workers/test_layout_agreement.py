@@ -11,7 +11,7 @@ import pytest
 from zmqcluster.cluster.supervisor.protocol.supervisor_members import SupervisorMembers
 from zmqcluster.durable.workers.switch.protocol.agreement import LOST_MS, LayoutAgreement, LayoutReport
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.effects import Effect, Send
+from zmqcluster.network.protocol.effects import Effect, Send
 
 STABLE_MS = 2_000
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from zmqcluster.constants import HUGE_BROADCAST_BYTES
 from zmqcluster.core import BaseBacklog, Delivery, Gap
+from zmqcluster.support.constants import HUGE_BROADCAST_BYTES
 
 ENTRY_BYTES = 120
 BYTES_MAX = 2_000

@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.native.scheduler_network import SchedulerNetwork, start_echo
 from zmqcluster import _core as core
-from zmqcluster.constants import POLL_CALLS, POLLS_MAX, SKIPPED_POLLS_MAX
+from zmqcluster.support.constants import POLL_CALLS, POLLS_MAX, SKIPPED_POLLS_MAX
 
 FOR_EVER_NS, NO_TIME_NS = 3_600 * 10**9, 0
 

@@ -11,11 +11,11 @@ import pytest
 import zmqcluster as zc
 from tests.support.native.scheduler_network import Echo, Recorder, RunFunction, SchedulerNetwork, outcome, start_echo
 from zmqcluster import _core as core
-from zmqcluster import constants
 from zmqcluster.errors import LinkBusy, ServerExited, UnsendableReply
 from zmqcluster.exits import Kill, Killed, NoProcess
 from zmqcluster.native.frame_io import CallableFrameSender
 from zmqcluster.runtime.process import asend
+from zmqcluster.support import constants
 
 MEBIBYTE = bytes(1024 * 1024)
 SHORT = bytes(100_000)  # not sent in parts

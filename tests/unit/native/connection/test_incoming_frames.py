@@ -10,9 +10,9 @@ import pytest
 
 from tests.support.native.scheduler_network import Recorder, SchedulerNetwork, outcome, start_echo
 from zmqcluster import _core as core
-from zmqcluster import constants
-from zmqcluster.constants import BATCH_NS_MAX
 from zmqcluster.native.codec import encode, encode_varint
+from zmqcluster.support import constants
+from zmqcluster.support.constants import BATCH_NS_MAX
 
 MEBIBYTE = bytes(1024 * 1024)
 

@@ -18,14 +18,14 @@ import pytest
 from tests.support.native.broadcast_ends import RecordingRoutes, RecordingSource, link_over
 from tests.support.native.scheduler_network import DATA_HEADER_BYTES, Recorder, SchedulerNetwork, outcome, start_echo
 from zmqcluster.bus.payloads import allocate_shared
-from zmqcluster.constants import WINDOW_BYTES_MAX
 from zmqcluster.core import Delivery, encode
 from zmqcluster.errors import EncodeError
 from zmqcluster.native.codec import decode, encode_noted, encode_payload
-from zmqcluster.transport.shared_memory import sharing
-from zmqcluster.transport.shared_memory.arena import SLOT_BYTES_MAX, SLOTS_MAX, Arena
-from zmqcluster.transport.shared_memory.segments import IS_SUPPORTED, SEGMENT_BYTES, open_segment
-from zmqcluster.transport.shared_memory.sharing import PROCESS, Sharing
+from zmqcluster.network.transport.shared_memory import sharing
+from zmqcluster.network.transport.shared_memory.arena import SLOT_BYTES_MAX, SLOTS_MAX, Arena
+from zmqcluster.network.transport.shared_memory.segments import IS_SUPPORTED, SEGMENT_BYTES, open_segment
+from zmqcluster.network.transport.shared_memory.sharing import PROCESS, Sharing
+from zmqcluster.support.constants import WINDOW_BYTES_MAX
 
 pytestmark = pytest.mark.skipif(not IS_SUPPORTED, reason="needs Linux")
 

@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.native.scheduler_network import Recorder, SchedulerNetwork
 from zmqcluster import _core as core
-from zmqcluster import constants
+from zmqcluster.support import constants
 
 PACKET_BYTES = 1_448
 STEP_S = 0.005

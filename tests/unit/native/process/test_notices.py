@@ -13,9 +13,9 @@ import zmqcluster as zc
 from tests.support.native.scheduler_network import Recorder, RunFunction, SchedulerNetwork, outcome, start_echo
 from tests.support.running import run
 from zmqcluster import _core as core
-from zmqcluster.constants import NOTICES_MAX
 from zmqcluster.errors import NoConnectionError, ServerExited
 from zmqcluster.exits import Kill, Killed, NoConnection, Shutdown
+from zmqcluster.support.constants import NOTICES_MAX
 
 COUNT = 3 * NOTICES_MAX + 7
 

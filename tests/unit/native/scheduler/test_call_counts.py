@@ -10,11 +10,11 @@ import pytest
 from tests.support.native.scheduler_network import Recorder, SchedulerNetwork, outcome, start_echo
 from tests.support.running import arriving, end_of, run
 from zmqcluster import _core as core
-from zmqcluster import constants
 from zmqcluster.errors import CallTimeout, NoConnectionError, Refusal, ServerExited
 from zmqcluster.exits import Kill
 from zmqcluster.otp.gen_server import GenServer, call
 from zmqcluster.runtime.process import exit, spawn
+from zmqcluster.support import constants
 
 
 class Clerk(GenServer):

@@ -13,7 +13,7 @@ import zmqcluster as zc
 from tests.support.native.scheduler_network import Recorder, SchedulerNetwork
 from tests.support.running import run_real
 from zmqcluster import _core as core
-from zmqcluster.constants import TURN_NS_MAX, TURNS_MAX
+from zmqcluster.support.constants import TURN_NS_MAX, TURNS_MAX
 
 MESSAGES_COUNT = 100
 handled: Counter[int] = Counter()  # in each turn

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from zmqcluster.protocol.session.handshake import Hello, Neighbour, Neighbours, NodeDescription, Ready
+from zmqcluster.network.protocol.session.handshake import Hello, Neighbour, Neighbours, NodeDescription, Ready
 from zmqcluster.runtime.connections import advertised_endpoints
 from zmqcluster.runtime.connections.advertised_endpoints import as_seen_from
 

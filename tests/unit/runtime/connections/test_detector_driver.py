@@ -8,14 +8,14 @@ from random import Random
 import pytest
 
 from zmqcluster.errors import DecodeError
-from zmqcluster.protocol.failure_detector.detector_events import PeerHung, PeerStalled
-from zmqcluster.protocol.failure_detector.probes import Ack, Lost, Ping, PingRequest, Probe
-from zmqcluster.protocol.session import nodedown_reasons
-from zmqcluster.protocol.session.handshake import HIDDEN, NodeDescription
-from zmqcluster.protocol.timing import Timing
+from zmqcluster.network.protocol.failure_detector.detector_events import PeerHung, PeerStalled
+from zmqcluster.network.protocol.failure_detector.probes import Ack, Lost, Ping, PingRequest, Probe
+from zmqcluster.network.protocol.session import nodedown_reasons
+from zmqcluster.network.protocol.session.handshake import HIDDEN, NodeDescription
+from zmqcluster.network.protocol.timing import Timing
+from zmqcluster.network.wire.frames import Kind, LostFrame, decode_gossip
+from zmqcluster.network.wire.udp_probe import UdpProbe, decode_udp_probe, encode_udp_probe
 from zmqcluster.runtime.connections.detector_driver import DetectorDriver
-from zmqcluster.wire.frames import Kind, LostFrame, decode_gossip
-from zmqcluster.wire.udp_probe import UdpProbe, decode_udp_probe, encode_udp_probe
 
 A, B, C, D = (f"{name}@10.0.0.{number}:7100" for number, name in enumerate("abcd", 1))
 TIMING = Timing.local()

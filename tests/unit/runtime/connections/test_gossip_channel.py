@@ -9,9 +9,9 @@ from tests.support.nodes.memory_cluster import cluster as cluster
 from tests.support.nodes.memory_cluster import pair as pair
 from zmqcluster.core import encode
 from zmqcluster.errors import EncodeError
-from zmqcluster.protocol.node_events import Gossip
+from zmqcluster.network.protocol.node_events import Gossip
+from zmqcluster.network.wire.frames import HEARTBEAT_TRAILER, delta_frame, heartbeat_prefix
 from zmqcluster.runtime.node import Node
-from zmqcluster.wire.frames import HEARTBEAT_TRAILER, delta_frame, heartbeat_prefix
 
 
 def test_publish_then_received_by_subscribers_of_the_topic_on_other_nodes(

@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.nodes.memory_cluster import A, B, MemoryCluster
 from tests.support.nodes.memory_cluster import cluster as cluster
-from zmqcluster.protocol.session.handshake import Neighbour
+from zmqcluster.network.protocol.session.handshake import Neighbour
 from zmqcluster.runtime.connections import network as network_module
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.support.nodes.memory_cluster import A, B, MemoryCluster
 from tests.support.nodes.memory_cluster import cluster as cluster
 from tests.support.nodes.memory_cluster import pair as pair
-from zmqcluster.protocol.node_events import NodeDown, NodeUp
+from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.runtime.node import Node
 
 

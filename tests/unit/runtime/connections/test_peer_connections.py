@@ -10,16 +10,16 @@ import pytest
 from tests.support.nodes.memory_cluster import TIMING, A, B, C, MemoryCluster, as_process
 from tests.support.nodes.memory_cluster import cluster as cluster
 from tests.support.nodes.memory_cluster import pair as pair
-from zmqcluster.constants import CONTROL_BYTES_MAX
-from zmqcluster.discovery.static import Static
 from zmqcluster.errors import ConfigError
-from zmqcluster.protocol.node_events import NodeDown
-from zmqcluster.protocol.session import nodedown_reasons, session_events
-from zmqcluster.protocol.session.handshake import Hello, Neighbour, Neighbours, NodeDescription, Ready
+from zmqcluster.network.discovery.static import Static
+from zmqcluster.network.protocol.node_events import NodeDown
+from zmqcluster.network.protocol.session import nodedown_reasons, session_events
+from zmqcluster.network.protocol.session.handshake import Hello, Neighbour, Neighbours, NodeDescription, Ready
+from zmqcluster.network.wire.control_messages import encode_control
 from zmqcluster.runtime.connections.peer_connections import OFFER_MS, split_neighbours
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.process import asend, send
-from zmqcluster.wire.control_messages import encode_control
+from zmqcluster.support.constants import CONTROL_BYTES_MAX
 
 # --- connect
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from tests.support.protocols.sessions import FROM_B, A, hello, hello_sent, session
-from zmqcluster.protocol.session.session import Session
-from zmqcluster.protocol.session.session_events import ConnectRequested
+from zmqcluster.network.protocol.session.session import Session
+from zmqcluster.network.protocol.session.session_events import ConnectRequested
 from zmqcluster.runtime.connections import peers as module
 from zmqcluster.runtime.connections.peers import PeerRecords
 

@@ -10,10 +10,10 @@ import pytest
 from tests.support.nodes.memory_cluster import A, B, MemoryCluster
 from tests.support.nodes.memory_cluster import cluster as cluster
 from tests.support.nodes.memory_cluster import pair as pair
+from zmqcluster.network.transport.interface import DialEvent
+from zmqcluster.network.transport.memory.dial import MemoryDial
 from zmqcluster.runtime.connections.session_driver import DYING_MS
 from zmqcluster.runtime.node import Node
-from zmqcluster.transport.interface import DialEvent
-from zmqcluster.transport.memory.dial import MemoryDial
 
 REFUSALS: dict[str, tuple[dict[str, Any], str]] = {
     "another cookie": ({"cookie": b"other"}, "cookie"),

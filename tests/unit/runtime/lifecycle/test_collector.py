@@ -19,7 +19,7 @@ from tests.support.node_process import ROOT
 from tests.support.postgres_server import new_database
 from zmqcluster.runtime.lifecycle import collector
 from zmqcluster.runtime.lifecycle.collector import YOUNG_OBJECTS_MAX, Pacer
-from zmqcluster.system.memory import resident_bytes
+from zmqcluster.support.system.memory import resident_bytes
 
 pytestmark = pytest.mark.skipif(resident_bytes() is None, reason="the memory cannot be read")
 MB = 2**20

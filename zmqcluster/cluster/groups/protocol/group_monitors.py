@@ -14,10 +14,10 @@ from collections.abc import Iterable
 from typing import Any, Literal, TypeVar
 
 from zmqcluster.core import message
-from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid, Ref
-from zmqcluster.protocol.effects import Effect, Emit
-from zmqcluster.protocol.replication.keys import Key, decode_key
+from zmqcluster.network.protocol.effects import Effect, Emit
+from zmqcluster.network.protocol.replication.keys import Key, decode_key
+from zmqcluster.support.frozen import frozen
 
 __all__ = ["GroupMonitors", "Joined", "Left", "MembershipChange"]
 

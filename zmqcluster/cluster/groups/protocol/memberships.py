@@ -22,13 +22,13 @@ from zmqcluster.cluster.groups.protocol.picker import Candidates, NodeProfile, P
 from zmqcluster.core import decode, encode
 from zmqcluster.errors import DecodeError, RemoteProtocolError
 from zmqcluster.ids import Pid, Ref
-from zmqcluster.protocol.effects import Effect
-from zmqcluster.protocol.replication.checksummed_entries import gc_untrack
-from zmqcluster.protocol.replication.entries import KEY, PID, VALUE, Change, Entry
-from zmqcluster.protocol.replication.keys import Key, decode_key, encode_key
-from zmqcluster.protocol.replication.replicated_map import DIGEST_MS, ReplicatedMap
-from zmqcluster.protocol.replication.stream_copy import StreamCopy
-from zmqcluster.protocol.replication.undecoded_entries import is_visible
+from zmqcluster.network.protocol.effects import Effect
+from zmqcluster.network.protocol.replication.checksummed_entries import gc_untrack
+from zmqcluster.network.protocol.replication.entries import KEY, PID, VALUE, Change, Entry
+from zmqcluster.network.protocol.replication.keys import Key, decode_key, encode_key
+from zmqcluster.network.protocol.replication.replicated_map import DIGEST_MS, ReplicatedMap
+from zmqcluster.network.protocol.replication.stream_copy import StreamCopy
+from zmqcluster.network.protocol.replication.undecoded_entries import is_visible
 
 __all__ = ["Memberships", "NodeMembers"]
 

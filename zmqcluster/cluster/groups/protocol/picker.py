@@ -15,9 +15,9 @@ from typing import Any
 
 from zmqcluster.core import HashRing, hash64, message
 from zmqcluster.errors import ConfigError
-from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.replication.keys import Key, encode_key
+from zmqcluster.network.protocol.replication.keys import Key, encode_key
+from zmqcluster.support.frozen import frozen
 
 __all__ = ["DEFAULT_PROFILE", "Candidates", "NodeProfile", "Picker"]
 

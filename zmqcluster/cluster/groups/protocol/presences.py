@@ -21,15 +21,15 @@ from typing import Any, cast
 
 from zmqcluster.core import decode, encode, message
 from zmqcluster.errors import AlreadyTracked, DecodeError, NotTracked
-from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.effects import Effect, Emit
-from zmqcluster.protocol.replication.checksummed_entries import gc_untrack
-from zmqcluster.protocol.replication.entries import KEY, PID, TIME, VALUE, Change
-from zmqcluster.protocol.replication.keys import Key
-from zmqcluster.protocol.replication.replicated_map import DIGEST_MS, ReplicatedMap
-from zmqcluster.protocol.replication.stream_copy import StreamCopy
-from zmqcluster.protocol.replication.undecoded_entries import is_visible
+from zmqcluster.network.protocol.effects import Effect, Emit
+from zmqcluster.network.protocol.replication.checksummed_entries import gc_untrack
+from zmqcluster.network.protocol.replication.entries import KEY, PID, TIME, VALUE, Change
+from zmqcluster.network.protocol.replication.keys import Key
+from zmqcluster.network.protocol.replication.replicated_map import DIGEST_MS, ReplicatedMap
+from zmqcluster.network.protocol.replication.stream_copy import StreamCopy
+from zmqcluster.network.protocol.replication.undecoded_entries import is_visible
+from zmqcluster.support.frozen import frozen
 
 __all__ = ["PresenceDiff", "Presences", "Tracked"]
 

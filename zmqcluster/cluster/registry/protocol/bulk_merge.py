@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from zmqcluster.ids import Pid
 from zmqcluster.native.notes import Undecoded
-from zmqcluster.protocol.replication.entries import ENTRY_FIELDS, KEY, TIME, Change, Entry
-from zmqcluster.protocol.replication.keys import Key
+from zmqcluster.network.protocol.replication.entries import ENTRY_FIELDS, KEY, TIME, Change, Entry
+from zmqcluster.network.protocol.replication.keys import Key
 
 __all__ = ["are_plain", "show_unshared"]
 

@@ -10,8 +10,8 @@ Invariant: all nodes order two entries in the same way, including nodes of earli
 from __future__ import annotations
 
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.replication.entries import RANK, Entry
-from zmqcluster.protocol.replication.hybrid_clock import COUNT_BITS
+from zmqcluster.network.protocol.replication.entries import RANK, Entry
+from zmqcluster.network.protocol.replication.hybrid_clock import COUNT_BITS
 
 __all__ = ["are_runs_of_one_child", "is_child", "life_of", "outranks", "precedence", "rank_before"]
 

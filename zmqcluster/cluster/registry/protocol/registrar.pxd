@@ -1,7 +1,7 @@
 """C types for compiling registrar.py."""
 cimport cython
 
-from zmqcluster.protocol.replication.change_stream cimport ChangeStream
+from zmqcluster.network.protocol.replication.change_stream cimport ChangeStream
 
 
 @cython.final

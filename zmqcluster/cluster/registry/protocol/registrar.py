@@ -10,10 +10,10 @@ from collections.abc import Callable
 from typing import Any
 
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.replication.change_stream import ChangeStream
-from zmqcluster.protocol.replication.entries import Entry
-from zmqcluster.protocol.replication.hybrid_clock import HybridClock
-from zmqcluster.protocol.replication.keys import Key
+from zmqcluster.network.protocol.replication.change_stream import ChangeStream
+from zmqcluster.network.protocol.replication.entries import Entry
+from zmqcluster.network.protocol.replication.hybrid_clock import HybridClock
+from zmqcluster.network.protocol.replication.keys import Key
 
 __all__ = ["Registrar"]
 

@@ -30,17 +30,17 @@ from zmqcluster.cluster.registry.protocol.precedence import (
 )
 from zmqcluster.cluster.registry.protocol.registrar import Registrar
 from zmqcluster.errors import AlreadyRegistered, NotHeld, NotRegistered
-from zmqcluster.frozen import frozen
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.effects import Effect, Emit, Send
-from zmqcluster.protocol.replication.entries import KEY, PID, RANK, TIME, VALUE, Change, Entry
-from zmqcluster.protocol.replication.hybrid_clock import HybridClock
-from zmqcluster.protocol.replication.keys import Key, decode_key, encode_key
-from zmqcluster.protocol.replication.replicated_map import DIGEST_MS, ReplicatedMap
-from zmqcluster.protocol.replication.replication_messages import StreamHello, ValuesUpdate
-from zmqcluster.protocol.replication.shared_values import SharedValues
-from zmqcluster.protocol.replication.stream_copy import StreamCopy
-from zmqcluster.protocol.replication.undecoded_entries import EntryUndecoded, is_visible
+from zmqcluster.network.protocol.effects import Effect, Emit, Send
+from zmqcluster.network.protocol.replication.entries import KEY, PID, RANK, TIME, VALUE, Change, Entry
+from zmqcluster.network.protocol.replication.hybrid_clock import HybridClock
+from zmqcluster.network.protocol.replication.keys import Key, decode_key, encode_key
+from zmqcluster.network.protocol.replication.replicated_map import DIGEST_MS, ReplicatedMap
+from zmqcluster.network.protocol.replication.replication_messages import StreamHello, ValuesUpdate
+from zmqcluster.network.protocol.replication.shared_values import SharedValues
+from zmqcluster.network.protocol.replication.stream_copy import StreamCopy
+from zmqcluster.network.protocol.replication.undecoded_entries import EntryUndecoded, is_visible
+from zmqcluster.support.frozen import frozen
 
 __all__ = ["Conflict", "NameFreed", "UniqueNames", "ViewChange", "precedence"]
 

@@ -10,10 +10,10 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from zmqcluster.etcd.transactions import EtcdRefusal, Step, is_unchanged, put
+from zmqcluster.network.etcd.transactions import EtcdRefusal, Step, is_unchanged, put
 
 if TYPE_CHECKING:
-    from zmqcluster.etcd.client import EtcdClient
+    from zmqcluster.network.etcd.client import EtcdClient
 
 __all__ = ["EtcdLease"]
 

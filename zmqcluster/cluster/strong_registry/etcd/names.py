@@ -14,9 +14,9 @@ from urllib.parse import quote
 
 from zmqcluster.cluster.strong_registry.protocol.lease_messages import ClaimId, NameRequest
 from zmqcluster.cluster.strong_registry.protocol.lock_names import is_lock, user_key
-from zmqcluster.etcd.transactions import EtcdRefusal, KeyValue
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.replication.keys import Key, key_bytes
+from zmqcluster.network.etcd.transactions import EtcdRefusal, KeyValue
+from zmqcluster.network.protocol.replication.keys import Key, key_bytes
 
 __all__ = ["Holder", "etcd_key", "holder_of", "holder_value", "scope_prefix"]
 

@@ -15,13 +15,13 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from zmqcluster.etcd.transactions import EtcdRefusal, EtcdUnanswered
 from zmqcluster.native.lease_table import LeaseTable
-from zmqcluster.system.threads import Thread
-from zmqcluster.wire.frames import heartbeat_ack
+from zmqcluster.network.etcd.transactions import EtcdRefusal, EtcdUnanswered
+from zmqcluster.network.wire.frames import heartbeat_ack
+from zmqcluster.support.system.threads import Thread
 
 if TYPE_CHECKING:
-    from zmqcluster.etcd.client import EtcdClient
+    from zmqcluster.network.etcd.client import EtcdClient
 
 __all__ = ["EtcdRenewalThread"]
 

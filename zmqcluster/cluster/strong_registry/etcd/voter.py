@@ -39,8 +39,10 @@ from zmqcluster.cluster.strong_registry.protocol.lease_messages import (
     VoterIdentity,
 )
 from zmqcluster.errors import ClusterError
-from zmqcluster.etcd.settings import Etcd
-from zmqcluster.etcd.transactions import (
+from zmqcluster.ids import Pid
+from zmqcluster.native.lease_table import LeaseTable
+from zmqcluster.network.etcd.settings import Etcd
+from zmqcluster.network.etcd.transactions import (
     EtcdRefusal,
     EtcdUnanswered,
     TransactionResult,
@@ -51,11 +53,9 @@ from zmqcluster.etcd.transactions import (
     put,
     read,
 )
-from zmqcluster.ids import Pid
-from zmqcluster.native.lease_table import LeaseTable
 
 if TYPE_CHECKING:
-    from zmqcluster.etcd.client import EtcdClient
+    from zmqcluster.network.etcd.client import EtcdClient
 
 __all__ = ["ETCD", "SILENCE_MS_MIN", "EtcdVoter"]
 
@@ -92,7 +92,7 @@ class EtcdVoter:
     """
 
     def __init__(self, etcd: Etcd, scope: str, node: str, limits: LeaseLimits, answer: Callable[[Any], None]) -> None:
-        from zmqcluster.etcd.client import EtcdClient  # needs the extra zmqcluster[etcd]
+        from zmqcluster.network.etcd.client import EtcdClient  # needs the extra zmqcluster[etcd]
 
         self._new_client: Callable[[], EtcdClient] = partial(EtcdClient, etcd, answer_s=limits.renew_ms / 1000)
         self._client: EtcdClient = self._new_client()

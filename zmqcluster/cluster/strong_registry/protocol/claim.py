@@ -8,7 +8,7 @@ from typing import Any
 
 from zmqcluster.cluster.strong_registry.protocol.lease_messages import ClaimId, NameRefused
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.replication.keys import Key
+from zmqcluster.network.protocol.replication.keys import Key
 
 __all__ = ["Claim", "ClaimState"]
 

@@ -38,8 +38,8 @@ from zmqcluster.cluster.strong_registry.protocol.voter_leases import LONG_AGO_MS
 from zmqcluster.cluster.strong_registry.protocol.wait_queues import WaitQueues
 from zmqcluster.errors import AlreadyRegistered, NotRegistered, Refusal
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.effects import Effect, Emit, Respond, Send
-from zmqcluster.protocol.replication.keys import Key
+from zmqcluster.network.protocol.effects import Effect, Emit, Respond, Send
+from zmqcluster.network.protocol.replication.keys import Key
 
 __all__ = ["Claims", "LeaseEnding", "NameHeld"]
 

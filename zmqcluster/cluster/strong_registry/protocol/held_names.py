@@ -19,13 +19,13 @@ from zmqcluster.cluster.strong_registry.protocol.lease_messages import LastToken
 from zmqcluster.cluster.strong_registry.protocol.lock_names import is_lock
 from zmqcluster.cluster.strong_registry.protocol.strong_names import FROM_VOTER, TO_VOTER, StrongNames
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.effects import Effect, Emit
-from zmqcluster.protocol.replication.entries import KEY, TIME, Change, Entry
-from zmqcluster.protocol.replication.keys import Key
-from zmqcluster.protocol.replication.replicated_map import DIGEST_MS, ReplicatedMap
-from zmqcluster.protocol.replication.replication_messages import StreamHello
-from zmqcluster.protocol.replication.stream_copy import StreamCopy
-from zmqcluster.protocol.replication.undecoded_entries import is_visible
+from zmqcluster.network.protocol.effects import Effect, Emit
+from zmqcluster.network.protocol.replication.entries import KEY, TIME, Change, Entry
+from zmqcluster.network.protocol.replication.keys import Key
+from zmqcluster.network.protocol.replication.replicated_map import DIGEST_MS, ReplicatedMap
+from zmqcluster.network.protocol.replication.replication_messages import StreamHello
+from zmqcluster.network.protocol.replication.stream_copy import StreamCopy
+from zmqcluster.network.protocol.replication.undecoded_entries import is_visible
 
 __all__ = ["OF_STRONG_NAMES", "HeldNames"]
 

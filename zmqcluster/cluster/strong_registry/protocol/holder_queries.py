@@ -15,8 +15,8 @@ from zmqcluster.cluster.strong_registry.protocol.lease_messages import ClaimId, 
 from zmqcluster.cluster.strong_registry.protocol.voter_leases import NEVER_MS, VoterLeases, agreed
 from zmqcluster.errors import Refusal
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.effects import Effect, Respond, Send
-from zmqcluster.protocol.replication.keys import Key
+from zmqcluster.network.protocol.effects import Effect, Respond, Send
+from zmqcluster.network.protocol.replication.keys import Key
 
 __all__ = ["HolderQueries"]
 

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 
 from zmqcluster.core import message
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.replication.keys import Key
+from zmqcluster.network.protocol.replication.keys import Key
 
 __all__ = [
     "BATCH_MAX",

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from zmqcluster.protocol.replication.keys import Key, decode_key, encode_key, key_bytes
+from zmqcluster.network.protocol.replication.keys import Key, decode_key, encode_key, key_bytes
 
 __all__ = ["is_lock", "lock_name", "user_key"]
 

@@ -44,8 +44,8 @@ from zmqcluster.cluster.strong_registry.protocol.voter import Voter
 from zmqcluster.cluster.strong_registry.protocol.voter_leases import VoterLeases, majorities_meet
 from zmqcluster.errors import NotRegistered, Refusal, VotersDiffer
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.effects import Effect, Emit, Respond, Send
-from zmqcluster.protocol.replication.keys import Key
+from zmqcluster.network.protocol.effects import Effect, Emit, Respond, Send
+from zmqcluster.network.protocol.replication.keys import Key
 
 __all__ = ["FROM_VOTER", "TO_VOTER", "OtherVoters", "StrongNames"]
 

@@ -42,8 +42,8 @@ from zmqcluster.cluster.strong_registry.protocol.lease_messages import (
 from zmqcluster.cluster.strong_registry.protocol.voter_leases import NEVER_MS, majorities_meet
 from zmqcluster.errors import RemoteProtocolError
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.effects import Effect, Emit, Send
-from zmqcluster.protocol.replication.keys import Key
+from zmqcluster.network.protocol.effects import Effect, Emit, Send
+from zmqcluster.network.protocol.replication.keys import Key
 
 __all__ = ["TOKEN_BITS", "HeartbeatCounted", "LeaseStarted", "LeaseTooLong", "Voter"]
 

@@ -17,7 +17,7 @@ from typing import Any, Protocol, TypeVar
 from zmqcluster.cluster.strong_registry.protocol.lease_limits import LeaseLimits
 from zmqcluster.cluster.strong_registry.protocol.lease_messages import LastToken, LeaseRenewal, LeaseRenewed
 from zmqcluster.errors import EtcdUnavailable, NoQuorum, Refusal
-from zmqcluster.protocol.effects import Effect, Send
+from zmqcluster.network.protocol.effects import Effect, Send
 
 __all__ = ["LONG_AGO_MS", "NEVER_MS", "OutsideVoter", "VoterLeases", "agreed", "majorities_meet"]
 

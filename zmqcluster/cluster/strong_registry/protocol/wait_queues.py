@@ -21,7 +21,7 @@ from zmqcluster.cluster.strong_registry.protocol.claim import Claim
 from zmqcluster.cluster.strong_registry.protocol.lease_messages import ClaimId
 from zmqcluster.cluster.strong_registry.protocol.voter_leases import NEVER_MS
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.replication.keys import Key
+from zmqcluster.network.protocol.replication.keys import Key
 
 __all__ = ["WaitQueue", "WaitQueues"]
 

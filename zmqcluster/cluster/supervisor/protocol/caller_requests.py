@@ -38,7 +38,7 @@ from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
 )
 from zmqcluster.cluster.supervisor.protocol.update_sender import UpdateSender
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.effects import Effect, Emit, Respond
+from zmqcluster.network.protocol.effects import Effect, Emit, Respond
 
 __all__ = ["HOPS_MAX", "CallerRequests", "follow"]
 

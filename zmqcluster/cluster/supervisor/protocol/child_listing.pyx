@@ -16,7 +16,7 @@ from zmqcluster.cluster.supervisor.protocol.records cimport ChildRecord
 from zmqcluster.native.codec cimport load64
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.protocol.restart_policy import TEMPORARY
+from zmqcluster.network.protocol.restart_policy import TEMPORARY
 
 include "../../../native/named_tuples.pxi"
 include "radix_sort.pxi"

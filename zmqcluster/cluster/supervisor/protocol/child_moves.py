@@ -19,8 +19,8 @@ from zmqcluster.cluster.supervisor.protocol.replicated_table import ReplicatedTa
 from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
 from zmqcluster.cluster.supervisor.protocol.supervisor_messages import ChildrenGiven, StopWhenIdle
 from zmqcluster.exits import Shutdown
-from zmqcluster.protocol.effects import Effect, Emit
-from zmqcluster.protocol.restart_policy import TEMPORARY
+from zmqcluster.network.protocol.effects import Effect, Emit
+from zmqcluster.network.protocol.restart_policy import TEMPORARY
 
 __all__ = ["MOVED", "MOVES_MAX", "ChildMoves"]
 

@@ -66,8 +66,8 @@ from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
 )
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.effects import Effect, Emit
-from zmqcluster.protocol.restart_policy import TEMPORARY
+from zmqcluster.network.protocol.effects import Effect, Emit
+from zmqcluster.network.protocol.restart_policy import TEMPORARY
 
 __all__ = ["LEAVING", "STEP_CHILDREN_MAX", "STEP_ENDS_MAX", "UNREACHABLE_MS_MAX", "ChildReconciler"]
 

@@ -50,7 +50,7 @@ from zmqcluster.cluster.supervisor.protocol.records import (
 )
 from zmqcluster.ids import NodeName
 from zmqcluster.native.message_types import register_signal
-from zmqcluster.protocol.restart_policy import RESTARTS
+from zmqcluster.network.protocol.restart_policy import RESTARTS
 
 __all__ = [
     "FAILED",

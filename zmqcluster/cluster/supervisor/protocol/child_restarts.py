@@ -20,8 +20,8 @@ from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
 )
 from zmqcluster.exits import NameConflict, Superseded
 from zmqcluster.native.timer_failed import TimerFailed
-from zmqcluster.protocol.effects import Effect, Emit
-from zmqcluster.protocol.restart_policy import IGNORED, PAUSE_MS_MAX, pause_ms, restarts, with_restart
+from zmqcluster.network.protocol.effects import Effect, Emit
+from zmqcluster.network.protocol.restart_policy import IGNORED, PAUSE_MS_MAX, pause_ms, restarts, with_restart
 
 __all__ = ["CONFLICT_MS_MAX", "CONFLICT_RETRY_MS", "FIRST_CONFLICT_MS_MAX", "ChildRestarts", "RestartBackoff"]
 

@@ -13,7 +13,7 @@ import cython  # type: ignore[import-untyped]  # resolved at compile time
 
 from zmqcluster.cluster.supervisor.protocol.records import FIRST_GENERATION, ChildRecord, ReplicatedChildSpec
 from zmqcluster.cluster.supervisor.protocol.staggered_growth import RUNS_BY_ID, RUNS_BY_NUMBER, add_item
-from zmqcluster.protocol.effects import Effect, Respond
+from zmqcluster.network.protocol.effects import Effect, Respond
 
 __all__ = ["ChildRun", "ChildRuns", "RunPhase", "conflict_ms", "is_first_start", "replies", "spec_of"]
 

@@ -9,8 +9,8 @@ from typing import Any
 from zmqcluster.cluster.supervisor.protocol.records import ChildRecord, merge, record_bytes
 from zmqcluster.cluster.supervisor.protocol.replicated_table import TOMBSTONES_MAX, ReplicatedTable
 from zmqcluster.cluster.supervisor.protocol.supervisor_messages import ChildrenUpdate, Members
-from zmqcluster.protocol.effects import Effect, Send
-from zmqcluster.protocol.transfer import Transfer, count_for_part
+from zmqcluster.network.protocol.effects import Effect, Send
+from zmqcluster.network.protocol.transfer import Transfer, count_for_part
 
 __all__ = ["UPDATE_CHILDREN_MAX", "LargeUpdate", "UnsentMessages", "updates_to"]
 

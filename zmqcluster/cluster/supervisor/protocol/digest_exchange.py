@@ -11,7 +11,7 @@ Source: Trickle (RFC 6206), whose nodes are quiet while they hear what they have
 
 from __future__ import annotations
 
-from zmqcluster.protocol.replication.digest_schedule import DigestSchedule
+from zmqcluster.network.protocol.replication.digest_schedule import DigestSchedule
 
 __all__ = ["DigestExchange"]
 

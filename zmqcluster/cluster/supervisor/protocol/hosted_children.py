@@ -25,7 +25,7 @@ from zmqcluster.cluster.supervisor.protocol.supervisor_messages import ChildFoun
 from zmqcluster.cluster.supervisor.protocol.update_sender import UpdateSender
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.effects import Effect, Emit
+from zmqcluster.network.protocol.effects import Effect, Emit
 
 __all__ = ["HostedChildren"]
 

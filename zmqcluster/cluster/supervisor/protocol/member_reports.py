@@ -14,7 +14,7 @@ from collections.abc import Collection
 
 from zmqcluster.cluster.supervisor.protocol.supervisor_members import SupervisorMembers
 from zmqcluster.cluster.supervisor.protocol.supervisor_messages import Members
-from zmqcluster.protocol.effects import Effect, Send
+from zmqcluster.network.protocol.effects import Effect, Send
 
 __all__ = ["REPORTS_AT_ONCE_MAX", "MemberReports"]
 

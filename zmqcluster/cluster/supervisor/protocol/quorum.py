@@ -19,7 +19,7 @@ from collections.abc import Collection
 from dataclasses import dataclass, replace
 
 from zmqcluster.core import message
-from zmqcluster.protocol.effects import Effect, Send
+from zmqcluster.network.protocol.effects import Effect, Send
 
 __all__ = ["Quorum", "Roster", "RosterAccepted", "RosterAgreed", "RosterProposed"]
 

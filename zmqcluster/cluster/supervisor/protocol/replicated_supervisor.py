@@ -54,8 +54,8 @@ from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
 )
 from zmqcluster.cluster.supervisor.protocol.update_sender import UpdateSender
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.effects import Broadcast, Effect, Emit, ReplicaJoined, Send
-from zmqcluster.protocol.replication.digest_schedule import DigestSchedule
+from zmqcluster.network.protocol.effects import Broadcast, Effect, Emit, ReplicaJoined, Send
+from zmqcluster.network.protocol.replication.digest_schedule import DigestSchedule
 
 __all__ = ["DIGEST_MS", "STABLE_DIGESTS", "ReplicatedSupervisor"]
 

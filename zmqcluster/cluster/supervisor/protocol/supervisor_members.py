@@ -17,7 +17,7 @@ from typing import TypeGuard
 
 from zmqcluster.cluster.supervisor.protocol.child_record import ChildRecord
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.restart_policy import TEMPORARY
+from zmqcluster.network.protocol.restart_policy import TEMPORARY
 
 __all__ = ["SupervisorMembers"]
 

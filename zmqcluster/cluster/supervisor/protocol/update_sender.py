@@ -14,7 +14,7 @@ from typing import Any
 
 from zmqcluster.cluster.supervisor.protocol.child_record import ChildRecord
 from zmqcluster.cluster.supervisor.protocol.child_updates import updates_to
-from zmqcluster.protocol.effects import Effect, Respond
+from zmqcluster.network.protocol.effects import Effect, Respond
 
 __all__ = ["UpdateSender"]
 

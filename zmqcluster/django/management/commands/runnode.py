@@ -12,14 +12,14 @@ from django.core.cache import caches
 from django.core.management.base import BaseCommand, CommandError
 from django.db import connections
 
-from zmqcluster.commands.command import FAILED, WRONG
-from zmqcluster.commands.node import NODE, perform_node
 from zmqcluster.django.backend import the_backend
 from zmqcluster.django.command_line import suggest_manage_py
 from zmqcluster.django.unhosted import warn_of_unhosted
 from zmqcluster.durable.limits.limit import Limit
 from zmqcluster.errors import ClusterError, ConfigError, NameInUse
 from zmqcluster.program.settings import find_settings
+from zmqcluster.tools.commands.command import FAILED, WRONG
+from zmqcluster.tools.commands.node import NODE, perform_node
 
 __all__ = ["Command"]
 

@@ -12,15 +12,15 @@ from typing import Any
 from django.core.management.base import BaseCommand, CommandError
 
 from zmqcluster.__main__ import main
-from zmqcluster.commands.command import Options, print_remark
-from zmqcluster.discovery.local import Local
-from zmqcluster.discovery.node_entries import list_entries
 from zmqcluster.django.backend import the_backend
 from zmqcluster.django.command_line import split_django_options, suggest_manage_py
+from zmqcluster.network.discovery.local import Local
+from zmqcluster.network.discovery.node_entries import list_entries
+from zmqcluster.network.transport.run_directory import RunDirectories
 from zmqcluster.program.background import Background
 from zmqcluster.program.settings import PARSERS, Setting, find_settings, overriding_settings
 from zmqcluster.runtime.current_node import node
-from zmqcluster.transport.run_directory import RunDirectories
+from zmqcluster.tools.commands.command import Options, print_remark
 
 __all__ = ["Command"]
 

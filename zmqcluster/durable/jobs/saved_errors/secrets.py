@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Any
 
 from zmqcluster.native.shapes.record_fields import has_fields, record_fields
-from zmqcluster.secret_text import MASK, is_secret_name, masked_text
+from zmqcluster.support.secret_text import MASK, is_secret_name, masked_text
 
 __all__ = ["has_secret", "is_secret", "is_secret_header", "masked_content", "masked_message", "text_of"]
 

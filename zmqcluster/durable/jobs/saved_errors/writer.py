@@ -38,8 +38,8 @@ from zmqcluster.durable.rows.stored_format import encode_value
 from zmqcluster.errors import EncodeError
 from zmqcluster.native.declarations import without_undeclared
 from zmqcluster.native.wire_names import wire_name
-from zmqcluster.private_names import changed_in
-from zmqcluster.secret_text import MASK
+from zmqcluster.support.private_names import changed_in
+from zmqcluster.support.secret_text import MASK
 
 __all__ = ["DETAILS", "LINE_ERRORS", "Part", "encode_error"]
 

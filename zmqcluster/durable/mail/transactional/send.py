@@ -32,13 +32,13 @@ from zmqcluster.durable.mail.transactional.transaction import AsyncTransaction, 
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.durable.state.workers_interface import Wakers
 from zmqcluster.errors import CallTimeout, ClusterError, ConfigError
-from zmqcluster.node_local import NodeKey
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.mail_insert import InsertStatement, MailLocation
 from zmqcluster.stores.row_store import InboxRange, Letter
 from zmqcluster.stores.store import Key
-from zmqcluster.system.threads import ThreadExecutor
+from zmqcluster.support.node_local import NodeKey
+from zmqcluster.support.system.threads import ThreadExecutor
 
 __all__ = ["OtherDatabase", "TransactionalSend", "transaction_of"]
 

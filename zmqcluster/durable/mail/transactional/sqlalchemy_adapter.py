@@ -22,9 +22,9 @@ from sqlalchemy.orm import Session, SessionTransaction
 
 from zmqcluster.durable.mail.transactional.transaction import AsyncTransaction, SyncTransaction
 from zmqcluster.errors import ConfigError, UsageError
-from zmqcluster.private_names import private_attribute
 from zmqcluster.runtime.current_test import current_test
 from zmqcluster.stores.mail_insert import InsertStatement
+from zmqcluster.support.private_names import private_attribute
 
 __all__ = ["AlchemyTransaction", "AsyncAlchemyTransaction"]
 

@@ -41,11 +41,11 @@ from zmqcluster.durable.workers.waker import WAKERS
 from zmqcluster.errors import ClusterError, NoMember
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
-from zmqcluster.node_local import NodeKey, ScopedKeys
-from zmqcluster.protocol.node_events import NodeDown, NodeUp
+from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import exit, receive, register, send_after, spawn_link, unlink
 from zmqcluster.runtime.remote.exported_functions import remote
+from zmqcluster.support.node_local import NodeKey, ScopedKeys
 
 __all__ = ["FOLLOWERS", "STOPPED", "UNCHECKED", "UNDECLARED_S_MAX", "Feed", "Place", "Waiter", "follower_of"]
 

@@ -18,7 +18,6 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
-from zmqcluster.constants import BUSY_BYTES
 from zmqcluster.core import Call, Down, NoReply, at_end, current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.durable.commit.pending_rows import ROW_BYTES, WriteSet
@@ -33,6 +32,7 @@ from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.runtime.current_node import is_connected, node
 from zmqcluster.runtime.process import monitor, send, spawn
 from zmqcluster.stores.store import Key
+from zmqcluster.support.constants import BUSY_BYTES
 
 __all__ = ["FOLLOWER", "PUBLISHER", "READ_S_MAX", "LogPublisher", "Push", "bytes_of", "names_of_logs", "tell"]
 

@@ -90,9 +90,9 @@ from zmqcluster.errors import (
 from zmqcluster.exits import Kill, NameConflict, Shutdown, Superseded
 from zmqcluster.ids import Pid
 from zmqcluster.native.timer_failed import TimerFailed
+from zmqcluster.network.protocol.replication.entries import PID
+from zmqcluster.network.protocol.restart_policy import restarts, with_restart
 from zmqcluster.otp.gen_server import GenServer, call
-from zmqcluster.protocol.replication.entries import PID
-from zmqcluster.protocol.restart_policy import restarts, with_restart
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import let_others_run, wait_until
 from zmqcluster.runtime.overload import report_overload

@@ -16,8 +16,8 @@ from zmqcluster.durable.workers.start_queue import StartQueue, Ticket
 from zmqcluster.errors import StartFailed, StateUnreachable
 from zmqcluster.exits import Normal, Superseded
 from zmqcluster.ids import Pid
+from zmqcluster.network.protocol.restart_policy import IGNORED
 from zmqcluster.otp.server.start import ServerStart
-from zmqcluster.protocol.restart_policy import IGNORED
 from zmqcluster.runtime.remote.remote_errors import portable_reason
 from zmqcluster.runtime.scheduler_hooks import reason_of
 

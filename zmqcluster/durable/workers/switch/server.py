@@ -47,7 +47,7 @@ from zmqcluster.durable.workers.switch.protocol.agreement import LayoutAgreement
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.native.wire_names import wire_name
-from zmqcluster.protocol.effects import Effect, Emit, ReplicaJoined
+from zmqcluster.network.protocol.effects import Effect, Emit, ReplicaJoined
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import send, send_after
 

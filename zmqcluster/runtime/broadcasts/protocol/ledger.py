@@ -29,11 +29,11 @@ from math import inf
 from typing import Any, Literal, NamedTuple
 
 from zmqcluster.core import LatestTimes, Totals
-from zmqcluster.frozen import frozen
-from zmqcluster.protocol.replication.keys import Key
+from zmqcluster.network.protocol.replication.keys import Key
 from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import FirstBroadcasts, KeptBroadcast
 from zmqcluster.runtime.broadcasts.protocol.first_sessions import plan_first_session, uptime_to_report_s
 from zmqcluster.runtime.broadcasts.protocol.notices import FIRST_USE, Departed, Dropped, Greeting, Notice, Total
+from zmqcluster.support.frozen import frozen
 
 __all__ = [
     "RETURN_S",

@@ -8,8 +8,8 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from zmqcluster.core import message
-from zmqcluster.frozen import frozen
-from zmqcluster.protocol.replication.keys import Key
+from zmqcluster.network.protocol.replication.keys import Key
+from zmqcluster.support.frozen import frozen
 
 __all__ = [
     "ALL_TOPICS", "ATTENDEES_MAX", "EVERYTHING", "FIRST_USE", "JOINED", "LEAVING", "LEFT", "LISTED", "NOTHING",

@@ -24,7 +24,6 @@ from itertools import chain, islice
 from math import inf
 from typing import NamedTuple
 
-from zmqcluster.frozen import mutable
 from zmqcluster.runtime.broadcasts.protocol.notices import (
     EVERYTHING,
     LISTED,
@@ -34,6 +33,7 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
     Interest,
 )
 from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST, matches
+from zmqcluster.support.frozen import mutable
 
 __all__ = ["Missed", "OwnInterest"]
 

@@ -1,7 +1,7 @@
 """Back pressure on publishers: which of the nodes that are behind may slow them down.
 
-A node that is behind *paces* the publishers, until it is excused: protocol/patience.py has that rule and its terms.
-Here a node is behind while broadcasts wait in its queues, and makes progress when it acknowledges bytes.
+A node that is behind *paces* the publishers, until it is excused: network/protocol/patience.py has that rule and its
+terms. Here a node is behind while broadcasts wait in its queues, and makes progress when it acknowledges bytes.
 If all receivers on other nodes are outpaced, and there is none on this node, the fastest paces again.
 """
 
@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from zmqcluster.frozen import mutable
-from zmqcluster.protocol.patience import Patience, PatienceLimits
+from zmqcluster.network.protocol.patience import Patience, PatienceLimits
+from zmqcluster.support.frozen import mutable
 
 __all__ = ["REVIEW_MS", "ConnectionSample", "Pacing"]
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 from dataclasses import field
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.frozen import mutable
+from zmqcluster.support.frozen import mutable
 
 __all__ = ["ONE", "REST", "PatternIndex", "check_pattern", "matches"]
 

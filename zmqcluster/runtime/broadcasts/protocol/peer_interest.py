@@ -10,9 +10,9 @@ from collections.abc import Iterable
 from dataclasses import field
 from math import inf
 
-from zmqcluster.frozen import mutable
 from zmqcluster.runtime.broadcasts.protocol.notices import EVERYTHING, LISTED, NOTHING, Filter, Interest
 from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
+from zmqcluster.support.frozen import mutable
 
 __all__ = ["Filters", "PeerInterest"]
 

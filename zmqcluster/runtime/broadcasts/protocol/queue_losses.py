@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from math import inf
 
-from zmqcluster.frozen import mutable
 from zmqcluster.runtime.broadcasts.protocol.ledger import forget_oldest
 from zmqcluster.runtime.broadcasts.protocol.notices import QueueMember
+from zmqcluster.support.frozen import mutable
 
 __all__ = ["QueueLosses"]
 

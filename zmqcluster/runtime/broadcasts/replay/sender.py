@@ -14,7 +14,6 @@ from functools import partial
 from math import inf
 
 from zmqcluster.core import Histories, History, Scheduler
-from zmqcluster.frozen import mutable
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.ledger import UNNOTICED_S_MAX
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
@@ -29,6 +28,7 @@ from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
     ReplayWanted,
 )
 from zmqcluster.runtime.broadcasts.replay.protocol.selection import matcher_of, select_items
+from zmqcluster.support.frozen import mutable
 
 __all__ = ["ReplaySender"]
 

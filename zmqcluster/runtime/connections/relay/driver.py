@@ -8,10 +8,10 @@ from collections.abc import Callable
 
 from zmqcluster.core import Scheduler
 from zmqcluster.errors import DecodeError
-from zmqcluster.protocol.session import nodedown_reasons
-from zmqcluster.protocol.session.handshake import DIALS, RELAYED, Neighbour, NodeDescription
-from zmqcluster.protocol.session.session_events import EndRequested, LeaveRequested
-from zmqcluster.protocol.timing import Timing
+from zmqcluster.network.protocol.session import nodedown_reasons
+from zmqcluster.network.protocol.session.handshake import DIALS, RELAYED, Neighbour, NodeDescription
+from zmqcluster.network.protocol.session.session_events import EndRequested, LeaveRequested
+from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.runtime.connections.advertised_endpoints import moved_to
 from zmqcluster.runtime.connections.peers import PeerRecord, PeerRecords
 from zmqcluster.runtime.connections.relay.outbox import decode_packet

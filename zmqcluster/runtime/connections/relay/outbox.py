@@ -7,9 +7,9 @@ from typing import Any
 
 from zmqcluster.core import decode, encode
 from zmqcluster.errors import DecodeError
+from zmqcluster.network.transport.interface import Dial
+from zmqcluster.network.wire.frames import Kind
 from zmqcluster.runtime.connections.relay.protocol.packets import DOWN, UP, Packet
-from zmqcluster.transport.interface import Dial
-from zmqcluster.wire.frames import Kind
 
 __all__ = ["RELAY", "RelayOutbox", "decode_packet", "encode_packet"]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from zmqcluster.protocol.session.handshake import DIALS, MESH, NodeDescription
+from zmqcluster.network.protocol.session.handshake import DIALS, MESH, NodeDescription
 from zmqcluster.runtime.connections.relay.protocol.packets import DIED, DOWN, UP, Packet
 
 __all__ = ["Switchboard"]

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from zmqcluster.native.frame_io import CallableFrameSender
-from zmqcluster.protocol.session.handshake import RELAYED
+from zmqcluster.network.protocol.session.handshake import RELAYED
+from zmqcluster.network.transport.interface import DialEvent
 from zmqcluster.runtime.connections.relay.protocol.packets import ACK, DATA, MISSING, PROBE, REPLY, Packet
 from zmqcluster.runtime.connections.relay.protocol.send_window import SendWindow
-from zmqcluster.transport.interface import DialEvent
 
 __all__ = ["Tunnel"]
 

@@ -10,13 +10,20 @@ from itertools import count
 
 from zmqcluster.core import hash64
 from zmqcluster.errors import ConnectionFailed
-from zmqcluster.frozen import mutable
-from zmqcluster.protocol.session.handshake import DIALS, MESH, RELAYED, Neighbour, NodeDescription, local_endpoints
+from zmqcluster.network.protocol.session.handshake import (
+    DIALS,
+    MESH,
+    RELAYED,
+    Neighbour,
+    NodeDescription,
+    local_endpoints,
+)
+from zmqcluster.network.transport.interface import DialEvent
+from zmqcluster.network.wire.frames import Kind
 from zmqcluster.runtime.connections.relay.protocol import packets
 from zmqcluster.runtime.connections.relay.protocol.packets import Packet
 from zmqcluster.runtime.connections.relay.tunnel import Tunnel
-from zmqcluster.transport.interface import DialEvent
-from zmqcluster.wire.frames import Kind
+from zmqcluster.support.frozen import mutable
 
 __all__ = ["NO_ROUTE", "TUNNEL_SOURCE", "Tunnels"]
 

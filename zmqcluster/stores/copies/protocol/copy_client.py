@@ -11,8 +11,8 @@ from functools import partial
 from typing import Any
 
 from zmqcluster.errors import StateUnreachable
-from zmqcluster.protocol.effects import Effect
-from zmqcluster.protocol.replication.hybrid_clock import HybridClock
+from zmqcluster.network.protocol.effects import Effect
+from zmqcluster.network.protocol.replication.hybrid_clock import HybridClock
 from zmqcluster.stores.copies.protocol.copy_holders import CopyHolders
 from zmqcluster.stores.copies.protocol.copy_membership import CopyMembership
 from zmqcluster.stores.copies.protocol.copy_messages import CheckRows, FindAlarms, HolderLoss, ListRows, SaveRows

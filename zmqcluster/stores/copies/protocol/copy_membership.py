@@ -12,7 +12,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from zmqcluster.protocol.effects import Effect, Send
+from zmqcluster.network.protocol.effects import Effect, Send
 from zmqcluster.stores.copies.protocol.copy_limits import CopyLimits
 from zmqcluster.stores.copies.protocol.copy_messages import FindRows, HolderLoss, MemberView
 from zmqcluster.stores.copies.protocol.copy_quorum import CopyQuorum

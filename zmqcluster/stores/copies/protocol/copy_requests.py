@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, TypeVar
 
-from zmqcluster.protocol.effects import Effect, Send
+from zmqcluster.network.protocol.effects import Effect, Send
 from zmqcluster.stores.copies.protocol.copy_holders import CopyHolders
 from zmqcluster.stores.copies.protocol.copy_messages import CopyRequest, CopyResponse, FindRows, PutRows
 from zmqcluster.stores.copies.protocol.rows import Key, Row, keep_latest

@@ -15,8 +15,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from zmqcluster.protocol.replication.checksummed_entries import gc_untrack
-from zmqcluster.protocol.replication.hybrid_clock import COUNT_BITS
+from zmqcluster.network.protocol.replication.checksummed_entries import gc_untrack
+from zmqcluster.network.protocol.replication.hybrid_clock import COUNT_BITS
 from zmqcluster.stores.copies.protocol.revisions import HISTORY_MASK, TERM_SHIFT, begin_history, has_seen, time_of
 from zmqcluster.stores.copies.protocol.rows import (
     KIND,

@@ -18,7 +18,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from zmqcluster.protocol.effects import Effect, Send
+from zmqcluster.network.protocol.effects import Effect, Send
 from zmqcluster.stores.copies.protocol.copy_holders import CopyHolders
 from zmqcluster.stores.copies.protocol.copy_messages import OfferRows, PutRows, Settled
 from zmqcluster.stores.copies.protocol.copy_requests import CopyRequests, Countdown

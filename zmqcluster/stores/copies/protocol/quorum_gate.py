@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from zmqcluster.protocol.effects import Effect, Respond
+from zmqcluster.network.protocol.effects import Effect, Respond
 from zmqcluster.stores.copies.protocol.copy_quorum import CopyQuorum
 
 __all__ = ["QuorumGate", "RequestAttempt"]

@@ -22,7 +22,7 @@ from functools import partial
 from typing import Any
 
 from zmqcluster.errors import RemoteProtocolError
-from zmqcluster.protocol.effects import Effect, Send
+from zmqcluster.network.protocol.effects import Effect, Send
 from zmqcluster.stores.copies.protocol.copy_client import CopyClient
 from zmqcluster.stores.copies.protocol.copy_holders import CopyHolders
 from zmqcluster.stores.copies.protocol.copy_limits import CopyLimits

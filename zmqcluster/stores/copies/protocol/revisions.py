@@ -12,7 +12,7 @@ overwrite their rows. Within a history the later change wins.
 
 from __future__ import annotations
 
-from zmqcluster.protocol.replication.hybrid_clock import TIME_BITS, TIME_MAX
+from zmqcluster.network.protocol.replication.hybrid_clock import TIME_BITS, TIME_MAX
 
 __all__ = ["HISTORY_MASK", "TERM_SHIFT", "begin_history", "has_seen", "term_of", "time_of"]
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.support.protocols.name_replicas import A, B, pid
 from zmqcluster.cluster.groups.protocol.group_monitors import GroupMonitors, Joined, Left
 from zmqcluster.ids import Ref
-from zmqcluster.protocol.effects import Emit
+from zmqcluster.network.protocol.effects import Emit
 
 
 def ref(number: int) -> Ref:

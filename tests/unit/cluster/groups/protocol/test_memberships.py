@@ -9,10 +9,10 @@ from tests.support.protocols.name_replicas import A, B, in_parts, pid
 from zmqcluster.cluster.groups.protocol.group_monitors import Joined, Left
 from zmqcluster.cluster.groups.protocol.memberships import Memberships
 from zmqcluster.ids import Ref
-from zmqcluster.protocol.effects import Effect, Emit, Send
-from zmqcluster.protocol.replication.change_stream import LOG_CHANGES_MIN
-from zmqcluster.protocol.replication.parts import PART_ENTRIES_MAX
-from zmqcluster.protocol.replication.replication_messages import StreamFetch, StreamHello
+from zmqcluster.network.protocol.effects import Effect, Emit, Send
+from zmqcluster.network.protocol.replication.change_stream import LOG_CHANGES_MIN
+from zmqcluster.network.protocol.replication.parts import PART_ENTRIES_MAX
+from zmqcluster.network.protocol.replication.replication_messages import StreamFetch, StreamHello
 
 
 def ref(number: int) -> Ref:

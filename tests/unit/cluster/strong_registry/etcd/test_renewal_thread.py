@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from zmqcluster.cluster.strong_registry.etcd.renewal_thread import EtcdRenewalThread
-from zmqcluster.etcd.transactions import EtcdUnanswered
 from zmqcluster.native.lease_table import ACK_PREFIX_BYTES, LeaseTable
+from zmqcluster.network.etcd.transactions import EtcdUnanswered
 
 ACKS = b"a" * ACK_PREFIX_BYTES
 WAIT_S = 30.0

@@ -35,7 +35,7 @@ from zmqcluster.cluster.strong_registry.protocol.strong_names import StrongNames
 from zmqcluster.cluster.strong_registry.protocol.voter import Voter
 from zmqcluster.errors import AlreadyRegistered, EtcdUnavailable, NoQuorum, NotRegistered, Refusal, VotersDiffer
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.effects import Effect, Emit, Respond, Send
+from zmqcluster.network.protocol.effects import Effect, Emit, Respond, Send
 
 
 class Unreachable:

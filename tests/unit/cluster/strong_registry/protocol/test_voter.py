@@ -24,8 +24,8 @@ from zmqcluster.cluster.strong_registry.protocol.lease_messages import (
 from zmqcluster.cluster.strong_registry.protocol.voter import LeaseStarted, LeaseTooLong, Voter
 from zmqcluster.errors import RemoteProtocolError
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.effects import Effect, Emit, Send
-from zmqcluster.protocol.timing import Timing
+from zmqcluster.network.protocol.effects import Effect, Emit, Send
+from zmqcluster.network.protocol.timing import Timing
 
 LIMITS = LeaseLimits.of(2_000)
 

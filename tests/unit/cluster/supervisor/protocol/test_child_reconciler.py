@@ -52,8 +52,8 @@ from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
     TableDigest,
 )
 from zmqcluster.exits import NameConflict, Normal, Shutdown
-from zmqcluster.protocol.effects import Effect, Emit, Respond
-from zmqcluster.protocol.restart_policy import IGNORED, PAUSE_MS_MAX
+from zmqcluster.network.protocol.effects import Effect, Emit, Respond
+from zmqcluster.network.protocol.restart_policy import IGNORED, PAUSE_MS_MAX
 
 CONFLICT = NameConflict("x", None, "names", process(B))
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from zmqcluster.cluster.supervisor.protocol.digest_exchange import DigestExchange
-from zmqcluster.protocol.replication.digest_schedule import DigestSchedule
+from zmqcluster.network.protocol.replication.digest_schedule import DigestSchedule
 
 COUNT = 30
 

@@ -10,7 +10,7 @@ import pytest
 from zmqcluster.cluster.supervisor.protocol.placement import UniformQuorum
 from zmqcluster.cluster.supervisor.protocol.quorum import Quorum, RosterAccepted, RosterAgreed, RosterProposed
 from zmqcluster.errors import ConfigError
-from zmqcluster.protocol.effects import Effect, Send
+from zmqcluster.network.protocol.effects import Effect, Send
 
 ALL = "abcde"
 

@@ -49,7 +49,7 @@ from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
     UpdateAcknowledged,
 )
 from zmqcluster.exits import NameConflict, Normal, Shutdown
-from zmqcluster.protocol.effects import Broadcast, Emit, ReplicaJoined, Respond, Send
+from zmqcluster.network.protocol.effects import Broadcast, Emit, ReplicaJoined, Respond, Send
 
 HALF_AN_HOUR_MS = 1_800_000
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from zmqcluster.protocol.replication.hybrid_clock import COUNT_BITS
+from zmqcluster.network.protocol.replication.hybrid_clock import COUNT_BITS
 from zmqcluster.stores.copies.protocol.copy_table import TOMBSTONE_MS, CopyTable
 from zmqcluster.stores.copies.protocol.revisions import begin_history, time_of
 from zmqcluster.stores.copies.protocol.rows import REVISION, ROWS_MAX, STATE_BYTES_MAX, Change, Row

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from tests.support.protocols.core_network import CoreNetwork
-from zmqcluster.protocol.effects import Effect, Respond
+from zmqcluster.network.protocol.effects import Effect, Respond
 from zmqcluster.stores.copies.protocol.replicated_copies import ReplicatedCopies
 from zmqcluster.stores.copies.protocol.rows import REVISION, STATE, Key, Row
 

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from zmqcluster.cluster.supervisor.protocol.supervisor_members import SupervisorMembers
 from zmqcluster.core import message
 from zmqcluster.ids import Pid
-from zmqcluster.protocol.effects import Effect, Send
+from zmqcluster.network.protocol.effects import Effect, Send
 
 __all__ = ["LOST_MS", "LayoutAgreement", "LayoutReport"]
 

@@ -9,7 +9,7 @@ from math import isfinite, isnan
 from typing import NamedTuple
 
 from zmqcluster.core import message
-from zmqcluster.frozen import frozen
+from zmqcluster.support.frozen import frozen
 
 __all__ = [
     "ANSWER",

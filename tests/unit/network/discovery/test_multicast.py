@@ -1,0 +1,42 @@
+"""``Multicast`` without a cookie stays on this host. Nodes that meet are in tests/cluster/nodes/test_discovery.py."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+
+import pytest
+
+from tests.support.node_process import free_port
+from zmqcluster.errors import ConfigError
+from zmqcluster.network.discovery.multicast import Multicast
+
+
+@dataclass
+class Host:
+    name: str = "a@127.0.0.1"
+    incarnation: int = 5
+    endpoints: tuple[str, ...] = ("tcp://127.0.0.1:7100",)
+    keyring: None = None
+
+
+@pytest.mark.parametrize(("sender", "count"), [("127.0.0.1", 1), ("10.0.0.9", 0)])
+def test_datagram_without_a_signature_then_it_counts_only_from_this_host(sender: str, count: int) -> None:
+    async def main() -> None:
+        topology = Multicast(port=free_port())
+        await topology.announce(Host())
+        topology.on_datagram(topology._heartbeat, sender)
+        assert len(topology._heard) == count
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("topology", [Multicast(broadcast=True), Multicast(multicast_addr="ff15::7a6d")])
+def test_no_cookie_and_datagrams_that_would_leave_the_host_then_config_error(topology: Multicast) -> None:
+    with pytest.raises(ConfigError, match="needs a cookie"):
+        asyncio.run(topology.announce(Host()))
+
+
+def test_interface_of_an_ipv6_group_given_by_an_address_then_config_error() -> None:
+    with pytest.raises(ConfigError, match="a name such as eth0, not '10"):
+        Multicast(multicast_addr="ff15::7a6d", interface="10.0.0.5")

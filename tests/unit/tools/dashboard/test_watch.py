@@ -1,0 +1,56 @@
+"""The watch finds the nodes of a cluster, and asks them while a page is open."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.nodes.memory_cluster import A, B, C, MemoryCluster, cluster
+from zmqcluster import Node
+from zmqcluster.tools.dashboard.view import View
+from zmqcluster.tools.dashboard.watch import ClusterWatch
+from zmqcluster.tools.monitoring import inspect
+
+__all__ = ["cluster"]
+
+
+async def open_page(watch: ClusterWatch, nodes: int) -> View:
+    """Read until the page shows so many nodes, and close it."""
+    views = watch.views()
+    async for view in views:
+        if len(view.nodes) == nodes:
+            break
+    await views.aclose()  # type: ignore[attr-defined]
+    return view
+
+
+@pytest.fixture
+def hidden(cluster: MemoryCluster) -> Node:
+    """A hidden node beside a cluster of two."""
+    a, b, hidden = (cluster.node(name, **options) for name, options in ((A, {}), (B, {}), (C, {"hidden": True})))
+    for node in (a, b):
+        node.scheduler.spawn(inspect.serve())
+    cluster.joined(a, b)
+    return hidden
+
+
+def test_a_hidden_node_finds_all_through_the_nodes_of_the_last_time(hidden: Node, cluster: MemoryCluster) -> None:
+    watch = ClusterWatch(hidden, ["gone@10.0.0.9:7100", A])
+    view = cluster.run(open_page(watch, 2))
+    assert [row.name for row in view.nodes] == ["a", "b"]
+    assert watch.targets == [A, B]
+
+
+def test_a_hidden_node_that_has_lost_all_nodes_connects_again(hidden: Node, cluster: MemoryCluster) -> None:
+    watch = ClusterWatch(hidden, [A])
+
+    async def lose_all() -> list[list[str]]:
+        seen = []
+        async for view in watch.views(10.0):
+            seen.append([row.state for row in view.nodes])
+            if len(seen) == 1:
+                for name in hidden.nodes():
+                    hidden.disconnect(name)
+        return seen
+
+    states = cluster.run(lose_all())
+    assert states[0] == states[-1] == ["up", "up"]

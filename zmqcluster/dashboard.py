@@ -1,0 +1,42 @@
+"""``zc.dashboard``: mounts the dashboard, which is in tools/dashboard/, in a web application."""
+
+from __future__ import annotations
+
+import logging
+import secrets
+from types import EllipsisType
+from typing import TYPE_CHECKING
+
+from zmqcluster.errors import ConfigError
+from zmqcluster.runtime.extras import needs_extra
+
+if TYPE_CHECKING:
+    from starlette.types import ASGIApp
+
+__all__ = ["app"]
+
+log = logging.getLogger("zmqcluster.dashboard")
+
+
+def app(token: str | EllipsisType | None = ...) -> ASGIApp:
+    """Return the dashboard as an ASGI application, to be mounted in one that runs a node: see ``zc.running``.
+
+    Args:
+        token: required to open the page, as ``?token=...``. By default a new one is generated and logged. None
+            disables the check, for a page that is behind your own authentication.
+    Raises:
+        ConfigError: the token is empty, or the extra ``zmqcluster[dashboard]`` is not installed.
+    """
+    if token == "":
+        raise ConfigError("an empty token would let everybody in; pass token=None if that is intended")
+    with needs_extra("dashboard"):
+        from zmqcluster.tools.dashboard.application import dashboard_app
+        from zmqcluster.tools.web.access import TokenRequired
+    page = dashboard_app()
+    if token is None:
+        log.warning("the dashboard requires no token: put it behind your own authentication")
+        return page
+    if token is ...:
+        token = secrets.token_urlsafe(16)
+        log.warning("the dashboard opens with ?token=%s", token)
+    return TokenRequired(page, token=token, cookie="zmqcluster-dashboard")

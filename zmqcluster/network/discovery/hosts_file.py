@@ -1,0 +1,68 @@
+"""``HostsFile``: a topology for node names in a file, which can be changed while the node runs.
+
+# the shop
+shop@10.0.0.5
+shop@10.0.0.6       the new machine does not need a comment, only a line
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Collection
+from pathlib import Path
+from typing import Unpack
+
+from zmqcluster.errors import ConfigError
+from zmqcluster.ids import NodeName
+from zmqcluster.network.discovery.discovery import Discovery, DiscoveryOptions
+from zmqcluster.support.daemon_threads import in_own_thread
+from zmqcluster.support.text_encoding import encoding_of
+
+__all__ = ["HostsFile"]
+
+FILE_BYTES_MAX = 1 << 20
+WORD = re.compile(r"""[^\s,;"']+""")  # some write commas or quotes, as in other formats
+
+log = logging.getLogger("zmqcluster.discovery")
+
+
+class HostsFile(Discovery):
+    """Connects to the nodes that a file names, one per line. ``#`` begins a comment. It is read again every 2 s.
+
+    A line that is not a node name is skipped, and logged once. Without the file, connections remain as they are.
+
+    Source: libcluster's ErlangHosts strategy, which reads ``.hosts.erlang`` once.
+    """
+
+    interval_s = 2.0
+
+    def __init__(self, path: str | Path, **options: Unpack[DiscoveryOptions]) -> None:
+        super().__init__(**options)
+        self.path = Path(path)
+        self._problems: set[str] = set()  # already logged, and not fixed yet
+
+    async def find(self) -> Collection[str]:
+        """Raises OSError if the file cannot be read."""
+        content = await in_own_thread("zmqcluster-hosts", self._read)
+        names: list[str] = []
+        problems: set[str] = set()
+        for number, line in enumerate(_text(content).splitlines(), 1):
+            for word in WORD.findall(line.partition("#")[0]):
+                try:
+                    names.append(NodeName.parse(word))
+                except ConfigError as error:
+                    problems.add(f"{self.path}:{number}: {error}")
+        for problem in sorted(problems - self._problems):
+            log.warning("%s", problem)
+        self._problems = problems
+        return names
+
+    def _read(self) -> bytes:
+        with self.path.open("rb") as file:
+            return file.read(FILE_BYTES_MAX)
+
+
+def _text(content: bytes) -> str:
+    """Return the text of a file that any editor has saved. Names are ASCII, so only comments can be damaged."""
+    return content.decode(encoding_of(content), errors="replace")

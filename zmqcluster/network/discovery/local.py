@@ -1,0 +1,153 @@
+"""``Local``: a topology for the nodes of one host and user. They find each other through a directory, not a daemon.
+
+``Local`` connects to the nodes that use it too. A Bus with other topologies gets ``LocalBuses``, so the Buses of one
+cluster and cookie always find each other. A node with ``AnnounceOnly`` is only listed for tools.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Collection
+from pathlib import Path
+from typing import Unpack
+
+from zmqcluster.ids import NodeName
+from zmqcluster.network.discovery.address import Address, Host
+from zmqcluster.network.discovery.discovery import Discovery, DiscoveryOptions
+from zmqcluster.network.discovery.node_entries import NodeEntries
+from zmqcluster.network.node_identity import is_client_name
+from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
+from zmqcluster.network.protocol.session import nodedown_reasons
+from zmqcluster.network.transport.run_directory import OTHER_USERS, is_of_this_host
+
+__all__ = ["AnnounceOnly", "Local", "LocalBuses", "default_local"]
+
+MANY_NODES = 20  # with more, they are dialled one at a time
+RARE_INTERVALS = 120  # between two lookups while nothing changes
+DIALLING_INTERVALS = 10  # between two lookups while many nodes are still to be dialled
+DIALS_BEHIND_MAX = 4
+STRANGERS_MAX = 3  # that one message lists
+
+
+class Local(Discovery):
+    """Connects to the nodes of this host and user. A node without a port in its name listens on any free one.
+
+    Args:
+        run_dir: the run directory, instead of the user's.
+    Raises:
+        ConfigError: the directory can't be used.
+    """
+
+    any_port = True
+    interval_s = 0.5
+    _may_miss_nodes = False
+
+    def __init__(self, run_dir: str | Path | None = None, **options: Unpack[DiscoveryOptions]) -> None:
+        super().__init__(**options)
+        self._entries = NodeEntries(Path(run_dir) if run_dir is not None else None)
+        self._has_changed, self._dialling = asyncio.Event(), asyncio.Lock()
+        self._up: set[str] = set()
+        self._connected_at: dict[str, Address] = {}  # the nodes whose entries were read during their present session
+
+    @property
+    def is_joining(self) -> bool:
+        """A Bus does not wait for a program of another scope, which may be suspended."""
+        return not all(map(self._entries.is_bystander, self._untried.intersection(self._connecting)))
+
+    async def find(self) -> Collection[Address]:
+        """Read the entries, except those of connected nodes: they do not change during a session."""
+        found = await self._entries.find(self._connected_at)
+        known = [*self._connected_at.values(), *found]
+        self._connected_at |= {address.node: address for address in found if address.node in self._up}
+        return known
+
+    async def wait(self) -> None:
+        """While all known nodes are connected, look rarely, or after a change: a node that starts dials the others.
+
+        Each node writes its entry before it looks, so of two that start together at least one finds the other.
+        """
+        if self._find_problem is None and self._known.keys() <= self._up:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(RARE_INTERVALS * self.interval_s):
+                    await self._has_changed.wait()
+        await super().wait()
+        missing_count = len(self._known.keys() - self._up)
+        if missing_count > DIALS_BEHIND_MAX and len(self._known) > MANY_NODES:  # reading their entries would delay them
+            await asyncio.sleep(DIALLING_INTERVALS * self.interval_s)
+        self._has_changed.clear()
+
+    async def _try_connect(self, address: Address) -> bool:
+        """Among many nodes, dial one at a time: they share this host's cores, and all at once would time out."""
+        if len(self._known) <= MANY_NODES:
+            return await super()._try_connect(address)
+        await asyncio.sleep(self._random.random() * self._node.timing.retry_ms / 1000)  # each node in another order
+        async with self._dialling:
+            return await super()._try_connect(address)
+
+    def _on_event(self, event: NodeUp | NodeDown) -> None:
+        self._connected_at.pop(event.node, None)
+        (self._up.add if isinstance(event, NodeUp) else self._up.discard)(event.node)
+        if not self._is_passing_client(event):
+            self._has_changed.set()
+        super()._on_event(event)
+
+    def _is_passing_client(self, event: NodeUp | NodeDown) -> bool:
+        """Whether a client that has dialled this node comes or leaves. A script may end before it is looked up."""
+        is_planned = isinstance(event, NodeUp) or event.reason == nodedown_reasons.LEFT
+        return is_planned and event.node not in self._known and is_client_name(event.node)
+
+    async def announce(self, host: Host) -> None:
+        is_of_bus = getattr(host, "is_of_bus", False)
+        bus_cluster = getattr(host, "cluster", None) if is_of_bus else None
+        has_changed = asyncio.Event()
+        await self._entries.announce(host, bus_cluster, on_change=has_changed.set)
+        self._up, self._connected_at, self._has_changed = {host.name}, {}, has_changed
+        self._dialling = asyncio.Lock()
+
+    async def withdraw(self) -> None:
+        await self._entries.withdraw()
+
+    def nobody(self) -> str:
+        if any(name != self._node.name for name in self._known):
+            return ""
+        if strangers := list(self._entries.strangers.items())[:STRANGERS_MAX]:
+            return "; ".join(f"{name} runs on this host, but {reason}" for name, reason in strangers)
+        return f"no other node has an entry in {self._entries.places}; {OTHER_USERS}" if self.expects_peers else ""
+
+
+def default_local(name: NodeName) -> Local:
+    """Return the topology of a listening Bus that has none. If other hosts can reach it, its name implies its port."""
+    local = Local()
+    local.any_port = is_of_this_host(name)
+    return local
+
+
+class LocalBuses(Local):
+    """Connects a Bus that has other topologies to the Buses of this host and user.
+
+    It leaves out other nodes, because they would join the cluster of those topologies without having asked for it.
+    """
+
+    any_port = False  # other hosts know only the node's name
+    expects_peers = False
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._entries = NodeEntries(joins=False)
+
+
+class AnnounceOnly:
+    """A topology that lists a node without ``Local`` for tools of this host, and connects to none."""
+
+    any_port = False
+
+    def __init__(self) -> None:
+        self._entries = NodeEntries(joins=False)
+
+    async def start(self, node: Host) -> None:
+        await self._entries.find()  # removes the entries of killed nodes
+        await self._entries.announce(node)
+
+    async def stop(self) -> None:
+        await self._entries.withdraw()

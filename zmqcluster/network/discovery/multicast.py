@@ -1,0 +1,298 @@
+"""``Multicast``: a topology for the nodes of one network. Each announces itself in UDP datagrams.
+
+    find() ──> send my heartbeat ──> the group ──> other nodes: one more to connect to, wake up, find() ──> ...
+
+A new node and the existing ones discover each other within two datagrams. A heartbeat is
+
+    "zmqcluster/discovery/1 " + JSON {"node": ..., "incarnation": ..., "endpoints": [...]}
+
+and is signed with the cookie, see datagram_crypto.py. A node without a cookie sends it as it is, over the loopback
+interface alone.
+
+Source: libcluster's Gossip strategy, whose heartbeats have no signature and can be replayed by anybody.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import socket
+import struct
+import time
+from collections.abc import Collection
+from contextlib import suppress
+from ipaddress import IPv4Address, IPv6Address, ip_address
+from typing import Any, Unpack
+
+from zmqcluster.errors import ConfigError, DatagramRefused
+from zmqcluster.ids import NodeName
+from zmqcluster.network.discovery.address import Address, Host
+from zmqcluster.network.discovery.discovery import Discovery, DiscoveryOptions
+from zmqcluster.network.discovery.host_addresses import is_of_this_host
+from zmqcluster.network.transport.security.cookie import GENERATE_ADVICE
+from zmqcluster.network.transport.security.datagram_crypto import DatagramCrypto
+from zmqcluster.network.transport.security.keyring import Keyring
+from zmqcluster.support.frozen import frozen
+from zmqcluster.support.node_log import RateLimit
+from zmqcluster.support.system.sockets import share_udp_port
+
+__all__ = ["Multicast"]
+
+PORT = 45892
+GROUP = "233.252.1.32"
+HEADER = b"zmqcluster/discovery/1 "
+DATAGRAM_BYTES_MAX = 1400
+NODES_MAX = 1000  # limit of the nodes that are remembered
+SILENT_INTERVALS = 4  # a node that was not heard for this many intervals is no longer found
+ANY, LOOPBACK = IPv4Address("0.0.0.0"), IPv4Address("127.0.0.1")
+
+log = logging.getLogger("zmqcluster.discovery")
+
+
+@frozen
+class _Heard:
+    address: Address
+    at_s: float
+
+
+class Multicast(Discovery):
+    """Connects to the nodes of the same network that use it too. They need the same cookie.
+
+    Args:
+        port: the UDP port, the same on all nodes.
+        multicast_addr: the group, of IPv4 or IPv6.
+        multicast_ttl: how many routers a datagram passes, plus one.
+        interface: a name such as ``eth0``, or for IPv4 an address of this host. By default the one with the IPv4
+            address in the node's name; if there is none, the system chooses.
+        broadcast: send to all hosts of the network instead of a group, where switches drop multicast.
+        secret: text, bytes or a Keyring that signs the datagrams, instead of the node's cookie.
+    Source: libcluster's Gossip strategy.
+    """
+
+    def __init__(
+        self,
+        *,
+        port: int = PORT,
+        multicast_addr: str = GROUP,
+        multicast_ttl: int = 1,
+        interface: str | None = None,
+        broadcast: bool = False,
+        secret: str | bytes | Keyring | None = None,
+        **options: Unpack[DiscoveryOptions],
+    ) -> None:
+        super().__init__(**options)
+        try:
+            self._group = ip_address("255.255.255.255" if broadcast else multicast_addr)
+        except ValueError:
+            raise ConfigError(f"multicast_addr is an address such as {GROUP}, not {multicast_addr!r}") from None
+        if not broadcast and not self._group.is_multicast:
+            raise ConfigError(f"multicast_addr {multicast_addr} is not the address of a group, such as {GROUP}")
+        if not isinstance(port, int) or not 0 < port < 65536:
+            raise ConfigError(f"port is a number from 1 to 65535, not {port!r}")
+        if interface is not None and self._group.version == 6 and _is_address(interface):
+            raise ConfigError(f"interface of an IPv6 group is a name such as eth0, not {interface!r}")
+        if interface is not None and broadcast and not _is_address(interface):
+            raise ConfigError(f"interface for broadcast=True is an address of this host, not {interface!r}")
+        self._destination = str(self._group), port
+        self._port, self._ttl, self._interface, self._is_broadcast = port, multicast_ttl, interface, broadcast
+        self._secret = secret if secret is None or isinstance(secret, Keyring) else Keyring(secret)
+        self._crypto: DatagramCrypto | None = None
+        self._heartbeat = b""
+        self._transport: asyncio.DatagramTransport | None = None  # hears the group
+        self._sender: socket.socket | None = None
+        self._heard: dict[str, _Heard] = {}  # by node, the last heard at the end
+        self._news = asyncio.Event()
+        self.refused_count = 0  # datagrams that were not heartbeats of this cluster
+        self._refusals = RateLimit()
+
+    async def announce(self, host: Host) -> None:
+        """Heartbeats begin with the first ``find``, so a network that is not there yet does not fail the start.
+
+        Raises:
+            ConfigError: the node has no cookie, and the datagrams would not stay on this host.
+        """
+        keyring = self._secret or host.keyring
+        if keyring is None and (self._is_broadcast or self._group.version == 6):
+            raise ConfigError(
+                "Multicast needs a cookie for broadcast=True and for IPv6: without one it stays on this host. "
+                f"To get one, {GENERATE_ADVICE}"
+            )
+        self._crypto = DatagramCrypto(keyring, lambda: int(time.time() * 1000)) if keyring else None
+        fields = {"node": host.name, "incarnation": host.incarnation, "endpoints": host.endpoints}
+        self._heartbeat = HEADER + json.dumps(fields, separators=(",", ":")).encode()
+        self._host_address = NodeName(host.name).host
+
+    async def withdraw(self) -> None:
+        if self._transport is not None:
+            self._transport.close()
+        if self._sender is not None:
+            self._sender.close()
+        self._transport = self._sender = None
+
+    async def find(self) -> Collection[Address]:
+        """Send a heartbeat, and return those that were heard.
+
+        Raises:
+            OSError: the network cannot be used now.
+        """
+        self._news.clear()
+        if self._transport is None or self._transport.is_closing():
+            await self._open()
+        now_s = asyncio.get_running_loop().time()
+        silent_s = self.interval_s * SILENT_INTERVALS
+        self._heard = {node: heard for node, heard in self._heard.items() if now_s - heard.at_s < silent_s}
+        try:
+            self._send_heartbeat()
+        except OSError:
+            if not self._heard:  # else this node connects to the others, which need not hear it then
+                raise
+        return [heard.address for heard in self._heard.values()]
+
+    async def wait(self) -> None:
+        """Return when a node was heard for the first time, or after about ``interval_s``."""
+        await self.wait_for(self._news)
+
+    def default_address(self) -> str | None:
+        """Return the address of an interface that leads to other hosts; None if there is none, or one was given."""
+        if self._interface is not None:
+            return None
+        indexes: list[int] = []
+        with suppress(OSError):  # the list needs netlink, which a unit of systemd may forbid
+            indexes = [index for index, _ in socket.if_nameindex()]
+        for index in (0, *indexes):  # with 0 the system chooses, which fails in a network without a default route
+            address = self._address_of(index)
+            if address != ANY and not address.is_loopback:
+                return str(address)
+        return None
+
+    def _address_of(self, index: int) -> IPv4Address:
+        """Return the source address of datagrams on an interface; ANY if it is down. Sends nothing."""
+        group = self._group
+        if self._is_broadcast or group.version == 6:
+            group = IPv4Address(GROUP)
+        interface = struct.pack("4s4si", group.packed, ANY.packed, index)
+        try:
+            with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+                probe.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, interface)
+                probe.connect((str(group), self._port))
+                return IPv4Address(probe.getsockname()[0])
+        except OSError:
+            return ANY
+
+    # --- datagrams
+
+    def on_datagram(self, datagram: bytes, sender: str) -> None:
+        """Remember the node that has sent a heartbeat. All others are dropped, and logged once a minute."""
+        try:
+            if self._crypto is None and not ip_address(sender).is_loopback:
+                raise ValueError("it comes from another host, and this node has no cookie")
+            address = _parse(self._crypto.open(datagram) if self._crypto else datagram)
+        except (DatagramRefused, ValueError) as error:
+            self.refused_count += 1
+            problem = error.problem if isinstance(error, DatagramRefused) else error
+            if self._refusals.allows(str(problem), int(asyncio.get_running_loop().time() * 1000)):
+                log.info("%s: a datagram from %s is not a heartbeat of this cluster: %s", self.label, sender, problem)
+            return
+        before = self._heard.pop(address.node, None)
+        if len(self._heard) < NODES_MAX:
+            self._heard[address.node] = _Heard(address, asyncio.get_running_loop().time())
+        if before is None or before.address != address:
+            self._news.set()
+
+    def _send_heartbeat(self) -> None:
+        """Raises OSError. The next call uses a new socket then, because the addresses of this host may have changed."""
+        sender, self._sender = self._sender or self._sending_socket(), None
+        try:
+            sender.sendto(self._crypto.seal(self._heartbeat) if self._crypto else self._heartbeat, self._destination)
+        except OSError:
+            sender.close()
+            raise
+        self._sender = sender
+
+    async def _open(self) -> None:
+        sock = self._receiving_socket()
+        try:
+            loop = asyncio.get_running_loop()
+            self._transport, _ = await loop.create_datagram_endpoint(lambda: _Receiver(self), sock=sock)
+        except BaseException:
+            sock.close()
+            raise
+
+    def _receiving_socket(self) -> socket.socket:
+        """Return a socket that hears the group, as any other program of this host can too."""
+        with self._new_socket() as sock:
+            share_udp_port(sock)
+            sock.bind(("", self._port))
+            address, index = self._local_interface()
+            if isinstance(self._group, IPv6Address):
+                membership = self._group.packed + struct.pack("@I", index)
+                sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, membership)
+            elif not self._is_broadcast:
+                membership = struct.pack("4s4si", self._group.packed, address.packed, index)  # struct ip_mreqn
+                sock.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, membership)
+            return sock.dup()  # the block closes ``sock``, also after an error
+
+    def _sending_socket(self) -> socket.socket:
+        with self._new_socket() as sock:
+            address, index = self._local_interface()
+            if self._is_broadcast:
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
+                sock.bind((str(address), 0))  # Linux sends a broadcast by the interface with this address
+            elif self._group.version == 4:
+                interface = struct.pack("4s4si", self._group.packed, address.packed, index)
+                sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, interface)
+                sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_TTL, self._ttl)
+                sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_LOOP, 1)
+            else:
+                sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_IF, index)
+                sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, self._ttl)
+                sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_LOOP, 1)
+            return sock.dup()
+
+    def _new_socket(self) -> socket.socket:
+        sock = socket.socket(socket.AF_INET if self._group.version == 4 else socket.AF_INET6, socket.SOCK_DGRAM)
+        sock.setblocking(False)
+        return sock
+
+    def _local_interface(self) -> tuple[IPv4Address, int]:
+        """Return the interface by an address and an index, of which one is 0; both: the system chooses.
+
+        Raises:
+            OSError: there is no interface of this name.
+        """
+        if self._crypto is None:
+            return LOOPBACK, 0
+        try:
+            address = IPv4Address(self._interface or self._host_address)
+        except ValueError:
+            return ANY, socket.if_nametoindex(self._interface) if self._interface else 0
+        return (address, 0) if self._interface or is_of_this_host(address) else (ANY, 0)
+
+
+def _is_address(text: str) -> bool:
+    try:
+        ip_address(text)
+    except ValueError:
+        return False
+    return True
+
+
+class _Receiver(asyncio.DatagramProtocol):
+    def __init__(self, topology: Multicast) -> None:
+        self._topology = topology
+
+    def datagram_received(self, data: bytes, addr: tuple[str | Any, int]) -> None:
+        self._topology.on_datagram(data, addr[0])
+
+
+def _parse(content: bytes) -> Address:
+    """Return the address in a heartbeat. Raises ValueError."""
+    if not content.startswith(HEADER) or len(content) > DATAGRAM_BYTES_MAX:
+        raise ValueError("it has another format")
+    try:
+        fields = json.loads(content[len(HEADER) :])
+        endpoints = tuple(str(endpoint) for endpoint in fields["endpoints"])
+        return Address(NodeName.parse(fields["node"]), endpoints, int(fields["incarnation"]))
+    except (KeyError, TypeError, ValueError, ConfigError) as error:
+        raise ValueError(f"it has another format: {error}") from error

@@ -1,0 +1,225 @@
+"""Entries of the nodes of one host and user in the run directories, for ``Local`` and for commands such as ``ls``.
+
+    <run directory>/nodes/orders@127.0.0.1:7101.json    a ``NodeEntry``; replaced as a whole
+                          4c1f…9a.lock                  locked by the node's process until it ends
+
+Invariant: an entry is valid while its lock is held, and the kernel releases a lock with its process. A killed node is
+therefore not found, and its name is free at once. A node that finds an entry without a lock removes it.
+A node has an entry in each run directory, and writes it again where a cleanup job removed it.
+Source: epmd, a daemon on each host, whose registrations end with their connection.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import logging
+import os
+import time
+from collections.abc import Callable, Collection
+from dataclasses import asdict, replace
+from functools import partial
+from pathlib import Path
+
+from zmqcluster.core import Scheduler, hash64
+from zmqcluster.errors import ConfigError
+from zmqcluster.ids import NodeName
+from zmqcluster.network.discovery.address import Address, Host
+from zmqcluster.network.discovery.local_nodes import LOCAL_NODES
+from zmqcluster.network.transport.name_lock import NameLock, acquire_name, is_name_held, remove_stale_sockets
+from zmqcluster.network.transport.name_locks import KEEP_S, NameLocks
+from zmqcluster.network.transport.node_entry import SUFFIX, NodeEntry, entry_directories, list_entries, live_entry, scan
+from zmqcluster.network.transport.run_directory import RunDirectories
+from zmqcluster.network.transport.security.keyring import Keyring
+
+__all__ = ["NodeEntries", "NodeEntry", "list_entries"]
+
+log = logging.getLogger("zmqcluster.discovery")
+
+SCOPES_MAX = 32  # that an entry lists. Each new one rewrites it
+
+
+class NodeEntries:
+    """The entry of one node in the run directories, and the entries of others. It is that node's ``LocalNodes``.
+
+    Args:
+        run_dir: the run directory, instead of the user's.
+        joins: whether other nodes with ``Local`` connect to the announced node.
+    Attributes:
+        strangers: the Buses that the last ``find`` has left out, each with the reason.
+    """
+
+    def __init__(self, run_dir: Path | None = None, *, joins: bool = True) -> None:
+        self._run_dirs = RunDirectories(run_dir)
+        self._joins = joins
+        self._bus_cluster: str | None = None
+        self._keyring: Keyring | None = None
+        self.strangers: dict[str, str] = {}
+        self._directories: list[Path] = []  # they are still read after ``withdraw``, which precedes the goodbye
+        self._scope_hashes: set[int] | None = None
+        self._entry: NodeEntry | None = None
+        self._locks: NameLocks | None = None
+        self._file_name = ""  # of the entry
+        self._written: tuple[object, ...] = ()  # the fields of the entry that may change
+        self._problems: set[str] = set()  # already logged, and not fixed yet
+        self._keeping: asyncio.Task[None] | None = None
+        self._times_at_find: dict[Path, int] = {}
+
+    @property
+    def places(self) -> str:
+        """The run directories, as text."""
+        return str(self._run_dirs)
+
+    async def find(self, skipped: Collection[str] = ()) -> Collection[Address]:
+        """Return the nodes to connect to, and remove the entries of killed ones. ``skipped`` nodes are not read."""
+        found: list[Address] = []
+        self.strangers = {}
+        self._times_at_find = self._modification_times()
+        for directory, entry in scan(self._run_dirs, skipped):
+            if not entry.is_alive:
+                _remove(directory, entry.name)
+            elif self._is_sought(entry):
+                found.append(Address(NodeName(entry.name), entry.endpoints, entry.incarnation))
+        return found
+
+    def _modification_times(self) -> dict[Path, int]:
+        """The time of a directory changes whenever an entry is written or removed."""
+        times = {}
+        for directory in self._directories:
+            with contextlib.suppress(OSError):  # a cleanup job has removed it
+                times[directory] = directory.stat().st_mtime_ns
+        return times
+
+    def _is_sought(self, entry: NodeEntry) -> bool:
+        """Two nodes that both join dial each other even with different cookies, so that their logs name the mistake."""
+        both_join = self._joins and entry.joins
+        if self._bus_cluster is None or entry.bus_cluster is None:
+            return both_join
+        if entry.bus_cluster != self._bus_cluster:
+            self.strangers[entry.name] = f"is in the cluster {entry.bus_cluster!r}"
+            return False
+        own_ids = self._cookie_ids()
+        if both_join or own_ids == entry.cookie_ids or not set(own_ids).isdisjoint(entry.cookie_ids):
+            return True
+        self.strangers[entry.name] = "does not share our cookie"
+        return False
+
+    def _cookie_ids(self) -> tuple[str, ...]:
+        return self._keyring.ids() if self._keyring else ()
+
+    async def announce(
+        self, host: Host, bus_cluster: str | None = None, *, on_change: Callable[[], object] | None = None
+    ) -> None:
+        """Write the entry of ``host``, and write it again whenever a cleanup job has removed it.
+
+        Args:
+            bus_cluster: its cluster, if a Bus has started it.
+            on_change: called within ``KEEP_S`` when an entry was written or removed since the last ``find``.
+        Raises:
+            NameInUse: another live process has an entry with this name.
+            ConfigError: no entry can be written, because the disks are full or read-only.
+        """
+        self._file_name = f"{host.name}{SUFFIX}"
+        self._bus_cluster = bus_cluster
+        self._keyring = None if bus_cluster is None else host.keyring
+        entry = NodeEntry(host.name, host.incarnation, os.getpid(), host.endpoints, True, self._joins, bus_cluster)
+        locks = NameLocks(host.name, partial(entry_directories, self._run_dirs), self._files)
+        await acquire_name(locks.acquire)
+        self._entry = entry
+        self._written = ()
+        self._locks = locks
+        self._follow_scopes(getattr(host, "scheduler", None))
+        self._write(entry, locks)
+        if not any((directory / self._file_name).exists() for directory in locks.held):
+            raise ConfigError("; ".join(sorted(self._problems)))
+        self._keeping = asyncio.get_running_loop().create_task(self._keep(entry, locks, on_change))
+
+    def _follow_scopes(self, scheduler: Scheduler | None) -> None:
+        """Of several topologies with entries, only the first lists the node's scopes."""
+        self._scope_hashes = None
+        if scheduler is not None and scheduler.node_local.setdefault(LOCAL_NODES, self) is self:
+            self._scope_hashes = set(map(hash64, scheduler.routes))
+
+    def announce_scope(self, scope: str) -> None:
+        if self._scope_hashes is not None and hash64(scope) not in self._scope_hashes:
+            self._scope_hashes.add(hash64(scope))
+            if len(self._scope_hashes) > SCOPES_MAX:
+                self._scope_hashes = None
+            if self._entry is not None and self._locks is not None:
+                self._write(self._entry, self._locks)
+
+    def is_running(self, node: str) -> bool:
+        try:
+            return any(is_name_held(directory, node) for directory in self._directories)
+        except OSError:  # no descriptors left
+            return False
+
+    def is_bystander(self, node: str) -> bool:
+        if self._bus_cluster is None or not self._scope_hashes:
+            return False
+        entry = live_entry(self._directories, node)
+        if entry is None or entry.scope_hashes is None:
+            return False
+        return self._scope_hashes.isdisjoint(entry.scope_hashes)
+
+    def _files(self, directory: Path) -> list[Path]:
+        return [directory / self._file_name]
+
+    async def _keep(self, entry: NodeEntry, locks: NameLocks, on_change: Callable[[], object] | None) -> None:
+        while True:
+            await asyncio.sleep(KEEP_S - time.time() % 1)  # at a whole second, the node's tick wakes it anyway
+            locks.keep()
+            self._write(entry, locks)
+            if on_change is not None and self._modification_times() != self._times_at_find:
+                on_change()
+
+    def _write(self, entry: NodeEntry, locks: NameLocks) -> None:
+        """Write the entry where it is missing or outdated. Log each directory where that cannot be done."""
+        hashes = None if self._scope_hashes is None else tuple(sorted(self._scope_hashes))
+        cookie_ids = self._cookie_ids()
+        is_outdated = self._written != (cookie_ids, hashes)
+        self._written = (cookie_ids, hashes)
+        self._directories = list(locks.held)
+        problems = {*self._run_dirs.problems, *locks.problems.values()}
+        for path in (directory / self._file_name for directory in locks.held):
+            try:
+                if is_outdated or not path.exists():
+                    _replace(path, json.dumps(asdict(replace(entry, cookie_ids=cookie_ids, scope_hashes=hashes))))
+            except OSError as error:
+                problems.add(f"run directory {path.parent}: {error.strerror}")
+        for problem in sorted(problems - self._problems):
+            text = "%s has no entry where others may look: %s; ZMQCLUSTER_RUN_DIR can name another directory"
+            log.warning(text, self._file_name.removesuffix(SUFFIX), problem)
+        self._problems = problems
+
+    async def withdraw(self) -> None:
+        if self._keeping:
+            self._keeping.cancel()
+        if self._locks:
+            for directory in self._locks.held:
+                with contextlib.suppress(OSError):
+                    (directory / self._file_name).unlink()
+            self._locks.release()
+        self._locks = self._keeping = None
+
+
+def _replace(path: Path, text: str) -> None:
+    """Write a file atomically: a reader finds the old one, none, or the new one."""
+    draft = path.with_suffix(".draft")
+    try:
+        draft.write_text(text)
+        draft.replace(path)
+    except OSError:
+        draft.unlink(missing_ok=True)
+        raise
+
+
+def _remove(directory: Path, name: str) -> None:
+    """Remove the entry of a killed node and its sockets, unless another node has just taken the name."""
+    lock = NameLock(directory, name)
+    with contextlib.suppress(ConfigError, OSError):  # NameInUse is one; or the disk is full or read-only
+        lock.acquire()
+        (directory / f"{name}{SUFFIX}").unlink(missing_ok=True)
+        remove_stale_sockets(directory.parent, name)
+    lock.release()

@@ -1,0 +1,73 @@
+"""Node identity, as announced in the handshake: name, incarnation and capabilities."""
+
+from __future__ import annotations
+
+import os
+import re
+import time
+from random import SystemRandom
+from secrets import token_hex
+
+from zmqcluster.ids import NodeName
+from zmqcluster.network.protocol.session.handshake import CLIENT, DIALS, HIDDEN, MESH, REQUIRED, WATCH
+
+__all__ = [
+    "INCARNATION_RANDOM_BITS",
+    "NO_NAME",
+    "capabilities_of",
+    "is_client_name",
+    "is_command_name",
+    "new_incarnation",
+    "of_client",
+    "program_name",
+    "start_time_s",
+    "unique_name",
+]
+
+NO_NAME = NodeName("nonode@nohost")  # Source: node/0
+INCARNATION_RANDOM_BITS = 8
+
+
+def unique_name(purpose: str, host: str) -> str:
+    """Return a name for a client or a command. Containers on two machines may have the same address and pid."""
+    return f"{purpose}-{os.getpid()}-{token_hex(3)}@{host}"
+
+
+def is_client_name(name: str) -> bool:
+    """Return whether a client has made up this name. For a connected peer, ask ``Node.is_client``."""
+    return re.match(r"([^@]+-)?client-\d+-[0-9a-f]{6}@", name) is not None
+
+
+def is_command_name(name: str) -> bool:
+    """Return whether a command, such as ``top``, has made up this name."""
+    return re.match(r"[a-z]+-\d+-[0-9a-f]{6}@", name) is not None and not is_client_name(name)
+
+
+def program_name(node: str) -> str:
+    """Return the ``name=`` from which the name of a node was made, without a host. Without one, return ``node``."""
+    if not is_client_name(node):
+        return node.partition("@")[0]
+    named = re.match(r"([^@]+)-client-\d+-[0-9a-f]{6}@", node)
+    return node if named is None else named[1]
+
+
+def new_incarnation() -> int:
+    """Return a number greater than those of all earlier starts, unless the clock was set back."""
+    return time.time_ns() // 1_000_000 << INCARNATION_RANDOM_BITS | SystemRandom().getrandbits(INCARNATION_RANDOM_BITS)
+
+
+def start_time_s(incarnation: int) -> float:
+    """Return when a node has started, by the wall clock of its host, unless its program has chosen the incarnation."""
+    return (incarnation >> INCARNATION_RANDOM_BITS) / 1000
+
+
+def capabilities_of(*, hidden: bool, connect_all: bool) -> tuple[str, ...]:
+    """Return the capabilities of a node with these options, without those of its store."""
+    if hidden:
+        return (HIDDEN, *REQUIRED)
+    return (MESH, *REQUIRED, WATCH) if connect_all else REQUIRED
+
+
+def of_client(capabilities: tuple[str, ...]) -> tuple[str, ...]:
+    """A client is not on the ring of watchers, because it gets no heartbeats of other clients."""
+    return (*(each for each in capabilities if each != WATCH), CLIENT, DIALS)

@@ -1,0 +1,210 @@
+"""Name locks: a node's name has one holder on this host. The kernel frees it when the process exits.
+
+    4c1f…9a.lock    bytes 0 to 7: when the loop last turned, u64 of ``time.monotonic_ns``; 0: unknown
+                    then text: process id, "open" or "cookie", endpoints
+
+Invariant: at most one process of this host holds a node's name. libzmq removes a socket file that is in its way, so
+without the lock a second node of the same name would silently take over the sockets of the first.
+A blocked loop cannot answer, so other processes read its lag from the file.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import fcntl
+import os
+import struct
+import time
+from collections.abc import Callable, Iterable
+from pathlib import Path
+
+from zmqcluster.errors import ConfigError, NameInUse
+from zmqcluster.network.transport.addresses import tcp_address
+from zmqcluster.network.transport.fork_cleanup import fork_lock, on_fork
+from zmqcluster.network.transport.run_directory import (
+    BLOCKED_SUFFIX,
+    FRAMES_SUFFIX,
+    GOSSIP_SUFFIX,
+    LOCK_SUFFIX,
+    socket_path,
+)
+
+__all__ = [
+    "NameLock",
+    "acquire_name",
+    "is_name_held",
+    "read_holder",
+    "read_loop_lag_ms",
+    "remove_stale_sockets",
+    "requires_cookie",
+    "tcp_endpoint_of",
+]
+
+LOCK_TRIES_MAX = 10
+LOCK_PAUSE_S = 0.02
+TURNED_NS = struct.Struct("=Q")
+HOLDER_BYTES_MAX = 1_000  # maximum length of the text in a lock file
+
+
+class NameLock:
+    """Holds a node's name in one directory."""
+
+    def __init__(self, run_dir: Path, node: str) -> None:
+        self._node = node
+        self._path = socket_path(run_dir, node, LOCK_SUFFIX)
+        self._fd = -1
+        self._remove_fork_callback: Callable[[], object] | None = None
+
+    def acquire(self) -> None:
+        """Acquire the name.
+
+        Raises:
+            NameInUse: another node of this name runs on this host.
+            ConfigError: the lock file cannot be written: the disk is full or read-only.
+        """
+        try:
+            with fork_lock:
+                self._acquire()
+        except OSError as error:
+            raise ConfigError(f"run directory {self._path.parent}: {error.strerror}") from error
+
+    def _acquire(self) -> None:
+        while self._fd < 0:
+            fd = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            try:
+                fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except OSError as error:
+                os.close(fd)
+                raise NameInUse(self._node, self._describe_holder()) from error
+            if self._is_at_path(fd):
+                self._fd = fd
+                self._remove_fork_callback = on_fork(self._close_in_child)
+                self.write_holder("")
+            else:  # the last holder removed the file between our open and our flock: lock the new file
+                os.close(fd)
+
+    @property
+    def is_current(self) -> bool:
+        """Whether other processes find this lock; False after a cleanup job removed its file."""
+        return self._fd >= 0 and self._is_at_path(self._fd)
+
+    def _is_at_path(self, fd: int) -> bool:
+        try:
+            return os.path.samestat(os.fstat(fd), os.stat(self._path))
+        except OSError:
+            return False
+
+    def write_holder(self, endpoints: str, *, has_cookie: bool = True) -> None:
+        """Write this process, the node's endpoints and whether it requires a cookie to the lock file."""
+        text = f"{os.getpid()} {'cookie' if has_cookie else 'open'} {endpoints}"
+        os.ftruncate(self._fd, TURNED_NS.size)
+        os.pwrite(self._fd, text.encode()[:HOLDER_BYTES_MAX], TURNED_NS.size)
+
+    def write_turned(self) -> None:
+        """Write the time of this turn. Not by mmap: on a full disk, the kernel may kill a process that writes one."""
+        with contextlib.suppress(OSError):
+            os.pwrite(self._fd, TURNED_NS.pack(time.monotonic_ns()), 0)
+
+    def _describe_holder(self) -> str:
+        pid, _, endpoints = read_holder(self._path)
+        where = f" at {endpoints}" if endpoints else ""
+        if pid == str(os.getpid()):  # the cell of a notebook was run twice
+            return f"this program runs it{where}: use that node or Bus, or stop it first"
+        return f"{f'process {pid}' if pid else 'a process'} of this host runs it{where}, and holds {self._path}"
+
+    def _close_in_child(self) -> None:
+        """Close the lock in a forked child, which would otherwise hold the name after its parent has exited."""
+        if self._fd >= 0:
+            os.close(self._fd)
+            self._fd = -1
+
+    def release(self) -> None:
+        """Release the name. Idempotent."""
+        if self._remove_fork_callback and self._fd >= 0:
+            if self.is_current:  # else the file is another node's
+                with contextlib.suppress(OSError):
+                    self._path.unlink()
+            with fork_lock:
+                self._remove_fork_callback()
+                os.close(self._fd)
+                self._fd = -1
+
+
+async def acquire_name(acquire: Callable[[], None]) -> None:
+    """Call ``acquire``, and retry after ``NameInUse``: a process that tests a lock holds it for a moment itself."""
+    for _ in range(LOCK_TRIES_MAX - 1):
+        with contextlib.suppress(NameInUse):
+            acquire()
+            return
+        await asyncio.sleep(LOCK_PAUSE_S)
+    acquire()
+
+
+def is_name_held(run_dir: Path, node: str) -> bool:
+    """Return whether a process holds the name: try to take a shared lock, so that two such tests do not collide."""
+    with fork_lock:
+        try:
+            fd = os.open(socket_path(run_dir, node, LOCK_SUFFIX), os.O_RDONLY | os.O_CLOEXEC)
+        except FileNotFoundError:
+            return False
+        try:
+            fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except OSError:
+            return True
+        finally:
+            os.close(fd)
+    return False
+
+
+def remove_stale_sockets(run_dir: Path, node: str) -> None:
+    """Remove the socket files of a killed node, and that of its watchdog; do nothing if the node runs again."""
+    lock = NameLock(run_dir, node)
+    with contextlib.suppress(NameInUse):
+        lock.acquire()
+        for suffix in (FRAMES_SUFFIX, GOSSIP_SUFFIX, BLOCKED_SUFFIX):
+            socket_path(run_dir, node, suffix).unlink(missing_ok=True)
+        lock.release()
+
+
+def read_holder(path: Path) -> tuple[str, str, str]:
+    """Return what a lock file says of its holder: process id, ``open`` or ``cookie``, and endpoints."""
+    try:
+        text = path.read_bytes()[TURNED_NS.size : TURNED_NS.size + HOLDER_BYTES_MAX].decode()
+    except (OSError, UnicodeDecodeError):
+        text = ""
+    pid, _, rest = text.partition(" ")
+    access, _, endpoints = rest.partition(" ")
+    return pid, access, endpoints
+
+
+def requires_cookie(run_dirs: Iterable[Path], node: str) -> bool:
+    """Return whether a node of this host requires a cookie; True if that is not known."""
+    return all(read_holder(socket_path(run_dir, node, LOCK_SUFFIX))[1] != "open" for run_dir in run_dirs)
+
+
+def tcp_endpoint_of(run_dirs: Iterable[Path], node: str) -> str | None:
+    """Return the tcp endpoint at which a node of this host says that it listens; None: it is unknown."""
+    told = (read_holder(socket_path(run_dir, node, LOCK_SUFFIX))[2].split() for run_dir in run_dirs)
+    return next((endpoint for endpoints in told for endpoint in endpoints if tcp_address(endpoint)), None)
+
+
+def read_loop_lag_ms(run_dirs: Iterable[Path], node: str) -> int | None:
+    """Return the time since the loop of ``node`` last turned; None: it is unknown."""
+    turned_ns = max((_read_turned_ns(socket_path(run_dir, node, LOCK_SUFFIX)) for run_dir in run_dirs), default=0)
+    return max(0, time.monotonic_ns() - turned_ns) // 1_000_000 if turned_ns else None
+
+
+def _read_turned_ns(path: Path) -> int:
+    """Without a file object, because every program reads this of every other."""
+    try:
+        fd = os.open(path, os.O_RDONLY)
+    except OSError:
+        return 0
+    try:
+        content = os.read(fd, TURNED_NS.size)
+    except OSError:
+        return 0
+    finally:
+        os.close(fd)
+    return TURNED_NS.unpack(content)[0] if len(content) == TURNED_NS.size else 0

@@ -1,0 +1,114 @@
+"""Reading the entries of the nodes of one host and user. discovery/node_entries.py writes and describes them."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Collection, Iterable, Iterator
+from pathlib import Path
+from typing import Any
+
+from zmqcluster.errors import ConfigError
+from zmqcluster.ids import NodeName
+from zmqcluster.network.transport.name_lock import is_name_held
+from zmqcluster.network.transport.run_directory import RunDirectories, run_directory
+from zmqcluster.support.frozen import frozen
+
+__all__ = ["SUFFIX", "NodeEntry", "entry_directories", "list_entries", "live_entry", "scan"]
+
+ENTRY_BYTES_MAX = 64 * 1024
+SUFFIX = ".json"
+
+
+@frozen
+class NodeEntry:
+    """The entry of one node.
+
+    Attributes:
+        joins: other nodes with ``Local`` connect to it.
+        bus_cluster, cookie_ids: of a node that a Bus has started. Other Buses with the same connect to it.
+        scope_hashes: of all scopes of broadcasts that it has run; None if they are not known, or too many.
+    """
+
+    name: str
+    incarnation: int
+    pid: int
+    endpoints: tuple[str, ...]
+    is_alive: bool
+    joins: bool = True
+    bus_cluster: str | None = None
+    cookie_ids: tuple[str, ...] = ()
+    scope_hashes: tuple[int, ...] | None = None
+
+
+def list_entries(run_dirs: RunDirectories | None = None) -> list[NodeEntry]:
+    """Return the entries of this host and user, sorted by name; ``is_alive`` is False for a node that was killed.
+
+    Raises:
+        ConfigError: no run directory can be used.
+    """
+    entries = {entry.name: entry for _, entry in scan(run_dirs or RunDirectories())}
+    return sorted(entries.values(), key=lambda entry: entry.name)
+
+
+def scan(run_dirs: RunDirectories, skipped: Collection[str] = ()) -> Iterator[tuple[Path, NodeEntry]]:
+    """Yield the entries of all directories, except those of the nodes ``skipped``.
+
+    After the entry of a live node no other of its name follows.
+    """
+    live = {f"{name}{SUFFIX}" for name in skipped}
+    for directory in entry_directories(run_dirs):
+        for file_name in sorted(_file_names(directory) - live):
+            if file_name.endswith(SUFFIX) and (entry := _read(directory / file_name)):
+                if entry.is_alive:
+                    live.add(file_name)
+                yield directory, entry
+
+
+def live_entry(directories: Iterable[Path], name: str) -> NodeEntry | None:
+    """Return the entry of the live node with this name, if any."""
+    entries = (_read(directory / f"{name}{SUFFIX}") for directory in directories)
+    return next((entry for entry in entries if entry is not None and entry.is_alive), None)
+
+
+def _file_names(directory: Path) -> set[str]:
+    """Return the names in ``directory``; none if a cleanup job has just removed it."""
+    try:
+        return set(os.listdir(directory))
+    except (FileNotFoundError, NotADirectoryError, PermissionError):
+        return set()
+
+
+def entry_directories(run_dirs: RunDirectories) -> list[Path]:
+    """Return the directories of the entries; raises ConfigError if none can be used."""
+    found = []
+    for run_dir in run_dirs.open():
+        try:
+            found.append(run_directory(run_dir / "nodes"))
+        except ConfigError as error:
+            run_dirs.problems.add(str(error))
+    if not found:
+        raise ConfigError("; ".join(sorted(run_dirs.problems)))
+    return found
+
+
+def _read(path: Path) -> NodeEntry | None:
+    """Return the entry in a file; None: the file is malformed, or was removed meanwhile."""
+    name = path.name.removesuffix(SUFFIX)
+    try:
+        with path.open("rb") as file:
+            fields: dict[str, Any] = json.loads(file.read(ENTRY_BYTES_MAX))
+        entry = NodeEntry(
+            name=NodeName.parse(fields["name"]),
+            incarnation=int(fields["incarnation"]),
+            pid=int(fields["pid"]),
+            endpoints=tuple(str(endpoint) for endpoint in fields["endpoints"]),
+            is_alive=is_name_held(path.parent, name),
+            joins=bool(fields.get("joins", True)),
+            bus_cluster=fields.get("bus_cluster"),
+            cookie_ids=tuple(str(each) for each in fields.get("cookie_ids", ())),
+            scope_hashes=None if fields.get("scope_hashes") is None else tuple(map(int, fields["scope_hashes"])),
+        )
+    except (OSError, ValueError, KeyError, TypeError, ConfigError):
+        return None
+    return entry if entry.name == name else None

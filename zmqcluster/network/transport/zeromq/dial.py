@@ -1,0 +1,236 @@
+"""One dial of the ZeroMQ transport: a DEALER, its monitor, and the ``DialEvent`` for each of their events.
+
+    connecting ──HANDSHAKE_SUCCEEDED──> CONNECTED ──full──> blocked ──room──> WRITABLE
+        │ CONNECT_RETRIED: libzmq will try again after a pause; check now whether a process listens
+        │                  no: REFUSED    yes: connect at once    unknown: wait for libzmq
+        └──────── DISCONNECTED, or a failed handshake: the event, and the dial is over
+
+Invariant: one connection per dial. When it ends, the sockets are closed before libzmq can connect them to the next
+process that listens there. No event and no reply follows after ``close``.
+
+The loop watches the DEALER's descriptor as long as the peer may refuse the session, that is until ``established``, and
+while the socket is blocked. At other times the descriptor signals every few sent frames, and the selector would spin if
+nobody consumed those events. In a duplex session the peer's frames come on this socket, so it is always read.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from zmqcluster.native.frame_io import CallableFrameSender, FrameReceiver, SocketFrameSender
+from zmqcluster.network.transport.interface import DialEvent
+from zmqcluster.network.transport.zeromq.connection_fds import enlarge_send_buffer, set_linear_timeouts
+from zmqcluster.network.transport.zeromq.refusal_check import RefusalCheck
+from zmqcluster.network.transport.zeromq.router_socket import RouterSocket
+from zmqcluster.network.transport.zeromq.socket_protocols import FrameSocket, MonitorEvent, SocketMonitor
+from zmqcluster.support.constants import WINDOW_BYTES_MAX
+
+__all__ = ["PyzmqFrameSender", "SocketDial"]
+
+
+class PyzmqFrameSender(CallableFrameSender):
+    """Does what ``SocketFrameSender`` does, with pyzmq's methods."""
+
+    def __init__(self, socket: FrameSocket, check_events: Callable[[], object], source: bytes = b"") -> None:
+        super().__init__(self._push)
+        self._source = source
+        self.blocked = False
+        self._expects_replies = True
+        self._is_detached = False
+        self._socket = socket
+        self._check_events = check_events
+
+    def _push(self, frame: bytes) -> bool:
+        if self.blocked or self._is_detached:
+            return False
+        self.blocked = not (self._socket.send_to(self._source, frame) if self._source else self._socket.send(frame))
+        if self.blocked or self._expects_replies:
+            self._check_events()
+        return not self.blocked
+
+    def unblock(self) -> None:
+        self.blocked = False
+
+    def expect_no_replies(self) -> None:
+        self._expects_replies = False
+
+    def detach(self) -> None:
+        self._is_detached = True
+
+    def attach(self, _: int) -> None:
+        self._is_detached = False
+
+
+class SocketDial:
+    """See ``transport.interface.Dial``.
+
+    Args:
+        socket, monitor: a new DEALER that is not connected yet, and its monitor; the dial closes both.
+        is_raw: whether frames are pushed by libzmq's own functions.
+        on_closed: called once, when the sockets are closed.
+    """
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        endpoint: str,
+        socket: FrameSocket,
+        monitor: SocketMonitor,
+        *,
+        is_raw: bool,
+        on_event: Callable[[DialEvent], None],
+        on_reply: Callable[[bytes], None],
+        on_closed: Callable[[SocketDial], None],
+        frame_receiver: FrameReceiver | None = None,
+    ) -> None:
+        self._frame_receiver, self._is_raw = frame_receiver, is_raw
+        self._reader: RouterSocket | None = None
+        self.endpoint = endpoint
+        self.is_held = False
+        self.frame_sender: SocketFrameSender | PyzmqFrameSender
+        self.frame_sender = (
+            SocketFrameSender(socket.handle, self._on_pushed) if is_raw else PyzmqFrameSender(socket, self._on_pushed)
+        )
+        if endpoint.startswith("ipc://"):
+            self.frame_sender.allow_long_parts(WINDOW_BYTES_MAX)
+        self._loop = loop
+        self._socket = socket
+        self._monitor = monitor
+        self._on_event = on_event
+        self._on_reply = on_reply
+        self._on_closed = on_closed
+        self._refusal_check = RefusalCheck(loop, endpoint, self._on_refused, self._on_accepted)
+        self._pause_ends_s = 0.0  # when libzmq tries again
+        self._is_established = False
+        self._was_connected = False
+        self._is_closed = False
+        loop.add_reader(monitor.fd, self._on_monitor)
+        socket.connect(endpoint)
+        self._watch()
+        loop.call_soon(self._on_monitor)  # events from before the descriptor was watched are not signalled again
+
+    def hold(self) -> None:
+        """Send nothing until ``release``, as if the network lost every packet. Idempotent, as ``release``."""
+        self.is_held = True
+        self.frame_sender.detach()
+
+    def release(self) -> None:
+        if self.is_held and not self._is_closed:
+            self.is_held = False
+            self.frame_sender.attach(self._socket.handle)
+            self._on_event(DialEvent.WRITABLE)
+
+    @property
+    def is_receiving(self) -> bool:
+        return self._reader is not None and self._reader.is_draining
+
+    def established(self, source: bytes = b"") -> None:
+        self._is_established = True
+        if source and self._frame_receiver is not None and not self._is_closed:
+            parts = self._loop, self._socket, self._frame_receiver
+            self._reader = RouterSocket(*parts, is_raw=self._is_raw, source=source, on_drained=self._on_drained)
+            return
+        self.frame_sender.expect_no_replies()
+        if not self._is_closed:
+            self._watch()
+
+    def close(self) -> None:
+        if self._is_closed:
+            return
+        self._is_closed = True
+        self.frame_sender.detach()
+        self._refusal_check.close()
+        self._loop.remove_reader(self._monitor.fd)
+        self._loop.remove_reader(self._socket.fd)
+        self._monitor.close()
+        if self._reader is not None:
+            self._reader.close()
+        if not self.is_receiving:
+            self._on_drained()
+
+    def _on_drained(self) -> None:
+        if self._is_closed:
+            self._socket.close()
+            self._on_closed(self)
+        elif self.frame_sender.blocked:
+            self._check_room()
+
+    def _check_room(self) -> None:
+        """One look for both, because each look may consume the event of the other."""
+        has_frame, has_room = self._socket.events() if self._reader else (False, self._socket.has_room())
+        if has_frame and self._reader is not None:
+            self._reader.drain_soon()
+        if has_room:
+            self.frame_sender.unblock()
+            self._watch()
+            self._on_event(DialEvent.WRITABLE)
+
+    def _watch(self) -> None:
+        if self._reader is not None:
+            return
+        if not self._is_established or self.frame_sender.blocked:
+            self._loop.add_reader(self._socket.fd, self._on_ready)
+        else:
+            self._loop.remove_reader(self._socket.fd)
+
+    def _on_pushed(self) -> None:
+        """A push was not taken, or it may have consumed an event that the descriptor was about to signal."""
+        self._watch()
+        self._loop.call_soon(self._on_ready)
+
+    def _on_ready(self) -> None:
+        """The DEALER has a frame, or room, or its connection came up or broke."""
+        while not self._is_closed and self._reader is None and (frame := self._socket.receive()) is not None:
+            self._on_reply(frame)
+        if self._reader is not None:
+            self._reader.drain()
+        elif not self._is_closed and self.frame_sender.blocked:
+            self._check_room()
+
+    def _on_monitor(self) -> None:
+        while not self._is_closed and (received := self._monitor.next()) is not None:
+            self._on_monitor_event(*received)
+
+    def _on_monitor_event(self, event: MonitorEvent, value: int) -> None:
+        if event is MonitorEvent.CONNECT_RETRIED:
+            self._pause_ends_s = self._loop.time() + value / 1000
+            self._refusal_check.start()
+        elif event is MonitorEvent.CONNECTED:
+            self._pause_ends_s = 0.0
+            set_linear_timeouts(value)
+            enlarge_send_buffer(value)
+        elif event is MonitorEvent.HANDSHAKE_SUCCEEDED:
+            self._refusal_check.close()
+            self._was_connected = True
+            self._socket.has_room()  # lets libzmq process the new connection, so that the first push finds it
+            self._loop.call_soon(self._on_ready)  # the descriptor may not signal that event any more
+            self._on_event(DialEvent.CONNECTED)
+        else:
+            self._on_ready()  # the last replies may say why the connection ended
+            while self._reader is not None and not self._is_closed and self._socket.events()[0]:
+                self._reader.drain()  # at most a window of frames
+            self._end(final_event(event, self._was_connected))
+
+    def _on_refused(self) -> None:
+        self._on_event(DialEvent.REFUSED)
+
+    def _on_accepted(self) -> None:
+        """The peer has begun to listen since libzmq tried. Two nodes that start together would wait for its pause."""
+        self._on_monitor()  # it may have connected meanwhile
+        if not self._is_closed and self._loop.time() < self._pause_ends_s:
+            self._pause_ends_s = 0.0
+            self._socket.disconnect(self.endpoint)
+            self._socket.connect(self.endpoint)
+
+    def _end(self, event: DialEvent) -> None:
+        if not self._is_closed:
+            self.close()
+            self._on_event(event)
+
+
+def final_event(event: MonitorEvent, was_connected: bool) -> DialEvent:
+    """Return the event of a dial whose connection ended with ``event``."""
+    if was_connected:
+        return DialEvent.DISCONNECTED
+    return DialEvent.AUTH_FAILED if event is MonitorEvent.HANDSHAKE_FAILED_AUTH else DialEvent.HANDSHAKE_FAILED

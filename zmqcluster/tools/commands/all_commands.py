@@ -1,0 +1,67 @@
+"""All commands by name, in the order in which the help lists them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from zmqcluster.tools.commands.backups import BACKUP, RESTORE
+from zmqcluster.tools.commands.call import CALL
+from zmqcluster.tools.commands.chaos import CHAOS
+from zmqcluster.tools.commands.command import Command
+from zmqcluster.tools.commands.config import CONFIG
+from zmqcluster.tools.commands.cookie import COOKIE
+from zmqcluster.tools.commands.dashboard import DASHBOARD
+from zmqcluster.tools.commands.demo import DEMO
+from zmqcluster.tools.commands.doctor import DOCTOR
+from zmqcluster.tools.commands.find import FIND
+from zmqcluster.tools.commands.forget import FORGET
+from zmqcluster.tools.commands.gateway import GATEWAY
+from zmqcluster.tools.commands.indexes import INDEXES
+from zmqcluster.tools.commands.jobs import JOBS
+from zmqcluster.tools.commands.lab import LAB
+from zmqcluster.tools.commands.limits import LIMITS
+from zmqcluster.tools.commands.ls import LS
+from zmqcluster.tools.commands.mail import MAIL
+from zmqcluster.tools.commands.node import NODE
+from zmqcluster.tools.commands.ping import PING
+from zmqcluster.tools.commands.pub import PUB
+from zmqcluster.tools.commands.request import REQUEST
+from zmqcluster.tools.commands.spawn import SPAWN
+from zmqcluster.tools.commands.states import STATES
+from zmqcluster.tools.commands.tap import TAP
+from zmqcluster.tools.commands.top import TOP
+from zmqcluster.tools.commands.topics import TOPICS
+from zmqcluster.tools.commands.upgrade import UPGRADE
+
+__all__ = ["COMMANDS"]
+
+COMMANDS: Mapping[str, Command] = {
+    "node": NODE,
+    "ls": LS,
+    "ping": PING,
+    "call": CALL,
+    "pub": PUB,
+    "request": REQUEST,
+    "spawn": SPAWN,
+    "top": TOP,
+    "topics": TOPICS,
+    "tap": TAP,
+    "states": STATES,
+    "find": FIND,
+    "indexes": INDEXES,
+    "forget": FORGET,
+    "jobs": JOBS,
+    "limits": LIMITS,
+    "mail": MAIL,
+    "backup": BACKUP,
+    "restore": RESTORE,
+    "upgrade": UPGRADE,
+    "gateway": GATEWAY,
+    "cookie": COOKIE,
+    "config": CONFIG,
+    "doctor": DOCTOR,
+    "demo": DEMO,
+    "dashboard": DASHBOARD,
+    "lab": LAB,
+    "chaos": CHAOS,
+}

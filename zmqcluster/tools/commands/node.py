@@ -1,0 +1,185 @@
+"""``node``: run a node, with or without an application.
+
+    $ python -m zmqcluster node orders@127.0.0.1 --local --cookie-file cluster.cookie --app shop.app:Orders
+    orders@127.0.0.1 listens at ipc:///run/... tcp://127.0.0.1:23110
+
+As with ``zc.run``, it shuts down gracefully on SIGTERM and SIGINT, and when the application ends.
+"""
+
+from __future__ import annotations
+
+import argparse
+import logging
+import sys
+from collections.abc import Sequence
+from functools import partial
+from typing import Any, Unpack
+
+from zmqcluster.errors import ConfigError
+from zmqcluster.network.discovery.discovery import Discovery
+from zmqcluster.network.discovery.local import Local
+from zmqcluster.network.discovery.static import Static
+from zmqcluster.otp.supervisor import Supervisor
+from zmqcluster.program.load import import_by_name, load, search_current_folder
+from zmqcluster.program.run import SERVICES, run
+from zmqcluster.program.settings import TIMINGS, find_settings
+from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.node_options import NodeOptions
+from zmqcluster.runtime.process import forever
+from zmqcluster.support.own_command import python_arguments
+from zmqcluster.tools.commands.command import Command, Options, add_security, print_remark, print_text, security_of
+from zmqcluster.tools.commands.node_processes import Service, count_of, names_of, run_child, run_processes
+from zmqcluster.tools.commands.node_reload import run_with_reload, watch_reloader
+from zmqcluster.tools.monitoring.typed_arguments import typed_arguments
+from zmqcluster.values.converter import Misfit
+
+__all__ = ["NODE", "perform_node"]
+
+NAMELESS = "the node needs a name: write it after `node`, or set ZMQCLUSTER_NAME"
+REPLACED = "zmqcluster: {0} is not run, because only the last --app counts. To run it with {1}, name a list of both"
+
+
+class StoreLast(argparse.Action):
+    """Keeps the last value, so that a script can override an earlier one, and warns that this is not run."""
+
+    def __call__(self, parser: argparse.ArgumentParser, options: Options, value: Any, flag: str | None = None) -> None:
+        earlier = getattr(options, self.dest, None)
+        if earlier not in (None, value):
+            print_remark(REPLACED.format(earlier, value))
+        setattr(options, self.dest, value)
+
+
+def _configure(options: argparse.ArgumentParser) -> None:
+    options.add_argument("name", nargs="?", help="such as orders@10.0.0.7:7101; default: the setting ZMQCLUSTER_NAME")
+    options.add_argument(
+        "--app", action=StoreLast, metavar="MODULE:NAME", help="Workers, Supervisor, Application or async function"
+    )
+    options.add_argument("--arg", action="append", default=[], metavar="VALUE", help="an argument for --app")
+    options.add_argument("--local", action="store_true", help="connect to the nodes of this host and user")
+    options.add_argument("--static", action="append", default=[], metavar="NODE,NODE", help="connect to these nodes")
+    options.add_argument(
+        "--import", action="append", default=[], dest="modules", metavar="MODULE", help="import this module first"
+    )
+    options.add_argument("--allow", action="append", default=[], metavar="NETWORK", help="accept only peers from there")
+    options.add_argument("--spawn-allow", action="append", default=[], metavar="MODULE", help="export its functions")
+    options.add_argument("--listen", metavar="HOST:PORT", help="address to listen on, if it differs from the name")
+    options.add_argument("--timing", choices=TIMINGS, help="timeouts of the failure detector")
+    options.add_argument("--hidden", action="store_true", help="start a hidden node, which others do not list")
+    options.add_argument("--no-connect-all", action="store_true", help="do not connect to the peers of peers")
+    options.add_argument("--processes", metavar="N", help="run N nodes on consecutive ports; auto: one per core")
+    options.add_argument("--reload", action="store_true", help="restart when a Python file changes; for development")
+    options.add_argument("--siblings", default="", help=argparse.SUPPRESS)  # in a child: the names of all nodes,
+    options.add_argument("--number", type=int, default=0, help=argparse.SUPPRESS)  # and which of them it is
+    options.add_argument("--log-level", default="info", choices=["debug", "info", "warning", "error"], help="verbosity")
+    add_security(options)
+
+
+def _perform(options: Options) -> int | None:
+    return perform_node(options, [sys.executable, *python_arguments(), *options.command_line])
+
+
+def perform_node(
+    options: Options, command: Sequence[str], children: Sequence[object] = (), **defaults: Unpack[NodeOptions]
+) -> int | None:
+    """Run the node. ``command`` runs this program again, and ``children`` start after those of ``--app``."""
+    logging.basicConfig(level=options.log_level.upper(), format="%(asctime)s %(levelname)s %(name)s: %(message)s")
+    if options.reload and not options.siblings and not watch_reloader():
+        run_with_reload(command)
+        return None
+    if options.processes and not options.siblings:
+        return _run_processes(options, command)
+    main, values = _program(options, children)
+
+    def run_node(*of_child: Service) -> None:
+        services = (*SERVICES, *defaults.get("services", ()), _announce, *of_child)
+        arguments: dict[str, Any] = {**defaults, **security_of(options), **_given(options), "services": services}
+        run(main, *values, **arguments)
+
+    async def join() -> None:
+        await node().add_topology(Static(options.siblings.split(","), label="processes"))
+
+    if options.siblings:
+        return run_child(partial(run_node, join))
+    run_node()
+    return None
+
+
+def _program(options: Options, children: Sequence[object]) -> tuple[Any, list[Any]]:
+    """Return the first process of the node, and its arguments."""
+    search_current_folder()
+    if options.arg and not options.app:
+        raise ConfigError("--arg is an argument for --app, which is missing")
+    for module in options.modules:
+        import_by_name(module)
+    main: Any = load(options.app) if options.app else [] if children else forever
+    if not children and not _is_children(main):
+        return main, _arguments_of(main, options)
+    if children and (options.arg or not (_is_children(main) or isinstance(main, type))):
+        raise ConfigError("here --app is Workers, a list of children or a Supervisor class, without --arg")
+    if options.arg:
+        raise ConfigError(f"--arg is for a class or a function, and {options.app} takes none")
+    return Supervisor, [[*(main if isinstance(main, list | tuple) else [main]), *children]]
+
+
+def _arguments_of(main: Any, options: Options) -> list[Any]:
+    """Return the values of ``--arg``, converted by the annotations of the function, or of the ``init`` of the class."""
+    function, owner = (getattr(main, "init", None), main) if isinstance(main, type) else (main, None)
+    try:
+        return list(typed_arguments(function, owner, options.arg, {}, remark=print_remark)[0])
+    except Misfit as misfit:
+        raise ConfigError(f"--arg does not fit {options.app}: {misfit}") from None
+
+
+def _is_children(app: object) -> bool:
+    """Whether ``app`` needs a supervisor: it is a child, such as ``Workers``, or a list of them."""
+    return isinstance(app, list | tuple) or (not callable(app) and hasattr(app, "child_spec"))
+
+
+def _run_processes(options: Options, command: Sequence[str]) -> int:
+    settings = find_settings()
+    name = options.name or (settings["name"].value if "name" in settings else None)
+    if name is None:
+        raise ConfigError(NAMELESS)
+    topologies = _topologies(options) or (settings["topologies"].value if "topologies" in settings else [])
+    any_port = any(topology.any_port for topology in topologies)
+    names = names_of(name, count_of(options.processes), any_port=any_port)
+    if options.listen or "listen" in settings:
+        raise ConfigError("--processes takes the ports from the names: leave out --listen")
+    return run_processes(names, command, settings["health"].value if "health" in settings else None)
+
+
+def _given(options: Options) -> NodeOptions:
+    """Return the arguments of the node that are given on the command line. The others come from the settings."""
+    given: NodeOptions = {}
+    if name := options.siblings.split(",")[options.number] or options.name:
+        given["name"] = name
+    elif "name" not in find_settings():
+        raise ConfigError(NAMELESS)
+    if topologies := _topologies(options):
+        given["topologies"] = topologies
+    if options.allow:
+        given["allow"] = options.allow
+    if options.spawn_allow:
+        given["spawn_allow"] = options.spawn_allow
+    if options.listen:
+        given["listen"] = options.listen
+    if options.timing:
+        given["timing"] = TIMINGS[options.timing]()
+    if options.hidden:
+        given["hidden"] = True
+    if options.no_connect_all:
+        given["connect_all"] = False
+    return given
+
+
+def _topologies(options: Options) -> list[Discovery]:
+    names = [name for names in options.static for name in names.split(",") if name]
+    static = [Static(names)] if names else []
+    return [*([Local()] if options.local else []), *static]
+
+
+async def _announce() -> None:
+    print_text(f"{node().name} listens at {' '.join(node().endpoints)}")
+
+
+NODE = Command("run a node until SIGTERM or SIGINT", _configure, _perform, is_endless=lambda _: True)

@@ -1,0 +1,115 @@
+"""Jobs for people to read, without the classes of the program."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from typing import Any
+
+from zmqcluster.durable.indexes.job_search import JobFilter, jobs_of_worker, shown_status
+from zmqcluster.durable.jobs.history import EndedJob
+from zmqcluster.durable.jobs.listing import info_of, info_of_failed, inline_rows, with_steps
+from zmqcluster.durable.jobs.record import FAILED, JOBS, FailedJob, records_in
+from zmqcluster.durable.jobs.row_format import row_range
+from zmqcluster.errors import DecodeError
+from zmqcluster.otp.server.job_info import JobInfo
+from zmqcluster.stores.store import Key, Store
+from zmqcluster.tools.monitoring.masking import masked
+from zmqcluster.tools.monitoring.readable_state import readable_value, shown
+
+__all__ = [
+    "ended_fields", "ended_lines", "job_lines", "jobs_with_rows", "jobs_with_steps", "readable_jobs", "unstarted_lines",
+]
+
+RESULT_LENGTH_MAX = 200  # in the text; --json has it whole
+LAST_MS = 253_402_300_799_000  # that a datetime can have
+
+
+def readable_jobs(jobs: Sequence[JobInfo]) -> dict[str, Any]:
+    """Return the field ``jobs`` of a line of ``states``; nothing if there are none."""
+    return {"jobs": [_fields(job) for job in jobs]} if jobs else {}
+
+
+def _fields(job: JobInfo) -> dict[str, Any]:
+    fields = {"id": job.id, "name": job.name, "status": job.status, "steps": [step.name for step in job.steps]}
+    details = ("signals", "limits", "step", "tries", "error_type", "error", "problem")
+    return fields | {name: value for name in details if (value := getattr(job, name))}
+
+
+async def jobs_with_steps(store: Store, key: Key, state: bytes | None) -> list[JobInfo]:
+    """Return the unfinished and failed jobs of a state. Raises DecodeError, OSError."""
+    return [await job.with_steps() async for job in jobs_of_worker(store, key, state, JobFilter())]
+
+
+def jobs_with_rows(state: bytes, rows: Sequence[tuple[str, bytes, bytes]]) -> list[JobInfo]:
+    """As ``jobs_with_steps``, for a state whose ``rows`` are all at hand. Raises DecodeError."""
+    found = [(info_of(job_id, record), inline_rows(record)) for job_id, record in records_in(state).items()]
+    failed = {key.decode(): FailedJob.of(row) for collection, key, row in rows if collection == FAILED}
+    found += [(info_of_failed(job_id, job), inline_rows(job.record)) for job_id, job in failed.items()]
+    by_prefix = {row_range(job.id)[0]: steps for job, steps in found}
+    for collection, key, row in rows:
+        job_id, slash, name = key.partition(b"/")
+        if collection == JOBS and job_id + slash in by_prefix:
+            by_prefix[job_id + slash][name.decode(errors="surrogatepass")] = row
+    return [with_steps(job, steps.items()) for job, steps in found]
+
+
+def job_lines(key: str, job: JobInfo) -> list[str]:
+    """Return what the command ``jobs`` prints."""
+    facts = [f"step {job.step!r}, tries: {job.tries}"] if job.step else []
+    facts += [f"waits for {name!r}" for name in job.signals]
+    facts += [f"waits for the limit {name!r}" for name in job.limits]
+    if job.status == "suspended" and not job.signals and not job.limits:
+        facts.append("waits for another job")
+    due_ms = None if job.limits and job.status == "suspended" else job.wake_ms  # it would only ask again
+    times = {"failed": job.failed_ms} if job.failed_ms else {"started": job.started_ms, "due": due_ms}
+    facts += [f"{name} {_time(at_ms)}" for name, at_ms in times.items() if at_ms is not None]
+    details = [job.problem, job.error_type and f"{job.error_type}: {job.error}"]
+    details += [f"before a retry, {_time(at_ms)}: {name}: {text}" for at_ms, name, text in job.earlier_errors]
+    details += [f"{_time(step.at_ms)}  {step.status:9}  {step.name!r}" for step in job.steps]
+    return _lines(key, job, facts, details)
+
+
+def unstarted_lines(key: str, job: JobInfo, message_id: str) -> list[str]:
+    """As ``job_lines``, for a job that is still a letter."""
+    facts = ["not started", f"message {message_id}"]
+    if job.status != "cancelled":
+        facts.append(f"due {_time(job.wake_ms or job.started_ms)}")
+    return _lines(key, job, facts, [job.problem])
+
+
+def ended_fields(job: EndedJob) -> dict[str, Any]:
+    """Return what the JSON of an ended job has beside its JobInfo. Secrets in its result are masked."""
+    fields: dict[str, Any] = {"ended_ms": job.ended_ms}
+    if job.result is not None:
+        try:
+            fields["result"] = shown(masked(readable_value(job.result)))
+        except (DecodeError, TypeError, ValueError, RecursionError) as error:  # its text may show a secret
+            fields["result"] = f"<unreadable: {type(error).__name__}>"
+    return fields
+
+
+def ended_lines(key: str, job: JobInfo, fields: dict[str, Any]) -> list[str]:
+    """As ``job_lines``, for a job that has ended, with its ``ended_fields``."""
+    facts = ["its times were not kept"]
+    if fields["ended_ms"] is not None:
+        began = f"started {_time(job.started_ms)}" if job.attempt else "never ran"
+        facts = [began, f"ended {_time(fields['ended_ms'])}", f"attempts: {job.attempt}"]
+    details = []
+    if job.error_type:
+        place = f" of step {job.step!r}, failed tries: {job.tries}" if job.step else ""
+        details.append(f"last error{place}: {job.error_type}: {job.error}")
+    if "result" in fields:
+        text = json.dumps(fields["result"], ensure_ascii=False)
+        details.append(f"result: {text[:RESULT_LENGTH_MAX]}{'...' * (len(text) > RESULT_LENGTH_MAX)}")
+    return _lines(key, job, facts, details)
+
+
+def _lines(key: str, job: JobInfo, facts: list[str], details: list[str]) -> list[str]:
+    head = f"{key!r}  {job.id}  {job.name}  {shown_status(job.status)}  {', '.join(facts)}"
+    return [head, *(f"    {each}" for each in details if each)]
+
+
+def _time(unix_ms: int) -> str:
+    return f"{datetime.fromtimestamp(min(unix_ms, LAST_MS) // 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"

@@ -1,0 +1,143 @@
+"""``tap``: print the broadcasts of a PubSub, one on each line.
+
+    $ python -m zmqcluster tap market 'ticks.*.eur'
+    09:30:00.250  ticks.gold.eur  Tick(symbol="gold", price="2450.10")  from feed@127.0.0.1
+
+    nodes ──> hidden node ──> backlog ──> lines ──> a thread that writes them
+                              └─ full: the rest is counted, and shown as one line
+
+Rule: the event loop never waits for the reader of the output. So a reader that stops costs the nodes no memory.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+import select
+import sys
+import time
+from collections.abc import Callable
+
+from zmqcluster.cluster.pubsub.topics import KIND, topics_of
+from zmqcluster.cluster.replica_keys import replica_name
+from zmqcluster.core import current_scheduler
+from zmqcluster.errors import UsageError
+from zmqcluster.runtime.broadcasts.protocol.patterns import check_pattern
+from zmqcluster.support.daemon_threads import DaemonThreads
+from zmqcluster.tools.commands.command import Command, Options, add_security, print_remark, security_of, utf_8_text
+from zmqcluster.tools.commands.running_scopes import check_scope, nodes_of_this_host, required_nodes_of_this_host
+from zmqcluster.tools.commands.tap_backlog import TapBacklog
+from zmqcluster.tools.commands.tap_lines import TappedBroadcast, TappedGap, exact_line, json_line, text_line
+from zmqcluster.tools.commands.tapped_nodes import TappedNodes
+from zmqcluster.tools.monitoring.hidden_node import full_name_of, run_hidden_node
+
+__all__ = ["TAP"]
+
+LAST_LINES_S = 2.0  # after Ctrl-C, for the broadcasts that still wait
+CLOSED_PIPE_S = 0.25  # between two checks for it, while there is nothing to write
+
+
+def _configure(options: argparse.ArgumentParser) -> None:
+    options.add_argument("scope", type=utf_8_text, help="the name of the Bus or PubSub")
+    options.add_argument(
+        "pattern", nargs="?", default=">", type=utf_8_text, help="in quotes, such as 'ticks.*.eur'; default: all topics"
+    )
+    options.add_argument("--node", help="a node of the cluster; default: those of this host")
+    options.add_argument("--exact", action="store_true", help="record the bytes of each message for pub, with secrets")
+    add_security(options)
+
+
+def _perform(options: Options) -> None:
+    name = replica_name(f"{KIND}:", options.scope, "a PubSub")
+    backlog = TapBacklog(options.scope, check_pattern(options.pattern))
+    peer = None if options.node is None else full_name_of(options.node)
+    seeds = nodes_of_this_host if peer is None else lambda: [str(peer)]
+    if peer is None:
+        required_nodes_of_this_host()
+    output = TapOutput(backlog, _form_of(options))
+    try:
+        run_hidden_node(_tap, name, backlog, output, seeds, peer=peer, purpose="tap", **security_of(options))
+    except KeyboardInterrupt:
+        output.finish()
+        raise
+
+
+def _form_of(options: Options) -> Callable[[TappedBroadcast | TappedGap], str]:
+    if options.exact:
+        return exact_line
+    if sys.stdout.isatty():
+        return text_line
+    return json_line
+
+
+async def _tap(name: str, backlog: TapBacklog, output: TapOutput, seeds: Callable[[], list[str]]) -> None:
+    topics = topics_of(current_scheduler(), name)
+    topics.set_bus(is_open=True)
+    topics.add_sink(backlog)
+    try:
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(output.run())
+            await check_scope(backlog.scope, await TappedNodes(seeds, tasks).start())
+    except BaseExceptionGroup as errors:  # Python 3.11 also puts an exit signal into the group, such as of Ctrl-C
+        raise errors.exceptions[0] from None
+    finally:
+        topics.remove_sink(backlog)
+
+
+class TapOutput:
+    """Writes a backlog to stdout."""
+
+    def __init__(self, backlog: TapBacklog, line_of: Callable[[TappedBroadcast | TappedGap], str]) -> None:
+        self._backlog = backlog
+        self._line_of = line_of
+        self._thread = DaemonThreads(1, "zmqcluster-tap")
+
+    async def run(self) -> None:
+        """Raises BrokenPipeError when the reader has gone, also if no further line comes."""
+        while True:
+            try:
+                async with asyncio.timeout(CLOSED_PIPE_S):
+                    await self._backlog.has_items.wait()
+            except TimeoutError:
+                _check_reader()
+                continue
+            await asyncio.shield(asyncio.wrap_future(self._thread.submit(_write, self._next_lines())))
+
+    def finish(self) -> None:
+        """Write what still waits after the node's end, so that a recording ends with a whole line."""
+        deadline_s = time.monotonic() + LAST_LINES_S
+        while time.monotonic() < deadline_s:
+            lines = self._next_lines()
+            try:
+                self._thread.submit(_write, lines).result(LAST_LINES_S)
+            except TimeoutError:
+                break
+            if not lines:
+                return
+        print_remark("zmqcluster: the output was behind, and lacks the last broadcasts")
+
+    def _next_lines(self) -> str:
+        return "".join(f"{self._line_of(item)}\n" for item in self._backlog.take_batch())
+
+
+def _write(text: str) -> None:
+    """Write past ``sys.stdout``: a blocked thread would hold its lock, which Python needs at the exit."""
+    rest = memoryview(text.encode(sys.stdout.encoding, "backslashreplace"))
+    try:
+        while rest:
+            rest = rest[os.write(sys.stdout.fileno(), rest) :]
+    except BrokenPipeError:
+        raise
+    except OSError as error:
+        raise UsageError(f"the output cannot be written: {error.strerror}") from None
+
+
+def _check_reader() -> None:
+    output = select.poll()
+    output.register(sys.stdout, select.POLLHUP)  # macOS reports it only if it is asked for
+    if any(events & (select.POLLERR | select.POLLHUP) for _, events in output.poll(0)):
+        raise BrokenPipeError
+
+
+TAP = Command("print the broadcasts of a Bus or PubSub", _configure, _perform, is_endless=lambda _: True)

@@ -1,0 +1,24 @@
+"""Dashboard: one page that says in sentences what is wrong in a cluster, and shows its traffic and its workers.
+
+    python -m zmqcluster dashboard a                     beside the cluster, on loopback
+    app.mount("/cluster", zc.dashboard.app())            in a web application that is a node itself
+
+    page <──server-sent events── app <── ClusterHistory <── NodeReport of each node, once a second while a page is open
+
+It is read-only, and needs the extra ``zmqcluster[dashboard]``.
+
+    application.py      the page and its endpoints
+    watch.py            polls the nodes for their reports
+    open_work.py        asks for the jobs and the mail of each kind of workers
+    workers.py          asks for one worker
+
+    cluster_history.py  the last two minutes of the cluster
+    bus_history.py      its topics and services; bus_tables.py has the tables of services and gaps
+    call_history.py     its calls
+    kind_history.py     its kinds of workers
+    merged_events.py    the events of all its nodes
+
+    view.py             all that the page shows at one moment
+    sentences.py        says what is wrong, the worst first
+    page/               the HTML, the styles and the scripts
+"""

@@ -1,0 +1,184 @@
+"""The traffic of Buses and PubSubs in the last two minutes, for the picture, the table of topics and the headline.
+
+    add(snapshot) or skip()  at each poll  ──> BusHistory ──view──> BusView
+
+It has no clock and no I/O. Rates and findings are those of tools/monitoring/traffic, over the last few snapshots.
+A *flow* is a topic or a service, with the programs that send to it and those that receive from it.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+
+from zmqcluster.support.shown_text import printable
+from zmqcluster.tools.dashboard.bus_tables import gap_lines, service_lines
+from zmqcluster.tools.dashboard.view import SAMPLES_MAX, BusView, FlowRow, Sentence, TopicTrend
+from zmqcluster.tools.monitoring.traffic.findings import Finding, findings
+from zmqcluster.tools.monitoring.traffic.rows import Flow, Summary
+from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
+from zmqcluster.tools.monitoring.traffic.summary import summarize
+
+__all__ = ["BusHistory"]
+
+SNAPSHOTS_MAX = 5
+ROWS_PER_POLL = 1_000  # a larger snapshot serves for several polls, so that looking stays cheap
+SKIPS_MAX = 14
+TRENDS_MAX = 200
+TOPICS_SHOWN = 10
+LINES_SHOWN = 10  # of the other tables
+FLOWS_SHOWN = 16
+MESSAGE_BYTES = 100  # what a message weighs beside its value, which has no size unless it is encoded
+
+
+class BusHistory:
+    """The last snapshots, and the rates of the busiest topics."""
+
+    def __init__(self) -> None:
+        self._snapshots: deque[Snapshot] = deque(maxlen=SNAPSHOTS_MAX)
+        self._summary = summarize(None, Snapshot({}, {}))
+        self._findings: list[Finding] = []
+        self._trends: dict[tuple[str, str], deque[float]] = {}  # by scope and topic
+        self._skips_left = 0
+        self._view = BusView()
+
+    def is_due(self) -> bool:
+        """Whether the next poll should ask for a snapshot."""
+        return self._skips_left == 0
+
+    def skip(self) -> None:
+        """Count a poll without a snapshot. The trends keep one value for each poll."""
+        self._skips_left -= 1
+        for trend in self._trends.values():
+            trend.append(trend[-1])
+
+    def add(self, snapshot: Snapshot) -> None:
+        scopes = [scope for report in snapshot.reports.values() for scope in report.scopes]
+        rows = sum(len(each.published) + len(each.received) + len(each.subscribed) for each in scopes)
+        self._skips_left = min(rows // ROWS_PER_POLL, SKIPS_MAX)
+        self._summary = summarize(next(iter(self._snapshots), None), snapshot)
+        self._snapshots.append(snapshot)
+        self._findings = findings(self._summary)
+        trends = {}
+        for topic in sorted(self._summary.topics, key=_weight, reverse=True)[:TRENDS_MAX]:
+            trend = self._trends.get((topic.scope, topic.name), deque(maxlen=SAMPLES_MAX))
+            trend.append(round(topic.per_s, 2))
+            trends[topic.scope, topic.name] = trend
+        self._trends = trends
+        self._view = self._new_view()
+
+    def view(self) -> BusView:
+        return self._view
+
+    def _new_view(self) -> BusView:
+        troubled = self._troubled_nodes()
+        flows = [
+            replace(flow, troubled=tuple(sorted(troubled.get((flow.scope, flow.name), ()))))
+            for flow in _flows(self._summary)
+        ]
+        drawn = _drawn(flows)
+        services = service_lines(self._summary)
+        gaps = gap_lines(self._summary)
+        return BusView(
+            flows=[replace(each, scope=printable(each.scope), name=printable(each.name)) for each in drawn],
+            flows_left_out=len(flows) - sum(1 + each.others for each in drawn),
+            topics=list(self._busiest_topics()),
+            topics_count=len(self._summary.topics),
+            services=services[:LINES_SHOWN],
+            services_count=len(services),
+            gaps=gaps[:LINES_SHOWN],
+            gaps_count=len(gaps),
+            is_partial=bool(self._summary.partial_scopes),
+            has_timeouts=any(each.is_problem and each.kind in ("hung_service", "timeouts") for each in self._findings),
+            problems=[_sentence(each) for each in self._findings if _is_problem(each)],
+            notes=[_sentence(each) for each in self._findings if not _is_problem(each)],
+        )
+
+    def _troubled_nodes(self) -> dict[tuple[str | None, str | None], set[str]]:
+        """By scope and name. The problem of a pattern is also one of the topics that it matches."""
+        troubled: dict[tuple[str | None, str | None], set[str]] = {}
+        for problem in filter(_is_problem, self._findings):
+            troubled.setdefault((problem.scope, problem.name), set()).update(problem.nodes)
+        for each in self._summary.subscriptions:
+            if each.node in troubled.get((each.scope, each.now.topic), ()):
+                for topic in each.topics:
+                    troubled.setdefault((each.scope, topic), set()).add(each.node)
+        return troubled
+
+    def _busiest_topics(self) -> Iterator[TopicTrend]:
+        for topic in sorted(self._summary.topics, key=_weight, reverse=True)[:TOPICS_SHOWN]:
+            trend = list(self._trends[topic.scope, topic.name])
+            yield TopicTrend(printable(topic.scope), printable(topic.name), topic.per_s, topic.bytes_per_s, trend)
+
+
+def _is_problem(finding: Finding) -> bool:
+    """The headline has its own sentences for silent nodes."""
+    return finding.is_problem and finding.kind != "not_answering"
+
+
+def _sentence(finding: Finding) -> Sentence:
+    text = printable(finding.text)
+    if not text.endswith((".", "?")):
+        text += "."
+    title = finding.kind.replace("_", " ").capitalize()
+    return Sentence("look", f"{title}:", text)
+
+
+def _weight(flow: Flow | FlowRow) -> float:
+    return flow.bytes_per_s + MESSAGE_BYTES * flow.per_s
+
+
+def _flows(summary: Summary) -> Iterator[FlowRow]:
+    """Yield the topics, the services, and a flow without senders for each subscription that matches nothing."""
+    outside_queues = [each for each in summary.subscriptions if each.now.queue is None]
+    heard = {(each.node, each.scope, topic) for each in outside_queues for topic in each.topics}
+    for topic in summary.topics:
+        senders = _rates(topic.publishers, topic.sent_per_s)
+        receivers = _rates(topic.subscribers, topic.received_per_s)
+        for node, per_s in senders.items():
+            if (node, topic.scope, topic.name) in heard:  # its own messages, which it does not count as received
+                receivers[node] += per_s
+        yield FlowRow("topic", topic.scope, topic.name, topic.per_s, topic.bytes_per_s, senders, receivers)
+    for service in summary.services:
+        senders = _rates(service.callers, service.sent_per_s)
+        receivers = _rates(service.servers, service.received_per_s)
+        yield FlowRow("service", service.scope, service.name, service.per_s, service.bytes_per_s, senders, receivers)
+    unmatched: dict[tuple[str, str], list[str]] = {}
+    for each in summary.subscriptions:
+        for wanted in each.filters:
+            if not wanted.topics:
+                unmatched.setdefault((each.scope, wanted.topic), []).append(each.node)
+    for (scope, name), nodes in unmatched.items():
+        yield FlowRow("topic", scope, name, 0.0, 0.0, {}, _rates(nodes, {}))
+
+
+def _rates(nodes: Iterable[str], per_s: Mapping[str, float]) -> dict[str, float]:
+    return {node: per_s.get(node, 0.0) for node in nodes}
+
+
+def _drawn(flows: Sequence[FlowRow]) -> list[FlowRow]:
+    """Return the flows that fit into the picture, by name, so that they keep their places."""
+    flows = sorted(flows, key=_place)
+    if len(flows) > FLOWS_SHOWN:
+        flows = _joined(flows)
+    # Only the magnitude counts, or else flows that are about equally busy would take turns.
+    busiest = sorted(flows, key=lambda each: -int(_weight(each)).bit_length())
+    chosen = [each for each in busiest if each.troubled][: FLOWS_SHOWN // 2]
+    chosen += [each for each in busiest[:FLOWS_SHOWN] if each not in chosen]
+    return sorted(chosen[:FLOWS_SHOWN], key=_place)
+
+
+def _place(flow: FlowRow) -> tuple[str, bool, str]:
+    return flow.scope, flow.kind == "service", flow.name
+
+
+def _joined(flows: Iterable[FlowRow]) -> list[FlowRow]:
+    """Add each flow to the first one between the same programs, and return those."""
+    firsts: dict[object, FlowRow] = {}
+    for flow in flows:
+        key = (flow.kind, flow.scope, flow.troubled, frozenset(flow.senders), frozenset(flow.receivers))
+        first = firsts.setdefault(key, flow)
+        if first is not flow:
+            first.add(flow)
+    return list(firsts.values())

@@ -1,0 +1,94 @@
+"""Calls of the last minute, computed from cumulative counters."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter, deque
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+
+from zmqcluster.core import CALL_DURATIONS_S
+from zmqcluster.tools.dashboard.view import CallRow
+from zmqcluster.tools.monitoring.inspect import CallInfo
+
+__all__ = ["CallHistory"]
+
+SPAN_MS = 60_000
+FAILURES = ("error", "exited", "noproc", "noconnection")
+Counts = dict[str, CallInfo]  # by method
+
+
+@dataclass(slots=True)
+class _Sum:
+    count: int = 0
+    timeouts: int = 0
+    failed: int = 0
+    durations: Counter[float] = field(default_factory=Counter)
+
+    def add(self, now: CallInfo, before: CallInfo | None) -> None:
+        outcomes = Counter(now.outcomes)
+        durations = Counter(now.durations)
+        if before is not None:
+            outcomes.subtract(before.outcomes)
+            durations.subtract(before.durations)
+        self.count += outcomes.total()
+        self.timeouts += outcomes["timeout"]
+        self.failed += sum(outcomes[each] for each in FAILURES)
+        self.durations.update(durations)
+
+
+class CallHistory:
+    """The samples of the last minute of the call counters, for each incarnation of a node."""
+
+    def __init__(self) -> None:
+        self._nodes: dict[tuple[str, int], deque[tuple[int, Counts]]] = {}  # by name and incarnation
+
+    def add(self, at_ms: int, calls: Mapping[tuple[str, int], Sequence[CallInfo]]) -> None:
+        """Add the counters reported at ``at_ms``. A node that did not respond keeps its samples of the last minute."""
+        for key, infos in calls.items():
+            self._nodes.setdefault(key, deque()).append((at_ms, {info.method: info for info in infos}))
+        for key, samples in list(self._nodes.items()):
+            while samples and at_ms - samples[0][0] > SPAN_MS:
+                samples.popleft()
+            if not samples:
+                del self._nodes[key]
+
+    def rows(self) -> list[CallRow]:
+        """Return the methods that were called, those with the most timeouts and failures first, then the slowest."""
+        sums: dict[str, _Sum] = {}
+        span_ms = 0
+        for samples in self._nodes.values():
+            (first_ms, first), (last_ms, last) = samples[0], samples[-1]
+            span_ms = max(span_ms, last_ms - first_ms)
+            for method, info in last.items():
+                sums.setdefault(method, _Sum()).add(info, first.get(method))
+        called = [(method, sum) for method, sum in sums.items() if sum.count > 0 and span_ms]
+        called.sort(
+            key=lambda each: (-each[1].timeouts, -each[1].failed, -_quantile(each[1].durations, 0.99), -each[1].count)
+        )
+        return [_row(method, sum, span_ms / 1000) for method, sum in called]
+
+
+def _row(method: str, sum: _Sum, span_s: float) -> CallRow:
+    name = method.rpartition(":")[2]
+    p50, p99 = (_text(_quantile(sum.durations, part)) for part in (0.5, 0.99))
+    return CallRow(name, sum.count, sum.count / span_s, sum.timeouts, p50, p99, sum.failed)
+
+
+def _quantile(durations: Counter[float], part: float) -> float:
+    """Return the limit in seconds below which ``part`` of the calls were; 0: none was timed."""
+    left = durations.total() * part
+    for limit_s in sorted(durations):
+        left -= durations[limit_s]
+        if left <= 0 and durations.total():
+            return limit_s
+    return 0.0
+
+
+def _text(limit_s: float) -> str:
+    if not limit_s:
+        return ""
+    is_above = math.isinf(limit_s)
+    seconds = CALL_DURATIONS_S[-1] if is_above else limit_s
+    number, unit = (seconds, "s") if seconds >= 1 else (1000 * seconds, "ms")
+    return f"{'> ' if is_above else ''}{float(f'{number:.2g}'):g} {unit}"

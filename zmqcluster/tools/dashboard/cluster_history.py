@@ -1,0 +1,327 @@
+"""History of a cluster for the last two minutes, made of the reports of its nodes.
+
+    add(clock_ms, reports)  once a second  ──> ClusterHistory ──view──> View
+
+It has no clock and no I/O. A lost node is kept as ``down`` for ``GONE_MS``, one that has left gracefully is
+forgotten, and one that only the others see is ``unreachable``. Times of events are converted to the local clock.
+
+A client, such as a web process, is no node of the view: it runs no workers, comes and goes with its web server, and
+need not see other clients. Its calls, queues, events and traffic count.
+
+A worker counts once: on a node that does not answer while the others still see it, and on its new node when they have
+lost the old one. A frozen process is ``down`` then too, though its connections are open.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Mapping, Sequence, Set
+from dataclasses import dataclass, field, fields, replace
+from itertools import combinations
+from typing import Any
+
+from zmqcluster.ids import Pid
+from zmqcluster.network.node_identity import INCARNATION_RANDOM_BITS, is_client_name
+from zmqcluster.tools.dashboard.bus_history import BusHistory
+from zmqcluster.tools.dashboard.call_history import CallHistory
+from zmqcluster.tools.dashboard.kind_history import KindHistory
+from zmqcluster.tools.dashboard.merged_events import MergedEvents, join_nodes, out_of_reach
+from zmqcluster.tools.dashboard.sentences import sentences
+from zmqcluster.tools.dashboard.view import SAMPLES_MAX, EventRow, NodeRow, QueueRow, StoreRow, View, WorkRow
+from zmqcluster.tools.monitoring.inspect import NodeReport, ProcessInfo
+from zmqcluster.tools.monitoring.recent_events import OVERLOAD_GAP_MS
+from zmqcluster.tools.monitoring.traffic.program_names import program_names
+from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
+from zmqcluster.tools.web.edge import Edge
+
+__all__ = ["ClusterHistory"]
+
+GONE_MS = 600_000
+CRASHES_MS = 60_000
+GROWTH_SAMPLES = 10
+CLOCK_MS_MAX = 2_000  # a smaller difference may be the latency of the response
+CRASHES = ("gen_server.terminated", "process.crashed", "supervisor.child_failed")
+
+
+@dataclass(slots=True)
+class _Node:
+    report: NodeReport | None = None  # the last one
+    seen_ms: int | None = None
+    incarnation: int | None = None
+    last_event: int = 0
+    ahead_ms: int = 0  # how far its clock is ahead of the local one
+    state: str = "up"
+    is_client: bool = False
+    workers: deque[int] = field(default_factory=lambda: deque(maxlen=SAMPLES_MAX))
+    states: deque[str] = field(default_factory=lambda: deque(maxlen=SAMPLES_MAX))
+
+    def add_sample(self, state: str) -> None:
+        """Record its state at the end of a poll. The report of a lost node is stale, and is dropped."""
+        self.state = state
+        self.report = None if state == "down" else self.report
+        self.states.append(state)
+        self.workers.append(self.report.overview.workers if self.report else 0)
+
+
+class ClusterHistory:
+    """What is known of the nodes of one cluster."""
+
+    def __init__(self, cluster: str = "") -> None:
+        self._cluster = cluster
+        self._stores: dict[str, Mapping[str, Any]] = {}
+        self._clock_ms = 0
+        self._nodes: dict[str, _Node] = {}
+        self._queues: dict[Pid, deque[int]] = {}
+        self._calls = CallHistory()
+        self._work: list[WorkRow] = []  # of the last poll
+        self._kinds = KindHistory()
+        self.bus = BusHistory()
+        self._had_workers = False  # it stays set when their nodes are lost
+        self._events = MergedEvents()
+        self._unconnected: set[str] = set()  # nodes that only others see
+        self._short: dict[str, str] = {}  # the name of each node on the page
+
+    def last_event(self, node: str) -> int:
+        """Return the number of the last event that is known of ``node``."""
+        return self._nodes[node].last_event if node in self._nodes else 0
+
+    def add(
+        self,
+        clock_ms: int,
+        reports: Mapping[str, NodeReport | None],
+        states: Mapping[str, str],
+        clients: Set[str] = frozenset(),
+    ) -> None:
+        """Add the results of one poll of the cluster.
+
+        Args:
+            reports: the report of each connected node; None if it did not respond in time.
+            states: the state of each connected node; see ``zc.node_state``.
+            clients: those of them that are clients.
+        """
+        self._clock_ms = clock_ms
+        self._nodes |= {name: _Node() for name in reports if name not in self._nodes}
+        for name, report in reports.items():
+            self._add_report(name, report, states[name])
+        answers = [report for report in reports.values() if report is not None]
+        seen = {peer for report in answers for peer in _peers(report)}
+        self._add_lost(seen)
+        self._add_unconnected(seen - reports.keys())
+        for name, node in list(self._nodes.items()):
+            node.is_client = node.is_client or name in clients or is_client_name(name)
+            if name not in reports:
+                node.add_sample("unreachable" if name in seen else "down")
+                if self._has_left(name) or clock_ms - (node.seen_ms or clock_ms) > GONE_MS:
+                    del self._nodes[name]
+            else:
+                is_lost = reports[name] is None and node.seen_ms is not None and answers and name not in seen
+                node.add_sample("down" if is_lost else node.state)
+        self._add_queues([process for report in answers for process in report.queues])
+        self._calls.add(clock_ms, {(each.overview.node, each.overview.incarnation): each.calls for each in answers})
+        self._kinds.add(clock_ms, self._stores)
+        self._had_workers |= any(each.children or each.overview.workers for each in answers)
+
+    def add_work(self, rows: list[WorkRow]) -> None:
+        """Add the open work of the last poll, which replaces that of the poll before."""
+        self._work = rows
+
+    def add_traffic(self, snapshot: Snapshot) -> None:
+        """Add the traffic of the last poll. A silent node that the others have lost counts as gone."""
+        running = {name for name, node in self._nodes.items() if node.state != "down"}
+        silent = {name: why for name, why in snapshot.silent.items() if name in running}
+        self.bus.add(Snapshot(snapshot.reports, silent, snapshot.details))
+
+    def add_stores(self, answers: Mapping[str, Mapping[str, Any]]) -> None:
+        """Add what the nodes have said of their stores in the last poll: see tools/monitoring/worker_requests.py."""
+        self._stores = {name: answer for name, answer in sorted(answers.items()) if "kinds" in answer}
+
+    def peers(self) -> set[str]:
+        """Return the nodes that the others are connected to."""
+        return {peer for node in self._nodes.values() for peer in _peers(node.report)}
+
+    def view(self) -> View:
+        newest = self._events.newest()
+        self._short = self._short_names(newest)
+        rows = self._node_rows()
+        nodes = [row for row in rows if not self._nodes[row.full_name].is_client]
+        clients = [row for row in rows if self._nodes[row.full_name].is_client and row.state != "down"]
+        edges = self._edges()
+        queues, calls = self._queue_rows(), self._calls.rows()
+        crashes = self._events.since(self._clock_ms - CRASHES_MS, *CRASHES)
+        overloads = [
+            replace(each, about=self._shorten(each.about), by=[*map(self._shorten, each.by)])
+            for each in self._events.overloads_since(self._clock_ms - OVERLOAD_GAP_MS)
+        ]
+        stores, kinds = self._store_rows(), self._kinds.rows(lambda name: self._short.get(name, name))
+        bus = self.bus.view()
+        has_workers = self._had_workers or bool(kinds or self._work)
+        said = sentences(
+            nodes,
+            edges,
+            queues,
+            calls,
+            crashes,
+            overloads,
+            self._clock_ms,
+            stores,
+            kinds,
+            self._work,
+            clients,
+            bus=bus,
+            has_workers=has_workers,
+        )
+        reported = [out_of_reach(each) if self._has_survived(each) else each for each in newest]
+        events = [replace(each, about=self._shorten(each.about), text=self._shorten(each.text)) for each in reported]
+        return View(
+            self._clock_ms,
+            said,
+            nodes,
+            edges,
+            queues,
+            calls,
+            join_nodes(events),
+            self._cluster,
+            stores,
+            kinds,
+            self._work,
+            clients,
+            bus,
+            has_workers,
+            self._short,
+        )
+
+    # --- reports
+
+    def _add_report(self, name: str, report: NodeReport | None, state: str) -> None:
+        node = self._nodes[name]
+        if report is None:
+            node.state = "silent" if state == "up" else state
+            return
+        if node.incarnation not in {None, report.overview.incarnation}:
+            node.last_event = 0  # it restarted, and numbers its events from 1: the next report has all its events
+            report = replace(report, events=())
+        node.incarnation = report.overview.incarnation
+        node.report, node.seen_ms, node.state = report, self._clock_ms, state
+        ahead_ms = report.overview.clock_ms - self._clock_ms
+        node.ahead_ms = ahead_ms if abs(ahead_ms) > CLOCK_MS_MAX else 0
+        for reported in report.events:
+            event = replace(reported, clock_ms=reported.clock_ms - node.ahead_ms)
+            if event.kind != "node.stalled" or event.about in self._nodes:  # else of a command such as ``top``
+                self._events.add(name, event)
+            node.last_event = event.number
+
+    def _add_lost(self, seen: Set[str]) -> None:
+        """Add the nodes that went down before the first poll, and are not ``seen`` again."""
+        for event in self._events.since(self._clock_ms - GONE_MS, "node.down"):
+            if event.level == "bad" and event.about not in {*self._nodes, *seen}:
+                self._nodes[event.about] = _Node(seen_ms=event.clock_ms)
+
+    def _add_unconnected(self, names: set[str]) -> None:
+        """Add the nodes that only others see, in this poll and the previous one: a new one is about to be connected."""
+        self._nodes |= {name: _Node() for name in names & self._unconnected if name not in self._nodes}
+        self._unconnected = names
+
+    def _has_left(self, name: str) -> bool:
+        ends = [event for event in self._events.since(0, "node.down") if event.about == name]
+        return bool(ends) and max(ends, key=lambda event: event.clock_ms).level == "good"
+
+    def _has_survived(self, event: EventRow) -> bool:
+        """Whether ``event`` is the loss of a node that has answered since, and was not restarted."""
+        node = self._nodes.get(event.about)
+        if event.kind != "node.down" or event.level != "bad" or node is None or node.report is None:
+            return False
+        started_ms = (node.report.overview.incarnation >> INCARNATION_RANDOM_BITS) - node.ahead_ms
+        return started_ms + CLOCK_MS_MAX < event.clock_ms < (node.seen_ms or 0)
+
+    def _add_queues(self, processes: Sequence[ProcessInfo]) -> None:
+        """Add the queue lengths just reported. A node that is too busy to answer keeps its last ones."""
+        last = [each for node in self._nodes.values() if node.report for each in node.report.queues]
+        self._queues = {each.pid: self._queues.get(each.pid, deque(maxlen=SAMPLES_MAX)) for each in last}
+        for each in processes:
+            self._queues[each.pid].append(each.queued)
+
+    # --- rows
+
+    def _short_names(self, events: Sequence[EventRow]) -> dict[str, str]:
+        """A client that has restarted keeps its short name, and its former run is shown with its pid."""
+        shown = [name for name, node in self._nodes.items() if node.state != "down" or not node.is_client]
+        mentioned = [each.about for each in events if each.kind.startswith("node.")]
+        mentioned += [node for each in events for node in each.by]
+        return program_names([*self._nodes, *self.peers(), *mentioned]) | program_names(shown)
+
+    def _shorten(self, text: str) -> str:
+        for name, short in self._short.items():
+            text = text.replace(name, short)
+        return text
+
+    def _running_members(self) -> list[tuple[str, _Node]]:
+        named = sorted(self._nodes.items())
+        return [(name, node) for name, node in named if node.state != "down" and not node.is_client]
+
+    def _node_rows(self) -> list[NodeRow]:
+        rows = []
+        peers = {name: _peers(node.report) for name, node in self._running_members()}
+        whys = {event.about: event.text for event in self._events.since(self._clock_ms - GONE_MS, "node.down")}
+        for name, node in sorted(self._nodes.items()):
+            others = [seen for other, seen in peers.items() if other != name]
+            seen_by = sum(name in seen for seen in others)
+            overview = node.report.overview if node.report else None
+            rows.append(
+                NodeRow(
+                    self._short[name],
+                    name,
+                    node.state,
+                    overview.workers if overview else None,
+                    overview.processes if overview else None,
+                    seen_by,
+                    len(others),
+                    list(node.workers),
+                    list(node.states),
+                    (self._clock_ms - (node.seen_ms or self._clock_ms)) / 1000 if node.state == "down" else None,
+                    _as_sentence(whys.get(name, "")) if node.state == "down" else "",
+                    node.ahead_ms / 1000,
+                )
+            )
+        return rows
+
+    def _store_rows(self) -> list[StoreRow]:
+        return [
+            StoreRow(self._short.get(name, name), *(answer[each.name] for each in fields(StoreRow)[1:]))
+            for name, answer in self._stores.items()
+            if answer["store"]
+        ]
+
+    def _edges(self) -> list[Edge]:
+        running = [(name, _peers(node.report) if node.report else None) for name, node in self._running_members()]
+        edges = []
+        for (one, of_one), (other, of_other) in combinations(running, 2):
+            # A node that has never answered reports no peers, so only the other one's report counts.
+            reported = [peer in peers for peer, peers in ((other, of_one), (one, of_other)) if peers is not None]
+            if any(reported):
+                edges.append(Edge(self._short[one], self._short[other], "up" if all(reported) else "half"))
+        return edges
+
+    def _queue_rows(self) -> list[QueueRow]:
+        reports = [node.report for node in self._nodes.values() if node.report]
+        found = [(process, report.overview.node) for report in reports for process in report.queues]
+        rows = [self._queue_row(process, node) for process, node in found if process.pid in self._queues]
+        return sorted(rows, key=lambda row: -row.queued)
+
+    def _queue_row(self, process: ProcessInfo, node: str) -> QueueRow:
+        then = self._queues[process.pid]
+        recent = list(then)[-GROWTH_SAMPLES:]
+        growth = (recent[-1] - recent[0]) / max(1, len(recent) - 1)
+        return QueueRow(
+            ", ".join(process.names) or process.label, self._short[node], process.queued, list(then), growth
+        )
+
+
+def _peers(report: NodeReport | None) -> set[str]:
+    peers = report.overview.peers if report else ()
+    return {peer.node for peer in peers if peer.node_type == "visible"}
+
+
+def _as_sentence(went_down: str) -> str:
+    """Return the cause in the text of an event: ``went down: its process ended``."""
+    why = went_down.removeprefix("went down: ")
+    return f"{why[:1].upper()}{why[1:]}." if why else ""

@@ -1,0 +1,202 @@
+"""Watch of a cluster: polls all nodes for their reports once a second, while a page is open.
+
+    first page ──> poll, poll, poll ... ──View──> all pages          last page closes ──> polling stops
+
+All pages share the polling. It continues for ``PAUSE_S`` without a page, because pages reconnect regularly.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+from collections.abc import AsyncGenerator, Sequence
+from typing import Any
+
+from zmqcluster.errors import ClusterError
+from zmqcluster.network.discovery.node_entries import list_entries
+from zmqcluster.network.node_identity import is_client_name
+from zmqcluster.network.transport.run_directory import RunDirectories
+from zmqcluster.runtime.node import Node
+from zmqcluster.tools.dashboard.cluster_history import ClusterHistory
+from zmqcluster.tools.dashboard.open_work import OpenWork
+from zmqcluster.tools.dashboard.view import View
+from zmqcluster.tools.monitoring import inspect
+from zmqcluster.tools.monitoring.inspect import NodeReport
+from zmqcluster.tools.monitoring.peer_endpoints import endpoints_of
+from zmqcluster.tools.monitoring.traffic.blocked_loop import explain_silence
+from zmqcluster.tools.monitoring.traffic.collect import traffic_at
+from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
+
+__all__ = ["ANSWER_S_MAX", "ClusterWatch"]
+
+log = logging.getLogger("zmqcluster.dashboard")
+
+POLL_S = 1.0
+ANSWER_S_MAX = 1.0
+PAUSE_S = 3.0
+FIRST_TRIES = 7  # a connection to a distant region takes seconds
+
+
+class ClusterWatch:
+    """Polls the cluster through ``node``.
+
+    Args:
+        targets: nodes to connect to at first, for the hidden node of a command. None: ``node`` is a member, and shown.
+
+    Attributes:
+        targets: the nodes of the last poll. The watch reconnects to them when it has lost all connections.
+    """
+
+    def __init__(self, node: Node, targets: Sequence[str] | None = None) -> None:
+        self.node = node
+        self.targets = targets
+        self.open_work = OpenWork()
+        self._own = [str(node.name)] if targets is None else []
+        self._history = ClusterHistory(self.node.cluster)
+        self._view: View | None = None
+        self._readers_count = 0
+        self._last_reader_s = 0.0
+        self._is_polling = False
+        self._has_polled = asyncio.Condition()
+
+    async def views(self, seconds: float | None = None) -> AsyncGenerator[View, None]:
+        """Yield the last view at once, if there is one, and then each new one, for ``seconds``."""
+        loop = asyncio.get_running_loop()
+        end_s = None if seconds is None else loop.time() + seconds
+        self._readers_count += 1
+        if not self._is_polling:
+            self._is_polling = True
+            self.node.scheduler.spawn(self._poll_while_read())  # a process, so its calls leave from this node
+        try:
+            with contextlib.suppress(TimeoutError):
+                while True:
+                    if self._view is not None:
+                        yield self._view
+                    async with asyncio.timeout_at(end_s), self._has_polled:
+                        await self._has_polled.wait()
+        finally:
+            self._readers_count -= 1
+            self._last_reader_s = loop.time()
+
+    def members(self) -> list[str]:
+        """Return the nodes that can be asked."""
+        return [*self._own, *self.node.nodes()]
+
+    async def reachable_members(self) -> list[str]:
+        """As ``members``, after the first poll: a page may ask before a hidden node has connected."""
+        async with contextlib.aclosing(self.views(FIRST_TRIES * ANSWER_S_MAX)) as views:
+            await anext(views, None)
+        return self.members()
+
+    async def _poll_while_read(self) -> None:
+        loop = asyncio.get_running_loop()
+        try:
+            await self._find_nodes()
+            while self._readers_count or loop.time() - self._last_reader_s < PAUSE_S:
+                began_s = loop.time()
+                try:
+                    await self._poll()
+                    self._view = self._history.view()
+                except Exception:
+                    log.exception("the dashboard could not poll the cluster, and will retry")
+                async with self._has_polled:
+                    self._has_polled.notify_all()
+                await asyncio.sleep(max(POLL_S / 10, POLL_S - (loop.time() - began_s)))
+        finally:
+            self._is_polling, self._view = False, None
+
+    async def _find_nodes(self) -> None:
+        """Connect to all nodes before anything is shown, and begin a new history: the last one may be hours old."""
+        self._history = ClusterHistory(self.node.cluster)
+        for _ in range(FIRST_TRIES):
+            await self._connect_to_others()
+            if self.members():
+                break
+        await self._poll()
+        await self._connect_to_others()
+        self._history = ClusterHistory(self.node.cluster)
+
+    async def _poll(self) -> None:
+        names = self.members()
+        clients = {name for name in names if self.node.is_client(None if name in self._own else name)}
+        traffic = Snapshot({}, {})
+        is_traffic_due = self._history.bus.is_due()
+        # In this order a report does not count the other requests as queued at the inspector.
+        stores, _, reports, _ = await asyncio.gather(
+            asyncio.gather(*map(self._store, names)),
+            asyncio.gather(*(self._add_traffic(name, traffic) for name in names if is_traffic_due)),
+            asyncio.gather(*map(self._report, names)),
+            self._connect_to_others(),
+        )
+        self._history.add_stores(dict(zip(names, stores, strict=True)))
+        states = {name: self.node.state(name) for name in names}
+        self._history.add(time.time_ns() // 1_000_000, dict(zip(names, reports, strict=True)), states, clients)
+        if is_traffic_due:
+            self._add_blocked_loops(traffic)
+            self._history.add_traffic(traffic)
+        else:
+            self._history.bus.skip()
+        self.open_work.add(dict(zip(names, stores, strict=True)))
+        self._history.add_work(await self.open_work.rows(ANSWER_S_MAX))
+
+    async def _connect_to_others(self) -> None:
+        """Connect to the nodes that the others see and this one does not, as a hidden node has to.
+
+        If it has lost all, it tries those it knew: the network may be back, or the cluster has restarted.
+        """
+        members = sorted(self.members(), key=self.node.is_client)  # the name of a client does not say its port
+        if not self._own:
+            self.targets = members or self._with_restarted(self.targets or ())
+        wanted = self._history.peers() - set(members) if members else (self.targets or ())[1:]
+        if not members and self.targets and await self.node.connect(self.targets[0], timeout_s=ANSWER_S_MAX):
+            members = [self.targets[0]]  # it knows the ports of the others
+        await asyncio.gather(*(self._connect(name, members[0] if members else None) for name in wanted))
+
+    def _with_restarted(self, targets: Sequence[str]) -> list[str]:
+        """A client has a new name at each start. Replace each target with the current runs of its program here."""
+        if not self.node.run_directories():
+            return list(targets)
+        running: dict[str, list[str]] = {}
+        for entry in list_entries(RunDirectories()):
+            if entry.is_alive:
+                running.setdefault(_program_of(entry.name), []).append(entry.name)
+        return list(dict.fromkeys(name for target in targets for name in running.get(_program_of(target), [target])))
+
+    async def _connect(self, name: str, known_to: str | None) -> None:
+        endpoints = await endpoints_of(name, known_to, ANSWER_S_MAX)
+        await self.node.connect(name, timeout_s=ANSWER_S_MAX, endpoints=endpoints)
+
+    async def _store(self, name: str) -> dict[str, Any]:
+        try:
+            return await inspect.ask_about_workers(name, ("store",), ANSWER_S_MAX)
+        except ClusterError:
+            return {}
+
+    async def _add_traffic(self, name: str, traffic: Snapshot) -> None:
+        try:
+            traffic.reports[name], traffic.details[name] = await traffic_at(name, ANSWER_S_MAX)
+        except ClusterError:
+            traffic.silent[name] = "it is frozen, busy, or without an inspector"
+
+    def _add_blocked_loops(self, traffic: Snapshot) -> None:
+        """A program of this host tells where its loop is blocked, also if it is not connected."""
+        if self.node.run_directories():
+            for name in {*self._history.peers(), *traffic.silent} - traffic.reports.keys():
+                if reason := explain_silence(name, without_file=None):
+                    traffic.silent[name] = reason
+
+    async def _report(self, name: str) -> NodeReport | None:
+        try:
+            return await inspect.at(name).report.within(ANSWER_S_MAX)(self._history.last_event(name))
+        except ClusterError:
+            return None
+
+
+def _program_of(node: str) -> str:
+    """Return the name of a node without the pid and the random part that a client adds."""
+    if not is_client_name(node):
+        return node
+    first, _, host = node.partition("@")
+    return f"{first.rsplit('-', 2)[0]}@{host}"

@@ -1,0 +1,92 @@
+"""A run of the lab, with a thread that reports its progress and stops it at the limits.
+
+    main thread    the program in its simulation ──────────────────────────> the answer
+    watchdog       {"done_ms": 250, "at": ""}   {"done_ms": 250, "at": "shop.py, line 8, in main"} ...
+
+A program that computes or waits without ``await`` blocks the simulation, and the thread reports where. At a limit it
+sends the answer with what the run has shown until then, and ends the process.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import threading
+import time
+from multiprocessing.connection import Connection
+
+from zmqcluster.errors import ConfigError
+from zmqcluster.support.system.threads import Thread
+from zmqcluster.tools.lab.answer import answer
+from zmqcluster.tools.lab.code_place import described, place_of_thread
+from zmqcluster.tools.lab.output import collect_output
+from zmqcluster.tools.lab.own_program import load_program
+from zmqcluster.tools.lab.script import Script
+from zmqcluster.tools.lab.simulated_run import START_MS, SimulatedRun, run_script
+
+__all__ = ["CPU_S_MAX", "SECONDS_MAX", "run_watched"]
+
+CPU_S_MAX = 15
+SECONDS_MAX = 60  # for a program that waits in real time; the processor may be busy with others too
+REPORT_S = 0.25
+
+
+def run_watched(sender: Connection, path: str, script: Script) -> None:
+    """Run the program ``path``. Send pairs ``(is_last, JSON)``: its progress, and finally the answer."""
+    run = SimulatedRun(script)
+    watch = RunGuard(sender, path, run)
+    watch.start()
+    watch.finish(_run(run, path))
+
+
+def _run(run: SimulatedRun, path: str) -> str:
+    """Run to the end of the script. Return what went wrong, or an empty text."""
+    try:
+        with collect_output(run):
+            run_script(run, load_program(path))
+    except ConfigError as error:
+        return str(error)
+    except (Exception, SystemExit) as error:
+        return described(error)
+    return ""
+
+
+class RunGuard(Thread):
+    """The watchdog thread. Whoever sends the answer keeps the lock, so that nothing follows it."""
+
+    def __init__(self, sender: Connection, path: str, run: SimulatedRun) -> None:
+        super().__init__(daemon=True)
+        self._sender = sender
+        self._path = path
+        self._run = run
+        self._lock = threading.Lock()
+        self._program_thread = threading.get_ident()
+
+    def finish(self, problem: str) -> None:
+        """Send the answer."""
+        self._lock.acquire()
+        self._send(True, answer(self._run, self._path, problem))
+
+    def _send(self, is_last: bool, news: object) -> None:
+        try:
+            self._sender.send((is_last, json.dumps(news)))
+        except BrokenPipeError:  # the server was killed
+            os._exit(1)
+
+    def run(self) -> None:
+        end_s, done_ms = time.monotonic() + SECONDS_MAX, -1.0
+        while True:
+            time.sleep(REPORT_S)
+            before_ms, done_ms = done_ms, self._run.now_ms + START_MS
+            at = place_of_thread(self._program_thread) if done_ms == before_ms else ""
+            if time.process_time() > CPU_S_MAX:
+                self._end(f"{CPU_S_MAX} s of CPU time", at)
+            if time.monotonic() > end_s:
+                self._end(f"{SECONDS_MAX} s", at)
+            with self._lock:
+                self._send(False, {"done_ms": done_ms, "at": at})
+
+    def _end(self, limit: str, at: str) -> None:
+        where = f" The program blocks at {at}, without await." if at else ""
+        self.finish(f"The run was stopped because it took more than {limit}.{where}")
+        os._exit(0)

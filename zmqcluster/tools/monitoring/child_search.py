@@ -1,0 +1,47 @@
+"""Search for children of the cluster supervisors by a part of their ids, on any node that runs a replica."""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+from operator import attrgetter
+
+from zmqcluster.cluster.replica_keys import SUPERVISORS
+from zmqcluster.core import current_scheduler, message
+from zmqcluster.support.frozen import frozen
+
+__all__ = ["ChildPlace", "find_children"]
+
+CHUNK = 2_000  # children searched in one turn of the event loop: less than a millisecond
+
+
+@message(tag="inspect.child")
+@frozen
+class ChildPlace:
+    """A child of the cluster supervisor ``scope``, and the node on which it runs."""
+
+    scope: str
+    id: str
+    node: str
+    state: str
+
+
+async def find_children(text: str, count: int) -> list[ChildPlace]:
+    """Return the first ``count`` children, by scope and id, whose ids contain ``text``, ignoring case.
+
+    Shards are left out, and their workers are not children.
+    """
+    found: list[ChildPlace] = []
+    for scope, supervisor in SUPERVISORS.items(current_scheduler().node_local):
+        from zmqcluster.cluster.supervisor.protocol.shard_placement import (
+            SHARD_PREFIX,  # slow, unless a supervisor runs
+        )
+
+        child_ids = supervisor.requests.child_ids()
+        for first in range(0, len(child_ids), CHUNK):
+            matching = [each for each in child_ids[first : first + CHUNK] if text.lower() in each.lower()]
+            matching = [each for each in matching if not each.startswith(SHARD_PREFIX)]
+            found += [ChildPlace(scope, *row) for row in map(supervisor.requests.find, matching) if row is not None]
+            found = heapq.nsmallest(count, found, key=attrgetter("scope", "id"))
+            await asyncio.sleep(0)
+    return found

@@ -1,0 +1,79 @@
+"""Nodes of a cluster, as one of its members sees them: the table of ``ls NODE``."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+from zmqcluster.errors import ClusterError, NoProcessError
+from zmqcluster.runtime.current_node import node as own_node
+from zmqcluster.tools.monitoring import inspect
+from zmqcluster.tools.monitoring.hidden_node import connect_to
+from zmqcluster.tools.monitoring.node_overview import Overview
+from zmqcluster.tools.monitoring.text_table import columns, count
+
+__all__ = ["MemberRow", "list_members", "members_table", "overviews"]
+
+
+@dataclass(frozen=True, slots=True)
+class MemberRow:
+    """A member of a cluster, as one of its nodes sees it. ``peers`` and ``workers`` are None if it did not answer."""
+
+    node: str
+    state: str
+    node_type: str
+    version: int | None
+    peers: int | None
+    workers: int | None
+
+
+async def overviews(nodes: Iterable[str], known_to: str | None = None) -> dict[str, Overview]:
+    """Return the overview of each of ``nodes`` that answers. ``known_to`` is a connected node whose peers they are."""
+    names = list(nodes)
+    answers = await asyncio.gather(*(_overview_or_none(name, known_to) for name in names))
+    return {name: overview for name, overview in zip(names, answers, strict=True) if overview is not None}
+
+
+async def list_members(target: str) -> list[MemberRow]:
+    """Return ``target`` and the nodes it is connected to, except the running one, sorted by name.
+
+    Raises:
+        ConnectionFailed: ``target`` cannot be reached.
+        NoProcessError: ``target`` runs no inspector.
+    """
+    await connect_to(target)
+    try:
+        overview = await inspect.at(target).overview()
+    except NoProcessError:
+        raise NoProcessError(f"{target}: it runs no inspector, start it with zc.run") from None
+    own = own_node().name
+    peers = [peer for peer in overview.peers if peer.node != own]
+    answers = await overviews((peer.node for peer in peers), target)
+    rows = [MemberRow(target, "up", "this", None, len(peers), overview.workers)]
+    for peer in peers:
+        answer = answers.get(peer.node)
+        counts = (None, None) if answer is None else (_peers_count(answer, own), answer.workers)
+        rows.append(MemberRow(peer.node, peer.state, peer.node_type, peer.version, *counts))
+    return sorted(rows, key=lambda row: row.node)
+
+
+def _peers_count(overview: Overview, own: str | None) -> int:
+    return sum(peer.node != own for peer in overview.peers)
+
+
+async def _overview_or_none(node: str, known_to: str | None) -> Overview | None:
+    try:
+        await connect_to(node, known_to=known_to)
+        return await inspect.at(node).overview()
+    except ClusterError:
+        return None
+
+
+def members_table(members: Sequence[MemberRow]) -> list[str]:
+    """Return a header and a line for each member."""
+    rows = [
+        (each.node, each.state, each.node_type, count(each.version), count(each.peers), count(each.workers))
+        for each in members
+    ]
+    return columns(("NODE", "STATE", "TYPE", "VERSION", "PEERS", "WORKERS"), rows)

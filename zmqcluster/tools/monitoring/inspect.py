@@ -1,0 +1,534 @@
+"""Inspection of a node: its processes, supervision trees, registries and connections, as plain data.
+
+    zc.inspect.processes(order="queued", count=10)           # this node: a plain function, sends no message
+    await zc.inspect.at("orders@10.0.0.7").tree()            # another node: a call to its inspector
+
+Each node with a name that ``zc.run`` starts runs an inspector, the server ``zmqcluster.inspector``. A result is a
+snapshot. No inspected process is called or suspended, so a server that hangs can be inspected too. All results can be
+sent, and printed as JSON after ``dataclasses.asdict``. Source: observer_backend, LiveDashboard.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+import math
+import os
+from collections.abc import Iterator
+from operator import attrgetter
+from typing import Any, Literal, get_args
+
+from zmqcluster.cluster.replica_keys import GROUPS, PRESENCES, REGISTRIES
+from zmqcluster.core import (
+    CALL_DURATIONS_S,
+    CALL_OUTCOMES,
+    STATE_WRITER,
+    Call,
+    Down,
+    NoReply,
+    Scheduler,
+    current_scheduler,
+    message,
+)
+from zmqcluster.errors import ConfigError, Refusal
+from zmqcluster.exits import is_expected
+from zmqcluster.ids import Pid
+from zmqcluster.network.transport.addresses import tcp_address
+from zmqcluster.otp.gen_server import call, reply
+from zmqcluster.otp.registry_table import TABLES
+from zmqcluster.otp.server.system_server import SystemServer
+from zmqcluster.runtime.broadcasts.addressing import ADDRESSING
+from zmqcluster.runtime.current_node import node as own_node
+from zmqcluster.runtime.overload import lost_broadcasts, overload_counts
+from zmqcluster.runtime.process import monitor, receive, spawn, trap_exits
+from zmqcluster.support.frozen import frozen
+from zmqcluster.support.shown_text import encodable
+from zmqcluster.tools.monitoring.child_search import ChildPlace, find_children
+from zmqcluster.tools.monitoring.connection_diagnosis import Diagnosis, diagnose
+from zmqcluster.tools.monitoring.node_overview import Overview, PeerOverview, children_counts, overview
+from zmqcluster.tools.monitoring.recent_events import RECENT_EVENTS, Event, RecentEvents
+from zmqcluster.tools.monitoring.supervision_tree import Branch, label_text, tree, tree_with_pauses
+from zmqcluster.tools.monitoring.voters_diagnosis import voter_problems
+from zmqcluster.tools.monitoring.worker_counts import listed_pids
+
+__all__ = [
+    "Branch",
+    "CallInfo",
+    "ChildPlace",
+    "Diagnosis",
+    "Event",
+    "Inspector",
+    "NodeInfo",
+    "NodeReport",
+    "Order",
+    "OverloadInfo",
+    "Overview",
+    "Peer",
+    "PeerOverview",
+    "ProcessInfo",
+    "RegistryInfo",
+    "ask_about_workers",
+    "ask_for_arguments",
+    "at",
+    "calls",
+    "diagnose_at",
+    "diagnose_here",
+    "find_children",
+    "node",
+    "overload",
+    "overload_at",
+    "overview",
+    "process",
+    "processes",
+    "registries",
+    "report",
+    "serve",
+    "tree",
+]
+
+NAME = "zmqcluster.inspector"
+LIMITS_S = (*CALL_DURATIONS_S, math.inf)
+QUEUES_REPORTED, METHODS_REPORTED, EVENTS_REPORTED = 5, 50, 100
+CHUNK = 500  # processes that the inspector reads in one turn of the event loop: a millisecond or two
+
+Order = Literal["pid", "queued", "memory_bytes"]
+
+
+@message(tag="inspect.process")
+@frozen
+class ProcessInfo:
+    """A process. ``label`` is the one of ``set_label``, else the name of its server class or function. A child of a
+    cluster supervisor has its id there too.
+
+    ``status`` is running, ready, waiting, suspended or hibernated. ``current`` is the function and line where its
+    coroutine waits, None for a server between two messages. ``memory_bytes`` is an estimate that includes its queued
+    messages, but not its state.
+    """
+
+    pid: Pid
+    names: tuple[str, ...]
+    label: str
+    status: str
+    queued: int
+    bound: int | None
+    memory_bytes: int
+    links: tuple[Pid, ...]
+    monitors: tuple[Any, ...]
+    watchers: tuple[Pid, ...]
+    trap_exits: bool
+    parent: Pid | None
+    current: str | None
+
+
+@message(tag="inspect.peer")
+@frozen
+class Peer:
+    """A connected node. ``buffered_bytes`` wait to be sent, ``unacked_count`` envelopes are not acknowledged yet."""
+
+    node: str
+    sent_bytes: int
+    received_bytes: int
+    buffered_bytes: int
+    unacked_count: int
+
+
+@message(tag="inspect.registry")
+@frozen
+class RegistryInfo:
+    """A registry. ``kind`` is unique or duplicate, or cluster, groups or presence, whose ``count`` is of all nodes.
+
+    The scope of an open Bus has the kind bus, and counts its subscriptions on this node.
+    """
+
+    name: str
+    kind: str
+    count: int
+
+
+@message(tag="inspect.node")
+@frozen
+class NodeInfo:
+    """A node as a whole. ``counters`` count protocol errors; see ``Node.counters``.
+
+    ``dropped_messages`` includes the broadcasts that its subscribers have lost, and those dropped for slow peers.
+    """
+
+    name: str
+    incarnation: int
+    os_pid: int
+    processes: int
+    names: tuple[str, ...]
+    peers: tuple[Peer, ...]
+    registries: tuple[RegistryInfo, ...]
+    dropped_messages: int
+    counters: dict[str, int]
+
+
+@message(tag="inspect.calls")
+@frozen
+class CallInfo:
+    """The calls of one method, as ``module:Class.method``, that processes of a node have made.
+
+    ``outcomes`` counts them by ``ok error timeout exited noproc noconnection cancelled``; ``timeout`` includes
+    Overloaded. The first call in each turn of the event loop is timed: ``durations`` is their histogram, by upper bound
+    in seconds.
+    """
+
+    method: str
+    outcomes: dict[str, int]
+    durations: dict[float, int]
+
+
+@message(tag="inspect.overload")
+@frozen
+class OverloadInfo:
+    """How many calls or messages were refused, expired, dropped or paused since the node started."""
+
+    reason: str
+    subject: str
+    count: int
+
+
+@message(tag="inspect.report")
+@frozen
+class NodeReport:
+    """All that a dashboard shows of a node.
+
+    Attributes:
+        children: how many children of each cluster supervisor run here, by scope.
+        queues: the processes with the longest message queues.
+        calls: the methods with the most calls.
+        events: the last of those that the reader has not seen, the oldest first.
+    """
+
+    overview: Overview
+    children: dict[str, int]
+    queues: tuple[ProcessInfo, ...]
+    calls: tuple[CallInfo, ...]
+    events: tuple[Event, ...]
+
+
+def node() -> NodeInfo:
+    """Return the running node."""
+    scheduler = current_scheduler()
+    return NodeInfo(
+        scheduler.node,
+        scheduler.incarnation,
+        os.getpid(),
+        scheduler.process_count,
+        tuple(map(encodable, scheduler.registered())),
+        tuple(_peers(scheduler)),
+        tuple(registries()),
+        scheduler.dropped_messages + lost_broadcasts(scheduler),
+        dict(own_node().counters),
+    )
+
+
+def _peers(scheduler: Scheduler) -> Iterator[Peer]:
+    for name in own_node().nodes():
+        connection = scheduler.connection_to(name)
+        if connection is not None:
+            yield Peer(
+                name,
+                connection.sent_bytes,
+                connection.received_bytes,
+                connection.buffered_bytes,
+                connection.unacked_count,
+            )
+
+
+def registries() -> list[RegistryInfo]:
+    """Return the registries that run on this node, sorted by name."""
+    node_local = current_scheduler().node_local
+    found = [
+        *(
+            RegistryInfo(encodable(table.name), "unique" if table.unique else "duplicate", table.entries_count())
+            for _, table in TABLES.items(node_local)
+        ),
+        *(RegistryInfo(scope, "cluster", names.count()) for scope, names in REGISTRIES.items(node_local)),
+        *(RegistryInfo(scope, "groups", len(groups.view)) for scope, groups in GROUPS.items(node_local)),
+        *(RegistryInfo(scope, "presence", len(presences.view)) for scope, presences in PRESENCES.items(node_local)),
+    ]
+    if ADDRESSING in node_local:
+        for scope, bus in node_local[ADDRESSING].addressees.items():
+            found.append(RegistryInfo(scope, "bus", bus.subscriptions_count))
+    return sorted(found, key=attrgetter("name"))
+
+
+def calls() -> list[CallInfo]:
+    """Return the methods that processes of this node have called, those with the most calls first."""
+    found = [
+        CallInfo(method, dict(zip(CALL_OUTCOMES, outcomes, strict=True)), dict(zip(LIMITS_S, durations, strict=True)))
+        for method, outcomes, durations, _ in current_scheduler().call_counts()
+    ]
+    return sorted(found, key=lambda info: -sum(info.outcomes.values()))
+
+
+def overload() -> list[OverloadInfo]:
+    """Return what this node has refused, dropped or paused, the largest count first."""
+    found = [OverloadInfo(*each) for each in overload_counts(current_scheduler())]
+    return sorted(found, key=lambda info: -info.count)
+
+
+def report(since: int = 0) -> NodeReport:
+    """Return the report of this node, with the events after the one with the number ``since``."""
+    scheduler = current_scheduler()
+    events = scheduler.node_local.get(RECENT_EVENTS)
+    return NodeReport(
+        overview(),
+        children_counts(),
+        tuple(each for each in processes("queued", QUEUES_REPORTED) if each.queued),
+        tuple(calls()[:METHODS_REPORTED]),
+        () if events is None else tuple(events.since(since)[-EVENTS_REPORTED:]),
+    )
+
+
+# --- processes
+
+
+def process(pid: Pid) -> ProcessInfo | None:
+    """Return a process of this node; None if it has ended."""
+    scheduler = current_scheduler()
+    info = scheduler.describe(pid)
+    if info is None:
+        return None
+    supervisor: Any = None if info["parent"] is None else scheduler.server_of(info["parent"])
+    child_id = supervisor.child_id_of(pid) if hasattr(supervisor, "child_id_of") else None
+    label = label_text(info["label"])
+    return ProcessInfo(
+        pid,
+        tuple(map(encodable, info["names"])),
+        encodable(f"{label} {child_id}") if child_id else label,
+        info["status"],
+        info["queued"],
+        info["bound"],
+        info["memory"] + scheduler.mailbox_bytes(pid),
+        tuple(info["links"]),
+        tuple(info["monitors"]),
+        tuple(info["watchers"]),
+        info["trap_exits"],
+        info["parent"],
+        info["current"],
+    )
+
+
+def processes(order: Order = "pid", count: int | None = None) -> list[ProcessInfo]:
+    """Return the processes of this node. Workers in shards are listed only by ``queued`` with a ``count``.
+
+    Args:
+        order: ``pid``, oldest slot first; ``queued`` or ``memory_bytes``, the largest first.
+        count: maximum length of the result.
+    Raises:
+        ConfigError: ``order`` is unknown.
+    Cost: some microseconds for each process of the node; of the result alone for ``queued`` with a ``count``.
+    """
+    if order not in get_args(Order):
+        raise _unknown(order)
+    scheduler = current_scheduler()
+    if order == "queued" and count is not None:
+        return list(filter(None, (process(pid) for _, pid in scheduler.longest_queues(count))))
+    found = (process(pid) for pid in listed_pids(scheduler))
+    return _ordered(list(filter(None, found)), order, count)
+
+
+def _unknown(order: str) -> ConfigError:
+    return ConfigError(f"processes are ordered by one of {get_args(Order)}, not {order!r}")
+
+
+def _ordered(found: list[ProcessInfo], order: Order, count: int | None) -> list[ProcessInfo]:
+    if order == "pid":
+        return found[:count]
+    return heapq.nlargest(len(found) if count is None else count, found, key=attrgetter(order))
+
+
+# --- other nodes
+
+
+class Inspector(SystemServer):
+    """Server that calls the functions of this module for other nodes, and keeps the recent events of its own."""
+
+    def init(self) -> None:
+        trap_exits(True)  # so that ``terminate`` runs
+        scheduler = current_scheduler()
+        events = RecentEvents(scheduler.node, shows_values=own_node().inspect_values)
+        self._events: RecentEvents = scheduler.node_local.setdefault(RECENT_EVENTS, events)
+        self._events.attach()
+
+    def terminate(self, reason: Any) -> None:
+        if is_expected(reason):  # after a crash, the next inspector takes them over
+            self._events.detach()
+
+    @call
+    def report(self, since: int = 0) -> NodeReport:
+        """See ``report``."""
+        return report(since)
+
+    @call
+    def node(self) -> NodeInfo:
+        """See ``node``."""
+        return node()
+
+    @call
+    def calls(self) -> list[CallInfo]:
+        """See ``calls``."""
+        return calls()
+
+    @call
+    def overload(self) -> list[OverloadInfo]:
+        """See ``overload``."""
+        return overload()
+
+    @call
+    async def processes(self, order: Order = "pid", count: int | None = None) -> list[ProcessInfo]:
+        """See ``processes``. Other processes run after each ``CHUNK`` of processes."""
+        if order not in get_args(Order):
+            raise Refusal(_unknown(order))
+        if order == "queued" and count is not None:
+            return processes(order, count)
+        found: list[ProcessInfo] = []
+        pids = listed_pids(current_scheduler())[: count if order == "pid" else None]
+        for first in range(0, len(pids), CHUNK):
+            found += filter(None, map(process, pids[first : first + CHUNK]))
+            if count is not None:
+                found = _ordered(found, order, count)
+            await asyncio.sleep(0)
+        return _ordered(found, order, count)
+
+    @call
+    def process(self, pid: Pid) -> ProcessInfo | None:
+        """See ``process``."""
+        return process(pid)
+
+    @call
+    async def find_children(self, text: str, count: int) -> list[ChildPlace]:
+        """See ``find_children``."""
+        return await find_children(text, count)
+
+    @call
+    async def tree(self, children_max: int | None = None) -> list[Branch]:
+        """See ``tree``. Other processes run meanwhile."""
+        return await tree_with_pauses(children_max)
+
+    @call
+    def registries(self) -> list[RegistryInfo]:
+        """See ``registries``."""
+        return registries()
+
+    @call
+    def overview(self) -> Overview:
+        """See ``overview``."""
+        return overview()
+
+    @call
+    def port_of(self, peer: str) -> int | None:
+        """Return the TCP port at which a connected node listens. A client has none."""
+        links = own_node().links
+        record = links.peers.get(peer) if links and peer in links.up else None
+        endpoints = record.session.offer.node.endpoints if record and record.session.offer else ()
+        return next((port for _, port in filter(None, map(tcp_address, endpoints))), None)
+
+    @call
+    def voter_problems(self) -> list[str]:
+        """See ``voters_diagnosis``."""
+        return voter_problems()
+
+    def handle_call(self, request: Any, caller: Call) -> Any:
+        """See ``diagnose_at`` and the functions ``ask_*``. They may take seconds, so each has a process of its own."""
+        match request:
+            case ("diagnose", str(target)):
+                spawn(_reply_with_diagnosis, target, caller)
+                return NoReply()
+            case ("workers", tuple(about)):
+                spawn(_reply_about_workers, about, caller)
+                return NoReply()
+            case ("arguments", tuple(about)):
+                spawn(_reply_with_arguments, about, caller)
+                return NoReply()
+            case ("traffic",):  # from a tool of 0.6 that was not connected when it asked
+                from zmqcluster.tools.monitoring.traffic.node_counts import node_traffic  # slow to import
+
+                return node_traffic(own_node())
+            case ("detailed traffic",):
+                from zmqcluster.tools.monitoring.traffic.node_details import detailed_traffic
+
+                return detailed_traffic(own_node())
+        return super().handle_call(request, caller)
+
+
+async def _reply_with_diagnosis(target: str, caller: Call) -> None:
+    reply(caller, await diagnose_here(target))
+
+
+async def _reply_about_workers(request: tuple[Any, ...], caller: Call) -> None:
+    if request == ("store",) and STATE_WRITER not in current_scheduler().node_local and not children_counts():
+        fields: dict[str, Any] = {"kinds": [], "store": None}  # each poll asks this, also of programs without workers
+    else:
+        from zmqcluster.tools.monitoring.worker_requests import answer  # slow to import, unless the program has workers
+
+        fields = await answer(request)
+    if request == ("store",):
+        fields["surveys_any"] = hasattr(own_node().store, "letters")  # it can count the work of any kind
+    reply(caller, fields)
+
+
+async def _reply_with_arguments(request: tuple[Any, ...], caller: Call) -> None:
+    from zmqcluster.tools.monitoring.typed_arguments import encoded_arguments  # slow to import
+
+    reply(caller, encoded_arguments(*request))
+
+
+async def serve() -> None:
+    """Start the inspector: a service for ``Node(services=[...])``."""
+    await Inspector.start(name=NAME)
+    spawn(_restart_inspector)
+
+
+async def _restart_inspector() -> None:
+    """Restart the inspector after each crash, so that one bad request does not hide the node from all readers."""
+    while True:
+        monitor(NAME)
+        down = await receive(Down)
+        if is_expected(down.reason):
+            return
+        await Inspector.start(name=NAME)
+
+
+async def diagnose_here(target: str) -> Diagnosis:
+    """Connect this node to ``target``, and return why that fails."""
+    return await diagnose(target, _clock_ms, _voter_problems)
+
+
+async def diagnose_at(name: str, target: str, timeout_s: float) -> Diagnosis:
+    """Let the node ``name`` connect to ``target``, and return why that fails."""
+    found: Diagnosis = await call((NAME, name), ("diagnose", target), timeout_s=timeout_s)
+    return found
+
+
+async def ask_about_workers(name: str, request: tuple[Any, ...], timeout_s: float) -> dict[str, Any]:
+    """Return the answer of the node ``name`` to a request of tools/monitoring/worker_requests.py."""
+    found: dict[str, Any] = await call((NAME, name), ("workers", request), timeout_s=timeout_s)
+    return found
+
+
+async def ask_for_arguments(name: str, request: tuple[Any, ...], timeout_s: float) -> dict[str, Any]:
+    """Return the answer of ``encoded_arguments`` of tools/monitoring/typed_arguments.py on the node ``name``."""
+    found: dict[str, Any] = await call((NAME, name), ("arguments", request), timeout_s=timeout_s)
+    return found
+
+
+async def overload_at(name: str) -> list[OverloadInfo]:
+    """Return the ``overload`` of the node ``name``."""
+    return await at(name).overload()
+
+
+async def _voter_problems(name: str) -> list[str]:
+    return await at(name).voter_problems()
+
+
+async def _clock_ms(name: str) -> int:
+    return (await at(name).overview()).clock_ms
+
+
+def at(name: str) -> Inspector:
+    """Return a handle to the inspector of the node ``name``, which may be this one."""
+    return Inspector.at((NAME, name))

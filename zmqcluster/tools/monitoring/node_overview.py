@@ -1,0 +1,71 @@
+"""Overview of a node and its peers: the answer to ``python -m zmqcluster ls``."""
+
+from __future__ import annotations
+
+import time
+
+from zmqcluster.cluster.replica_keys import SUPERVISORS
+from zmqcluster.core import current_scheduler, message
+from zmqcluster.runtime.current_node import node as own_node
+from zmqcluster.support.frozen import frozen
+from zmqcluster.tools.monitoring.worker_counts import directories
+
+__all__ = ["Overview", "PeerOverview", "children_counts", "overview"]
+
+
+@message(tag="inspect.peer_overview")
+@frozen
+class PeerOverview:
+    """A connected node. ``state`` is up, stalled or suspect; ``version`` is the protocol version of the session."""
+
+    node: str
+    node_type: str
+    state: str
+    version: int
+
+
+@message(tag="inspect.overview")
+@frozen
+class Overview:
+    """A node. ``clock_ms`` is its Unix time.
+
+    ``workers`` are the children of cluster supervisors that run on it. A shard counts as its awake workers.
+    """
+
+    node: str
+    incarnation: int
+    clock_ms: int
+    processes: int
+    workers: int
+    peers: tuple[PeerOverview, ...]
+
+
+def overview() -> Overview:
+    """Return the overview of the running node."""
+    scheduler = current_scheduler()
+    instead_of_shards = sum(each.workers_count - each.shards_count for each in directories(scheduler))
+    return Overview(
+        scheduler.node,
+        scheduler.incarnation,
+        time.time_ns() // 1_000_000,
+        scheduler.process_count,
+        sum(children_counts().values()) + instead_of_shards,
+        tuple(map(_peer, own_node().nodes("connected"))),
+    )
+
+
+def _peer(name: str) -> PeerOverview:
+    node = own_node()
+    terms = node.terms(name)
+    node_type = "hidden" if name in node.nodes("hidden") else "visible"
+    return PeerOverview(name, node_type, node.state(name), terms.version if terms else 0)
+
+
+def children_counts() -> dict[str, int]:
+    """Return how many children of each cluster supervisor run on this node, by scope."""
+    node_local = current_scheduler().node_local
+    if not SUPERVISORS.items(node_local):
+        return {}
+    from zmqcluster.cluster.supervisor.child_processes import PROCESSES  # slow to import, unless the program uses it
+
+    return {scope: len(processes) for scope, processes in PROCESSES.items(node_local)}

@@ -1,0 +1,31 @@
+"""Endpoints of a node that listens at a free port: from another host, only its peers know that port.
+
+A member of a cluster is told the endpoints of all others. A hidden node is not, so it asks. It does not
+use the answer for a client to which a node offers a tunnel.
+"""
+
+from __future__ import annotations
+
+from zmqcluster.errors import ClusterError
+from zmqcluster.ids import NodeName
+from zmqcluster.network.transport.addresses import resolve, tcp_endpoint
+from zmqcluster.network.transport.run_directory import local_endpoint
+from zmqcluster.runtime.current_node import node as own_node
+from zmqcluster.support.constants import DEFAULT_PORT
+from zmqcluster.tools.monitoring import inspect
+
+__all__ = ["endpoints_of"]
+
+
+async def endpoints_of(peer: str, known_to: str | None, timeout_s: float) -> tuple[str, ...]:
+    """Return where to dial ``peer``, as the connected node ``known_to`` says. Empty: where its name says."""
+    if known_to is None:
+        return ()
+    try:
+        name, run_dirs = NodeName.parse(peer), own_node().run_directories()
+        if name.port or not run_dirs or local_endpoint(name, run_dirs, NodeName.parse(own_node().name or peer).host):
+            return ()
+        port = await inspect.at(known_to).port_of.within(timeout_s)(peer)
+        return () if port is None or port == DEFAULT_PORT else (tcp_endpoint(await resolve(name.host), port),)
+    except ClusterError:  # the attempt with the name reports what is wrong
+        return ()

@@ -1,0 +1,71 @@
+"""``Finding``, and the phrases that all checks share."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Literal
+
+from zmqcluster.tools.monitoring.text_table import listed
+from zmqcluster.tools.monitoring.traffic.rows import SubscriptionRow, Summary
+
+__all__ = ["FINDINGS_MAX", "NAMES_MAX", "RECENT_S", "Finding", "Kind", "caveat", "names_of", "topics_of"]
+
+FINDINGS_MAX = 20  # of each check
+NAMES_MAX = 4
+RECENT_S = 300.0  # an older event is only a note
+
+Kind = Literal[
+    "not_answering",
+    "full_link",
+    "wrong_type",
+    "hung_service",
+    "hung_handler",
+    "long_call",
+    "timeouts",
+    "unread_subscriptions",
+    "slow_subscriber",
+    "gaps",
+    "silent_publisher",
+    "dead_publisher",
+    "not_connected",
+    "no_server",
+    "failing_service",
+    "failing_handler",
+    "mistyped_scope",
+    "mistyped_topic",
+    "late_subscriber",
+    "no_publisher",
+    "no_subscriber",
+]
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """``name`` is a topic, a pattern or a service, and ``nodes`` are where to look. ``text`` contains users' text."""
+
+    kind: Kind
+    is_problem: bool
+    scope: str | None
+    name: str | None
+    nodes: tuple[str, ...]
+    text: str
+
+
+def names_of(summary: Summary, nodes: Iterable[str]) -> str:
+    return listed([summary.programs[node] for node in nodes], NAMES_MAX)
+
+
+def topics_of(subscriptions: Iterable[SubscriptionRow]) -> str:
+    wanted = dict.fromkeys(repr(each.topic) for row in subscriptions for each in row.filters)
+    return listed(list(wanted), NAMES_MAX)
+
+
+def caveat(summary: Summary, scope: str) -> str:
+    if _is_complete(summary, scope):
+        return ""
+    return ", as far as is known"
+
+
+def _is_complete(summary: Summary, scope: str) -> bool:
+    return not summary.silent and scope not in summary.partial_scopes

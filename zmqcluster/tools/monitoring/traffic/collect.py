@@ -1,0 +1,94 @@
+"""Asks the nodes and clients of a cluster for their traffic. It only calls their inspectors."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+
+from zmqcluster.errors import CallTimeout, ClusterError, ConnectionFailed, NoConnectionError, NoProcessError
+from zmqcluster.network.node_identity import is_client_name
+from zmqcluster.otp.gen_server import call
+from zmqcluster.runtime.current_node import node as own_node
+from zmqcluster.tools.monitoring import inspect
+from zmqcluster.tools.monitoring.hidden_node import connect_to
+from zmqcluster.tools.monitoring.traffic.blocked_loop import explain_silence
+from zmqcluster.tools.monitoring.traffic.details import Details
+from zmqcluster.tools.monitoring.traffic.report import HAS_LEFT, NO_INSPECTOR, NodeTraffic
+from zmqcluster.tools.monitoring.traffic.rows import Summary
+from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
+from zmqcluster.tools.monitoring.traffic.summary import summarize
+
+__all__ = ["INTERVAL_S", "TIMEOUT_S", "collect", "measure", "traffic_at"]
+
+INTERVAL_S = 1.0
+TIMEOUT_S = 3.0
+
+
+async def traffic_at(name: str, timeout_s: float = TIMEOUT_S) -> tuple[NodeTraffic, Details]:
+    """Return the report of one node, and its details. Raises as a call."""
+    report, scopes = await call((inspect.NAME, name), ("detailed traffic",), timeout_s=timeout_s)
+    return report, {each.scope: each for each in scopes}
+
+
+async def collect(seeds: Iterable[str], timeout_s: float = TIMEOUT_S) -> Snapshot:
+    """Return the reports of ``seeds``, of their visible peers, and so on."""
+    snapshot = Snapshot({}, {})
+    asked: set[str] = set()
+
+    def follow(names: Iterable[str], known_to: str | None) -> None:
+        for name in sorted(set(names) - asked):
+            asked.add(name)
+            tasks.create_task(ask(name, known_to))
+
+    async def ask(name: str, known_to: str | None) -> None:
+        follow(await _add_report(snapshot, name, known_to, timeout_s), name)
+
+    try:
+        async with asyncio.TaskGroup() as tasks:
+            follow(seeds, None)
+    except BaseExceptionGroup as errors:  # Python 3.11 also puts an exit signal into the group, such as of Ctrl-C
+        raise errors.exceptions[0] from None
+    return snapshot
+
+
+async def measure(seeds: Iterable[str], interval_s: float = INTERVAL_S, timeout_s: float = TIMEOUT_S) -> Summary:
+    """Return the summary of two snapshots that are ``interval_s`` apart."""
+    names = list(seeds)
+    before = await collect(names, timeout_s)
+    if not any(report.scopes for report in before.reports.values()):  # there are no rates to wait for
+        return summarize(None, before)
+    await asyncio.sleep(interval_s)
+    after = await collect(names, timeout_s)
+    for name in after.silent.keys() & before.reports.keys():
+        if name not in own_node().nodes("connected"):
+            after.silent[name] = HAS_LEFT
+    return summarize(before, after)
+
+
+async def _add_report(snapshot: Snapshot, name: str, known_to: str | None, timeout_s: float) -> list[str]:
+    """Add the report of a node, or the reason why it gives none. Return its peers."""
+    try:
+        if name != own_node().name and name not in own_node().nodes("connected"):
+            await connect_to(name, timeout_s, known_to=known_to)
+        snapshot.reports[name], snapshot.details[name] = await traffic_at(name, timeout_s)
+        return [link.node for link in snapshot.reports[name].links]
+    except NoProcessError:
+        snapshot.silent[name] = NO_INSPECTOR
+    except CallTimeout:
+        snapshot.silent[name] = _local_reason(name) or f"it is blocked or stopped: no answer within {timeout_s:g} s"
+    except NoConnectionError:
+        snapshot.silent[name] = HAS_LEFT
+    except ConnectionFailed as error:
+        snapshot.silent[name] = str(error)
+        problem = own_node().last_problem(name)
+        if problem is None:  # only the time is over
+            snapshot.silent[name] = _local_reason(name) or str(error)
+        elif is_client_name(name) and problem == "nobody listens there":
+            snapshot.silent[name] = HAS_LEFT
+    except ClusterError as error:
+        snapshot.silent[name] = str(error)
+    return []
+
+
+def _local_reason(name: str) -> str | None:
+    return explain_silence(name) if own_node().run_directories() else None

@@ -1,0 +1,46 @@
+"""The likely mistakes in the traffic of a cluster, as sentences. No I/O and no clock.
+
+Rule: a finding is a *problem* only if a healthy program is unlikely to cause it. A subscription to a rare topic also
+matches nothing, so that is only a note, unless a similar name suggests a typing error.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from zmqcluster.tools.monitoring.traffic.checks import functions, links, names, publishers, subscribers
+from zmqcluster.tools.monitoring.traffic.checks.finding import FINDINGS_MAX, Finding
+from zmqcluster.tools.monitoring.traffic.rows import Summary
+
+__all__ = ["Finding", "findings"]
+
+CHECKS = (
+    functions.hung_functions,
+    links.full_links,
+    subscribers.wrong_types,
+    subscribers.unread_subscriptions,
+    subscribers.slow_subscribers,
+    publishers.dead_publishers,
+    publishers.silent_publishers,
+    subscribers.gaps,
+    links.unconnected,
+    functions.unserved,
+    functions.timeouts,
+    functions.failing_services,
+    functions.failing_handlers,
+    names.unmatched_subscriptions,
+    subscribers.late_subscribers,
+    names.unheard_topics,
+)
+
+
+def findings(summary: Summary) -> list[Finding]:
+    """Return what is wrong or unusual, the problems first."""
+    found = list(links.silent_nodes(summary))
+    for check in CHECKS:
+        found += _problems_first(check(summary))[:FINDINGS_MAX]
+    return _problems_first(found)
+
+
+def _problems_first(found: Iterable[Finding]) -> list[Finding]:
+    return sorted(found, key=lambda each: not each.is_problem)

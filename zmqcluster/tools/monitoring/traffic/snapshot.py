@@ -1,0 +1,19 @@
+"""``Snapshot``: what the nodes of a cluster have reported at one moment."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from zmqcluster.tools.monitoring.traffic.details import Details
+from zmqcluster.tools.monitoring.traffic.report import NodeTraffic
+
+__all__ = ["Snapshot"]
+
+
+@dataclass(frozen=True, slots=True)
+class Snapshot:
+    """All by node. ``silent`` says why each other node has not answered."""
+
+    reports: dict[str, NodeTraffic]
+    silent: dict[str, str]
+    details: dict[str, Details] = field(default_factory=dict)

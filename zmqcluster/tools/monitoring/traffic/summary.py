@@ -1,0 +1,305 @@
+"""Turns two snapshots into the rows of rows.py. No I/O and no clock.
+
+A link is counted where its messages arrive, because a queue or ``latest=True`` gets only a part of a topic.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+
+from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
+from zmqcluster.tools.monitoring.traffic.details import Details, ScopeDetails, SubscriptionDetails
+from zmqcluster.tools.monitoring.traffic.durations import Durations
+from zmqcluster.tools.monitoring.traffic.program_names import label_of, program_names
+from zmqcluster.tools.monitoring.traffic.report import Count, NodeTraffic, ScopeTraffic
+from zmqcluster.tools.monitoring.traffic.rows import (
+    FilterRow,
+    Flow,
+    HangRow,
+    LinkRow,
+    ServiceRow,
+    SubscriptionRow,
+    Summary,
+    TopicRow,
+)
+from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
+
+__all__ = ["summarize"]
+
+
+def summarize(before: Snapshot | None, after: Snapshot) -> Summary:
+    """Return the traffic between two snapshots. Where ``before`` lacks a count, its rate is the mean of its life."""
+    rows = Rows(after)
+    for node, report in sorted(after.reports.items()):
+        earlier = NodeTraffic(node, report.incarnation, report.clock_s, (), ())
+        earlier_details: Details = {}
+        if before is not None and node in before.reports and before.reports[node].incarnation == report.incarnation:
+            earlier = before.reports[node]
+            earlier_details = before.details.get(node, {})
+        rows.add_node(earlier, report, earlier_details)
+    return rows.summary()
+
+
+@dataclass(frozen=True, slots=True)
+class Interval:
+    """One scope of one node, in both snapshots."""
+
+    node: str
+    before: ScopeTraffic
+    now: ScopeTraffic
+    length_s: float
+    details_before: ScopeDetails
+    details: ScopeDetails
+
+    def flows(self, before: Iterable[Count], now: Iterable[Count]) -> Iterator[tuple[Count, Flow]]:
+        earlier = {(each.name, each.node): each for each in before}
+        for each in now:
+            flow = Flow(self.now.scope, each.name, each.count, each.size_bytes)
+            old = earlier.get((each.name, each.node))
+            if old is not None and old.count <= each.count and 0 < self.length_s <= each.age_s:
+                flow.per_s = (each.count - old.count) / self.length_s
+                flow.bytes_per_s = max(0, each.size_bytes - old.size_bytes) / self.length_s
+            elif each.idle_s <= (self.length_s or 1.0):
+                life_s = max(each.age_s, self.length_s or 1.0)
+                flow.per_s = each.count / life_s
+                flow.bytes_per_s = each.size_bytes / life_s
+            yield each, flow
+
+
+class Rows:
+    """Builds a summary, node by node."""
+
+    def __init__(self, snapshot: Snapshot) -> None:
+        self._snapshot = snapshot
+        self._running = {*snapshot.reports, *snapshot.silent}
+        self._running.update(link.node for report in snapshot.reports.values() for link in report.links)
+        self._scopes: dict[str, list[str]] = {}
+        self._partial_scopes: set[str] = set()
+        self._peers: dict[str, list[str]] = {}
+        self._ages_s: dict[str, float] = {}  # of the oldest count of each node
+        self._topics: dict[tuple[str, str], TopicRow] = {}
+        self._services: dict[tuple[str, str], ServiceRow] = {}
+        self._links: dict[tuple[str, str], LinkRow] = {}
+        self._subscriptions: list[SubscriptionRow] = []
+        self._durations: dict[tuple[str, str], Durations] = defaultdict(Durations)  # by scope and service
+        self._hangs: list[HangRow] = []
+        self._published: dict[tuple[str, str, str], Flow] = {}  # by publisher, scope and topic
+        self._received: dict[tuple[str, str, str], tuple[Count, Flow]] = {}  # the same, at the node that got the most
+
+    def add_node(self, before: NodeTraffic, now: NodeTraffic, details_before: Details) -> None:
+        details_now = self._snapshot.details.get(now.node, {})
+        earlier = {each.scope: each for each in before.scopes}
+        for scope in now.scopes:
+            old = earlier.get(scope.scope, ScopeTraffic(scope.scope))
+            details = [each.get(scope.scope, ScopeDetails(scope.scope)) for each in (details_before, details_now)]
+            interval = Interval(now.node, old, scope, now.clock_s - before.clock_s, *details)
+            self._scopes.setdefault(scope.scope, []).append(now.node)
+            if scope.is_partial:
+                self._partial_scopes.add(scope.scope)
+            for count in (*scope.published, *scope.received, *scope.requested):
+                self._ages_s[now.node] = max(count.age_s, self._ages_s.get(now.node, 0.0))
+            self._add_topics(interval)
+            self._add_subscriptions(interval)
+            self._add_services(interval)
+            self._add_service_details(interval)
+            self._hangs += [HangRow(scope.scope, now.node, each) for each in interval.details.hangs]
+        self._peers[now.node] = sorted({link.node for link in (*before.links, *now.links)})
+        self._add_backlogs(before, now)
+
+    def _add_topics(self, interval: Interval) -> None:
+        silences = {each.name: each for each in interval.details.silences}
+        for count, flow in interval.flows(interval.before.published, interval.now.published):
+            self._published[interval.node, flow.scope, flow.name] = flow
+            topic = self._add_publisher(count, flow)
+            topic.is_retained |= flow.name in interval.now.retained
+            if flow.name in silences:
+                topic.silences[interval.node] = silences[flow.name]
+        for count, flow in interval.flows(interval.before.received, interval.now.received):
+            self._add_to_link(count.node, interval.node, flow)
+            topic = self._topics.setdefault((flow.scope, flow.name), TopicRow(flow.scope, flow.name))
+            _add_rate(topic.received_per_s, interval.node, flow)
+            key = (count.node, flow.scope, flow.name)
+            if key not in self._received or self._received[key][0].count < count.count:
+                self._received[key] = (count, flow)
+
+    def _add_publisher(self, count: Count, flow: Flow) -> TopicRow:
+        topic = self._topics.setdefault((flow.scope, flow.name), TopicRow(flow.scope, flow.name))
+        _add_flow(topic, flow)
+        _add_rate(topic.sent_per_s, count.node, flow)
+        topic.idle_s = min(topic.idle_s, count.idle_s)
+        if count.node in self._running:
+            topic.publishers.append(count.node)
+        else:
+            topic.gone.append(count.node)
+            topic.gone_span_s = max(topic.gone_span_s, count.age_s - count.idle_s)
+        return topic
+
+    def _successor(self, topic: TopicRow) -> str | None:
+        label = label_of(topic.gone[0])
+        for node in self._scopes[topic.scope]:
+            if label is not None and label_of(node) == label and self._ages_s.get(node, 0.0) < topic.idle_s:
+                return node
+        return None
+
+    def _add_subscriptions(self, interval: Interval) -> None:
+        earlier = {(each.number, each.topic, each.is_pattern): each for each in interval.before.subscribed}
+        details = {each.number: each for each in interval.details.subscriptions}
+        failed_before = {each.number: each.failed for each in interval.details_before.subscriptions}
+        for each in interval.now.subscribed:
+            old = earlier.get((each.number, each.topic, each.is_pattern))
+            per_s = None
+            if old is not None and old.received is not None and each.received is not None and interval.length_s > 0:
+                per_s = max(0, each.received - old.received) / interval.length_s
+            filters = [FilterRow(each.topic, each.is_pattern)]
+            row = SubscriptionRow(interval.now.scope, interval.node, each, old, per_s, filters)
+            if each.received is not None and each.number in details:
+                _add_details(row, details[each.number], failed_before.get(each.number))
+            self._subscriptions.append(row)
+
+    def _add_services(self, interval: Interval) -> None:
+        scope = interval.now.scope
+        for server in interval.now.served:
+            service = self._services.setdefault((scope, server.name), ServiceRow(scope, server.name))
+            _include(service.servers, interval.node)
+            service.backlog += server.backlog
+            service.failed += server.failed
+        failed_before = _failures(interval.before)
+        for name, failed in _failures(interval.now).items():
+            self._services[scope, name].newly_failed += max(0, failed - failed_before.get(name, failed))
+        for count, flow in interval.flows(interval.before.requested, interval.now.requested):
+            service = self._services.setdefault((scope, flow.name), ServiceRow(scope, flow.name))
+            _include(service.callers, interval.node)
+            if service.idle_s is None or count.idle_s < service.idle_s:
+                service.idle_s = count.idle_s
+            if count.node in self._snapshot.silent:
+                _include(service.servers, count.node)
+            if count.node:
+                _add_flow(service, flow)
+                _add_rate(service.sent_per_s, interval.node, flow)
+                _add_rate(service.received_per_s, count.node, flow)
+                self._add_to_link(interval.node, count.node, flow)
+
+    def _add_service_details(self, interval: Interval) -> None:
+        scope = interval.now.scope
+        for server in interval.details.servers:
+            service = self._services.setdefault((scope, server.name), ServiceRow(scope, server.name))
+            service.running = (service.running or 0) + server.running
+            self._durations[scope, server.name].add(server)
+        for server in interval.details_before.servers:
+            self._durations[scope, server.name].add_earlier(server)
+        for count in interval.details.timeouts:
+            service = self._services.setdefault((scope, count.name), ServiceRow(scope, count.name))
+            _include(service.callers, interval.node)
+            service.timeouts[interval.node] = service.timeouts.get(interval.node, 0) + count.count
+            if service.timeout_age_s is None or count.idle_s < service.timeout_age_s:
+                service.timeout_age_s = count.idle_s
+
+    def _add_to_link(self, sender: str, receiver: str, flow: Flow) -> None:
+        if sender != receiver and sender in self._running and receiver in self._running:
+            link = self._links.setdefault((sender, receiver), LinkRow(sender, receiver))
+            link.per_s += flow.per_s
+            link.bytes_per_s += flow.bytes_per_s
+            link.flows.append(flow)
+
+    def _add_backlogs(self, before: NodeTraffic, now: NodeTraffic) -> None:
+        earlier_bytes = {each.node: each.backlog_bytes for each in before.links}
+        for state in now.links:
+            if state.backlog_bytes or state.dropped:
+                link = self._links.setdefault((now.node, state.node), LinkRow(now.node, state.node))
+                link.backlog_bytes = state.backlog_bytes
+                link.standing_bytes = min(state.backlog_bytes, earlier_bytes.get(state.node, 0))
+                link.dropped = state.dropped
+                offered = [self._published[now.node, scope, topic] for scope, topic in state.topics]
+                link.heaviest = min(offered, key=_heaviest_first, default=None)
+
+    def summary(self) -> Summary:
+        for key, (count, flow) in sorted(self._received.items(), key=lambda item: item[1][0].idle_s):
+            if key not in self._published:  # its publisher is gone or silent, or has busier topics
+                self._add_publisher(count, flow)
+        topics = sorted(self._topics.values(), key=_heaviest_first)
+        for topic in topics:
+            if topic.gone:
+                topic.successor = self._successor(topic)
+        _match(topics, self._subscriptions)
+        for scope_and_name, service in self._services.items():
+            service.mean_s, service.p99_s = self._durations[scope_and_name].mean_and_p99_s()
+        for link in self._links.values():
+            link.flows.sort(key=_heaviest_first)
+        if any(report.is_partial for report in self._snapshot.reports.values()):
+            self._partial_scopes.update(self._scopes)
+        return Summary(
+            self._programs(),
+            dict(sorted(self._scopes.items())),
+            sorted(self._partial_scopes),
+            topics,
+            sorted(self._subscriptions, key=lambda each: (-each.now.backlog, each.scope, each.now.topic)),
+            sorted(self._services.values(), key=_heaviest_first),
+            sorted(self._hangs, key=lambda each: -each.hang.age_s),
+            sorted(self._links.values(), key=lambda each: (-each.standing_bytes, -each.bytes_per_s)),
+            self._peers,
+            dict(sorted(self._snapshot.silent.items())),
+        )
+
+    def _programs(self) -> dict[str, str]:
+        """A program that has restarted keeps its short name."""
+        former = [node for topic in self._topics.values() for node in topic.gone]
+        former += [each.now.rejection.publisher for each in self._subscriptions if each.now.rejection is not None]
+        former += [gaps.publisher for each in self._subscriptions for gaps in each.gaps or () if gaps.publisher]
+        return program_names([*former, *self._running]) | program_names(self._running)
+
+
+def _add_details(row: SubscriptionRow, details: SubscriptionDetails, failed_before: int | None) -> None:
+    row.filters += [FilterRow(*each) for each in details.further_filters]
+    row.gaps = details.gaps
+    row.unread_s = details.unread_s
+    row.failed = details.failed
+    if details.failed is not None and failed_before is not None:
+        row.newly_failed = details.failed - failed_before
+
+
+def _match(topics: list[TopicRow], subscriptions: list[SubscriptionRow]) -> None:
+    patterns: dict[str, PatternIndex] = defaultdict(PatternIndex)
+    by_filter: dict[tuple[str, str, bool], list[tuple[SubscriptionRow, FilterRow]]] = defaultdict(list)
+    for row in subscriptions:
+        for wanted in row.filters:
+            by_filter[row.scope, wanted.topic, wanted.is_pattern].append((row, wanted))
+            if wanted.is_pattern:
+                patterns[row.scope].add(wanted.topic)
+    for topic in topics:
+        matching = list(by_filter[topic.scope, topic.name, False])
+        for pattern in patterns[topic.scope].matching(topic.name):
+            matching += by_filter[topic.scope, pattern, True]
+        topic.subscribers = sorted({row.node for row, _ in matching})
+        for row, wanted in matching:
+            wanted.topics.append(topic.name)
+            if row.topics[-1:] != [topic.name]:  # two of its filters may match
+                row.topics.append(topic.name)
+
+
+def _failures(scope: ScopeTraffic) -> Counter[str]:
+    failures: Counter[str] = Counter()
+    for server in scope.served:
+        failures[server.name] += server.failed
+    return failures
+
+
+def _add_rate(rates: dict[str, float], node: str, flow: Flow) -> None:
+    rates[node] = rates.get(node, 0.0) + flow.per_s
+
+
+def _include(nodes: list[str], node: str) -> None:
+    if node not in nodes:
+        nodes.append(node)
+
+
+def _heaviest_first(flow: Flow) -> tuple[float, float, int, str, str]:
+    return -flow.bytes_per_s, -flow.per_s, -flow.size_bytes, flow.scope, flow.name
+
+
+def _add_flow(total: Flow, flow: Flow) -> None:
+    total.count += flow.count
+    total.size_bytes += flow.size_bytes
+    total.per_s += flow.per_s
+    total.bytes_per_s += flow.bytes_per_s
