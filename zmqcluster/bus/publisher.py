@@ -9,20 +9,23 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import sys
 from collections.abc import Callable
 from functools import partial
+from types import FrameType
 
 from zmqcluster.bus.awaits import AWAIT_CHECKS
 from zmqcluster.bus.checks import check_flag, checked_topic
 from zmqcluster.bus.headers import checked_headers, encode_headers
 from zmqcluster.bus.lifecycle.attachment import CLOSED, BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
-from zmqcluster.bus.log_calls import LogCall, current_log_call
 from zmqcluster.bus.outbox import Unsent
 from zmqcluster.bus.payloads import allocate_shared
 from zmqcluster.core import BasePublisher, Delivery
 from zmqcluster.errors import ClusterError, NoConnectionError, UsageError
 from zmqcluster.program.host.node_host import HOST
+from zmqcluster.runtime.introspection import variable_in
+from zmqcluster.support.frozen import frozen
 
 __all__ = ["BusPublisher", "publish_or_drop"]
 
@@ -32,6 +35,49 @@ DROPPED = (
     "Bus(%r) has dropped %d messages, which are a gap: its outbox was full, and a handler of logging or code on the "
     "node's event loop cannot wait"
 )
+
+# These call a handler under a lock. Other modules of Loguru do not count: ``@logger.catch`` wraps whole programs.
+LOGGING_MODULES = frozenset({"logging", "logging.handlers", "loguru._handler"})
+NODE_LOGGERS = frozenset({"zmqcluster", "asyncio"})
+
+
+@frozen
+class LogCall:
+    """A call of a logger that is under way. It has a ``record`` if it has passed through the module ``logging``."""
+
+    record: logging.LogRecord | None
+
+    @property
+    def is_of_node(self) -> bool:
+        """Whether a node or its loop may have logged this. A start for such a record would cause the next one."""
+        return self.record is not None and self.record.name.partition(".")[0] in NODE_LOGGERS
+
+    def use_last_resort(self) -> bool:
+        """Write the record to stderr, as ``logging`` does if there is no handler. Return False without a record."""
+        if self.record is None:
+            return False
+        is_routine = self.is_of_node and self.record.levelno < logging.WARNING
+        if logging.lastResort is not None and not is_routine:
+            logging.lastResort.handle(self.record)
+        return True
+
+
+def current_log_call() -> LogCall | None:
+    """Return the innermost call of a logger that has led to the caller, if any.
+
+    A handler of logging must never wait for the node. It holds its lock while it publishes, and if the node's thread
+    logs meanwhile, that thread waits for the lock. The stack is only read where ``publish`` would wait or trace.
+    """
+    found = None
+    frame: FrameType | None = sys._getframe(1)
+    while frame is not None:
+        if str(frame.f_globals.get("__name__")) in LOGGING_MODULES:
+            record = variable_in(frame, "record")
+            if isinstance(record, logging.LogRecord):
+                return LogCall(record)
+            found = LogCall(None)
+        frame = frame.f_back
+    return found
 
 
 class BusPublisher(BasePublisher):

@@ -11,14 +11,15 @@ writing processes while one of those, or this replica, is behind.
 
 from __future__ import annotations
 
+import asyncio
 import logging
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, TypeVar
 
-from zmqcluster.cluster.paused_writers import PAUSE_S_MAX, PausedWriters
 from zmqcluster.cluster.replica import Replica, core_before, running_replica
 from zmqcluster.cluster.replica_readers import ReplicaReaders
-from zmqcluster.core import Down, LocalMessage, at_end, current_scheduler, message
+from zmqcluster.core import Down, LocalMessage, Scheduler, at_end, current_scheduler, is_paused, message, pause_self
 from zmqcluster.errors import ClusterError
 from zmqcluster.exits import is_expected
 from zmqcluster.ids import Pid
@@ -36,6 +37,7 @@ from zmqcluster.network.protocol.replication.replication_messages import (
 from zmqcluster.network.protocol.replication.undecoded_entries import EntryUndecoded
 from zmqcluster.runtime.barrier import CATCH_UPS
 from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import monitor, send, trap_exits
 from zmqcluster.support.frozen import frozen
 from zmqcluster.support.node_log import RateLimit
@@ -49,6 +51,40 @@ M = TypeVar("M", bound=ReplicatedMap)
 
 PROBLEM_CHARS_MAX = 500
 SESSIONS_MAX = 10  # peers that get changes over their sessions; with more, one gossip frame is cheaper
+
+PAUSE_S_MAX = 1.0
+
+
+class PausedWriters:
+    """Back pressure: the processes of one node that wait while a reader of ``subject`` is behind.
+
+    A write needs no ``await``, so it always takes effect. The process is paused at its next ``await``. No pause lasts
+    longer than ``PAUSE_S_MAX``, even if the replica has crashed.
+    """
+
+    def __init__(self, scheduler: Scheduler, subject: str) -> None:
+        self._scheduler = scheduler
+        self._subject = subject
+        self._resumes: list[Callable[[], None]] = []
+        self._timer: asyncio.TimerHandle | None = None
+
+    def pause_running(self, wait_s: float) -> None:
+        """Pause the running process for at most ``wait_s``, unless it is paused already or cannot be."""
+        resume = None if is_paused() else pause_self()
+        if resume is None:
+            return
+        self._resumes.append(resume)
+        report_overload(self._scheduler, "sender_paused", self._subject)
+        if self._timer is None:
+            self._timer = self._scheduler.loop.call_later(min(wait_s, PAUSE_S_MAX), self.resume_all)
+
+    def resume_all(self) -> None:
+        if self._timer is None:
+            return
+        self._timer.cancel()
+        resumes, self._resumes, self._timer = self._resumes, [], None
+        for resume in resumes:
+            resume()
 
 
 @message(tag="writer.behind")

@@ -3,7 +3,6 @@
     durability.py  ``JobDurability``, the capability
     runs.py        the agent runs of one attempt, and the names of their steps
     operation.py   a model request or a tool call as a step
-    waiter.py      an external event, such as an approval, as a signal
     idle_runs.py   lets a job be suspended while it waits inside ``agent.run``
 """
 

@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Awaitable, Callable, Generator, Mapping
 from concurrent.futures import Executor
 from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextvars import ContextVar
+from datetime import timedelta
 from typing import Any
 
+from pydantic import JsonValue
 from pydantic_ai import Agent, AgentRunResult, RunContext, UserError
 from pydantic_ai import durable_exec as durable
 from pydantic_ai.agent import EventStreamHandler
 from pydantic_ai.capabilities import WrapRunHandler
+from pydantic_ai.durable_exec import ExternalEventError, ExternalEventWaiter
 from pydantic_ai.models import Model
 from pydantic_ai.tools import AgentDepsT
+from pydantic_core import to_jsonable_python
 
 from zmqcluster.core import THREAD_POOL, current_scheduler
-from zmqcluster.durable.jobs.api import check_tries, sleep
+from zmqcluster.durable.jobs.api import check_tries, sleep, step, step_key, wait
 from zmqcluster.durable.jobs.attempt import HasTerms, PermitTerms, terms_of
 from zmqcluster.durable.jobs.backoff import Backoff
 from zmqcluster.durable.jobs.steps import STEPS
@@ -23,9 +28,33 @@ from zmqcluster.errors import UsageError
 from zmqcluster.pydantic_ai.idle_runs import RUN
 from zmqcluster.pydantic_ai.operation import StepBackend
 from zmqcluster.pydantic_ai.runs import current_runs, unused_name
-from zmqcluster.pydantic_ai.waiter import SCOPE, SignalWaiter
 
 __all__ = ["JobDurability"]
+
+SCOPE: ContextVar[str] = ContextVar("zmqcluster.pydantic_ai.scope")  # the run, and the tool call within it
+
+
+class SignalWaiter(ExternalEventWaiter):
+    """An external event of Pydantic AI, such as an approval, as a signal. Its token is the signal's name.
+
+    Each wait has a token of its own, so a duplicate of one approval never answers another.
+    """
+
+    async def wait(
+        self, name: str, *, ask: Callable[[str], Awaitable[JsonValue]], timeout: timedelta | None
+    ) -> JsonValue:
+        async def send_token() -> tuple[str, JsonValue]:
+            return step_key(), await ask(step_key())
+
+        token, answer = await step(unused_name(f"{SCOPE.get()}: ask {name}"), send_token)
+        if answer is None:
+            try:
+                with current_runs().idle.only_task_of(RUN.get()):
+                    value = await wait(token, timeout_s=None if timeout is None else timeout.total_seconds())
+            except TimeoutError as error:
+                raise ExternalEventError(f"No answer has arrived within {timeout}.") from error
+            answer = to_jsonable_python(value, by_alias=True)
+        return answer
 
 
 class JobDurability(durable.BaseDurabilityCapability[AgentDepsT]):

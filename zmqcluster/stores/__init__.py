@@ -18,7 +18,6 @@ What the two SQL stores share:
     migrations.py      the list of their migrations
     sqlite_row_ids.py  rebuilds a table for one of them
     sql_rows.py        the rows of states, and the tombstones of deleted ones
-    index_view.py      the view through which reports read indexes
     last_commit.py     detects a database that has gone back in time
     backup_rows.py     the rows of a backup
     mail_insert.py     inserts a stored message through the program's own connection to PostgreSQL

@@ -29,7 +29,6 @@ The modules are imported at their first use, because pytest imports the plugin i
     job_check.py                  ``check_jobs``
     job_run.py                    one of its runs
     job_boundaries.py             the points at which it kills a node
-    comparison.py                 compares the outcomes of two runs
     scenario_run.py               what the runs of both checks share
     stored_work.py                the work in the store that a run waits for
 

@@ -20,7 +20,7 @@ from tests.support.command_line.commands import command_host
 from tests.support.node_process import ROOT
 from tests.support.releases import OLD, needs_release
 from zmqcluster.support.secret_text import MASK
-from zmqcluster.tools.commands.tap_backlog import BACKLOG_MAX
+from zmqcluster.tools.commands.tap import BACKLOG_MAX
 
 pytestmark = pytest.mark.cluster
 

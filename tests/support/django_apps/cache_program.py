@@ -38,7 +38,7 @@ import zmqcluster as zc
 from tests.support.django_apps.django_project import FRAMEWORK
 from tests.support.node_process import free_port
 from zmqcluster.django.backend import the_backend
-from zmqcluster.integrations.django.node_context import NodeContext
+from zmqcluster.integrations.django.integration import NodeContext
 from zmqcluster.testing import Simulation
 
 URL, MEMCACHED, REDIS, HOST, *CASES = sys.argv[1:]

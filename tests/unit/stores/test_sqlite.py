@@ -18,9 +18,9 @@ import pytest
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.sqlite import file as sqlite_file
 from zmqcluster.stores.sqlite import lock as sqlite_lock
-from zmqcluster.stores.sqlite import place as sqlite_place
 from zmqcluster.stores.sqlite.store import SqliteStore
 from zmqcluster.stores.store import Change, Key
+from zmqcluster.support.system.files import file_system
 from zmqcluster.testing.store_contract import KEY, change
 
 
@@ -211,10 +211,10 @@ def test_a_network_file_system_is_refused(tmp_path: Path, monkeypatch: pytest.Mo
     mounts.write_text(
         f"22 1 254:0 / / rw,relatime shared:1 - ext4 /dev/vda rw\n40 22 0:35 / {tmp_path} rw - nfs4 server:/export rw\n"
     )
-    assert sqlite_place.file_system(Path("/s.db"), mounts) == "ext4"
-    assert sqlite_place.file_system(tmp_path / "s.db", mounts) == "nfs4"
-    assert sqlite_place.file_system(tmp_path / "s.db", tmp_path / "no Linux") == ""
-    monkeypatch.setattr(sqlite_place, "file_system", lambda _: "nfs4")
+    assert file_system(Path("/s.db"), mounts) == "ext4"
+    assert file_system(tmp_path / "s.db", mounts) == "nfs4"
+    assert file_system(tmp_path / "s.db", tmp_path / "no Linux") == ""
+    monkeypatch.setattr(sqlite_file, "file_system", lambda _: "nfs4")
     with pytest.raises(ConfigError, match=r"network file system \(nfs4\).*PostgreSQL"):
         asyncio.run(SqliteStore(tmp_path / "s.db").load([KEY]))
 

@@ -2,7 +2,7 @@
 
     requester.py   the caller of ``request``; caller.py finds its server, and has its errors
     servers.py     ``serve``; function_kinds.py tells generators and async functions from plain ones
-    member.py      one server, with function.py; call_errors.py has its errors for wrong arguments
+    member.py      one server, with function.py
     streams.py     the block of ``stream``; reading.py is that on the node's loop
     generator.py   the server's end of a stream; generator_steps.py runs its generator
 """

@@ -4,7 +4,6 @@
     server.py            its processes on one node
     subscription.py      the record of a subscription, and the checks of topics
     subscriber_index.py  the subscribed processes of one node
-    sinks.py             the subscriptions of a Bus, which take the bytes of a broadcast
     topics.py            the route of each topic
     listener.py          a subscription for code that is not a process
 

@@ -1,7 +1,7 @@
 """The routes of one scope of topics on one node, which its PubSub and its Buses share.
 
     a topic ──> Route ─┬─ receivers      the subscribed processes of the PubSub: see subscriber_index.py
-                       ├─ sinks          the subscriptions of the Buses: see sinks.py
+                       ├─ sinks          the subscriptions of the Buses
                        ├─ links          the nodes that want all of its broadcasts
                        ├─ latest_links   those that want only the latest
                        └─ queues         of which one member each gets it: see runtime/broadcasts/addressing.py
@@ -11,19 +11,18 @@ A change of a subscription, here or on a peer, invalidates only the routes that 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Iterable
+from collections.abc import Collection, Container, Iterable, Iterator
 from math import inf
 from typing import Any
 
-from zmqcluster.cluster.pubsub.sinks import Sinks
 from zmqcluster.cluster.pubsub.subscriber_index import SubscriberIndex
 from zmqcluster.cluster.pubsub.subscription import check_topic, text_of
 from zmqcluster.core import Gap, Route, Scheduler, Sink, Tallies
 from zmqcluster.errors import DecodeError
 from zmqcluster.network.protocol.replication.keys import Key
 from zmqcluster.runtime.broadcasts.addressing import Addressing, addressing_of
-from zmqcluster.runtime.broadcasts.protocol.notices import Filter
-from zmqcluster.runtime.broadcasts.protocol.patterns import matches
+from zmqcluster.runtime.broadcasts.protocol.notices import Filter, PlainFilter
+from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex, matches
 from zmqcluster.runtime.broadcasts.protocol.topic_index import LazyTopicIndex
 from zmqcluster.runtime.broadcasts.publishing import Publishing, new_histories
 from zmqcluster.runtime.broadcasts.routes import ScopeRoutes
@@ -33,6 +32,51 @@ __all__ = ["KIND", "Topics", "topics_of"]
 
 KIND = "zmqcluster.pubsub"  # before the colon in the names of the registries
 INVALIDATED_MAX = 256  # with more, all routes become stale, so that many changes of a broad pattern stay cheap
+
+
+class Sinks:
+    """The sinks of one scope on one node. One with several matching filters is returned once.
+
+    A *sink* is a subscription that takes a broadcast as its bytes, in place of a mailbox, as those of a Bus do.
+    """
+
+    def __init__(self) -> None:
+        self._by_filter: dict[PlainFilter, dict[Sink, None]] = {}  # a plain tuple is quicker to make for a lookup
+        self._patterns = PatternIndex()
+
+    def __iter__(self) -> Iterator[Sink]:
+        return iter({sink: None for sinks in self._by_filter.values() for sink in sinks})
+
+    @property
+    def is_empty(self) -> bool:
+        return not self._by_filter
+
+    def add(self, sink: Sink) -> None:
+        for wanted in sink.filters:
+            self._by_filter.setdefault(wanted, {})[sink] = None
+            if wanted.is_pattern:
+                self._patterns.add(wanted.text)
+
+    def remove(self, sink: Sink) -> None:
+        for wanted in sink.filters:
+            del self._by_filter[wanted][sink]
+            if not self._by_filter[wanted]:
+                self._forget(wanted)
+
+    def _forget(self, wanted: Filter) -> None:
+        del self._by_filter[wanted]
+        if wanted.is_pattern and wanted._replace(is_latest=not wanted.is_latest) not in self._by_filter:
+            self._patterns.remove(wanted.text)
+
+    def asking_for(self, wanted: Filter) -> Iterator[Sink]:
+        return (sink for sink in self._by_filter.get(wanted, ()) if not sink.is_member)
+
+    def matching(self, topic: str) -> tuple[Sink, ...]:
+        if not self._by_filter:
+            return ()
+        texts = [(topic, False), *((pattern, True) for pattern in self._patterns.matching(topic))]
+        filters = [(text, is_pattern, is_latest) for text, is_pattern in texts for is_latest in (False, True)]
+        return tuple({sink: None for each in filters for sink in self._by_filter.get(each, ())})
 
 
 def topics_of(scheduler: Scheduler, name: str) -> Topics:

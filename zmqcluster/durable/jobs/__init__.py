@@ -24,7 +24,6 @@ remains after its end. A *signal* is a value that is sent to a job by name.
     commands.py          cancel, signal, accept, retry and discard
     cancel_letters.py    how a job at rest finds a cancellation that its server has not handled yet
     cancelled_starts.py  lets a handler cancel the starts that are still letters
-    own_calls.py         the calls and casts of a job to its own server
     signals.py           which wait gets a signal
     retry.py             which saved steps the retry of a failed job removes
     outcomes.py          what remains of a job that has ended

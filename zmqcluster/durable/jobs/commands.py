@@ -19,11 +19,11 @@ from functools import partial
 from typing import Any
 
 from zmqcluster.core import CallMethod, CastMethod, encode
+from zmqcluster.durable.jobs.attempt import CALL, CAST
 from zmqcluster.durable.jobs.cancelled_starts import CUTOFFS, CancelledStarts, Cutoff
 from zmqcluster.durable.jobs.host import HOST_METHODS, ServerJobs, named
 from zmqcluster.durable.jobs.listing import infos_of
 from zmqcluster.durable.jobs.outcomes import TELL_END, discard_failed, find_failed
-from zmqcluster.durable.jobs.own_calls import OWN_CALL_METHODS
 from zmqcluster.durable.jobs.record import FailedJob, Job, record_of
 from zmqcluster.durable.jobs.retry import reopen_failed
 from zmqcluster.durable.jobs.row_format import (
@@ -49,6 +49,7 @@ from zmqcluster.durable.jobs.unstarted import (
 )
 from zmqcluster.durable.mail.inbox import MISFITS, Inbox, InboxLetter
 from zmqcluster.durable.mail.letter import body_of
+from zmqcluster.durable.once.once import call_once, refuse_misfit
 from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_writer import awake_servers
@@ -74,6 +75,36 @@ SWEPT_MAX = 128  # starts, after which a sweep lets the server handle its other 
 NOT_SWEPT = "%s %r: cancelled starts stay in the inbox until the store answers. They will not run: %r"
 SIGNAL_VALUE = "the value of the signal {!r}"
 TOO_EARLY = "%s %r: the job %s (%s) keeps %d signals for which it has not waited yet, and does not take %r"
+
+
+def _call(
+    server: Any, job_id: str, number: int, name: str, key: str | None, /, *arguments: Any, **keywords: Any
+) -> Any:
+    """Run a job's call to its own server. In a step it has an idempotency key."""
+    server._saved.feature(ServerJobs).running(job_id, number)
+    method = getattr(type(server), name)
+    function = method.handler if isinstance(method, CallMethod) else method.function
+    if key is not None:
+        return call_once({name: function}, server, name, key, *arguments, **keywords)
+    try:
+        return function(server, *arguments, **keywords)
+    except TypeError as error:
+        refuse_misfit(server, function, error)
+        raise
+
+
+def _cast(server: Any, job_id: str, number: int, name: str, /, *arguments: Any, **keywords: Any) -> Any:
+    """Run a job's cast to its own server, or drop it if the attempt is over."""
+    if server._saved.feature(ServerJobs).is_current(job_id, number):
+        return getattr(type(server), name).function(server, *arguments, **keywords)
+    return None
+
+
+# The calls and casts of a job to its own server. They run only while the attempt that has sent them is current.
+OWN_CALL_METHODS: tuple[CallMethod[..., Any] | CastMethod[...], ...] = (
+    CallMethod(named(CALL, _call)),
+    CastMethod(named(CAST, _cast)),
+)
 
 
 def _is_of_method(cls: type[Any], saved_name: str, method: str | None) -> bool:

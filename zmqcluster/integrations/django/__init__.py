@@ -12,13 +12,11 @@ Other folders import only these two modules, which do not import Django:
 Only a program that has imported Django imports the rest:
 
     integration.py      ``DjangoIntegration``: all that nodes, jobs and the test kit do for Django
-    node_context.py     makes ``sync_to_async`` use the node's threads
     handler_threads.py  those threads
     lender.py           lends database connections to each function in a thread
     connection_set.py   the connections that one function borrows
     cache_pool.py       lends the clients of caches in the same way
     cache_proxy.py      ``caches[alias]`` on a node, which forwards to the borrowed client
-    active_locale.py    keeps a step from changing the language and the time zone of its job
 
 The backend for ``django.tasks`` is zmqcluster/django, whose import loads durable workers.
 """

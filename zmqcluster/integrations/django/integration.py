@@ -5,26 +5,30 @@ They get the one instance from detection.py.
 
 from __future__ import annotations
 
+import inspect
 import logging
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Executor
 from contextlib import suppress
 from contextvars import Context
+from datetime import tzinfo
 from functools import cache, partial
 from typing import Any, Protocol, TypeVar, cast
 
 import asgiref
 from asgiref.local import Local
+from asgiref.sync import SyncToAsync, ThreadSensitiveContext
 from django.apps import apps
+from django.core.cache import caches
+from django.utils import timezone, translation
 
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import UsageError
-from zmqcluster.integrations.django.active_locale import keeping_locale
 from zmqcluster.integrations.django.cache_pool import call_with_caches
 from zmqcluster.integrations.django.cache_proxy import use_cache_proxies
 from zmqcluster.integrations.django.handler_threads import HandlerThreads, uses_database_server
 from zmqcluster.integrations.django.lender import ConnectionLender
-from zmqcluster.integrations.django.node_context import NodeContext, adopt_node_context
+from zmqcluster.support.private_names import private_attribute
 
 __all__ = ["DjangoIntegration"]
 
@@ -36,6 +40,50 @@ SHARED_LOCALS = (
     "asgiref %s shares Django's active language and time zone between asyncio tasks, so one that a handler, step or "
     "task activates can reach the others. Install asgiref 3.9 or later"
 )
+
+
+class NodeContext(ThreadSensitiveContext):
+    """What the processes of a node have in place of the context of a request.
+
+    It makes asgiref's ``sync_to_async`` run their calls in the threads of that node.
+    """
+
+    def __init__(self, executor: Executor, threads: HandlerThreads) -> None:
+        if "executor" in inspect.signature(ThreadSensitiveContext).parameters:
+            super().__init__(executor=executor)
+        else:  # before asgiref 3.13, which Django still allows
+            super().__init__()
+            private_attribute("asgiref", SyncToAsync, "context_to_thread_executor")[self] = executor
+        self._threads = threads
+
+    def __bool__(self) -> bool:
+        """Note the run of the calling task. ``sync_to_async`` asks this before it copies the context variables.
+
+        It restores them after the call, so a run that the executor noted would be lost. asgiref has no public hook for
+        this; ``HandlerThreads.submit`` raises if it is no longer asked.
+        """
+        is_new_run = self._threads.note_run()
+        if is_new_run and apps.ready and not caches.all(initialized_only=True):
+            use_cache_proxies()  # Django was set up after the node started, or a test has overridden CACHES
+        return True
+
+    def install(self, context: Context) -> None:
+        """Enter this for good in ``context``.
+
+        Entering also hides the thread of an ``async_to_sync`` around the node, which has the transaction of an async
+        TestCase. So it is entered elsewhere, and only the variable that refers to it is copied.
+        """
+        entered = Context()
+        with suppress(StopIteration):  # it awaits nothing
+            entered.run(self.__aenter__().send, None)  # type: ignore[no-untyped-call]
+        context.run(adopt_node_context, entered)
+
+
+def adopt_node_context(source: Context) -> None:
+    """Copy the NodeContext of ``source`` into the current context."""
+    for variable, value in source.items():
+        if type(value) is NodeContext:
+            variable.set(value)
 
 
 class ThreadPoolInterface(Protocol):
@@ -108,3 +156,27 @@ def _warn_of_shared_locals() -> None:
     original.copy().run(setattr, local, "owner", "copy")
     if original.run(getattr, local, "owner") != "original":
         log.warning(SHARED_LOCALS, asgiref.__version__)
+
+
+async def keeping_locale(step: Awaitable[T]) -> T:
+    """Await one try of a step, and then restore the language and time zone, which Django keeps in context variables."""
+    before = _active_locale()
+    try:
+        return await step
+    finally:
+        _activate_locale(*before)
+
+
+def _active_locale() -> tuple[str | None, tzinfo]:
+    return translation.get_language(), timezone.get_current_timezone()
+
+
+def _activate_locale(language: str | None, zone: tzinfo) -> None:
+    if timezone.get_current_timezone() is not zone:
+        timezone.activate(zone)
+    if language is None:
+        translation.deactivate_all()
+    elif translation.get_language() != language:
+        translation.deactivate()  # usually enough, and the default language stays the one of the settings
+        if translation.get_language() != language:
+            translation.activate(language)

@@ -4,7 +4,6 @@
     publishing.py                 the links of a node, and back pressure on its publishers
     link.py                       the broadcasts that one session sends, and those that do not fit
     conflating_link.py            sends what a link has held for a peer that wants only the latest
-    link_pace.py                  what the review of the pace needs to know of one peer
     marks.py                      round trips that tell when a peer has read what was sent before
     retained_questions.py         asks one peer for its retained values
     greeting.py                   the start of a session: the greeting, and the first broadcasts

@@ -11,7 +11,9 @@ Before each request the files on disk are compared with the open ones. One threa
 from __future__ import annotations
 
 import logging
+import os
 import sqlite3
+import stat
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -21,8 +23,8 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.stores.sqlite.lock import LOCK_S_MAX, LockFile, LogBase
 from zmqcluster.stores.sqlite.long_reader import LongReader
 from zmqcluster.stores.sqlite.pin import FileId, LogIndex, Pin, beside, file_id, read_index
-from zmqcluster.stores.sqlite.place import check_place, create_privately
 from zmqcluster.stores.sqlite.schema import allow_writes, check_tables, create_tables
+from zmqcluster.support.system.files import file_system
 
 __all__ = ["SqliteFile", "check_log", "explained_errors"]
 
@@ -43,6 +45,11 @@ OVERWRITTEN = (
     "use it. Then delete {0.name}-wal to continue from the new file, or {0.name}-lock if only the time of the file has "
     "changed. 'python -m zmqcluster restore' needs none of this"
 )
+
+NETWORK_FILE_SYSTEMS = {
+    *("nfs", "nfs4", "cifs", "smb3", "smbfs", "afs", "ceph", "lustre", "gpfs", "beegfs", "gfs2", "ocfs2"),
+    *("fuse.sshfs", "fuse.glusterfs", "fuse.ceph", "fuse.s3fs"),
+}
 
 
 @contextmanager
@@ -285,3 +292,34 @@ def _status(path: Path) -> tuple[int, ...]:
 
 def _size(path: Path) -> int:
     return (_status(path) or (0,))[-1]
+
+
+def check_place(path: Path, lock_path: Path) -> None:
+    """Raise ConfigError if the store cannot be at ``path``. Its write-ahead log needs shared memory."""
+    folder = path.parent
+    if not folder.is_dir():
+        raise ConfigError(f"store={str(path)!r}: there is no folder {folder}; create it")
+    if path.is_dir():  # such as a mount of Docker whose source is missing
+        raise ConfigError(f"store={str(path)!r} is a folder, and must be a file")
+    for place in (folder, path, lock_path):
+        if place.exists() and not os.access(place, os.W_OK, effective_ids=True):
+            raise ConfigError(f"store={str(path)!r}: this user cannot write to {place}; change its permissions")
+    found = file_system(path)
+    if found in NETWORK_FILE_SYSTEMS:
+        raise ConfigError(
+            f"store={str(path)!r} is on a network file system ({found}), which can corrupt it: use a disk of "
+            "this host, or PostgreSQL for nodes on several hosts"
+        )
+
+
+def create_privately(path: Path, usual_mode: int) -> None:
+    """Create an empty store unless there is one, so that only those can read it who may also write to it.
+
+    ``usual_mode`` is that of an ordinary new file. It lets the group write if the umask or an ACL says so, as where the
+    nodes and the web server are different users. Otherwise the store gets 0600. SQLite gives its log the same mode.
+    """
+    mode = 0o660 if usual_mode & stat.S_IWGRP else 0o600
+    if usual_mode & stat.S_IWOTH:
+        mode = 0o666
+    with suppress(FileExistsError):
+        os.close(os.open(path.resolve(), os.O_CREAT | os.O_EXCL | os.O_WRONLY, mode))

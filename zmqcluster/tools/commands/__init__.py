@@ -27,7 +27,6 @@ Commands that look at a running cluster:
 Commands that send and receive:
 
     tap.py                prints broadcasts
-    tap_backlog.py        those that it has yet to print
     tap_lines.py          the forms of its lines
     tapped_nodes.py       keeps it connected to every node
     pub.py                publishes a value, or replays a recording
@@ -36,7 +35,6 @@ Commands that send and receive:
     command_bus.py        the Bus of ``pub`` and ``request``
     shell_values.py       their values, as people type them
     running_scopes.py     whether any node runs the scope that a command names
-    brief_arrays.py       prints the values of numpy without numpy
     call.py               calls a server or a worker
     spawn.py              starts a process on a node
     arguments.py          the arguments of ``call`` and ``spawn``
@@ -48,9 +46,7 @@ Commands for a store:
     state_import.py       saves one
     export_file.py        the format of an export, and its reader
     export_edits.py       finds what a person has edited in it
-    import_withdrawal.py  withdraws the indexes that an import cannot write
     backups.py            ``backup`` and ``restore``
-    restored_catalogs.py  the indexes of a restored store
     upgrade.py            migrates a store
     forget.py             deletes a saved state
     jobs.py               lists and repairs jobs
@@ -61,7 +57,6 @@ Commands for a store:
     limits.py             lists and changes limits
     indexes.py            shows and rebuilds indexes
     find.py               prints the states that an index finds
-    index_values.py       converts the values that it is given
     printed_values.py     resolves those whose type is ambiguous
 
 What the commands for a store share:

@@ -9,6 +9,7 @@ A backup of any store is a SQLite store, so a restore can also migrate states to
 from __future__ import annotations
 
 import argparse
+import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
@@ -17,6 +18,7 @@ from itertools import chain, islice
 from pathlib import Path
 from typing import Any
 
+from zmqcluster.durable.indexes.catalog import Catalog
 from zmqcluster.durable.state.state_writer import CHECK_S
 from zmqcluster.errors import ConfigError
 from zmqcluster.program.settings import find_settings
@@ -24,8 +26,8 @@ from zmqcluster.stores.backup_rows import BackupItem, LifeRow
 from zmqcluster.stores.open_store import COPIES, open_store
 from zmqcluster.stores.row_store import Letter
 from zmqcluster.stores.store_address import looks_like_address, postgres_conninfo, sqlite_path
+from zmqcluster.support.system.threads import ThreadExecutor
 from zmqcluster.tools.commands.command import DONE, FAILED, Command, Options, print_remark, print_text
-from zmqcluster.tools.commands.restored_catalogs import present_catalogs, withdraw_unknown
 from zmqcluster.tools.monitoring.readable_state import is_internal
 
 __all__ = ["BACKUP", "RESTORE"]
@@ -170,3 +172,33 @@ def _plural(count: int, noun: str) -> str:
 
 BACKUP = Command("write all saved states of a store to a file", _configure_backup, partial(_perform, _back_up))
 RESTORE = Command("replace all saved states of a store with a backup", _configure_restore, partial(_perform, _restore))
+
+
+def present_catalogs(store_name: str) -> dict[str, str]:
+    """Return the catalogs of the store that is replaced; none if it cannot be read, which the restore then reports."""
+
+    async def read(store: Any) -> dict[str, str]:
+        store.restrict_to_reading()
+        try:
+            return dict(await store.catalogs())
+        except (OSError, ConfigError):
+            return {}
+        finally:
+            await store.close()
+
+    with ThreadExecutor(1) as thread:  # the caller may have an event loop
+        return thread.submit(asyncio.run, read(open_store(store_name))).result()
+
+
+def withdraw_unknown(items: Iterable[BackupItem], present: dict[str, str]) -> Iterator[BackupItem]:
+    """Yield the items of a backup, in which only those indexes stay complete that are so in the ``present`` store.
+
+    Running nodes may lack an index of the backup, and commit before they notice it.
+    """
+    for item in items:
+        if isinstance(item, LifeRow) and (item.life, item.collection) == (0, "zc.catalog"):
+            maintained = Catalog.of(present.get(item.kind)).definitions_with("complete")
+            catalog = Catalog.of(item.value.decode()).for_writer(maintained, "a backup was restored")
+            yield item if catalog.text is None else item._replace(value=catalog.text.encode())
+        else:
+            yield item

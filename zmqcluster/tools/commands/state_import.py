@@ -15,6 +15,8 @@ import secrets
 import tempfile
 from collections.abc import Iterable, Iterator
 from contextlib import closing
+from dataclasses import replace
+from functools import partial
 from itertools import count, islice
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -23,14 +25,16 @@ from uuid import uuid4
 from zmqcluster.core import decode, encode
 from zmqcluster.durable.cleanup.row_sweep import IMPORT_MS_MAX, names_a_life, remove_ended_lives
 from zmqcluster.durable.commit.pending_rows import LIFE
+from zmqcluster.durable.indexes.catalog import Catalog, change_catalog
+from zmqcluster.durable.jobs.record import JOBS
 from zmqcluster.durable.state.state_format import FORMER_LIVES, IMPORTING, entry_of, next_wake_ms, with_entries
 from zmqcluster.errors import ConfigError
+from zmqcluster.stores.index_store import IndexStore
 from zmqcluster.stores.row_store import Letter, RowChange, RowStore, RowWrites, row_store_of
 from zmqcluster.stores.sql_rows import now_ms
 from zmqcluster.stores.store import Change, Key, Saved, Store
 from zmqcluster.tools.commands.command import DONE, FAILED, print_remark
 from zmqcluster.tools.commands.export_file import ExportedLetter, ExportedState, Row, read_export
-from zmqcluster.tools.commands.import_withdrawal import ImportWithdrawal
 from zmqcluster.tools.monitoring.readable_state import readable_state
 
 __all__ = ["import_states"]
@@ -39,6 +43,43 @@ IMPORTS_NOTE = "zc.imports"
 STATES_MAX, ROWS_MAX, BYTES_MAX = 500, 5_000, 4 * 1024 * 1024  # of one transaction
 FORMER_LIVES_MAX = 16  # an Undelivered that is in transit through more imports is parked
 REPEAT = "The import is incomplete: repeat it"
+
+REASON = "states were imported, and a running host rebuilds it after the import"
+NOTICE = "zmqcluster: the nodes will rebuild the indexes of {!r}, and find raises until then: see indexes --wait"
+
+
+class ImportWithdrawal:
+    """An import has no classes, so it writes states without entries, and withdraws their indexes, if there are any.
+
+    It does so before each batch, so that no ``find`` misses a state; and after it, because a backfill may have begun in
+    between. ``has_outside_writer`` makes a backfill wait as long as for a host that is cut off, which covers the batch
+    of an import that is killed.
+    """
+
+    def __init__(self, store: RowStore | None) -> None:
+        self._store = store if isinstance(store, IndexStore) else None
+        self._announced: set[str] = set()
+        self._marked: set[str] = set()  # kinds whose ``has_outside_writer`` this import has set; a host may set it too
+
+    async def withdraw(self, kinds: Iterable[str]) -> None:
+        if self._store is None:
+            return
+        for kind in sorted(kinds):
+            catalog = await change_catalog(self._store, kind, partial(self._withdrawn, kind))
+            if catalog.indexes.keys() - {JOBS} and kind not in self._announced:
+                self._announced.add(kind)
+                print_remark(NOTICE.format(kind))
+
+    async def finish(self) -> None:
+        """Call it only if the store has answered each batch: one without an answer may still be committed."""
+        for kind in sorted(self._marked):
+            assert self._store is not None
+            await change_catalog(self._store, kind, lambda catalog: replace(catalog, has_outside_writer=False))
+
+    def _withdrawn(self, kind: str, catalog: Catalog) -> Catalog:
+        if catalog.indexes and not catalog.has_outside_writer:
+            self._marked.add(kind)
+        return replace(catalog.for_writer({}, REASON), has_outside_writer=True)
 
 
 class ImportRefused(Exception):

@@ -17,17 +17,19 @@ import os
 import select
 import sys
 import time
+from collections import deque
 from collections.abc import Callable
 
 from zmqcluster.cluster.pubsub.topics import KIND, topics_of
 from zmqcluster.cluster.replica_keys import replica_name
-from zmqcluster.core import current_scheduler
+from zmqcluster.core import Delivery, Gap, Sink, current_scheduler
 from zmqcluster.errors import UsageError
+from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.broadcasts.protocol.patterns import check_pattern
+from zmqcluster.runtime.overload import report_overload
 from zmqcluster.support.daemon_threads import DaemonThreads
 from zmqcluster.tools.commands.command import Command, Options, add_security, print_remark, security_of, utf_8_text
 from zmqcluster.tools.commands.running_scopes import check_scope, nodes_of_this_host, required_nodes_of_this_host
-from zmqcluster.tools.commands.tap_backlog import TapBacklog
 from zmqcluster.tools.commands.tap_lines import TappedBroadcast, TappedGap, exact_line, json_line, text_line
 from zmqcluster.tools.commands.tapped_nodes import TappedNodes
 from zmqcluster.tools.monitoring.hidden_node import full_name_of, run_hidden_node
@@ -36,6 +38,57 @@ __all__ = ["TAP"]
 
 LAST_LINES_S = 2.0  # after Ctrl-C, for the broadcasts that still wait
 CLOSED_PIPE_S = 0.25  # between two checks for it, while there is nothing to write
+
+BACKLOG_MAX = 100_000
+BACKLOG_BYTES_MAX = 128 * 1024 * 1024
+BATCH_MAX = 128  # the event loop waits while a batch becomes lines
+BATCH_BYTES_MAX = 64 * 1024
+
+
+class TapBacklog(Sink):
+    """The broadcasts that ``tap`` has yet to print. It is a sink, so it takes their bytes without decoding.
+
+    While it is full, further broadcasts are counted in one TappedGap.
+    """
+
+    def __init__(self, scope: str, pattern: str) -> None:
+        super().__init__((Filter(pattern, is_pattern=True),))
+        self.scope = scope
+        self.has_items = asyncio.Event()
+        self._pattern = pattern
+        self._items: deque[TappedBroadcast | TappedGap] = deque()
+        self._size_bytes = 0
+
+    def put(self, delivery: Delivery) -> None:
+        if len(self._items) >= BACKLOG_MAX or self._size_bytes >= BACKLOG_BYTES_MAX:
+            self.report_gap(Gap(1, "slow"))
+            report_overload(current_scheduler(), "subscriber_lagged", self.scope, 1)
+            return
+        payload = bytes(delivery.encoded_value)
+        self._items.append(TappedBroadcast(time.time(), delivery.topic, delivery.publisher, payload))
+        self._size_bytes += len(payload)
+        self.has_items.set()
+
+    def report_gap(self, gap: Gap) -> None:
+        if self._items and isinstance(self._items[-1], TappedGap):
+            self._items[-1].count += gap.count
+        else:
+            self._items.append(TappedGap(time.time(), self._pattern, gap.count))
+        self.has_items.set()
+
+    def take_batch(self) -> list[TappedBroadcast | TappedGap]:
+        """Remove and return the oldest items."""
+        batch: list[TappedBroadcast | TappedGap] = []
+        batch_bytes = 0
+        while self._items and len(batch) < BATCH_MAX and batch_bytes < BATCH_BYTES_MAX:
+            item = self._items.popleft()
+            batch.append(item)
+            if isinstance(item, TappedBroadcast):
+                batch_bytes += len(item.payload)
+        self._size_bytes -= batch_bytes
+        if not self._items:
+            self.has_items.clear()
+        return batch
 
 
 def _configure(options: argparse.ArgumentParser) -> None:

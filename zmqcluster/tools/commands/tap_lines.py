@@ -9,6 +9,7 @@ Invariant: each broadcast becomes one line, whatever its bytes are.
 
 from __future__ import annotations
 
+import struct
 from base64 import b64encode
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -17,7 +18,6 @@ from typing import Any
 
 from zmqcluster.errors import DecodeError
 from zmqcluster.support.shown_text import printable
-from zmqcluster.tools.commands.brief_arrays import with_brief_arrays
 from zmqcluster.tools.commands.command import to_json
 from zmqcluster.tools.monitoring.masking import masked
 from zmqcluster.tools.monitoring.readable_state import CLASS, readable_value, shown
@@ -28,6 +28,10 @@ __all__ = ["UNREADABLE", "TappedBroadcast", "TappedGap", "exact_line", "json_lin
 LONG_INTEGER = 10**4300  # from here on, Python refuses to write or read the decimal digits
 TEXT_BYTES_MAX = 4_000  # a terminal gets only the size of longer bytes
 UNREADABLE = (DecodeError, TypeError, ValueError, RecursionError)
+
+FIRST_COUNT = 6
+DTYPES = ("b1", "f2", "f4", "f8", "i1", "i2", "i4", "i8", "u1", "u2", "u4", "u8")  # without their byte order
+STRUCT_CODES: dict[str, str] = dict(zip(DTYPES, "?efdbhiqBHIQ", strict=True))
 
 
 @dataclass(slots=True)
@@ -108,3 +112,33 @@ def _problem_of(error: Exception) -> str:
 def _json_of(item: TappedBroadcast | TappedGap, **fields: object) -> str:
     moment = datetime.fromtimestamp(item.time_s, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
     return to_json({"time": moment, "topic": item.topic, **fields})
+
+
+def with_brief_arrays(value: Any) -> Any:
+    """Return a result of ``readable_value`` with the short form of each array and scalar of numpy.
+
+        {"$class": "numpy.ndarray", "dtype": "<f8", "shape": [500, 1000], "first": [0.0, 0.0, 0.0, 0.0, 0.0, 0.0]}
+
+    A scalar becomes its number. An array of other items, such as dates or structures, has only its dtype and shape.
+    This works without numpy.
+    """
+    match value:
+        case {"$class": "numpy.ndarray", "dtype": dtype, "shape": shape, "bytes": bytes(content)}:
+            brief = {CLASS: value[CLASS], "dtype": dtype, "shape": shape}
+            first = _first_items(dtype, content)
+            return {**brief, "first": first} if first else brief
+        case {"$class": str(tag), "dtype": dtype, "bytes": bytes(content)} if tag.startswith("numpy."):
+            return next(iter(_first_items(dtype, content)), value)
+        case dict():
+            return {name: with_brief_arrays(part) for name, part in value.items()}
+        case list() | tuple():
+            return [with_brief_arrays(part) for part in value]
+    return value
+
+
+def _first_items(dtype: object, content: bytes) -> list[Any]:
+    if not isinstance(dtype, str) or (code := STRUCT_CODES.get(dtype[1:])) is None:
+        return []
+    item = struct.Struct(f"{'>' if dtype[0] == '>' else '<'}{code}")
+    count = min(FIRST_COUNT, len(content) // item.size)
+    return [number for (number,) in item.iter_unpack(content[: count * item.size])]

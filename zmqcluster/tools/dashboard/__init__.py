@@ -13,7 +13,7 @@ It is read-only, and needs the extra ``zmqcluster[dashboard]``.
     workers.py          asks for one worker
 
     cluster_history.py  the last two minutes of the cluster
-    bus_history.py      its topics and services; bus_tables.py has the tables of services and gaps
+    bus_history.py      its topics, services and gaps
     call_history.py     its calls
     kind_history.py     its kinds of workers
     merged_events.py    the events of all its nodes

@@ -13,9 +13,18 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from zmqcluster.support.shown_text import printable
-from zmqcluster.tools.dashboard.bus_tables import gap_lines, service_lines
-from zmqcluster.tools.dashboard.view import SAMPLES_MAX, BusView, FlowRow, Sentence, TopicTrend
+from zmqcluster.tools.dashboard.view import (
+    SAMPLES_MAX,
+    BusView,
+    FlowRow,
+    Sentence,
+    ServiceLine,
+    SubscriptionLine,
+    TopicTrend,
+)
+from zmqcluster.tools.monitoring.text_table import listed, short_duration
 from zmqcluster.tools.monitoring.traffic.findings import Finding, findings
+from zmqcluster.tools.monitoring.traffic.hangs import LONG
 from zmqcluster.tools.monitoring.traffic.rows import Flow, Summary
 from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
 from zmqcluster.tools.monitoring.traffic.summary import summarize
@@ -30,6 +39,8 @@ TOPICS_SHOWN = 10
 LINES_SHOWN = 10  # of the other tables
 FLOWS_SHOWN = 16
 MESSAGE_BYTES = 100  # what a message weighs beside its value, which has no size unless it is encoded
+
+TOPICS_MAX = 3  # in the name of a subscription
 
 
 class BusHistory:
@@ -182,3 +193,48 @@ def _joined(flows: Iterable[FlowRow]) -> list[FlowRow]:
         if first is not flow:
             first.add(flow)
     return list(firsts.values())
+
+
+def service_lines(summary: Summary) -> list[ServiceLine]:
+    """Return the services: those that hang or have had timeouts first, then the busiest."""
+    hung = {
+        (each.scope, each.hang.name)
+        for each in summary.hangs
+        if each.hang.subscription is None and each.hang.evidence != LONG
+    }
+    # Only the magnitude of the rate counts, so that the lines keep their places.
+    busiest = sorted(summary.services, key=lambda each: (-int(each.per_s).bit_length(), each.name))
+    lines = [
+        ServiceLine(
+            printable(each.scope),
+            printable(each.name),
+            short_duration(each.mean_s),
+            short_duration(each.p99_s),
+            each.running,
+            each.backlog,
+            each.failed,
+            timeouts=sum(each.timeouts.values()),
+            is_hung=(each.scope, each.name) in hung,
+        )
+        for each in busiest
+    ]
+    return sorted(lines, key=lambda each: (not each.is_hung, not each.timeouts))
+
+
+def gap_lines(summary: Summary) -> list[SubscriptionLine]:
+    """Return the subscriptions that have had gaps, the latest first."""
+    lines = [
+        SubscriptionLine(
+            printable(row.scope),
+            printable(listed([each.topic for each in row.filters], TOPICS_MAX)),
+            row.node,
+            lost=row.now.dropped + row.now.missed,
+            gaps_count=sum(each.count for each in row.gaps),
+            unknown_count=sum(each.unknown_count for each in row.gaps),
+            age_s=round(row.gaps[0].age_s),
+            cause=printable(row.gaps[0].cause),
+        )
+        for row in summary.subscriptions
+        if row.gaps
+    ]
+    return sorted(lines, key=lambda each: (each.age_s, each.scope, each.name))

@@ -6,7 +6,6 @@ server.py        starts and stops all endpoints
 bridge.py        what the three bridges share: inbound.py, outbound.py and requests.py
 frames.py        the framings: parses what peers send; formats.py has the payloads
 merged.py        one ordered subscription to a changing set of patterns
-sequences.py     the sequence numbers of topics
 counts.py        what has passed, and what was refused or lost
 async_socket.py  a ZeroMQ socket on the event loop; curve.py has its certificates
 relay.py         the connections of an endpoint

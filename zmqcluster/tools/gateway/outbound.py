@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
+from collections import Counter, OrderedDict
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from zmqcluster.bus.asynchronous import attachment_of
 from zmqcluster.bus.values import Decoder
 from zmqcluster.core import Delivery, Gap
 from zmqcluster.errors import DecodeError
+from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
 from zmqcluster.tools.gateway.bridge import Bridge
 from zmqcluster.tools.gateway.counts import MessageRefused
 from zmqcluster.tools.gateway.merged import MergedSubscription
 from zmqcluster.tools.gateway.relay import RelayedConnection
-from zmqcluster.tools.gateway.sequences import Sequences
 
 __all__ = ["Outbound"]
 
@@ -24,6 +25,37 @@ PREFIXES_MAX = 1_000  # with more, the gateway subscribes to the endpoint's whol
 DEFAULT_SNDHWM = 1_000  # a SUB silently drops the subscriptions that exceed its own limit
 PEER_PREFIXES_MAX = 10_000
 PEER_PREFIX_BYTES_MAX = 256 * 1024  # libzmq needs a node of its trie for each byte
+
+TOPICS_MAX = 65_536  # beyond that, the least recently used topic starts again at 1
+
+
+class Sequences:
+    """Sequence numbers. Each topic has its own, because a SUB may receive only some topics.
+
+    After a possible loss, a topic's number is not the successor of its last one.
+    """
+
+    def __init__(self) -> None:
+        self._last: OrderedDict[str, int] = OrderedDict()
+        self._offset = 0  # is added to all of them
+
+    def next(self, topic: str) -> int:
+        number = self._last.pop(topic, -self._offset) + 1
+        self._last[topic] = number
+        if len(self._last) > TOPICS_MAX:
+            self._last.popitem(last=False)
+        return number + self._offset
+
+    def skip_all(self) -> None:
+        self._offset += 1
+
+    def skip_outside(self, patterns: Iterable[str]) -> None:
+        index = PatternIndex()
+        for pattern in patterns:
+            index.add(pattern)
+        for topic in list(self._last):
+            if not index.matching(topic):
+                self._last[topic] += 1
 
 
 @dataclass(slots=True)

@@ -17,7 +17,6 @@ only moves through the frames.
     watched_run.py      reports the progress of a run, and stops it at its limits
     simulated_run.py    executes a script in virtual time
     recording_store.py  its store, which records what it refuses
-    output.py           what the program prints and logs
     code_place.py       a place in the program's code
 
     frame.py            the state of all nodes at one moment

@@ -10,25 +10,83 @@ sends the answer with what the run has shown until then, and ends the process.
 from __future__ import annotations
 
 import json
+import logging
 import os
+import re
 import threading
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager, redirect_stdout
+from io import TextIOBase
 from multiprocessing.connection import Connection
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.support.system.threads import Thread
+from zmqcluster.testing.virtual_loop import CELL
 from zmqcluster.tools.lab.answer import answer
-from zmqcluster.tools.lab.code_place import described, place_of_thread
-from zmqcluster.tools.lab.output import collect_output
+from zmqcluster.tools.lab.code_place import described, place_of_thread, with_place
 from zmqcluster.tools.lab.own_program import load_program
 from zmqcluster.tools.lab.script import Script
-from zmqcluster.tools.lab.simulated_run import START_MS, SimulatedRun, run_script
+from zmqcluster.tools.lab.simulated_run import START_MS, PrintedLine, SimulatedRun, run_script
 
 __all__ = ["CPU_S_MAX", "SECONDS_MAX", "run_watched"]
 
 CPU_S_MAX = 15
 SECONDS_MAX = 60  # for a program that waits in real time; the processor may be busy with others too
 REPORT_S = 0.25
+
+LINES_MAX = 200
+MORE = f"… the lab shows the first {LINES_MAX} lines"
+PID = re.compile(r" <(Process <)?[^<> ]+@[^<>]+>(?(1)>)")  # says nothing to a reader of the page
+
+
+@contextmanager
+def collect_output(run: SimulatedRun) -> Iterator[None]:
+    """During the block, add what the program prints and the errors that it logs to ``run.lines``."""
+    output = LabOutput(run)
+    errors = ErrorLines(output)
+    logging.getLogger().addHandler(errors)
+    try:
+        with redirect_stdout(output):
+            yield
+    finally:
+        logging.getLogger().removeHandler(errors)
+
+
+class LabOutput(TextIOBase):
+    """Takes the place of ``sys.stdout``."""
+
+    def __init__(self, run: SimulatedRun) -> None:
+        self._run = run
+        self._unfinished = ""
+        self._lines_left = LINES_MAX
+
+    def write(self, text: str) -> int:
+        if self._lines_left:  # a program that prints endlessly is not slowed down
+            *lines, self._unfinished = (self._unfinished + text).split("\n")
+            for line in lines:
+                self.add(line)
+        return len(text)
+
+    def add(self, text: str, *, is_error: bool = False) -> None:
+        if self._lines_left:
+            self._lines_left -= 1
+            node = (CELL.get() or "").partition("@")[0]
+            now_ms = self._run.now_ms
+            line = PrintedLine(now_ms, node, text, is_error) if self._lines_left else PrintedLine(now_ms, "", MORE)
+            self._run.lines.append(line)
+
+
+class ErrorLines(logging.Handler):
+    """Adds the first line of each error that is logged, and where the user's code has raised it."""
+
+    def __init__(self, output: LabOutput) -> None:
+        super().__init__(logging.ERROR)
+        self._output = output
+
+    def emit(self, record: logging.LogRecord) -> None:
+        text = PID.sub("", record.getMessage().partition("\n")[0])
+        self._output.add(with_place(text, record.exc_info[1] if record.exc_info else None), is_error=True)
 
 
 def run_watched(sender: Connection, path: str, script: Script) -> None:

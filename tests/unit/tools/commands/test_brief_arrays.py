@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from zmqcluster.tools.commands.brief_arrays import STRUCT_CODES, with_brief_arrays
+from zmqcluster.tools.commands.tap_lines import STRUCT_CODES, with_brief_arrays
 
 
 def readable(array: np.ndarray) -> dict[str, object]:

@@ -17,7 +17,7 @@ from tests.unit.tools.commands.stored_business import Terminal
 from zmqcluster.durable.indexes.catalog import Catalog
 from zmqcluster.stores.sqlite import SqliteStore
 from zmqcluster.tools.commands import find, indexes
-from zmqcluster.tools.commands.index_values import parse_value
+from zmqcluster.tools.commands.printed_values import parse_value
 
 KIND = "test found orders"
 

@@ -15,7 +15,7 @@ from zmqcluster.tools.gateway.counts import MessageRefused
 from zmqcluster.tools.gateway.formats import FORMATS
 from zmqcluster.tools.gateway.frames import FRAMINGS
 from zmqcluster.tools.gateway.meter import Meter
-from zmqcluster.tools.gateway.sequences import TOPICS_MAX, Sequences
+from zmqcluster.tools.gateway.outbound import TOPICS_MAX, Sequences
 
 TOPICS = [".".join(tokens) for count in (1, 2, 3) for tokens in product(("a", "aé", "b", ""), repeat=count)]
 

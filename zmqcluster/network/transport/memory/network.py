@@ -20,21 +20,121 @@ import struct
 from bisect import bisect_right
 from collections.abc import Callable, Mapping, Set
 from contextvars import Context, copy_context
+from typing import Protocol
 
 from zmqcluster.errors import NameInUse
 from zmqcluster.ids import NodeName
+from zmqcluster.native.frame_io import CallableFrameSender
 from zmqcluster.native.lease_table import ACK_PREFIX_BYTES, LeaseTable
-from zmqcluster.network.transport.interface import DialEvent, Endpoints, TransportHandler
-from zmqcluster.network.transport.memory.answer import MemoryAnswer
-from zmqcluster.network.transport.memory.dial import MemoryConnection, MemoryDial, NetworkState, keep_all
+from zmqcluster.network.transport.interface import ACCEPTED, DialEvent, Endpoints, TransportHandler
+from zmqcluster.network.transport.memory.dial import MemoryConnection, MemoryDial, NetworkState, NodeTransport, keep_all
 from zmqcluster.network.transport.memory.pipe import NetworkFaults, NoFaults
-from zmqcluster.network.transport.memory.subscription import GossipSubscription
 from zmqcluster.support.constants import DEFAULT_PORT
 
 __all__ = ["MemoryNetwork", "MemoryTransport"]
 
 WINDOW_FRAMES_MAX = 1_000  # in flight on one connection; as libzmq's high-water mark
 HEARTBEAT = struct.Struct(">QI")  # number, lag_ms
+
+
+class GossipSubscriber(Protocol):
+    """The part of ``MemoryTransport`` that a subscription uses."""
+
+    name: str
+    context: Context
+
+    def receive_gossip(self, frame: bytes) -> None: ...
+
+
+class GossipSubscription:
+    """The gossip from one publisher to one subscriber: in order, unless ``NetworkFaults`` loses or reorders frames."""
+
+    def __init__(self, network: NetworkState, endpoint: str, subscriber: GossipSubscriber) -> None:
+        self._network = network
+        self._endpoint = endpoint
+        self._subscriber = subscriber
+        self._receive, self._call_at = subscriber.receive_gossip, network.loop.call_at
+        self._is_cut = False
+        self._last_due_s = 0.0
+        self.pause_ms(network.faults.latency_ms(*self.route))
+
+    @property
+    def route(self) -> tuple[str, str]:
+        """The names of publisher and subscriber. The publisher may become known later."""
+        return self._network.owner(self._endpoint), self._subscriber.name
+
+    def send(self, publisher: str, frame: bytes, now_s: float) -> None:
+        """Send a frame that the subscriber has selected; it may be lost."""
+        network, subscriber = self._network, self._subscriber
+        if now_s < self._active_from_s:
+            return
+        for delay_ms, overtakes in network.faults.gossip_copies(publisher, subscriber.name):
+            due_s = now_s + delay_ms / 1000
+            if not overtakes:
+                if due_s < self._last_due_s:
+                    due_s = self._last_due_s
+                self._last_due_s = due_s
+            self._call_at(due_s, self._receive, frame, context=subscriber.context)
+
+    def pause_ms(self, ms: float) -> None:
+        """Lose the frames that are published within ``ms``, the time that it takes to connect."""
+        self._active_from_s = self._network.loop.time() + ms / 1000
+
+    def on_routes_changed(self) -> None:
+        """Stay silent for a while after a partition heals. Measured on TCP: seconds after a long one."""
+        was_cut, self._is_cut = self._is_cut, not self._network.faults.passes(*self.route)
+        if was_cut and not self._is_cut:
+            self.pause_ms(self._network.faults.notice_ms())
+
+
+class MemoryAnswer:
+    """The way back to a peer that only dials. See ``transport.interface.Dial``."""
+
+    endpoint = ACCEPTED
+
+    def __init__(
+        self, network: NetworkState, transport: NodeTransport, source: bytes, on_event: Callable[[DialEvent], None]
+    ) -> None:
+        self.frame_sender = CallableFrameSender(self._push)
+        self._network, self._transport, self._on_event = network, transport, on_event
+        self._connection: MemoryConnection | None = transport.incoming.get(source)
+        self._is_closed = self._is_full = False
+        if self._connection is not None:
+            self._connection.call_on_change(self._on_changed)
+        self._report_soon(DialEvent.DISCONNECTED if self._connection is None else DialEvent.CONNECTED)
+
+    def established(self, source: bytes = b"") -> None:
+        """Nothing to do."""
+
+    def close(self) -> None:
+        self._is_closed, self._connection = True, None
+
+    def _push(self, frame: bytes) -> bool:
+        connection = self._connection
+        if connection is None or connection.backward.unacked_count >= self._network.window_frames:
+            self._is_full = True
+            return False
+        connection.backward.push(frame)
+        return True
+
+    def _on_changed(self) -> None:
+        if (connection := self._connection) is None:
+            return
+        if connection.source not in self._transport.incoming:
+            self._connection = None
+            is_noticed = self._network.faults.passes(connection.dialler, connection.acceptor)
+            if is_noticed and not connection.has_timed_out:  # else only silence shows it
+                self._report_soon(DialEvent.DISCONNECTED)
+        elif self._is_full:
+            self._is_full = False
+            self._report_soon(DialEvent.WRITABLE)
+
+    def _report_soon(self, event: DialEvent) -> None:
+        self._network.loop.call_soon(self._report, event, context=self._transport.context)
+
+    def _report(self, event: DialEvent) -> None:
+        if not self._is_closed and self._network.listeners.get(self._transport.endpoint) is self._transport:
+            self._on_event(event)
 
 
 class MemoryNetwork(NetworkState):

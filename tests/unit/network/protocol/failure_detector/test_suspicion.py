@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from zmqcluster.network.protocol.failure_detector.ping_requests import PingRequests
+from zmqcluster.network.protocol.failure_detector.detector import PingRequests
 from zmqcluster.network.protocol.failure_detector.suspicion import Suspicion, suspicion_timeout_ms
 
 
