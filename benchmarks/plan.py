@@ -139,7 +139,7 @@ def idle_shape(name: str, baseline: str, figures: tuple[str, ...]) -> Measure:
     return replace(shape(name, (baseline,), figures, unit="% of a core"), fresh=True)
 
 
-MEASURES += [  # Bus and AsyncBus; shapes/driver.py has the loads
+MEASURES += [  # Bus and AsyncBus; bus/driver.py has the loads
     *(shape(name, WITH_LIMIT.get(name, BROKERLESS)) for name in CPU_GOALS),
     *(shape(name, BROKERLESS, ("rate",), RATE, "messages/s") for name in FLOOD_GOALS),
     shape("request_100", (*WITH_REQUESTS, "pyzmq", LIMIT), ("rate", *COSTS), RATE, "requests/s"),

@@ -1,1 +1,1 @@
-"""The message bus as users write it: their own classes, sent to topics from asyncio tasks, between hosts."""
+"""The rows ``shapes.*``: Bus and AsyncBus in the shapes of real systems, against Zenoh, pyzmq and NATS."""

@@ -147,10 +147,7 @@ class Nodes:
         self.kind = kind
         self.names = found
         self.meters = [Meter.at(("meter", name)) for name in found]
-        self.processes = [
-            subprocess.Popen([*PROGRAM, "node", name], stdin=subprocess.PIPE)
-            for name in found
-        ]
+        self.processes = [subprocess.Popen([*PROGRAM, "node", name], stdin=subprocess.PIPE) for name in found]
 
     async def until(self, condition: Callable[[], Awaitable[bool]]) -> None:
         async with asyncio.timeout(WAIT_S):

@@ -19,8 +19,8 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 import zmqcluster as zc
-from benchmarks.bus.loads import BATCH, Tick, run_on_best_loop
 from benchmarks.core.marks import counting, mark, slow_clock
+from benchmarks.messages.loads import BATCH, Tick, run_on_best_loop
 
 __all__ = ["ROWS"]
 

@@ -9,9 +9,9 @@ from typing import Any
 
 import nats
 
-from benchmarks.bus.loads import run_on_best_loop
-from benchmarks.bus.with_nats import SERVER
 from benchmarks.cuts.programs import INTERVAL_S, PORT, TOPIC, Role, due_batches, log_message, log_notice, own_role
+from benchmarks.messages.loads import run_on_best_loop
+from benchmarks.messages.with_nats import SERVER
 
 STREAM = "cuts"
 SERVER_CONFIGS = {"defaults": "", "patient": 'write_deadline: "300s"', "jetstream": 'jetstream { store_dir: "store" }'}

@@ -14,8 +14,8 @@ from contextlib import AsyncExitStack
 from typing import Any
 
 import zmqcluster as zc
-from benchmarks.bus.loads import BATCH, Tick
-from benchmarks.bus.subscriber import COOKIE
+from benchmarks.messages.loads import BATCH, Tick
+from benchmarks.messages.subscriber import COOKIE
 
 VIDEO_FRAME = bytes(640 * 480 * 3)
 VIDEO_FRAMES_PER_S = 30

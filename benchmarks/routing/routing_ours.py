@@ -14,10 +14,10 @@ from math import ceil, inf
 from subprocess import Popen
 from typing import Any
 
-from benchmarks.bus.loads import Requests, serve_rows
 from benchmarks.harness.contender import answer, scaled
 from benchmarks.harness.fleet import Fleet, fleet
 from benchmarks.harness.peer import free_ports, running_peer
+from benchmarks.messages.loads import Requests, serve_rows
 from zmqcluster.runtime.broadcasts.protocol.own_interest import LINGER_S
 
 

@@ -1,6 +1,6 @@
 """A TCP proxy on this host that limits the rate of each direction, and delays it. It runs until its input ends.
 
-    python -m benchmarks.routing.slow_link PORT TARGET_PORT BYTES_PER_S DELAY_S
+python -m benchmarks.routing.slow_link PORT TARGET_PORT BYTES_PER_S DELAY_S
 """
 
 from __future__ import annotations

@@ -7,8 +7,8 @@ import tempfile
 
 from celery import Celery
 
-from benchmarks.bus.loads import running_broker
 from benchmarks.harness.peer import free_ports
+from benchmarks.messages.loads import running_broker
 from benchmarks.tasks.loads import RUNNING, Queue, note_start
 
 WORKER = [

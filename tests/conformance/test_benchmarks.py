@@ -152,7 +152,7 @@ def test_contender_gives_no_figure_after_it_has_lost_a_peer() -> None:
 
 
 LOSSY_PUBLISHER = """
-from benchmarks.bus import ours
+from benchmarks.messages import ours
 
 def requests():
     yield "bus.broadcast"
@@ -172,13 +172,13 @@ def test_bus_row_gives_no_figure_once_a_message_is_missing(tmp_path: Path) -> No
 ROUNDS_OF_A_SHAPE = """
 import sys
 from benchmarks.plan import MEASURES
-from benchmarks.shapes import driver, shapes_ours
+from benchmarks.bus import driver, bus_ours
 
 planned = {each.request: each.figures() for each in MEASURES if each.request.startswith("shapes.")}
 assert planned.keys() == {f"shapes.{name}" for name in driver.SHAPES}
 request = f"shapes.{sys.argv[1]}"
 shape = driver.replace(driver.SHAPES[sys.argv[1]], bursts_count=2)
-with driver.running_system(shapes_ours.LIBRARY, shape) as system:
+with driver.running_system(bus_ours.LIBRARY, shape) as system:
     rounds = driver.ROUNDS[shape.load](system)
     for _ in range(2):
         assert tuple(f"{request}_{name}" for name in next(rounds)) == planned[request]
@@ -199,7 +199,7 @@ def test_shape_keeps_its_programs_for_all_rounds_and_has_no_figure_without_one(n
 
 COUNTED_BURSTS = """
 import sys
-from benchmarks.shapes import roles
+from benchmarks.bus import roles
 
 shape = roles.Shape("bursts", bursts_count=2, burst_size=3, is_latest=sys.argv[1] == "latest")
 source = roles.endless_bursts(shape)

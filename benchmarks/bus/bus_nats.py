@@ -9,11 +9,11 @@ from typing import Any
 
 import nats
 
-from benchmarks.bus.loads import Tick, run_on_best_loop, running_broker
-from benchmarks.bus.with_nats import SERVER
-from benchmarks.shapes import roles
-from benchmarks.shapes.driver import Library, System
-from benchmarks.shapes.roles import SERVICE, TICK, Role, decode_tick, encode_tick
+from benchmarks.bus import roles
+from benchmarks.bus.driver import Library, System
+from benchmarks.bus.roles import SERVICE, TICK, Role, decode_tick, encode_tick
+from benchmarks.messages.loads import Tick, run_on_best_loop, running_broker
+from benchmarks.messages.with_nats import SERVER
 
 TIMEOUT_S = 5.0
 SCRIPT = f"""
@@ -59,7 +59,7 @@ async def run(role: Role) -> None:
         await roles.call_in_tasks(request, role.shape.callers_count)
 
 
-LIBRARY = Library("benchmarks.shapes.shapes_nats", prepare, SCRIPT)
+LIBRARY = Library("benchmarks.bus.bus_nats", prepare, SCRIPT)
 
 if __name__ == "__main__":
     if sys.argv[1:]:

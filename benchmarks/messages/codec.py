@@ -14,8 +14,8 @@ import msgspec
 import pydantic
 
 import zmqcluster as zc
-from benchmarks.bus.loads import Requests, Tick, serve_rows
 from benchmarks.harness.contender import SMALL, answer, scaled
+from benchmarks.messages.loads import Requests, Tick, serve_rows
 
 
 @zc.message

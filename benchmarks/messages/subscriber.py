@@ -9,8 +9,8 @@ import tempfile
 from typing import Any
 
 import zmqcluster as zc
-from benchmarks.bus.loads import LAST_ID, TOPIC, Tick, confirm, confirm_batch
 from benchmarks.harness.peer import free_ports
+from benchmarks.messages.loads import LAST_ID, TOPIC, Tick, confirm, confirm_batch
 
 COOKIE = "of the benchmark alone"
 PAYLOAD_BYTES = 4_000_000

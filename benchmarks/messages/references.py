@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from functools import partial
 
-from benchmarks.bus.codec import answer_for_bytes
-from benchmarks.bus.loads import serve_rows
-from benchmarks.bus.ours import PAYLOAD, broadcasts, calls_to_pid, casts, megabytes_per_s, row
+from benchmarks.messages.codec import answer_for_bytes
+from benchmarks.messages.loads import serve_rows
+from benchmarks.messages.ours import PAYLOAD, broadcasts, calls_to_pid, casts, megabytes_per_s, row
 
 if __name__ == "__main__":
     serve_rows(

@@ -1,4 +1,4 @@
-"""Baseline released: the programs of shapes_ours.py on 0.5.0, whose built checkout BENCH_RELEASED names."""
+"""Baseline released: the programs of bus_ours.py on 0.5.0, whose built checkout BENCH_RELEASED names."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import os
 from dataclasses import replace
 from pathlib import Path
 
-from benchmarks.shapes.shapes_ours import LIBRARY
+from benchmarks.bus.bus_ours import LIBRARY
 
 if __name__ == "__main__":
     python = Path(os.environ["BENCH_RELEASED"], ".venv/bin/python").absolute()

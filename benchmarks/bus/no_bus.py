@@ -23,11 +23,11 @@ import msgspec
 import zmq
 
 import zmqcluster as zc
-from benchmarks.bus.loads import Tick, run_on_best_loop
+from benchmarks.bus import roles
+from benchmarks.bus.driver import Library
+from benchmarks.bus.roles import IMAGE_BYTES, Role
 from benchmarks.harness.contender import SMALL
-from benchmarks.shapes import roles
-from benchmarks.shapes.driver import Library
-from benchmarks.shapes.roles import IMAGE_BYTES, Role
+from benchmarks.messages.loads import Tick, run_on_best_loop
 from zmqcluster.native.codec import decode, encode_declaring
 
 BATCH_BYTES_MAX = 128 * 1024
@@ -183,7 +183,7 @@ def run(role: Role) -> None:
         run_on_best_loop(ASYNC_JOBS[role.job](role, Inbox(role)))
 
 
-LIBRARY = Library("benchmarks.shapes.shapes_no_bus", lambda system: None, SCRIPT)
+LIBRARY = Library("benchmarks.bus.no_bus", lambda system: None, SCRIPT)
 
 if __name__ == "__main__":
     if sys.argv[1:]:

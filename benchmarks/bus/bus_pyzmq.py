@@ -12,10 +12,10 @@ from pathlib import Path
 
 import zmq
 
-from benchmarks.bus.loads import Tick, run_on_best_loop
-from benchmarks.shapes import roles
-from benchmarks.shapes.driver import Library, System
-from benchmarks.shapes.roles import FEED, TICK, Role, decode_tick, encode_tick
+from benchmarks.bus import roles
+from benchmarks.bus.driver import Library, System
+from benchmarks.bus.roles import FEED, TICK, Role, decode_tick, encode_tick
+from benchmarks.messages.loads import Tick, run_on_best_loop
 
 PREFIX = FEED.encode()
 REQUEST_ID_BYTES = 4
@@ -138,7 +138,7 @@ def call(role: Role) -> None:
 
 
 JOBS = {"publish": publish, "subscribe": subscribe, "serve": serve, "call": call}
-LIBRARY = Library("benchmarks.shapes.shapes_pyzmq", prepare, SCRIPT)
+LIBRARY = Library("benchmarks.bus.bus_pyzmq", prepare, SCRIPT)
 
 if __name__ == "__main__":
     if sys.argv[1:]:

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from benchmarks.bus.loads import Requests, Tick, run_on_best_loop, serve_rows
+from benchmarks.messages.loads import Requests, Tick, run_on_best_loop, serve_rows
 
 encode = msgspec.msgpack.Encoder().encode
 decode = msgspec.msgpack.Decoder(Tick).decode

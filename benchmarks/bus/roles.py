@@ -16,7 +16,7 @@ from typing import Any
 
 import msgspec
 
-from benchmarks.bus.loads import BATCH, ROUND_S, Tick
+from benchmarks.messages.loads import BATCH, ROUND_S, Tick
 
 FEED = "feed"
 SERVICE = "echo"

@@ -12,10 +12,10 @@ from functools import partial
 from hiredis import pack_command
 from redis.asyncio import Connection
 
-from benchmarks.bus import loads
-from benchmarks.bus.loads import BATCH, LAST_ID, TOPIC, Requests, confirm, confirm_batch
-from benchmarks.bus.peers import decode, encode, serve_broadcasts
 from benchmarks.harness.peer import free_ports
+from benchmarks.messages import loads
+from benchmarks.messages.loads import BATCH, LAST_ID, TOPIC, Requests, confirm, confirm_batch
+from benchmarks.messages.peers import decode, encode, serve_broadcasts
 
 CHANNEL = TOPIC.encode()
 SERVER = ("redis-server", "--bind", "127.0.0.1", "--save", "", "--loglevel", "warning")
@@ -34,7 +34,9 @@ async def publish(requests: Requests, subscribers_count: int) -> None:
         await connection.send_packed_command(b"".join(commands))
 
     with loads.running_broker([*SERVER, "--port", str(port)], port):
-        async with loads.running_subscribers(subscribers_count, "benchmarks.bus.with_redis", str(port)) as subscribers:
+        async with loads.running_subscribers(
+            subscribers_count, "benchmarks.messages.with_redis", str(port)
+        ) as subscribers:
             await connection.send_command("CLIENT", "REPLY", "OFF")
             await loads.answer_rounds(requests, partial(subscribers.deliveries_per_s, send_batch))
             await connection.disconnect()

@@ -10,10 +10,10 @@ from typing import Any
 
 import nats
 
-from benchmarks.bus import loads
-from benchmarks.bus.loads import BATCH, LAST_ID, TOPIC, Requests, confirm, confirm_batch
-from benchmarks.bus.peers import decode, encode, serve_broadcasts
 from benchmarks.harness.peer import free_ports
+from benchmarks.messages import loads
+from benchmarks.messages.loads import BATCH, LAST_ID, TOPIC, Requests, confirm, confirm_batch
+from benchmarks.messages.peers import decode, encode, serve_broadcasts
 
 SERVER = Path(sys.executable).with_name("nats-server")
 
@@ -28,7 +28,7 @@ async def publish(requests: Requests, subscribers_count: int) -> None:
 
     with loads.running_broker([str(SERVER), "--addr", "127.0.0.1", "--port", str(port)], port):
         async with (
-            loads.running_subscribers(subscribers_count, "benchmarks.bus.with_nats", address) as subscribers,
+            loads.running_subscribers(subscribers_count, "benchmarks.messages.with_nats", address) as subscribers,
             await nats.connect(address) as connection,
         ):
             await loads.answer_rounds(requests, partial(subscribers.deliveries_per_s, send_batch))

@@ -10,11 +10,11 @@ from functools import partial
 from typing import Any
 
 import zmqcluster as zc
-from benchmarks.bus.loads import Tick, run_on_best_loop
+from benchmarks.bus import roles
+from benchmarks.bus.driver import Library, System
+from benchmarks.bus.roles import FEED, SERVICE, Role
 from benchmarks.harness.contender import SMALL
-from benchmarks.shapes import roles
-from benchmarks.shapes.driver import Library, System
-from benchmarks.shapes.roles import FEED, SERVICE, Role
+from benchmarks.messages.loads import Tick, run_on_best_loop
 
 SCOPE = "bus"
 SCRIPT = f"""
@@ -119,7 +119,7 @@ def run(role: Role) -> None:
         run_on_best_loop(run_async(role))
 
 
-LIBRARY = Library("benchmarks.shapes.shapes_ours", prepare, SCRIPT)
+LIBRARY = Library("benchmarks.bus.bus_ours", prepare, SCRIPT)
 
 if __name__ == "__main__":
     if sys.argv[1:]:

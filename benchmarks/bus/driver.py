@@ -20,10 +20,10 @@ from pathlib import Path
 
 import msgspec
 
-from benchmarks.bus.loads import ROUND_S, Requests, serve_rows
+from benchmarks.bus.roles import FEED, Role, Shape
 from benchmarks.harness.contender import Figures, answer, percentile, scaled
 from benchmarks.harness.peer import free_ports
-from benchmarks.shapes.roles import FEED, Role, Shape
+from benchmarks.messages.loads import ROUND_S, Requests, serve_rows
 from tests.support.process_usage import cpu_time_s
 
 Program = subprocess.Popen[bytes]

@@ -13,10 +13,10 @@ from typing import Any
 
 import zenoh
 
-from benchmarks.bus.loads import Tick, run_on_best_loop
-from benchmarks.shapes import roles
-from benchmarks.shapes.driver import Library, System
-from benchmarks.shapes.roles import FEED, IMAGE_BYTES, SERVICE, TICK, Role, Shape, decode_tick, encode_tick
+from benchmarks.bus import roles
+from benchmarks.bus.driver import Library, System
+from benchmarks.bus.roles import FEED, IMAGE_BYTES, SERVICE, TICK, Role, Shape, decode_tick, encode_tick
+from benchmarks.messages.loads import Tick, run_on_best_loop
 
 POOL_BYTES = 16 << 20
 CHANNEL_SIZE = 10_000
@@ -182,7 +182,7 @@ def call(session: zenoh.Session, role: Role) -> None:
 
 
 JOBS = {"publish": publish, "subscribe": subscribe, "serve": serve, "call": call}
-LIBRARY = Library("benchmarks.shapes.shapes_zenoh", prepare, SCRIPT)
+LIBRARY = Library("benchmarks.bus.bus_zenoh", prepare, SCRIPT)
 
 if __name__ == "__main__":
     if sys.argv[1:]:

@@ -1,7 +1,7 @@
-%% Baseline beam_tls: gen_server over Erlang distribution with TLS. benchmarks/bus/with_erlang.py starts both nodes.
+%% Baseline beam_tls: gen_server over Erlang distribution with TLS. benchmarks/messages/with_erlang.py starts both nodes.
 %%
 %% The message is a record, Erlang's counterpart of a dataclass. The peer's server is that of link_bench.
--module(bus_bench).
+-module(genserver_bench).
 -export([main/0]).
 -import(contender, [scaled/1, per_s/2]).
 

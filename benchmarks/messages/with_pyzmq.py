@@ -11,9 +11,9 @@ from functools import partial
 import zmq
 import zmq.asyncio
 
-from benchmarks.bus import loads
-from benchmarks.bus.loads import BATCH, LAST_ID, TOPIC, Requests, confirm, confirm_batch
-from benchmarks.bus.peers import decode, encode, serve_broadcasts
+from benchmarks.messages import loads
+from benchmarks.messages.loads import BATCH, LAST_ID, TOPIC, Requests, confirm, confirm_batch
+from benchmarks.messages.peers import decode, encode, serve_broadcasts
 
 PREFIX = f"{TOPIC} ".encode()
 NOBLOCK = int(zmq.NOBLOCK)
@@ -31,7 +31,9 @@ async def publish(requests: Requests, subscribers_count: int) -> None:
         socket.linger = 0
         socket.bind("tcp://127.0.0.1:*")
         address = socket.last_endpoint.decode()
-        async with loads.running_subscribers(subscribers_count, "benchmarks.bus.with_pyzmq", address) as subscribers:
+        async with loads.running_subscribers(
+            subscribers_count, "benchmarks.messages.with_pyzmq", address
+        ) as subscribers:
             for _ in range(subscribers_count):
                 socket.recv()
             await loads.answer_rounds(requests, partial(subscribers.deliveries_per_s, send_batch))

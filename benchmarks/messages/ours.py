@@ -10,8 +10,9 @@ from functools import partial
 from itertools import cycle
 
 import zmqcluster as zc
-from benchmarks.bus import codec
-from benchmarks.bus.loads import (
+from benchmarks.harness.contender import CALLERS_COUNT
+from benchmarks.messages import codec
+from benchmarks.messages.loads import (
     BATCH,
     ROUND_S,
     START_S_MAX,
@@ -22,8 +23,7 @@ from benchmarks.bus.loads import (
     running_subscribers,
     serve_rows,
 )
-from benchmarks.bus.subscriber import COOKIE, GROUP, MEMBERS_COUNT, PAYLOAD_BYTES, Sink, events, groups, own_host
-from benchmarks.harness.contender import CALLERS_COUNT
+from benchmarks.messages.subscriber import COOKIE, GROUP, MEMBERS_COUNT, PAYLOAD_BYTES, Sink, events, groups, own_host
 
 TOPICS = [f"ticks.symbol{number}.eur" for number in range(10_000)]
 WINDOW_PAYLOADS = 4
@@ -122,7 +122,7 @@ def row(load: Load, role: str, subscribers_count: int = 1) -> Callable[[Requests
 
     async def main(requests: Requests, name: str) -> None:
         await zc.Supervisor.start_link([events, groups])
-        async with running_subscribers(subscribers_count, "benchmarks.bus.subscriber", role, name) as subscribers:
+        async with running_subscribers(subscribers_count, "benchmarks.messages.subscriber", role, name) as subscribers:
             await zc.joined(subscribers_count, START_S_MAX)
             await answer_rounds(requests, partial(load, subscribers))
 

@@ -1,4 +1,4 @@
-"""Baseline beam_tls: starts the two nodes of beam/bus_bench.erl, with a certificate that is made for this run."""
+"""Baseline beam_tls: starts the two nodes of beam/genserver_bench.erl, with a certificate that is made for this run."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ import sys
 import tempfile
 from pathlib import Path
 
-from benchmarks.bus.loads import START_S_MAX
 from benchmarks.harness import beam
 from benchmarks.harness.peer import free_ports
+from benchmarks.messages.loads import START_S_MAX
 
 # Both choices were the fastest: TLS 1.2 rather than 1.3, and half of the cores for each node rather than all.
 SUITE = "#{key_exchange => ecdhe_ecdsa, cipher => aes_128_gcm, mac => aead, prf => sha256}"
@@ -42,7 +42,9 @@ def run_pair(folder: Path) -> int:
     peer = f"bench_peer_{port}@127.0.0.1"
     with beam.running_node([*erl, "-name", peer, *beam.INTERFACE, "{127,0,0,1}", "-s", "link_bench", "peer"]):
         measuring = [*erl, "-noshell", "-name", f"bench_{port}@127.0.0.1", "-dist_listen", "false"]
-        return subprocess.call([*measuring, "-s", "bus_bench", "main"], env={**beam.ENVIRONMENT, "BENCH_PEERS": peer})
+        return subprocess.call(
+            [*measuring, "-s", "genserver_bench", "main"], env={**beam.ENVIRONMENT, "BENCH_PEERS": peer}
+        )
 
 
 if __name__ == "__main__":
