@@ -26,24 +26,28 @@ chart = SimpleNamespace(**runpy.run_path(str(ROOT / "benchmarks/chart.py")))
 
 CHART_FILE = "docs/images/bus-comparison.svg"
 CHARTED = {  # name: the title of its panel, and what the figure is
-    "shapes.bursts_cpu_us": ("Bursts of 500 messages", "µs of CPU per message"),
-    "shapes.flood_rate": ("A flood of messages", "messages per second"),
-    "shapes.bursts_latest_cpu_us": ("Bursts, newest message only", "µs of CPU per message"),
-    "shapes.bursts_queue_cpu_us": ("Bursts to a queue group", "µs of CPU per message"),
-    "shapes.steady_cpu_us": ("Steady single messages", "µs of CPU per message"),
-    "shapes.frames_cpu_us": ("Frames of 6 MB", "µs of CPU per frame"),
-    "shapes.request_100_rate": ("Requests of 100 callers", "requests per second"),
-    "shapes.request_p50_us": ("One request at a time", "µs of latency, median"),
-    "shapes.tcp_bursts_cpu_us": ("Encrypted bursts", "µs of CPU per message"),
-    "shapes.tcp_frames_cpu_us": ("Encrypted frames", "µs of CPU per frame"),
-    "shapes.idle_cpu": ("16 idle programs", "% of a core"),
-    "shapes.script_cpu_ms": ("A short script", "ms of CPU, with one request"),
+    "bus.bursts_cpu_us": ("Bursts of 500 messages", "µs of CPU per message"),
+    "bus.flood_rate": ("A flood of messages", "messages per second"),
+    "bus.bursts_latest_cpu_us": ("Bursts, newest message only", "µs of CPU per message"),
+    "bus.bursts_queue_cpu_us": ("Bursts to a queue group", "µs of CPU per message"),
+    "bus.steady_cpu_us": ("Steady single messages", "µs of CPU per message"),
+    "bus.frames_cpu_us": ("Frames of 6 MB", "µs of CPU per frame"),
+    "bus.request_100_rate": ("Requests of 100 callers", "requests per second"),
+    "bus.request_p50_us": ("One request at a time", "µs of latency, median"),
+    "bus.tcp_bursts_cpu_us": ("Encrypted bursts", "µs of CPU per message"),
+    "bus.tcp_frames_cpu_us": ("Encrypted frames", "µs of CPU per frame"),
+    "bus.idle_cpu": ("16 idle programs", "% of a core"),
+    "bus.script_cpu_ms": ("A short script", "ms of CPU, with one request"),
 }
 ON_ONE_HOST = "ours a Unix socket, the others plain TCP"
 FROM_A_CLIENT = "ours a Unix socket, Restate HTTP; DBOS has no client"
 HEADLINES = {  # name: its text, the format of a figure, and the transports
-    "bus.broadcast": ("broadcasts to another node", "{}/s", "ours encrypted TCP, the others plain TCP"),
-    "bus.call_100": ("calls to another node, by 100 callers", "{}/s", "encrypted TCP for both"),
+    "pubsub.broadcast": (
+        "broadcasts of a `PubSub` to another node",
+        "{}/s",
+        "ours encrypted TCP, the others plain TCP",
+    ),
+    "genserver.call_100": ("calls to a `GenServer` on another node, by 100 callers", "{}/s", "encrypted TCP for both"),
     "link.one_way": ("messages to a node of the same host", "{}/s", ON_ONE_HOST),
     "link.call_p50_us": ("a single call to such a node, median", "{} µs", ON_ONE_HOST),
     "served.transfers": ("exactly-once transfers between workers, on PostgreSQL", "{}/s", FROM_A_CLIENT),

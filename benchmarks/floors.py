@@ -16,6 +16,7 @@ from collections.abc import Sequence
 
 from benchmarks import figures, run
 from benchmarks.harness import releases
+from benchmarks.harness.former_names import present_row
 from benchmarks.plan import FLOORS, FLOORS_FILE, KINDS, RATE, Measure, Pair
 
 RUNS_COUNT = 3
@@ -115,7 +116,7 @@ def recorded_ratios(first: str, last: str) -> dict[Pair, list[float]]:
     for commit in (first, *later):
         rows = json.loads(git("show", f"{commit}:{RECORDED_FILE}"))
         previous = newest
-        newest = {(row["name"], row["baseline_name"]): row["ratio"] for row in rows}
+        newest = {(present_row(row["name"]), row["baseline_name"]): row["ratio"] for row in rows}
         for pair, ratio in newest.items():
             if ratio != previous.get(pair):
                 ratios.setdefault(pair, []).append(rounded(ratio))

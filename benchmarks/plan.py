@@ -89,20 +89,20 @@ MEASURES += [  # as between two hosts: what encryption costs
     Measure("tcp.payload_1m", RATE, "MB/s", ("plain",)),
 ]
 
-BUSES = ("nats", "redis", "pyzmq")
+BROADCASTERS = ("nats", "redis", "pyzmq")
 
 MEASURES += [  # a user's dataclass over encrypted TCP, from asyncio tasks. The first round of a row starts its nodes
-    Measure("bus.broadcast", RATE, "messages/s", ("casts", *BUSES), row_s=20.0),
-    Measure("bus.broadcast_4", RATE, "deliveries/s", BUSES, row_s=20.0),
-    Measure("bus.pattern", RATE, "messages/s", ("plain_topic",), row_s=10.0),
-    Measure("bus.one_way", RATE, "messages/s", ("beam_tls",), row_s=10.0),
-    Measure("bus.call_100", RATE, "calls/s", ("beam_tls",), row_s=10.0),
-    Measure("bus.pick", RATE, "calls/s", ("pid",), row_s=10.0),
-    Measure("bus.array_4m", RATE, "MB/s", ("bytes",), row_s=10.0),
-    Measure("bus.codec_dataclass_us", TIME, "us", ("msgspec",)),
-    Measure("bus.codec_payment_us", TIME, "us", ("msgspec",)),
-    Measure("bus.codec_pydantic_us", TIME, "us", ("pydantic",)),
-    Measure("bus.codec_array_us", TIME, "us", ("bytes",)),
+    Measure("pubsub.broadcast", RATE, "messages/s", ("casts", *BROADCASTERS), row_s=20.0),
+    Measure("pubsub.broadcast_4", RATE, "deliveries/s", BROADCASTERS, row_s=20.0),
+    Measure("pubsub.pattern", RATE, "messages/s", ("plain_topic",), row_s=10.0),
+    Measure("genserver.one_way", RATE, "messages/s", ("beam_tls",), row_s=10.0),
+    Measure("genserver.call_100", RATE, "calls/s", ("beam_tls",), row_s=10.0),
+    Measure("genserver.pick", RATE, "calls/s", ("pid",), row_s=10.0),
+    Measure("genserver.array_4m", RATE, "MB/s", ("bytes",), row_s=10.0),
+    Measure("codec.dataclass_us", TIME, "us", ("msgspec",)),
+    Measure("codec.payment_us", TIME, "us", ("msgspec",)),
+    Measure("codec.pydantic_us", TIME, "us", ("pydantic",)),
+    Measure("codec.array_us", TIME, "us", ("bytes",)),
 ]
 
 BROKERLESS = ("zenoh", "pyzmq")
@@ -130,8 +130,8 @@ WITH_LIMIT = dict.fromkeys(("bursts", "bursts_blocking", "direct_steady", "frame
 def shape(
     name: str, baselines: tuple[str, ...], figures: tuple[str, ...] = COSTS, kind: str = TIME, unit: str = "us"
 ) -> Measure:
-    names = tuple(f"shapes.{name}_{figure}" for figure in figures)
-    return Measure(f"shapes.{name}", kind, unit, baselines, names, needs="Linux", row_s=20.0)
+    names = tuple(f"bus.{name}_{figure}" for figure in figures)
+    return Measure(f"bus.{name}", kind, unit, baselines, names, needs="Linux", row_s=20.0)
 
 
 def idle_shape(name: str, baseline: str, figures: tuple[str, ...]) -> Measure:
@@ -365,20 +365,20 @@ MEASURES += [
     Measure("simulation.five_idle", RATE, "x real time", MACHINE),
 ]
 
-MAIN_SHAPES = (
+MAIN_BUS_ROWS = (
     *("bursts", "bursts_bystanders", "bursts_blocking", "bursts_queue", "bursts_latest"),
     *("steady", "steady_blocking", "direct_steady", "tcp_bursts", "tcp_frames"),
     *FLOOD_GOALS,
     *REQUEST_GOALS,
 )
-GROUPS = {"main_shapes": {f"shapes.{name}" for name in MAIN_SHAPES}}  # further words for --only, with their requests
+GROUPS = {"main_bus": {f"bus.{name}" for name in MAIN_BUS_ROWS}}  # further words for --only, with their requests
 
 HEADLINES = {  # the requests that `make bench` measures, in this order, each with what it tells the user
-    "shapes.bursts": "a Bus on one host: bursts of 500 dataclasses",
-    "shapes.flood": "a Bus on one host: a flood of dataclasses between two plain scripts",
-    "shapes.steady": "a Bus on one host: 500 single messages a second",
-    "shapes.frames": "a Bus on one host: frames of 6 MB",
-    "shapes.request_100": "a Bus on one host: the requests of 100 callers",
+    "bus.bursts": "a Bus on one host: bursts of 500 dataclasses",
+    "bus.flood": "a Bus on one host: a flood of dataclasses between two plain scripts",
+    "bus.steady": "a Bus on one host: 500 single messages a second",
+    "bus.frames": "a Bus on one host: frames of 6 MB",
+    "bus.request_100": "a Bus on one host: the requests of 100 callers",
     "local.call": "calls to a process of the same node",
     "link.one_way": "messages to another node",
     "link.call": "a single call to another node",
@@ -434,30 +434,30 @@ GOALS: dict[Pair, float] = {
     ("tcp.one_way", "plain"): 0.75,  # of payloads it costs more, see docs/internals/decisions/security.md
     ("tcp.call_p50_us", "plain"): 1.25,
     ("tcp.call_100", "plain"): 0.75,
-    ("bus.broadcast", "casts"): 0.4,
-    ("bus.broadcast", "redis"): 3,
-    ("bus.broadcast_4", "redis"): 3,
-    ("bus.pattern", "plain_topic"): 0.7,
-    ("bus.one_way", "beam_tls"): 5,
-    ("bus.call_100", "beam_tls"): 4,
-    ("bus.pick", "pid"): 0.8,
-    ("bus.array_4m", "bytes"): 0.8,
-    ("bus.codec_dataclass_us", "msgspec"): 1,
-    ("bus.codec_payment_us", "msgspec"): 1.5,
-    ("bus.codec_pydantic_us", "pydantic"): 1,
-    ("bus.codec_array_us", "bytes"): 5,
+    ("pubsub.broadcast", "casts"): 0.4,
+    ("pubsub.broadcast", "redis"): 3,
+    ("pubsub.broadcast_4", "redis"): 3,
+    ("pubsub.pattern", "plain_topic"): 0.7,
+    ("genserver.one_way", "beam_tls"): 5,
+    ("genserver.call_100", "beam_tls"): 4,
+    ("genserver.pick", "pid"): 0.8,
+    ("genserver.array_4m", "bytes"): 0.8,
+    ("codec.dataclass_us", "msgspec"): 1,
+    ("codec.payment_us", "msgspec"): 1.5,
+    ("codec.pydantic_us", "pydantic"): 1,
+    ("codec.array_us", "bytes"): 5,
     # A goal against the better of two peers is a goal against each.
-    **{(f"shapes.{name}_cpu_us", peer): goal for name, goal in CPU_GOALS.items() for peer in BROKERLESS},
-    **{(f"shapes.{name}_rate", peer): goal for name, goal in FLOOD_GOALS.items() for peer in BROKERLESS},
-    **{(f"shapes.{name}_rate", peer): goal for name, goal in REQUEST_GOALS.items() for peer in WITH_REQUESTS},
-    ("shapes.tcp_bursts_cpu_us", "pyzmq"): 0.6,
-    ("shapes.tcp_frames_cpu_us", "pyzmq"): 1.1,
-    ("shapes.request_p50_us", "nats"): 0.7,
-    ("shapes.request_thread_p50_us", "nats"): 0.7,
-    ("shapes.script_cpu_ms", "nats"): 1.6,
-    ("shapes.idle_cpu", "zenoh"): 1,
-    ("shapes.crowd_idle_cpu", "released"): 0.1,
-    ("shapes.crowd_script_cpu_ms", "released"): 0.5,
+    **{(f"bus.{name}_cpu_us", peer): goal for name, goal in CPU_GOALS.items() for peer in BROKERLESS},
+    **{(f"bus.{name}_rate", peer): goal for name, goal in FLOOD_GOALS.items() for peer in BROKERLESS},
+    **{(f"bus.{name}_rate", peer): goal for name, goal in REQUEST_GOALS.items() for peer in WITH_REQUESTS},
+    ("bus.tcp_bursts_cpu_us", "pyzmq"): 0.6,
+    ("bus.tcp_frames_cpu_us", "pyzmq"): 1.1,
+    ("bus.request_p50_us", "nats"): 0.7,
+    ("bus.request_thread_p50_us", "nats"): 0.7,
+    ("bus.script_cpu_ms", "nats"): 1.6,
+    ("bus.idle_cpu", "zenoh"): 1,
+    ("bus.crowd_idle_cpu", "released"): 0.1,
+    ("bus.crowd_script_cpu_ms", "released"): 0.5,
     ("gateway.forward", "pyzmq"): 0.5,
     ("local.timer_lateness_flood_ms", "asyncio_queue"): 25,
     ("local.cast", "asyncio_queue"): 4,

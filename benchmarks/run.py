@@ -36,6 +36,7 @@ import zmqcluster as zc
 from benchmarks.figures import QUOTED, rounded, shown_baseline, write_pages
 from benchmarks.harness import beam, releases
 from benchmarks.harness.contender_process import ContenderError, ContenderProcess
+from benchmarks.harness.former_names import FormerContender, has_former_names, present_row
 from benchmarks.plan import FLOORS, GOALS, GROUPS, HEADLINES, MEASURES, Measure, Pair, holds
 from tests.support.postgres_server import postgres_program
 
@@ -48,7 +49,7 @@ CONFIRMING_ROW_S = 20.0
 CONFIRMING_ROUNDS_COUNT = 15
 ANSWER_S_MAX = 60.0
 # For slow answers
-TIMEOUT_FACTORS = {"collector": 5, "index": 5, "jobs": 5, "limits": 10, "routing": 3, "shapes": 5, "tasks": 3}
+TIMEOUT_FACTORS = {"bus": 5, "collector": 5, "index": 5, "jobs": 5, "limits": 10, "routing": 3, "tasks": 3}
 OUTPUT = Path(__file__).parent / "latest.json"
 PACKAGES = ("pyzmq", "msgpack", "uvloop", "msgspec", "pydantic", "nats-py", "redis", "hiredis", "eclipse-zenoh")
 CASTY_PYTHON = Path(__file__).parents[1] / ".venv-casty/bin/python"  # it needs Python 3.12
@@ -63,17 +64,19 @@ MODULES = {
     ("link", OURS): "benchmarks.links.link_ours",
     ("tcp", OURS): "benchmarks.links.tcp_ours",
     ("tcp", "plain"): "benchmarks.links.tcp_plain",
-    ("bus", OURS): "benchmarks.messages.ours",
-    **{("bus", name): "benchmarks.messages.references" for name in ("casts", "plain_topic", "pid", "bytes")},
-    **{("bus", name): "benchmarks.messages.codec" for name in ("msgspec", "pydantic")},
-    ("bus", "nats"): "benchmarks.messages.with_nats",
-    ("bus", "redis"): "benchmarks.messages.with_redis",
-    ("bus", "pyzmq"): "benchmarks.messages.with_pyzmq",
-    ("bus", "beam_tls"): "benchmarks.messages.with_erlang",
-    ("shapes", OURS): "benchmarks.bus.bus_ours",
-    ("shapes", "released"): "benchmarks.bus.bus_released",
-    **{("shapes", name): f"benchmarks.bus.bus_{name}" for name in ("zenoh", "pyzmq", "nats")},
-    ("shapes", "no_bus"): "benchmarks.bus.no_bus",
+    ("pubsub", OURS): "benchmarks.messages.ours",
+    **{("pubsub", name): "benchmarks.messages.references" for name in ("casts", "plain_topic")},
+    **{("pubsub", name): f"benchmarks.messages.with_{name}" for name in ("nats", "redis", "pyzmq")},
+    ("genserver", OURS): "benchmarks.messages.ours",
+    **{("genserver", name): "benchmarks.messages.references" for name in ("pid", "bytes")},
+    ("genserver", "beam_tls"): "benchmarks.messages.with_erlang",
+    ("codec", OURS): "benchmarks.messages.ours",
+    **{("codec", name): "benchmarks.messages.codec" for name in ("msgspec", "pydantic")},
+    ("codec", "bytes"): "benchmarks.messages.references",
+    ("bus", OURS): "benchmarks.bus.bus_ours",
+    ("bus", "released"): "benchmarks.bus.bus_released",
+    **{("bus", name): f"benchmarks.bus.bus_{name}" for name in ("zenoh", "pyzmq", "nats")},
+    ("bus", "no_bus"): "benchmarks.bus.no_bus",
     ("routing", OURS): "benchmarks.routing.routing_ours",
     ("gateway", OURS): "benchmarks.gateway.gateway_ours",
     ("gateway", "pyzmq"): "benchmarks.gateway.gateway_pyzmq",
@@ -197,7 +200,8 @@ class Baselines:
         # The subject also runs the baselines of its family, since many are zmqcluster with other settings.
         command = releases.command_in(checkout, module)
         if command is not None:
-            return ContenderProcess(command, timeout_s, checkout)
+            contender_class = FormerContender if has_former_names(checkout) else ContenderProcess
+            return contender_class(command, timeout_s, checkout)
         if name in (OURS, OTHER):
             raise SystemExit(f"{checkout} has no module {module}")
         return ContenderProcess([sys.executable, "-m", module], timeout_s)
@@ -460,6 +464,7 @@ def refuse_quick_record(parser: argparse.ArgumentParser, options: argparse.Names
 
 def selects(word: str, measure: Measure) -> bool:
     """A word of ``--only`` is the name of a group, or the beginning of a request."""
+    word = present_row(word)
     return measure.request in GROUPS[word] if word in GROUPS else measure.request.startswith(word)
 
 
@@ -478,7 +483,7 @@ def chosen_measures(
 def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="benchmarks.run", description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--all", action="store_true", help="measure the whole plan, not only the headline rows")
-    parser.add_argument("--only", nargs="+", help="measure the rows that begin with one of these, or main_shapes")
+    parser.add_argument("--only", nargs="+", help="measure the rows that begin with one of these, or main_bus")
     parser.add_argument("--record", action="store_true", help="write the measured rows, and the tables that quote them")
     parser.add_argument("--rounds", type=positive_count, help="of each row; by default 3 or 5")
     parser.add_argument("--check", action="store_true", help="exit 1 where a floor does not hold; goals do not count")

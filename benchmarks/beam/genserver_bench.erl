@@ -19,7 +19,7 @@ connect(Peer) ->
 
 server_on(Peer) -> erpc:call(Peer, erlang, whereis, [link_bench]).
 
-measure("bus.one_way" = Name, Server) ->
+measure("genserver.one_way" = Name, Server) ->
     Batch = [#tick{id = 123456 + N, amount = 12.5 + N / 4} || N <- lists:seq(0, 999)],
     Batches = scaled(60000) div length(Batch),
     Count = Batches * length(Batch),
@@ -28,7 +28,7 @@ measure("bus.one_way" = Name, Server) ->
         Count = gen_server:call(Server, count, infinity)
     end,
     [{Name, per_s(Count, Send)}];
-measure("bus.call_100" = Name, Server) ->
+measure("genserver.call_100" = Name, Server) ->
     Each = scaled(20000) div ?CALLERS,
     [{Name, per_s(Each * ?CALLERS, fun() -> contender:together(?CALLERS, fun(_) -> call(Server, Each) end) end)}].
 

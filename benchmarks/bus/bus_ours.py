@@ -1,4 +1,4 @@
-"""zmqcluster in the rows ``shapes.*``: Bus and AsyncBus with their defaults."""
+"""zmqcluster in the rows ``bus.*``: Bus and AsyncBus with their defaults."""
 
 from __future__ import annotations
 

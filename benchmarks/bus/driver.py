@@ -84,7 +84,7 @@ class Library:
     def serve(self) -> None:
         os.environ["OPENBLAS_NUM_THREADS"] = "1"  # its idle threads would count as CPU time
         os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
-        serve_rows({f"shapes.{name}": partial(self._answer, shape) for name, shape in SHAPES.items()})
+        serve_rows({f"bus.{name}": partial(self._answer, shape) for name, shape in SHAPES.items()})
 
     def _answer(self, shape: Shape, requests: Requests) -> None:
         if os.environ.get("BENCH_QUICK") == "1":

@@ -1,1 +1,1 @@
-"""The message bus as users write it: their own classes, sent to topics from asyncio tasks, between hosts."""
+"""The rows ``pubsub.*``, ``genserver.*`` and ``codec.*``: users' classes, sent between hosts from asyncio tasks."""

@@ -38,9 +38,9 @@ class TickModel(pydantic.BaseModel):
 KILOBYTE = bytes(range(256)) * 4
 PAYMENT_ID = UUID("8f14e45f-ceea-467f-a0e6-1b2c3d4e5f60")
 VALUES = {
-    "bus.codec_dataclass_us": zc.message(Tick)(**SMALL),
-    "bus.codec_payment_us": Payment(PAYMENT_ID, datetime(2026, 1, 2, 3, 4, 5, 6, UTC), Decimal("12.50"), "USD"),
-    "bus.codec_pydantic_us": TickModel(**SMALL),
+    "codec.dataclass_us": zc.message(Tick)(**SMALL),
+    "codec.payment_us": Payment(PAYMENT_ID, datetime(2026, 1, 2, 3, 4, 5, 6, UTC), Decimal("12.50"), "USD"),
+    "codec.pydantic_us": TickModel(**SMALL),
 }
 
 

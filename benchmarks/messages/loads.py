@@ -1,4 +1,4 @@
-"""The load that all contenders of ``bus.*`` run: a publisher sends batches, and its subscriber processes count them.
+"""The load of all contenders of ``pubsub.*``: a publisher sends batches, and its subscriber processes count them.
 
     publisher ── a batch of messages, by the contender's own means ──> each subscriber
               <── one byte on a pipe, when a subscriber has counted a whole batch ──

@@ -1,4 +1,4 @@
-"""zmqcluster in the rows ``bus.*``: with its defaults, between nodes that meet as on different hosts."""
+"""zmqcluster in the rows of this folder: with its defaults, between nodes that meet as on different hosts."""
 
 from __future__ import annotations
 
@@ -136,14 +136,14 @@ def row(load: Load, role: str, subscribers_count: int = 1) -> Callable[[Requests
 if __name__ == "__main__":
     serve_rows(
         {
-            "bus.broadcast": row(broadcasts, "topic"),
-            "bus.broadcast_4": row(broadcasts, "topic", 4),
-            "bus.pattern": row(broadcasts_to_many_topics, "pattern"),
-            "bus.one_way": row(casts, "servers"),
-            "bus.call_100": row(calls_to_pid, "servers"),
-            "bus.pick": row(calls_through_pick, "servers"),
-            "bus.array_4m": row(arrays, "servers"),
-            "bus.codec_array_us": codec.answer_for_array,
+            "pubsub.broadcast": row(broadcasts, "topic"),
+            "pubsub.broadcast_4": row(broadcasts, "topic", 4),
+            "pubsub.pattern": row(broadcasts_to_many_topics, "pattern"),
+            "genserver.one_way": row(casts, "servers"),
+            "genserver.call_100": row(calls_to_pid, "servers"),
+            "genserver.pick": row(calls_through_pick, "servers"),
+            "genserver.array_4m": row(arrays, "servers"),
+            "codec.array_us": codec.answer_for_array,
             **dict.fromkeys(codec.VALUES, codec.answer_for_ours),
         }
     )

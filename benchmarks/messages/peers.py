@@ -17,7 +17,7 @@ def serve_broadcasts(publish: Callable[[Requests, int], Coroutine[Any, Any, None
     """Answer requests with ``publish``, which gets those of a row and its number of subscribers."""
     serve_rows(
         {
-            "bus.broadcast": lambda requests: run_on_best_loop(publish(requests, 1)),
-            "bus.broadcast_4": lambda requests: run_on_best_loop(publish(requests, 4)),
+            "pubsub.broadcast": lambda requests: run_on_best_loop(publish(requests, 1)),
+            "pubsub.broadcast_4": lambda requests: run_on_best_loop(publish(requests, 4)),
         }
     )

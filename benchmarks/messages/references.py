@@ -11,10 +11,10 @@ from benchmarks.messages.ours import PAYLOAD, broadcasts, calls_to_pid, casts, m
 if __name__ == "__main__":
     serve_rows(
         {
-            "bus.broadcast": row(casts, "servers"),
-            "bus.pattern": row(broadcasts, "topic"),
-            "bus.pick": row(calls_to_pid, "servers"),
-            "bus.array_4m": row(partial(megabytes_per_s, PAYLOAD), "servers"),
-            "bus.codec_array_us": answer_for_bytes,
+            "pubsub.broadcast": row(casts, "servers"),
+            "pubsub.pattern": row(broadcasts, "topic"),
+            "genserver.pick": row(calls_to_pid, "servers"),
+            "genserver.array_4m": row(partial(megabytes_per_s, PAYLOAD), "servers"),
+            "codec.array_us": answer_for_bytes,
         }
     )

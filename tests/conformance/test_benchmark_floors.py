@@ -102,7 +102,7 @@ def test_headline_rows_show_progress_and_name_the_baselines_that_are_absent(copy
 
 
 def test_each_main_shape_is_compared_with_pyzmq_without_the_optional_peers(copy: Path) -> None:
-    ended = python(copy, *SCRIPTED, "run", "--only", "main_shapes", ABSENT="nats zenoh")
+    ended = python(copy, *SCRIPTED, "run", "--only", "main_bus", ABSENT="nats zenoh")
     rows = re.split(r"(?m)^\[\d+/\d+,", ended.stdout)[1:]
     assert [" pyzmq " in row for row in rows] == [True] * 14, ended.stdout + ended.stderr
 
@@ -115,12 +115,12 @@ def test_row_shows_ratio_floor_and_goal_or_only_its_figure_without_a_baseline(co
 
 
 def test_record_writes_the_measured_rows_and_their_tables_and_keeps_the_others(copy: Path) -> None:
-    ended = python(copy, *SCRIPTED, "run", "--only", "bus.call_100", "--record", SLOWDOWN="100")
+    ended = python(copy, *SCRIPTED, "run", "--only", "genserver.call_100", "--record", SLOWDOWN="100")
     assert (ended.returncode, ended.stderr) == (0, "")
     assert changed_files(copy) == {"README.md", "benchmarks/RESULTS.md", "benchmarks/latest.json"}
     before, after = (json.loads((folder / "benchmarks/latest.json").read_text()) for folder in (ROOT, copy))
-    assert [new["name"] for old, new in zip(before, after, strict=True) if old != new] == ["bus.call_100"]
-    floor = floors_in(copy)["bus.call_100", "beam_tls"]
+    assert [new["name"] for old, new in zip(before, after, strict=True) if old != new] == ["genserver.call_100"]
+    floor = floors_in(copy)["genserver.call_100", "beam_tls"]
     table = (copy / "benchmarks/RESULTS.md").read_text(encoding="utf-8")
     assert f"| ≥ {floor:g} **missed** | ≥ 4 **missed** |" in table
 
@@ -132,16 +132,16 @@ def test_quick_run_is_not_recorded(copy: Path) -> None:
 
 
 def test_whole_run_replaces_all_figures_and_shows_those_that_have_failed(copy: Path) -> None:
-    variables = {"FAILING": "shapes.steady", "ABSENT": "casty", "SLOWDOWN": "0.9"}
+    variables = {"FAILING": "bus.steady", "ABSENT": "casty", "SLOWDOWN": "0.9"}
     ended = python(copy, *SCRIPTED, "run", "--all", "--check", "--record", **variables)
     assert (ended.returncode, ended.stderr) == (1, "")
-    assert "The run took" in ended.stdout and "zmqcluster FAILED in\n  shapes.steady\n" in ended.stdout
+    assert "The run took" in ended.stdout and "zmqcluster FAILED in\n  bus.steady\n" in ended.stdout
     assert changed_files(copy) == {"README.md", CHART, "benchmarks/RESULTS.md", "benchmarks/latest.json"}
     results = (copy / "benchmarks/RESULTS.md").read_text(encoding="utf-8")
     assert re.search(r"\n\n(\d+) of the \1 recorded rows .* took [\d.]+ minutes\.\n\n", results)
     absent = re.findall(r"(?m)^\| `(\S+)` \| \*\*no figure\*\* \| (\w+)", results)
     failed = {name for name, baseline in absent if baseline != "casty"}
-    assert failed == {"shapes.steady_cpu_us", "shapes.steady_p50_us", "shapes.steady_p99_us"}
+    assert failed == {"bus.steady_cpu_us", "bus.steady_p50_us", "bus.steady_p99_us"}
     assert ("local.call", "casty") in absent
     assert "Steady single messages" in (copy / CHART).read_text(encoding="utf-8").partition("Not measured")[2]
 
@@ -169,23 +169,23 @@ def test_one_run_gives_new_rows_their_figures_and_floors_also_if_another_row_fai
     """The first round that counts is 1.2 times as slow as the others."""
     program = copy / ".venv/bin/python"
     program.parent.mkdir(parents=True)
-    program.write_text("#!/bin/sh\necho 0.4.0 shapes.request_100 shapes.idle\n")
+    program.write_text("#!/bin/sh\necho 0.4.0 bus.request_100 bus.idle\n")
     program.chmod(0o755)
     for name in ("floors", "latest"):
         (copy / f"benchmarks/{name}.json").write_text("[]")
-    arguments = ("floors", ".", "--new", "--record", "--only", "shapes")
-    ended = python(copy, *SCRIPTED, *arguments, ABSENT="zenoh", FAILING="shapes.idle", SLOWDOWN="1.2", SLOW_ANSWERS="2")
+    arguments = ("floors", ".", "--new", "--record", "--only", "bus")
+    ended = python(copy, *SCRIPTED, *arguments, ABSENT="zenoh", FAILING="bus.idle", SLOWDOWN="1.2", SLOW_ANSWERS="2")
     assert (ended.returncode, ended.stderr) == (1, "")
     table = (copy / "benchmarks/RESULTS.md").read_text(encoding="utf-8")
-    assert re.findall(r"(?m)^(\| `shapes(?!.*(?:pyzmq|no figure)).*) 5 in \d+ s \|$", table) == [
-        "| `shapes.request_100_rate` | 1 requests/s | nats: 1 | 1 | ≥ 0.625 | ≥ 6 **missed** |",
-        "| `shapes.request_100_rate` | 1 requests/s | no_bus: 1 | 1 | ≥ 0.625 | |",
-        "| `shapes.request_100_cpu_us` | 1 us | nats: 1 | 1 | ≤ 1.6 | |",
-        "| `shapes.request_100_cpu_us` | 1 us | no_bus: 1 | 1 | ≤ 1.6 | |",
-        "| `shapes.request_100_p50_us` | 1 us | nats: 1 | 1 | ≤ 1.6 | |",
-        "| `shapes.request_100_p50_us` | 1 us | no_bus: 1 | 1 | ≤ 1.6 | |",
-        "| `shapes.request_100_p99_us` | 1 us | nats: 1 | 1 | | |",
-        "| `shapes.request_100_p99_us` | 1 us | no_bus: 1 | 1 | | |",
+    assert re.findall(r"(?m)^(\| `bus(?!.*(?:pyzmq|no figure)).*) 5 in \d+ s \|$", table) == [
+        "| `bus.request_100_rate` | 1 requests/s | nats: 1 | 1 | ≥ 0.625 | ≥ 6 **missed** |",
+        "| `bus.request_100_rate` | 1 requests/s | no_bus: 1 | 1 | ≥ 0.625 | |",
+        "| `bus.request_100_cpu_us` | 1 us | nats: 1 | 1 | ≤ 1.6 | |",
+        "| `bus.request_100_cpu_us` | 1 us | no_bus: 1 | 1 | ≤ 1.6 | |",
+        "| `bus.request_100_p50_us` | 1 us | nats: 1 | 1 | ≤ 1.6 | |",
+        "| `bus.request_100_p50_us` | 1 us | no_bus: 1 | 1 | ≤ 1.6 | |",
+        "| `bus.request_100_p99_us` | 1 us | nats: 1 | 1 | | |",
+        "| `bus.request_100_p99_us` | 1 us | no_bus: 1 | 1 | | |",
     ]
 
 
@@ -201,7 +201,8 @@ def test_floors_from_the_history_count_each_run_of_the_range_once(copy: Path) ->
 
     def record(ratios: dict[str, float]) -> None:
         rows = [{**row, "baseline_name": baseline, "ratio": ratio} for baseline, ratio in ratios.items()]
-        latest.write_text(json.dumps(rows))
+        renamed = {**row, "name": "shapes.flood_rate", "baseline_name": "pyzmq", "ratio": 4}
+        latest.write_text(json.dumps([*rows, renamed]))
         git("add", str(latest))
         git("commit", "-m", "Record a run")
 
@@ -219,6 +220,7 @@ def test_floors_from_the_history_count_each_run_of_the_range_once(copy: Path) ->
     assert [each for each in after if each not in before] == [
         {"name": "local.call", "baseline": "asyncio_queue", "floor": 30, "ratios": [40]},
         {"name": "local.call", "baseline": "beam", "floor": 6, "ratios": [8, 12]},
+        {"name": "bus.flood_rate", "baseline": "pyzmq", "floor": 3, "ratios": [4]},
     ]
 
     ended = python(copy, "-m", "benchmarks.floors", "--history", "absent", "HEAD")
@@ -262,4 +264,43 @@ def test_release_without_folders_runs_the_modules_that_it_has(copy: Path, releas
         "benchmarks.local_ours True",
         "benchmarks.local_queue True",
         "benchmarks.node.local_bare False",
+    ], ended.stderr
+
+
+PYTHON_OF_0_6 = """#!/bin/sh
+[ "$1" = -c ] && exec echo 0.6.0 bus.broadcast bus.pick bus.codec_array_us shapes.flood
+while read request; do
+    case "$2 $request" in
+        "benchmarks.bus.ours bus."*) echo "$request 1" ;;
+        "benchmarks.shapes.shapes_ours shapes.flood") echo "shapes.flood_rate 2" ;;
+        *) exit 1 ;;
+    esac
+done
+"""
+FORMER_NAMES = """
+import argparse, pathlib, sys
+from benchmarks import run
+
+release = pathlib.Path(sys.argv[1])
+_, requests = run.releases.describe(release)
+against = run.Baselines(pathlib.Path(), other=release, missing=(), timeout_s=60, subject=None)
+for measure in run.chosen_measures(argparse.ArgumentParser(), sys.argv[2:], requests):
+    with run.Contenders(measure.request.partition(".")[0], against) as contenders:
+        contenders.start([run.OTHER])
+        print(contenders.ask(measure, run.OTHER))
+"""
+
+
+def test_release_with_the_former_names_of_rows_and_modules_is_compared(copy: Path, release: str) -> None:
+    Path(release, ".venv/bin/python").write_text(PYTHON_OF_0_6)
+    for name in ("bus/ours.py", "shapes/shapes_ours.py"):
+        module = Path(release, "benchmarks", name)
+        module.parent.mkdir()
+        module.touch()
+    ended = python(copy, "-c", FORMER_NAMES, release, "bus.broadcast", "genserver", "codec", "shapes", "main_shapes")
+    assert ended.stdout.splitlines() == [
+        "{'pubsub.broadcast': 1.0}",
+        "{'genserver.pick': 1.0}",
+        "{'codec.array_us': 1.0}",
+        "{'bus.flood_rate': 2.0}",
     ], ended.stderr

@@ -155,17 +155,17 @@ LOSSY_PUBLISHER = """
 from benchmarks.messages import ours
 
 def requests():
-    yield "bus.broadcast"
+    yield "pubsub.broadcast"
     del ours.BATCH[500]
-    yield "bus.broadcast"
+    yield "pubsub.broadcast"
 
 ours.row(ours.broadcasts, "topic")(requests())
 """
 
 
-def test_bus_row_gives_no_figure_once_a_message_is_missing(tmp_path: Path) -> None:
+def test_pubsub_row_gives_no_figure_once_a_message_is_missing(tmp_path: Path) -> None:
     ended = python("-c", LOSSY_PUBLISHER, TMPDIR=str(tmp_path))
-    assert len(rows_of(ended, "bus.broadcast")) == 1, ended.stderr
+    assert len(rows_of(ended, "pubsub.broadcast")) == 1, ended.stderr
     assert ended.returncode != 0 and "a batch has 1000 messages, but 999 came" in ended.stderr
 
 
@@ -174,9 +174,9 @@ import sys
 from benchmarks.plan import MEASURES
 from benchmarks.bus import driver, bus_ours
 
-planned = {each.request: each.figures() for each in MEASURES if each.request.startswith("shapes.")}
-assert planned.keys() == {f"shapes.{name}" for name in driver.SHAPES}
-request = f"shapes.{sys.argv[1]}"
+planned = {each.request: each.figures() for each in MEASURES if each.request.startswith("bus.")}
+assert planned.keys() == {f"bus.{name}" for name in driver.SHAPES}
+request = f"bus.{sys.argv[1]}"
 shape = driver.replace(driver.SHAPES[sys.argv[1]], bursts_count=2)
 with driver.running_system(bus_ours.LIBRARY, shape) as system:
     rounds = driver.ROUNDS[shape.load](system)
@@ -223,7 +223,7 @@ def test_baselines_without_their_programs_are_named_and_left_out(tmp_path: Path)
 from benchmarks.plan import TIME, Measure
 from benchmarks.run import Pace, measure_run
 
-measure = Measure("bus.codec_payment_us", TIME, "us", ("redis", "msgspec", "beam_tls"))
+measure = Measure("codec.payment_us", TIME, "us", ("redis", "msgspec", "beam_tls"))
 rows, summary = measure_run([measure], Pace(1, 0.0, is_careful=False), 60.0)
 print([row["baseline_name"] for row in rows], summary.left_out)
 """

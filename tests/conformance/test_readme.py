@@ -56,10 +56,10 @@ def test_figures_are_labelled_with_each_version_that_recorded_one() -> None:
 @pytest.mark.parametrize(
     ("name", "unit", "peers", "heading"),
     [
-        ("shapes.flood_rate", "messages/s", {"pyzmq": 0.25, "zenoh": 0.5}, "The Bus is ahead or level"),
-        ("shapes.flood_rate", "messages/s", {"pyzmq": 0.25, "zenoh": 2.0}, "The Bus is behind"),
-        ("shapes.steady_cpu_us", "us", {"pyzmq": 4.0, "zenoh": 2.0}, "The Bus is ahead or level"),
-        ("shapes.steady_cpu_us", "us", {"pyzmq": 0.25, "zenoh": 2.0}, "The Bus is behind"),
+        ("bus.flood_rate", "messages/s", {"pyzmq": 0.25, "zenoh": 0.5}, "The Bus is ahead or level"),
+        ("bus.flood_rate", "messages/s", {"pyzmq": 0.25, "zenoh": 2.0}, "The Bus is behind"),
+        ("bus.steady_cpu_us", "us", {"pyzmq": 4.0, "zenoh": 2.0}, "The Bus is ahead or level"),
+        ("bus.steady_cpu_us", "us", {"pyzmq": 0.25, "zenoh": 2.0}, "The Bus is behind"),
     ],
 )
 def test_chart_shows_the_bus_behind_where_any_peer_is_better(
