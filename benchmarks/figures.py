@@ -85,6 +85,7 @@ RESULTS_PAGE = """\
 ## Against earlier releases
 
 Each figure is our time or size over that of the release, so above 1 is worse. Each release runs with its own defaults.
+The table has only releases that were measured by turns in one run, because separate runs differ too much.
 
 {releases}
 ## Network cuts
