@@ -31,10 +31,11 @@ from zmqcluster.django.records import (
     with_attempt,
 )
 from zmqcluster.durable.indexes.computed import ComputedIndex
-from zmqcluster.durable.jobs.api import current_steps, end_as_failed, job
+from zmqcluster.durable.jobs.api import current_steps, job
 from zmqcluster.durable.jobs.attempt import CALL, Attempt, AttemptFailure
 from zmqcluster.durable.jobs.record import JobRecord
 from zmqcluster.durable.jobs.row_format import Outcome
+from zmqcluster.durable.jobs.runner import end_as_failed
 from zmqcluster.durable.jobs.steps import Steps
 from zmqcluster.durable.jobs.tries import STEP, StepFunction, run_in_thread
 from zmqcluster.durable.limits.limit import Limit

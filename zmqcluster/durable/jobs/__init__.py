@@ -32,6 +32,7 @@ remains after its end. A *signal* is a value that is sent to a job by name.
     suspects.py          when a job that may kill its node is given up, and how it is told from its neighbours
     release.py           tells the running code from that of another deploy
     attempt.py           the process of an attempt, and its messages to its server
+    runner.py            what that process runs: loads the job, calls its function, and reports a failure
     steps.py             the life of a step
     tries.py             one try of a step
     backoff.py           the delay before the next try, and ``Retry-After``

@@ -4,74 +4,45 @@ A job is an async method of a durable server that runs beside the server's handl
 method, in a process of its own. A step is a part of it whose result is committed. After a loss or a long wait the next
 attempt begins at the top again, and each step that has finished returns its saved result.
 
-``JobMethod.run`` is the body of an attempt's process. An attempt that cannot run the job, because the saved arguments
-or the limit no longer fit the code, ends with ``held``: the job then waits for another release.
+This module checks what a program passes, and adds the calls of a job to its class. runner.py runs the attempts.
 """
 
 from __future__ import annotations
 
 import inspect
-import logging
 import math
-import traceback
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import cached_property, partial, wraps
 from types import CoroutineType
 from typing import Any, Concatenate, Generic, NamedTuple, NoReturn, ParamSpec, Protocol, TypeVar, TypeVarTuple, overload
 
-from zmqcluster import telemetry
-from zmqcluster.core import CallMethod, dictionary, new_tuple, running_state, send_as_worker, set_label
-from zmqcluster.core import self as current_pid
+from zmqcluster.core import CallMethod, new_tuple, running_state
 from zmqcluster.durable.jobs import commands
-from zmqcluster.durable.jobs.attempt import (
-    RELEASE,
-    Attempt,
-    AttemptFailure,
-    HasTerms,
-    JobFunction,
-    Permits,
-    PermitTerms,
-    held,
-    terms_of,
-)
+from zmqcluster.durable.jobs.attempt import HasTerms, PermitTerms, terms_of
 from zmqcluster.durable.jobs.backoff import Backoff
-from zmqcluster.durable.jobs.cancel_letters import end_if_cancelled
 from zmqcluster.durable.jobs.cancelled_starts import CUTOFFS
 from zmqcluster.durable.jobs.commands import OWN_METHODS, REFUSED
-from zmqcluster.durable.jobs.handles import BoundJob, JobHandle, check_all_awaited
+from zmqcluster.durable.jobs.handles import BoundJob
 from zmqcluster.durable.jobs.host import ServerJobs, named
-from zmqcluster.durable.jobs.listing import inline_rows, job_rows
-from zmqcluster.durable.jobs.record import WHOLE_JOB, JobRecord
-from zmqcluster.durable.jobs.replay import JobHistory
-from zmqcluster.durable.jobs.row_format import Outcome, encode_bounded, encode_name, encode_result
-from zmqcluster.durable.jobs.saved_errors import text_of
+from zmqcluster.durable.jobs.row_format import encode_bounded
+from zmqcluster.durable.jobs.runner import JobRunner
 from zmqcluster.durable.jobs.signals import checked_signal
 from zmqcluster.durable.jobs.steps import STEPS, Steps
 from zmqcluster.durable.jobs.tries import STEP, RetryOn, StepFunction
 from zmqcluster.durable.mail.inbox import Inbox
-from zmqcluster.durable.rows.collection import RowReader
-from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.agenda import misfit
-from zmqcluster.durable.state.saved_state import OWN_KEY
-from zmqcluster.durable.state.state_writer import current_writer
-from zmqcluster.errors import ConfigError, DecodeError, UsageError, find_process_exit
-from zmqcluster.exits import Crashed
+from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.ids import Pid
-from zmqcluster.integrations.sentry import report_job_failure
 from zmqcluster.native.annotations import signature
 from zmqcluster.native.codec import decode_stored
 from zmqcluster.otp.gen_server import GenServer
-from zmqcluster.runtime.forked_child import end_child_of_loop
 from zmqcluster.runtime.process import is_duration
 
 __all__ = [
     "CurrentJob", "JobMethod",
-    "check_tries", "current_job", "current_steps", "end_as_failed", "job", "sleep", "step", "step_key", "wait",
+    "check_tries", "current_job", "current_steps", "job", "sleep", "step", "step_key", "wait",
 ]
 
-log = logging.getLogger("zmqcluster.durable")
-
-FAILED = "%s %r: the job %s (%s) has failed, and is kept for a retry: %s: %r"
 NOT_TAKEN = "no job {0} has taken the signal {1!r}: it has ended, or that wait has had its signal or its timeout"
 
 P = ParamSpec("P")
@@ -105,7 +76,7 @@ def job(function: Any = ..., /, *, limit: JobLimit = None) -> Any:
     return partial(JobMethod, limit=limit) if function is ... else JobMethod(function, limit)
 
 
-class JobMethod(JobFunction, Generic[P, R_co]):
+class JobMethod(JobRunner, Generic[P, R_co]):
     """The descriptor that ``@job`` creates; ``function`` is the decorated function."""
 
     def __init__(self, function: Callable[..., Any], limit: JobLimit = None) -> None:
@@ -180,137 +151,6 @@ class JobMethod(JobFunction, Generic[P, R_co]):
         except Exception as error:
             raise ConfigError(f"limit= of {self.function.__qualname__} fails for its arguments: {error!r}") from error
 
-    # --- the process of an attempt
-
-    async def _take_permit(self, attempt: Attempt, encoded: bytes, record: JobRecord | None) -> Permits | None:
-        """Acquire the permit of the whole job, or else pause the attempt."""
-        if self.limit is None:  # a deploy has removed it
-            await attempt.call(RELEASE, ([WHOLE_JOB],))
-            return None
-        try:
-            terms = self.terms_for(encoded)
-        except ConfigError as error:
-            attempt.pause(held(str(error)))
-        permits: Permits = current_writer().limits.permits_of_attempt(attempt, record)
-        await permits.acquire(None, terms)
-        return permits
-
-    async def run(self, attempt: Attempt) -> None:
-        """Load the job, get its permit, run its function, and give the attempt its ending."""
-        set_label(f"the job {attempt.cls.__qualname__}.{self.name}")
-        dictionary()[OWN_KEY] = attempt.key
-        send_as_worker(attempt.key)
-        origin = attempt.take_origin()
-        record = None if isinstance(origin, bytes) else origin
-        if attempt.has_rested:
-            await end_if_cancelled(attempt)
-        try:
-            encoded, rows = (origin, {}) if isinstance(origin, bytes) else await _load(attempt, origin)
-            decoded: Any = decode_stored(encoded)
-            arguments, keywords = decoded[:2]
-            history = JobHistory(attempt, rows)
-        except DecodeError as error:
-            attempt.end(held(f"its saved arguments do not fit: {error}"))
-            return
-        problem = misfit(self.function, len(arguments), *keywords)
-        if problem:
-            attempt.end(held(f"its saved arguments do not fit: {problem}"))
-            return
-
-        permits = None
-        if self.limit is not None or (record is not None and WHOLE_JOB in (*record.permits, *record.reservations)):
-            permits = await self._take_permit(attempt, encoded, record)
-        steps = Steps(attempt, history, record, permits)
-        del origin, encoded, rows, permits  # the job may run for long
-        STEPS.set(steps)
-        if STEP.get() is not None:
-            STEP.set(None)
-
-        try:
-            try:
-                result = await self.function(JobHandle(attempt), *arguments, **keywords)
-                if steps.unawaited:
-                    await check_all_awaited(steps.unawaited)
-                encoded = encode_result("the result of the job {}", self.name, result)
-                ending: Outcome | AttemptFailure = Outcome(self.name, "done", encoded, 0, None, 0, steps.last_error)
-            except BaseException as error:
-                failure = self._failure_of(steps, error)
-                if failure is None:
-                    raise
-                ending = failure
-            if attempt.closing is not None:
-                steps.on_job_ended()
-            attempt.end(ending, history.unsaved if type(ending) is AttemptFailure else None)
-        finally:
-            steps.close()
-
-    async def run_traced(self, attempt: Attempt, tracer: tracing.Tracer) -> None:
-        async def run() -> None:
-            try:
-                await self.run(attempt)
-            finally:
-                if isinstance(attempt.ending, AttemptFailure):
-                    tracer.fail(attempt.ending.error_type, attempt.ending.text)
-
-        to = tracing.Destination("job", attempt.key, attempt.name, attempt.id, attempt.number)
-        await tracer.process(to, attempt.trace, run)
-
-    def _failure_of(self, steps: Steps, error: BaseException) -> AttemptFailure | None:
-        """Return how an exception of the job's function fails the job; None if it must unwind the process instead."""
-        end_child_of_loop(error)
-        if isinstance(error, SystemExit | KeyboardInterrupt | GeneratorExit):
-            return None
-        steps.attempt.check()
-        end = find_process_exit(error)
-        if end is None:
-            steps.attempt.check_failure()
-            return self._failed(steps, error, type(error).__name__, text_of(error))
-        if isinstance(end.reason, Crashed):  # of a linked process; any other exit signal is a loss
-            steps.attempt.end(self._failed(steps, error, end.reason.kind, end.reason.text))
-        return None
-
-    def _failed(self, steps: Steps, error: BaseException, error_type: str, text: str) -> AttemptFailure:
-        """Report the failure of the job, and return the ending of its attempt."""
-        attempt = steps.attempt
-        names = steps.failed_steps(error)
-
-        def log_failure() -> None:
-            has_traceback = attempt.writer.may_log((attempt.kind, self.name, error_type))
-            about = (*attempt.key, self.name, attempt.id, error_type, text)
-            log.error(FAILED, *about, exc_info=error if has_traceback else None)
-
-        report_job_failure(error, names, log_failure)
-        return _ending_for(steps, error, error_type, text, names)
-
-
-def end_as_failed(steps: Steps, error: BaseException, step_name: str) -> None:
-    """Fail the running job with the error of a step, which the caller has logged. The job's code then returns."""
-    steps.attempt.end(_ending_for(steps, error, type(error).__name__, text_of(error), [step_name]))
-
-
-def _ending_for(steps: Steps, error: BaseException, error_type: str, text: str, names: list[str]) -> AttemptFailure:
-    """Emit the event of a failed job, and return the ending of its attempt. ``names`` are the steps that caused it."""
-    kind, key = steps.attempt.key
-    reason = Crashed(error_type, text, "".join(traceback.format_exception(error)), error)
-    name = steps.attempt.name
-    telemetry.emit("zmqcluster.job.failed", pid=current_pid(), kind=kind, key=key, job=name, reason=reason)
-    tries_count = steps.history.tries_counts.get(names[0], 0) + 1 if names else 0
-    return AttemptFailure(
-        error_type, text, [*map(encode_name, names)], tries_count, encode_name(steps.reaction_to(error))
-    )
-
-
-async def _load(attempt: Attempt, record: JobRecord) -> tuple[bytes, dict[str, bytes]]:
-    """Return the encoded arguments and the finished steps. Raises DecodeError."""
-    rows = inline_rows(record)
-    if record.has_stored_rows:
-        reader = RowReader(attempt.writer.row_store, attempt.key, attempt.life, attempt.writer.queries.ask)
-        rows = {name: row async for name, row in job_rows(reader, attempt.id, record)}
-    arguments = rows.pop("", None)
-    if arguments is None:
-        raise DecodeError(0, "the store has no rows of the job")
-    return arguments, rows
-
 
 def _check(function: Any) -> None:
     """Raise ConfigError if this cannot be the function of a job."""
@@ -366,6 +206,7 @@ def _calls_of(job: JobMethod[..., Any], name: str) -> list[CallMethod[..., Any]]
         "retry": retry_call,
         "discard": discard_call,
     }
+
     def check_start(*arguments: Any, **keywords: Any) -> None:
         job.encode_arguments(arguments, keywords)
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.simulation.durable.jobs.job_workers import BUILDERS
-from zmqcluster.durable.jobs import api, handles, steps
+from zmqcluster.durable.jobs import handles, runner, steps
 from zmqcluster.durable.jobs.attempt import Attempt
 from zmqcluster.durable.jobs.handles import BoundJob
 from zmqcluster.durable.jobs.listing import inline_rows, job_rows
@@ -24,7 +24,7 @@ def finished_steps_are_not_loaded(patch: pytest.MonkeyPatch) -> None:
             if not name:
                 yield name, row
 
-    patch.setattr(api, "job_rows", only_arguments)
+    patch.setattr(runner, "job_rows", only_arguments)
 
 
 def inline_steps_are_not_loaded(patch: pytest.MonkeyPatch) -> None:
@@ -34,7 +34,7 @@ def inline_steps_are_not_loaded(patch: pytest.MonkeyPatch) -> None:
         rows = inline_rows(record).items()
         return {name: row for name, row in rows if not name or StepRecord.of(row).status == "sleep"}
 
-    patch.setattr(api, "inline_rows", without_steps)
+    patch.setattr(runner, "inline_rows", without_steps)
 
 
 def calls_of_steps_have_no_key(patch: pytest.MonkeyPatch) -> None:
@@ -74,7 +74,7 @@ def resumed_sleep_ends_at_once(patch: pytest.MonkeyPatch) -> None:
             if name not in self.history.steps:
                 await super().sleep(name, delay_s)
 
-    patch.setattr(api, "Steps", SleeplessSteps)
+    patch.setattr(runner, "Steps", SleeplessSteps)
 
 
 def steps_are_not_deleted(patch: pytest.MonkeyPatch) -> None:
