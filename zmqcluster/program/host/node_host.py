@@ -1,6 +1,12 @@
 """``HOST``: the one owner of the nodes that start at their first use, and of their thread.
 
-All nodes of an OS process share one thread. It starts with the first lease, and ends with the last.
+A ``Background``, a client or a Bus starts its node by giving the host a *lease*. That stands for one run of the node:
+``release()`` asks the node to stop, and the future ``ended`` is done when it has stopped or was given up.
+
+All nodes of an OS process share one event loop. That is a loop of the program, such as that of an AsyncBus, or else the
+loop of *the host's thread*, which starts with its first lease and ends with its last. A forked child has no leases.
+
+At the program's exit, the host stops the nodes that still run:
 
     the main thread ends ──> Python joins other threads ──> atexit: stop each Background, then the Buses
 
@@ -35,7 +41,7 @@ __all__ = ["HOST", "NodeHost"]
 
 
 class NodeHost:
-    """Its methods are for any thread.
+    """Knows each lease that has not ended, and where it runs. Any thread may call its methods.
 
     Attributes:
         is_exiting: the program exits, and the Buses have begun to close.
@@ -62,7 +68,7 @@ class NodeHost:
     # --- leases
 
     def loop_of_program(self) -> asyncio.AbstractEventLoop | None:
-        """Return the running loop that has the nodes of this OS process, unless that is the loop of our thread."""
+        """Return the running loop that has the nodes of this OS process, unless it is that of the host's thread."""
         with self.lock:
             for lease, thread in self._leases.items():
                 if thread is None and lease.loop is not None and lease.loop.is_running():
@@ -102,7 +108,8 @@ class NodeHost:
             UsageError: a Background is running already, and this lease is another one.
         """
         with self.lock:
-            if not lease.is_of_bus and not all(each.is_of_bus for each in self._leases):
+            has_background = any(not each.is_of_bus for each in self._leases)
+            if has_background and not lease.is_of_bus:
                 raise UsageError(SECOND_THREAD)
             thread = None
             if loop is not None:
@@ -124,7 +131,7 @@ class NodeHost:
         with self.lock:
             thread = self._leases.pop(lease, None)
             if thread is not None and thread not in self._leases.values():
-                thread.end(getattr(lease, "time", None))
+                thread.end(getattr(lease, "time", None))  # a lease that never began has no deadline for its stop
                 self._ending = thread
 
     def _on_thread_ended(self, thread: HostThread, ended: Future[None]) -> None:
@@ -150,6 +157,7 @@ class NodeHost:
                 self.wait_if_idle(lease.shutdown_s)
 
     def _wait_for(self, lease: Lease, limit_s: float) -> None:
+        """Wait until a released lease has ended, or abandon it if its loop is blocked or cannot run."""
         loop = lease.loop
         has_thread = self._leases.get(lease) is not None
         if lease.ended.done():
@@ -185,7 +193,11 @@ class NodeHost:
     # --- the exit
 
     def expect_use(self, *, before_earlier_hooks: bool = False) -> None:
-        """The program has made a Bus or a Background, so it needs the exit hook. An import adds none."""
+        """The program has made a Bus or a Background, so it needs the exit hook. An import adds none.
+
+        Args:
+            before_earlier_hooks: register it again, so that it runs before all that ``atexit`` has until now.
+        """
         main = threading.main_thread()
         if threading.current_thread() is main and not main.is_alive():  # in a handler of ``atexit``
             self.has_exited = self.has_exited or not self._has_exit_hook
