@@ -19,7 +19,7 @@ import inspect
 import logging
 import os
 import threading
-from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Generator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Generator
 from concurrent.futures import Future
 from functools import partial
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
@@ -47,7 +47,7 @@ from zmqcluster.runtime.node_options import NodeOptions
 from zmqcluster.support.daemon_threads import in_own_thread
 from zmqcluster.support.lazy_imports import uses_durable
 
-__all__ = ["Background", "aevents"]
+__all__ = ["Background", "aevents", "use_this_node"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -228,14 +228,6 @@ class Background:
             return self._host_loop
         return lease.loop
 
-    async def _use_this_node(self) -> None:
-        """Service of a node whose program imports this client, which cannot start a second node in that process."""
-        self._host_loop = asyncio.get_running_loop()
-
-    def _client_parts(self) -> Sequence[Any]:
-        """Return what a client lists, such as its workers."""
-        return ()
-
     def _client_kinds(self) -> list[str] | None:
         """Return the kinds of workers that a client lists; None if this is no client."""
         return None
@@ -296,6 +288,11 @@ class Background:
             started.set_result(asyncio.get_running_loop())
             await lease.until_released()
             lease.time.begin()
+
+
+async def use_this_node(client: Background) -> None:
+    """Let ``client`` run its calls on the current node, because it cannot start a second one in this OS process."""
+    client._host_loop = asyncio.get_running_loop()
 
 
 def _on_ended(started: Future[asyncio.AbstractEventLoop], ended: Future[None]) -> None:

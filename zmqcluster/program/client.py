@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from zmqcluster.durable.limits.limit import Limit
     from zmqcluster.durable.workers.api import Workers
 
-__all__ = ["Client", "client", "meet_peers"]
+__all__ = ["Client", "client", "meet_peers", "parts_of"]
 
 Part: TypeAlias = "Workers[Any] | Limit | PubSub | Presence | Groups | ClusterRegistry | StrongRegistry"
 Application = Callable[[Any, Any, Any], Awaitable[None]]  # of ASGI
@@ -133,9 +133,6 @@ class Client(Background):
     def _running_loop(self) -> asyncio.AbstractEventLoop | None:
         return block[0] if (block := self._block) else super()._running_loop()
 
-    def _client_parts(self) -> Sequence[Part]:
-        return self._parts
-
     def _client_kinds(self) -> list[str]:
         return [part.names.scope for part in self._parts if _is_workers(part)]
 
@@ -161,6 +158,11 @@ class Client(Background):
             await meet_peers(node)
             yield node
         self._unreached = stopping.unreached
+
+
+def parts_of(background: Background) -> Sequence[Part]:
+    """Return what was passed to ``zc.client``, such as workers and limits. Any other ``Background`` has no parts."""
+    return background._parts if isinstance(background, Client) else ()
 
 
 def _is_part(part: object) -> bool:

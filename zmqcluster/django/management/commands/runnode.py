@@ -1,4 +1,9 @@
-"""``manage.py runnode``: the command ``node``, with Django set up, and with the project's tasks."""
+"""``manage.py runnode``: the command ``node``, with Django set up, and with the project's tasks.
+
+The project reaches the cluster through a *client*, which the option ``CLIENT`` of its task backend may name. In this
+process the client starts no node, and uses that of the command. If ``--app`` names the client, the node also runs the
+client's *parts*: the workers, limits and other objects that were passed to ``zc.client``.
+"""
 
 from __future__ import annotations
 
@@ -17,6 +22,8 @@ from zmqcluster.django.command_line import suggest_manage_py
 from zmqcluster.django.unhosted import warn_of_unhosted
 from zmqcluster.durable.limits.limit import Limit
 from zmqcluster.errors import ClusterError, ConfigError, NameInUse
+from zmqcluster.program.background import use_this_node
+from zmqcluster.program.client import parts_of
 from zmqcluster.program.settings import find_settings
 from zmqcluster.tools.commands.command import FAILED, WRONG
 from zmqcluster.tools.commands.node import NODE, perform_node
@@ -51,19 +58,22 @@ class Command(BaseCommand):
 
 
 def _run(options: Namespace) -> int | None:
-    """Without settings, the node is where a client looks for it: on this host."""
-    tasks, settings = the_backend().parsed_options, find_settings()
+    """Run the node, and return its exit code. Without settings, it is where a client looks for it: on this host."""
+    tasks = the_backend().parsed_options
+    settings = find_settings()
     options.name = options.name or (None if "name" in settings else NAME)
     options.local = options.local or not (options.static or "topologies" in settings)
+
     connections.close_all()  # this thread becomes the event loop
     caches.close_all()
     tasks.client.stop()  # an import may have used it
+
     command = [sys.executable, *sys.orig_argv[1:]]
     children = tasks.children
-    services: list[Any] = [tasks.client._use_this_node]
+    services: list[Any] = [partial(use_this_node, tasks.client)]
     if client_path := the_backend().options.get("CLIENT"):
-        client_app = ":".join(client_path.rsplit(".", 1))
-        parts = _without_queues(tasks.client._client_parts(), children)
+        client_app = ":".join(client_path.rsplit(".", 1))  # in the form of --app, module:name
+        parts = _without_queues(parts_of(tasks.client), children)
         if options.app == client_app:
             options.app = None
             children = [*parts, *children]
