@@ -1,31 +1,11 @@
-"""Record of a cluster supervisor's child: what runs, where, and which of two records of one child is valid.
+"""Records of a cluster supervisor's children: their states, their tags on the wire, and the checks of received ones.
 
-    id      created_ms  ended  generation  owner  version  state
-    "DON-7"        100      0           1   a#12     1003  running      first requested at 100 ms, placed on a
-    "DON-7"        100      0           2   b#40     1000  starting     a was lost, b took over
-    "DON-7"        100      0           3   c#41        0  starting     b shuts down, and has handed it to c
-    "DON-7"        100      0           3   c#41     1008  stopping     it is being terminated
-    "DON-7"        100    900           3   c#41     1009  terminated   ends every life that began up to 900 ms
-    "DON-7"        950    900           1   a#13     1001  running      requested again
+The supervisor has a *replica* on each node. A ``ChildRecord`` is what all replicas know of one child: its state, its
+*owner*, which is the replica that is to run it, and the ``ReplicatedChildSpec`` from which it is started.
 
-A *life* of a child lasts from its first ``ensure``, at ``created_ms``, until it is terminated or finishes. Of two lives
-the earlier is valid, so a node that requests a child it does not know yet does not stop the running one. Within a life
-the higher generation is valid, then the smaller owner. The owner is the pid of a replica of the supervisor. The next
-generation begins when another replica takes the child over from a lost owner, or when the owner hands it to another.
-Only the owner writes the versions from ``OWN_VERSION`` on. A lower version comes from the replica that handed the child
-over, and is the number of consecutive failed starts. As a result ``supersedes`` orders any two records of an id that
-can exist, and with ``merge`` all replicas converge.
-
-After a split brain a child may run twice: on its first owner, and where it was taken over by a superseding record. If
-the first owner was in a minority, its process is stopped, because most nodes have used the other one. Otherwise the
-first owner takes the child back, with the next generation and its old ``since``. A minority that returns therefore
-disturbs no child.
-
-    generation    how often the owner changed << 20 | since, the number of the change with which this run began
-
-The two classes and these rules are in records.pyx. Their fields and order are frozen on the wire, because released
-nodes read them. New information about a child needs a message of its own: see "Changing it" in
-docs/internals/wire-format.md.
+Both classes are compiled, in records.pyx, with the rules for merging two records. This module registers them as
+messages. Their fields and order are frozen on the wire, because released nodes read them. New information about a child
+needs a message of its own: see "Changing it" in docs/internals/wire-format.md.
 """
 
 from __future__ import annotations
@@ -88,8 +68,12 @@ assert (SINCE_BITS, FIRST_GENERATION) == (precedence.SINCE_BITS, precedence.FIRS
 
 
 def began_earlier(mine: ChildRecord, other: ChildRecord) -> bool:
-    """Whether the run of ``mine`` began before that of ``other``, in the same life."""
-    return mine.created_ms == other.created_ms > other.ended and (mine.since, mine.owner) < (other.since, other.owner)
+    """Whether the child began to run on the owner of ``mine`` before it did on that of ``other``.
+
+    It is False unless both records stem from the same request for the child, and that child has not ended since.
+    """
+    is_same_request = mine.created_ms == other.created_ms
+    return is_same_request and not other.has_ended and (mine.since, mine.owner) < (other.since, other.owner)
 
 
 # --- validation of what a peer sends

@@ -7,7 +7,7 @@ A *replica* is the cluster supervisor on one node. A *record* is what all replic
 *owner*, the replica that is to run it. A *life* of a child lasts from the request for it until it is terminated or
 finishes, on however many nodes. A *run* is the part of a life on this node. It lasts across restarts here, and each of
 its processes has a new ``number``. A record *revokes* a run if it ends that life or supersedes the run's own record, as
-after a takeover; the process must then stop. child_record.py has these rules.
+after a takeover; the process must then stop. records.pyx has these rules.
 
 ChildRestarts, ChildMoves and ChildReconciler decide what else happens to a run.
 """

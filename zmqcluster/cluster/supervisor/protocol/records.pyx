@@ -11,8 +11,32 @@ Every node keeps the records of all children, but only one starts a child. A spe
 wire encoding, and copies those bytes between messages. ``start_arguments`` decodes the first four.
 Neither class can be part of a reference cycle, so the garbage collector need not visit them.
 
-This file is Cython because it reads and writes the codec's buffers through C pointers. child_record.py explains the
-fields, and which of two records is valid.
+This file is Cython because it reads and writes the codec's buffers through C pointers.
+
+These successive records of one child show the fields that decide which of two records is valid:
+
+    id      created_ms  ended  generation  owner  version  state
+    "DON-7"        100      0           1   a#12     1003  running      first requested at 100 ms, placed on a
+    "DON-7"        100      0           2   b#40     1000  starting     a was lost, b took over
+    "DON-7"        100      0           3   c#41        0  starting     b shuts down, and has handed it to c
+    "DON-7"        100      0           3   c#41     1008  stopping     it is being terminated
+    "DON-7"        100    900           3   c#41     1009  terminated   ends every life that began up to 900 ms
+    "DON-7"        950    900           1   a#13     1001  running      requested again
+
+A *life* of a child lasts from its first ``ensure``, at ``created_ms``, until it is terminated or finishes. Of two lives
+the earlier is valid, so a node that requests a child it does not know yet does not stop the running one. Within a life
+the higher generation is valid, then the smaller owner. The owner is the pid of a replica of the supervisor. The next
+generation begins when another replica takes the child over from a lost owner, or when the owner hands it to another.
+Only the owner writes the versions from ``OWN_VERSION`` on. A lower version comes from the replica that handed the child
+over, and is the number of consecutive failed starts. As a result ``supersedes`` orders any two records of an id that
+can exist, and with ``merge`` all replicas converge.
+
+After a split brain a child may run twice: on its first owner, and where it was taken over by a superseding record. If
+the first owner was in a minority, its process is stopped, because most nodes have used the other one. Otherwise the
+first owner takes the child back, with the next generation and its old ``since``. A minority that returns therefore
+disturbs no child.
+
+    generation    how often the owner changed << 20 | since, the number of the change with which this run began
 """
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
