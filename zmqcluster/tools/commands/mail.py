@@ -133,9 +133,11 @@ async def _list(store: RowStore, options: Options) -> int:
 async def _act(store: RowStore, options: Options, action: str) -> int:
     """Print each letter that is changed, so that a dropped one is on record."""
     replacement_of, status, done, _ = ACTIONS[action]
-    wanted, done_count, failed_count = getattr(options, action), 0, 0
+    wanted = getattr(options, action)
+    done_count = 0
+    failed_count = 0
     async for letter in store.letters(options.kind, options.name):
-        if describe(letter).status != status if wanted == ALL else short_id(letter) != wanted:
+        if not _is_selected(letter, wanted, status):
             continue
         try:
             if letter.to.kind == SKIPPED_CALLS and action in ("retry", "return"):
@@ -155,6 +157,13 @@ async def _act(store: RowStore, options: Options, action: str) -> int:
         return FAILED
     print_remark(f"{done_count} message(s) {done}")
     return FAILED if failed_count else DONE
+
+
+def _is_selected(letter: Letter, wanted: str, status: str) -> bool:
+    """``wanted`` is the id of one letter, or ALL for each letter with this ``status``."""
+    if wanted == ALL:
+        return describe(letter).status == status
+    return short_id(letter) == wanted
 
 
 def _print(letter: Letter, fields: dict[str, Any], options: Options, *, is_first: bool) -> None:

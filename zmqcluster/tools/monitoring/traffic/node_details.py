@@ -1,15 +1,29 @@
 """Reads the details of a scope from its counters, and finds the calls that hang.
 
+A *scope* is the name of a Bus or a PubSub. Its traffic report has totals, and its *details* tell what goes wrong:
+
+    servers         how many requests each is running, and how long they take
+    timeouts        the requests of this node that got no reply in time
+    subscriptions   their lost messages, how long they have been unread, and the failures of their handlers
+    hangs           the calls of services and handlers that seem stuck, each with its line in the user's code
+    silences        the topics that this node published steadily, and no longer does
+
+The *evidence* of a hang is a word that says why the call seems stuck, such as "abandoned" if its caller has gone.
+``LONG`` is the weakest, because a healthy program causes it too. A call's *runner* is the coroutine, or the ident of
+the thread, whose stack has its line.
+
 Rule: with the GIL, any thread may use a ``DetailCounts``. Only ``report`` reads stacks, on the node's loop.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+import asyncio
+from collections.abc import Callable, Iterator, Mapping, Sized
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import NamedTuple, Protocol
 
+from zmqcluster.core import QueuedRequest, ServiceQueue
 from zmqcluster.runtime.node import Node
 from zmqcluster.support.shown_text import encodable
 from zmqcluster.tools.monitoring.traffic.details import (
@@ -37,7 +51,44 @@ __all__ = ["DetailCounts", "detailed_traffic"]
 HANGS_MAX = 20  # of a scope; each costs a look at a stack
 LINE_LENGTH_MAX = 256
 
-FindRunner = Callable[[], object]  # returns the argument of ``user_line``
+
+# --- what is read of the objects of bus/, which lies in a higher layer and cannot be imported
+
+
+class ServerView(Protocol):
+    @property
+    def queue(self) -> ServiceQueue: ...
+    def runner_of(self, request: QueuedRequest) -> object: ...
+
+
+class CallbackView(Protocol):
+    longest_s: float | None
+
+    @property
+    def running(self) -> tuple[float, int | asyncio.Task[object] | None] | None: ...
+    def clock(self) -> float: ...
+
+
+class HandlerView(Protocol):
+    @property
+    def callback(self) -> CallbackView: ...
+    def waiting_work(self) -> tuple[str, Sized]: ...
+
+
+class GapsView(Protocol):
+    count: int
+    unknown_count: int
+    lost_count: int
+    publisher: str | None
+    last_s: float
+
+
+# --- the details
+
+
+class HungCall(NamedTuple):
+    hang: Hang  # without its line
+    find_runner: Callable[[], object]  # only for the node's loop
 
 
 def detailed_traffic(node: Node) -> tuple[NodeTraffic, tuple[ScopeDetails, ...]]:
@@ -55,16 +106,22 @@ class DetailCounts:
     def report(self) -> ScopeDetails:
         counts = self._counts
         hangs = [_with_line(hang, find_runner()) for hang, find_runner in self._worst_hangs()]
-        lists = (self.servers(), counts.timeouts(), self.subscriptions(), tuple(hangs), tuple(self._silences()))
-        return ScopeDetails(counts.name, *lists)
+        return ScopeDetails(
+            counts.name,
+            servers=self.servers(),
+            timeouts=counts.timeouts(),
+            subscriptions=self.subscriptions(),
+            hangs=tuple(hangs),
+            silences=tuple(self._silences()),
+        )
 
     def servers(self) -> tuple[ServerDetails, ...]:
-        found = []
-        for name, member in self._counts.members():
-            running = member.queue.running_requests()
-            oldest_s = max((self._now_s - each.began_s for each in running), default=0.0)
-            found.append(ServerDetails(name, len(running), oldest_s, *member.queue.durations()))
-        return tuple(found)
+        return tuple(self._server(name, member.queue) for name, member in self._counts.members())
+
+    def _server(self, name: str, queue: ServiceQueue) -> ServerDetails:
+        running = queue.running_requests()
+        oldest_s = max((self._now_s - each.began_s for each in running), default=0.0)
+        return ServerDetails(name, len(running), oldest_s, *queue.durations())
 
     def subscriptions(self) -> tuple[SubscriptionDetails, ...]:
         found = []
@@ -72,13 +129,14 @@ class DetailCounts:
             since_s = backlog.unread_since_s
             unread_s = None if since_s is None else self._now_s - since_s
             failed = None if backlog.callback is None else backlog.callback.failed_count
-            found.append(SubscriptionDetails(number, further_filters, self._gaps(backlog), unread_s, failed))
+            gaps = self._gaps(backlog.gaps.by_cause.copy())
+            found.append(SubscriptionDetails(number, further_filters, gaps, unread_s, failed))
         return tuple(found)
 
-    def _gaps(self, backlog: Any) -> tuple[Gaps, ...]:
+    def _gaps(self, by_cause: Mapping[str, GapsView]) -> tuple[Gaps, ...]:
         gaps = [
             Gaps(cause, each.count, each.unknown_count, each.lost_count, each.publisher, self._now_s - each.last_s)
-            for cause, each in backlog.gaps.by_cause.copy().items()
+            for cause, each in by_cause.items()
         ]
         return tuple(sorted(gaps, key=lambda each: each.age_s))
 
@@ -96,23 +154,24 @@ class DetailCounts:
     # --- hangs
 
     def hangs(self) -> list[Hang]:
-        """Return them without their lines."""
+        """Return the hangs without their lines: the oldest first, but those with weak evidence last."""
         return [hang for hang, _ in self._worst_hangs()]
 
-    def _worst_hangs(self) -> list[tuple[Hang, FindRunner]]:
+    def _worst_hangs(self) -> list[HungCall]:
         found = [*self._hung_servers(), *self._hung_handlers()]
-        found.sort(key=lambda each: (each[0].evidence == LONG, -each[0].age_s))
+        found.sort(key=lambda each: (each.hang.evidence == LONG, -each.hang.age_s))
         return found[:HANGS_MAX]
 
-    def _hung_servers(self) -> Iterator[tuple[Hang, FindRunner]]:
+    def _hung_servers(self) -> Iterator[HungCall]:
         for name, member in self._counts.members():
             found = list(self._hung_requests(name, member))
             if found:
-                yield min(found, key=lambda each: each[0].evidence == LONG)
+                yield min(found, key=lambda each: each.hang.evidence == LONG)
 
-    def _hung_requests(self, name: str, member: Any) -> Iterator[tuple[Hang, FindRunner]]:
+    def _hung_requests(self, name: str, member: ServerView) -> Iterator[HungCall]:
         queue = member.queue
-        longest_s = queue.longest_s if any(queue.durations()[0]) else None
+        finished_counts, _ = queue.durations()
+        longest_s = queue.longest_s if any(finished_counts) else None
         for request in queue.running_requests():
             age_s = self._now_s - request.busy_since_s
             left_s = request.deadline_s - self._now_s
@@ -124,26 +183,31 @@ class DetailCounts:
                     age_s, longest_s=longest_s, waiting_count=len(queue), left_s=left_s, mean_s=queue.mean_s
                 )
             if evidence is not None:
-                yield Hang(name, None, age_s, evidence, longest_s, len(queue), None), partial(member.runner_of, request)
+                hang = Hang(name, None, age_s, evidence, longest_s, waiting=len(queue), line=None)
+                yield HungCall(hang, partial(member.runner_of, request))
 
-    def _hung_handlers(self) -> Iterator[tuple[Hang, FindRunner]]:
+    def _hung_handlers(self) -> Iterator[HungCall]:
         numbers = {backlog.callback: number for number, backlog, _ in self._counts.backlogs()}
-        for calls in self._counts.background_calls():
-            callback = calls.callback
+        handlers: list[HandlerView] = self._counts.background_calls()
+        for handler in handlers:
+            callback = handler.callback
             running = callback.running
             if running is None:
                 continue
-            work = calls.waiting_work()
-            age_s = callback.clock() - running.began_s
-            evidence = evidence_of_handler(age_s, callback.longest_s, len(work.items))
+            began_s, thread_or_task = running
+            subject, items = handler.waiting_work()
+            age_s = callback.clock() - began_s
+            evidence = evidence_of_handler(age_s, callback.longest_s, len(items))
             if evidence is not None:
                 number = numbers.get(callback, NO_SUBSCRIPTION)
-                hang = Hang(brief(work.subject), number, age_s, evidence, callback.longest_s, len(work.items), None)
-                yield hang, partial(_runner_of_handler, running.runner)
+                hang = Hang(brief(subject), number, age_s, evidence, callback.longest_s, waiting=len(items), line=None)
+                yield HungCall(hang, partial(_runner_of_handler, thread_or_task))
 
 
-def _runner_of_handler(thread_or_task: Any) -> object:
-    return thread_or_task if isinstance(thread_or_task, int) else thread_or_task.get_coro()
+def _runner_of_handler(thread_or_task: int | asyncio.Task[object] | None) -> object:
+    if thread_or_task is None or isinstance(thread_or_task, int):
+        return thread_or_task
+    return thread_or_task.get_coro()
 
 
 def _with_line(hang: Hang, runner: object) -> Hang:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Literal
 
 from zmqcluster.tools.monitoring.text_table import listed
@@ -44,11 +44,12 @@ Kind = Literal[
 class Finding:
     """``name`` is a topic, a pattern or a service, and ``nodes`` are where to look. ``text`` contains users' text."""
 
+    # ``topics --json`` prints the fields in this order.
     kind: Kind
-    is_problem: bool
-    scope: str | None
-    name: str | None
-    nodes: tuple[str, ...]
+    is_problem: bool = field(kw_only=True)
+    scope: str | None = field(default=None, kw_only=True)
+    name: str | None = field(default=None, kw_only=True)
+    nodes: tuple[str, ...] = field(kw_only=True)
     text: str
 
 

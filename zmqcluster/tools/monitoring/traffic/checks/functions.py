@@ -38,7 +38,8 @@ def unserved(summary: Summary) -> Iterator[Finding]:
             similar = served[scores.index(max(scores))]
             text += f". The most similar service is {similar.name!r} in {similar.scope!r}"
         is_recent = (service.idle_s or 0.0) < RECENT_S
-        yield Finding("no_server", is_recent, service.scope, service.name, tuple(service.callers), text)
+        nodes = tuple(service.callers)
+        yield Finding("no_server", text, is_problem=is_recent, scope=service.scope, name=service.name, nodes=nodes)
 
 
 def failing_services(summary: Summary) -> Iterator[Finding]:
@@ -48,7 +49,10 @@ def failing_services(summary: Summary) -> Iterator[Finding]:
                 f"requests to {service.name!r} in {service.scope!r} raise, or have arguments of the wrong type "
                 f"({service.failed:,} so far): see the log of {names_of(summary, service.servers)}"
             )
-            yield Finding("failing_service", False, service.scope, service.name, tuple(service.servers), text)
+            nodes = tuple(service.servers)
+            yield Finding(
+                "failing_service", text, is_problem=False, scope=service.scope, name=service.name, nodes=nodes
+            )
 
 
 def failing_handlers(summary: Summary) -> Iterator[Finding]:
@@ -58,7 +62,8 @@ def failing_handlers(summary: Summary) -> Iterator[Finding]:
                 f"the handler of {topics_of([each])} in {each.scope!r} raises ({each.failed:,} times so far): "
                 f"see the log of {summary.programs[each.node]}"
             )
-            yield Finding("failing_handler", False, each.scope, each.now.topic, (each.node,), text)
+            nodes = (each.node,)
+            yield Finding("failing_handler", text, is_problem=False, scope=each.scope, name=each.now.topic, nodes=nodes)
 
 
 def hung_functions(summary: Summary) -> Iterator[Finding]:
@@ -77,7 +82,9 @@ def hung_functions(summary: Summary) -> Iterator[Finding]:
         if hang.waiting:
             text += f". {'Requests' if is_service else 'Messages'} that wait behind it: {hang.waiting:,}"
         kind: Kind = "hung_service" if is_service else "hung_handler"
-        yield Finding(kind if is_certain else "long_call", is_certain, row.scope, hang.name, (row.node,), text)
+        if not is_certain:
+            kind = "long_call"
+        yield Finding(kind, text, is_problem=is_certain, scope=row.scope, name=hang.name, nodes=(row.node,))
 
 
 def _evidence(hang: Hang) -> str:
@@ -104,4 +111,4 @@ def timeouts(summary: Summary) -> Iterator[Finding]:
             text += f". A request takes {short_duration(service.mean_s)} at {names_of(summary, service.servers)}"
         is_problem = count >= TIMEOUTS_MIN and age_s < TIMEOUTS_RECENT_S
         nodes = tuple(dict.fromkeys([*service.servers, *service.timeouts]))
-        yield Finding("timeouts", is_problem, service.scope, service.name, nodes, text)
+        yield Finding("timeouts", text, is_problem=is_problem, scope=service.scope, name=service.name, nodes=nodes)

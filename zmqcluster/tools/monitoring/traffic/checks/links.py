@@ -13,12 +13,13 @@ from zmqcluster.tools.monitoring.traffic.rows import Summary
 __all__ = ["full_links", "silent_nodes", "unconnected"]
 
 FULL_BYTES = BUSY_BYTES // 2
+HARMLESS = (NO_INSPECTOR, HAS_LEFT)  # the reasons for which a healthy node does not answer
 
 
 def silent_nodes(summary: Summary) -> Iterator[Finding]:
     for node, reason in summary.silent.items():
         text = f"{summary.programs[node]} does not answer: {reason}"
-        yield Finding("not_answering", reason not in (NO_INSPECTOR, HAS_LEFT), None, None, (node,), text)
+        yield Finding("not_answering", text, is_problem=reason not in HARMLESS, nodes=(node,))
 
 
 def full_links(summary: Summary) -> Iterator[Finding]:
@@ -30,7 +31,8 @@ def full_links(summary: Summary) -> Iterator[Finding]:
                 f"{summary.programs[link.receiver]} with {size(round(topic.bytes_per_s))}/s: "
                 f"{size(link.backlog_bytes)} wait, and {link.dropped:,} messages were dropped"
             )
-            yield Finding("full_link", True, topic.scope, topic.name, (link.sender, link.receiver), text)
+            nodes = (link.sender, link.receiver)
+            yield Finding("full_link", text, is_problem=True, scope=topic.scope, name=topic.name, nodes=nodes)
 
 
 def unconnected(summary: Summary) -> Iterator[Finding]:
@@ -44,4 +46,5 @@ def unconnected(summary: Summary) -> Iterator[Finding]:
                     f"{summary.programs[node]} subscribes to {topic.name!r} in {topic.scope!r}, "
                     f"but is not connected to {names_of(summary, publishers)}"
                 )
-                yield Finding("not_connected", True, topic.scope, topic.name, (node, *publishers), text)
+                nodes = (node, *publishers)
+                yield Finding("not_connected", text, is_problem=True, scope=topic.scope, name=topic.name, nodes=nodes)

@@ -24,12 +24,12 @@ def unheard_topics(summary: Summary) -> Iterator[Finding]:
         meant = _meant_subscription(summary, topic) if rank < FINDINGS_MAX else None
         if meant_scope is not None:
             text += f". Is the scope mistyped? More programs use {meant_scope!r}"
-            yield Finding("mistyped_scope", True, topic.scope, topic.name, nodes, text)
+            yield Finding("mistyped_scope", text, is_problem=True, scope=topic.scope, name=topic.name, nodes=nodes)
         elif meant is not None:
             text += f". Is the topic mistyped? {summary.programs[meant.node]} subscribes to {meant.now.topic!r}"
-            yield Finding("mistyped_topic", True, topic.scope, topic.name, nodes, text)
+            yield Finding("mistyped_topic", text, is_problem=True, scope=topic.scope, name=topic.name, nodes=nodes)
         else:
-            yield Finding("no_subscriber", False, topic.scope, topic.name, nodes, text)
+            yield Finding("no_subscriber", text, is_problem=False, scope=topic.scope, name=topic.name, nodes=nodes)
 
 
 def _is_unheard(summary: Summary, topic: TopicRow) -> bool:
@@ -86,20 +86,23 @@ def _explain_unmatched(summary: Summary, group: Sequence[SubscriptionRow]) -> Fi
     for each in summary.topics[:COMPARED_MAX]:
         if each.scope == scope and each.publishers and not each.subscribers and each.name.startswith(prefix):
             text += f". The pattern {prefix + REST!r} would match {each.name!r}. Is the topic mistyped?"
-            return Finding("mistyped_topic", wanted.startswith(prefix), scope, wanted, nodes, text)
+            is_problem = wanted.startswith(prefix)
+            return Finding("mistyped_topic", text, is_problem=is_problem, scope=scope, name=wanted, nodes=nodes)
     topic = _most_similar(summary, group[0])
     meant = _meant_scope(summary, scope)
     if topic is not None:
         text += f". The most similar topic is {topic.name!r} in {topic.scope!r}"
         text += f", from {names_of(summary, topic.publishers)}"
         if topic.scope == scope and is_mistyped(filled(wanted, topic.name), topic.name):
-            return Finding("mistyped_topic", True, scope, wanted, nodes, f"{text}. Is the topic mistyped?")
+            text += ". Is the topic mistyped?"
+            return Finding("mistyped_topic", text, is_problem=True, scope=scope, name=wanted, nodes=nodes)
         if topic.scope != scope and is_mistyped(scope, topic.scope):
-            return Finding("mistyped_scope", True, scope, wanted, nodes, f"{text}. Is the scope mistyped?")
+            text += ". Is the scope mistyped?"
+            return Finding("mistyped_scope", text, is_problem=True, scope=scope, name=wanted, nodes=nodes)
     if meant is not None:
         text += f". Is the scope mistyped? More programs use {meant!r}"
-        return Finding("mistyped_scope", True, scope, wanted, nodes, text)
-    return Finding("no_publisher", False, scope, wanted, nodes, text)
+        return Finding("mistyped_scope", text, is_problem=True, scope=scope, name=wanted, nodes=nodes)
+    return Finding("no_publisher", text, is_problem=False, scope=scope, name=wanted, nodes=nodes)
 
 
 def _most_similar(summary: Summary, row: SubscriptionRow) -> TopicRow | None:

@@ -25,7 +25,9 @@ def dead_publishers(summary: Summary) -> Iterator[Finding]:
             )
             if topic.successor is not None:
                 text += f". A new {summary.programs[topic.successor]} runs, but has not published it yet"
-            yield Finding("dead_publisher", _is_missed(topic), topic.scope, topic.name, (topic.gone[0],), text)
+            is_missed = _is_missed(topic)
+            nodes = (topic.gone[0],)
+            yield Finding("dead_publisher", text, is_problem=is_missed, scope=topic.scope, name=topic.name, nodes=nodes)
 
 
 def _is_missed(topic: TopicRow) -> bool:
@@ -51,4 +53,4 @@ def silent_publishers(summary: Summary) -> Iterator[Finding]:
         others = [repr(each.name) for each in topics if each.name != fastest.name]
         if others:
             text += f". It has also stopped publishing {listed(others, NAMES_MAX)}"
-        yield Finding("silent_publisher", False, scope, fastest.name, (node,), text)
+        yield Finding("silent_publisher", text, is_problem=False, scope=scope, name=fastest.name, nodes=(node,))

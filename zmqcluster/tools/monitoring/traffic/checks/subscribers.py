@@ -38,7 +38,8 @@ def wrong_types(summary: Summary) -> Iterator[Finding]:
                 f"{duration(last.age_s)} ago: {last.problem}"
             )
             nodes = (each.node, last.publisher)
-            yield Finding("wrong_type", last.age_s < RECENT_S, each.scope, last.topic, nodes, text)
+            is_recent = last.age_s < RECENT_S
+            yield Finding("wrong_type", text, is_problem=is_recent, scope=each.scope, name=last.topic, nodes=nodes)
 
 
 def late_subscribers(summary: Summary) -> Iterator[Finding]:
@@ -53,7 +54,8 @@ def late_subscribers(summary: Summary) -> Iterator[Finding]:
                 f"the subscription of {summary.programs[each.node]} to {topics_of([each])} in {each.scope!r} has "
                 f"got nothing, because the last message was {duration(last.idle_s)} ago, probably before it began"
             )
-            yield Finding("late_subscriber", False, each.scope, each.now.topic, (each.node,), text)
+            nodes = (each.node,)
+            yield Finding("late_subscriber", text, is_problem=False, scope=each.scope, name=each.now.topic, nodes=nodes)
 
 
 # --- backlogs
@@ -67,7 +69,8 @@ def slow_subscribers(summary: Summary) -> Iterator[Finding]:
                 f"{each.now.backlog:,} messages ({size(each.now.backlog_bytes)}) wait, "
                 f"and {each.now.dropped:,} were dropped"
             )
-            yield Finding("slow_subscriber", True, each.scope, each.now.topic, (each.node,), text)
+            nodes = (each.node,)
+            yield Finding("slow_subscriber", text, is_problem=True, scope=each.scope, name=each.now.topic, nodes=nodes)
 
 
 def unread_subscriptions(summary: Summary) -> Iterator[Finding]:
@@ -84,7 +87,7 @@ def unread_subscriptions(summary: Summary) -> Iterator[Finding]:
         if times_s:
             text += f", for up to {duration(max(times_s))}"
         text += f", and {sum(each.now.dropped for each in rows):,} were dropped"
-        yield Finding("unread_subscriptions", True, scope, rows[0].now.topic, nodes, text)
+        yield Finding("unread_subscriptions", text, is_problem=True, scope=scope, name=rows[0].now.topic, nodes=nodes)
 
 
 def _without_hangs(summary: Summary) -> list[SubscriptionRow]:
@@ -151,7 +154,7 @@ def _explain_gaps(summary: Summary, group: list[tuple[SubscriptionRow, Gaps]]) -
     if len(reasons) > 1:
         text += f". Before that, {listed(reasons[1:], NAMES_MAX)}"
     is_problem = any(_is_recent_loss(*each) for each in group)
-    return Finding("gaps", is_problem, row.scope, row.now.topic, (row.node,), text)
+    return Finding("gaps", text, is_problem=is_problem, scope=row.scope, name=row.now.topic, nodes=(row.node,))
 
 
 def _reason(summary: Summary, row: SubscriptionRow, gaps: Gaps) -> str:
