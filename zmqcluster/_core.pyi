@@ -1250,7 +1250,7 @@ class BaseBacklog:
     topic: str
     queue: str | None
     error: Exception | None
-    has_in_hand: bool
+    has_unacked: bool
     has_waiting_reader: bool
     unread_since_s: float | None
     is_pattern: bool

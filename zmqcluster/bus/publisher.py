@@ -99,7 +99,7 @@ class BusPublisher(BasePublisher):
         """A record of the log gets no span, because the export of that span may log the next record."""
         return current_log_call() is None
 
-    def publish_with_care(self, message: Delivery) -> None:
+    def publish_slow_path(self, message: Delivery) -> None:
         """The Bus is not open, or its outbox is full, or the value is retained."""
         attachment = self._lifetime.current
         log_call = current_log_call()
@@ -133,8 +133,8 @@ class BusPublisher(BasePublisher):
         if not self._lifetime.blocks_count and current_log_call() is None:
             HOST.stop()
 
-    async def await_with_care(self, message: Delivery) -> None:
-        """``publish_with_care`` for a task, and also for a process or a busy link."""
+    async def await_slow_path(self, message: Delivery) -> None:
+        """``publish_slow_path`` for a task, and also for a process or a busy link."""
         attachment = await self._lifetime.async_attachment()
         outbox = attachment.outbox
         is_routed = not message.is_retained and outbox.route_at_once(message)

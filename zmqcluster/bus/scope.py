@@ -82,7 +82,7 @@ class BusScope:
         self._addressing.on_attendance_changed(self._name)
 
     def _drain(self, limit_s: float) -> asyncio.Future[Any]:
-        drains = [drain for each in self.endpoints for drain in each.subscriptions.leave_queues(limit_s)]
+        drains = [drain for each in self.endpoints for drain in each.subscriptions.drain_for_node_stop(limit_s)]
         drains += [drain for each in self.endpoints for drain in each.stop_handlers(limit_s)]
         drains += [drain for each in self.endpoints for drain in each.drain_services(limit_s)]
         if drains:

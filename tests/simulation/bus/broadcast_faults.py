@@ -299,7 +299,7 @@ class Campaign:
         for subscriber in self.subscribers:
             unknown_gaps = [item for _, item in subscriber.got if type(item) is zc.Lagged and item.count == 0]
             is_right = not unknown_gaps or subscriber.may_be_skipped
-            assert is_right, f"false alarm: {subscriber.name} got {unknown_gaps[0]} in a healthy start"
+            assert is_right, f"false alarm: {subscriber.name} got {unknown_gaps[0]} in its grace period"
 
     def is_owed(self, subscriber: Subscriber, stream: Stream, number: int) -> bool:
         """Whether the manual promises a broadcast, or its Lagged, to a subscription that existed at the time."""

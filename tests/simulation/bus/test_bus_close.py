@@ -125,7 +125,7 @@ def test_silent_program_of_another_scope_does_not_delay_a_service(world):
 
 
 @pytest.mark.parametrize("end", ["break", "close", "exception", "cancellation", "cancelled reader"])
-def test_message_in_hand_is_a_gap_unless_its_reader_ends_gracefully(world, end):
+def test_unacked_message_is_a_gap_unless_its_reader_ends_gracefully(world, end):
     may_end = asyncio.Event()
 
     async def handle(bus, orders):

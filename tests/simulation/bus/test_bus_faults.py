@@ -69,7 +69,7 @@ def gives_up_at_once(hole, position, now_s, window, locate=Hole.locate):
 
 
 def forgets_a_first_session(recovery, link, on_up=Recovery.on_up):
-    """The excuse of a healthy start."""
+    """The grace period of a start."""
     on_up(recovery, link)
     for subscriber in [each for each, hole in recovery.holes.items() if hole.is_new and not each.past_s]:
         recovery.remove(subscriber)

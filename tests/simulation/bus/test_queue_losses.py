@@ -8,7 +8,7 @@ import zmqcluster as zc
 from tests.support.bus.endpoint_world import EndpointWorld
 from zmqcluster.bus.endpoint import Endpoint
 from zmqcluster.bus.subscriptions.backlog import Backlog
-from zmqcluster.bus.subscriptions.holders import InHand
+from zmqcluster.bus.subscriptions.consumers import AckState
 from zmqcluster.core import Delivery, Gap
 from zmqcluster.testing import Simulation
 
@@ -29,9 +29,9 @@ class QueueWorld(EndpointWorld):
         self.cluster.run_ms(4_000)
         assert self.cluster.full_name("a") in self.cluster.node("c").nodes()
 
-    def leave(self, name, member, in_hand=InHand.HANDLED):
+    def leave(self, name, member, ack_state=AckState.HANDLED):
         subscriptions = self.endpoints[name, "bus"].subscriptions
-        self.cluster.run_on(name, lambda: subscriptions.unsubscribe(member, in_hand), 20_000)
+        self.cluster.run_on(name, lambda: subscriptions.unsubscribe(member, ack_state), 20_000)
 
     def values(self, member):
         return [zc.decode(each.payload) if isinstance(each, Delivery) else "gap" for each in self.read(member)]
@@ -122,7 +122,7 @@ def test_what_another_member_has_handled_is_no_gap(world, leaves):
     assert world.values(new) == []
 
 
-@pytest.mark.parametrize("loss", ["unread", "in hand", "crash", "after it has left"])
+@pytest.mark.parametrize("loss", ["unread", "unacked", "crash", "after it has left"])
 def test_what_the_only_known_member_has_lost_is_a_gap_for_the_next(world, loss):
     """The node of the old member ends before it has met the new one, so only the publisher can tell."""
     old = world.subscribe("b", queue="q")
@@ -130,9 +130,9 @@ def test_what_the_only_known_member_has_lost_is_a_gap_for_the_next(world, loss):
     if loss != "after it has left":
         world.publish(1)
         world.cluster.run_ms(100)
-    if loss == "in hand":
+    if loss == "unacked":
         old.take()
-        world.leave("b", old, InHand.FAILED)
+        world.leave("b", old, AckState.FAILED)
     if loss == "crash":
         world.cluster.crash("b")
     else:
@@ -218,7 +218,7 @@ def test_gap_does_not_name_a_member_that_has_failed_as_the_publisher(world):
     world.cluster.run_ms(100)
     assert failing.take() is not None
     other = world.subscribe("a", queue="q")
-    world.leave("b", failing, InHand.FAILED)
+    world.leave("b", failing, AckState.FAILED)
     assert world.read(other) == [Gap(0, "lost")]
 
 

@@ -21,7 +21,7 @@ from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.message import Message
 from zmqcluster.bus.reruns import origin_of
 from zmqcluster.bus.subscriptions.block import SubscriptionBlock
-from zmqcluster.bus.subscriptions.holders import InHand
+from zmqcluster.bus.subscriptions.consumers import AckState
 from zmqcluster.bus.subscriptions.plan import SubscriptionOptions, SubscriptionPlan
 from zmqcluster.core import Reader, TaskReader, ThreadReader, current_tracer
 from zmqcluster.runtime.fairness import wait_until
@@ -139,7 +139,7 @@ class MessageHandler(BackgroundCalls):
         if self._attachment.has_ended:
             self._callback.close()
         else:
-            self._subscriptions.end(self._backlog, InHand.FAILED)
+            self._subscriptions.unsubscribe_nowait(self._backlog, AckState.FAILED)
             self.start_stopping()
 
     # --- stopping
@@ -171,7 +171,7 @@ class MessageHandler(BackgroundCalls):
     async def _drain(self, limit_s: float) -> None:
         loop = self._scheduler.loop
         until_s = loop.time() + limit_s
-        await self._subscriptions.unsubscribe(self._backlog, InHand.BUSY, limit_s)
+        await self._subscriptions.unsubscribe(self._backlog, AckState.BUSY, limit_s)
         self._backlog.close()
         await wait_until(self._has_ended, until_s - loop.time())
 
@@ -188,7 +188,7 @@ class MessageHandler(BackgroundCalls):
         if self._callback.running is not None or len(self._backlog):
             log.warning(CUT_OFF, self._callback.name, len(self._backlog))
         if not self._attachment.has_ended:
-            self._subscriptions.end(self._backlog, InHand.FAILED)
+            self._subscriptions.unsubscribe_nowait(self._backlog, AckState.FAILED)
         if not self._callback.loop.is_closed():
             self._reading.cancel()
 

@@ -1,9 +1,9 @@
 """``BusAttachment``: one Bus on one node, from its start to its end. Callers reach that node through its Portal.
 
-    placed ──> open ──┬── close: see closing.py; then the node stops, if no other Bus uses it ──┬──> ended
-                      └── the node or its loop ends ────────────────────────────────────────────┘
+    starting ──> open ──┬── close: see closing.py; then the node stops, if no other Bus uses it ──┬──> ended
+                        └── the node or its loop ends ────────────────────────────────────────────┘
 
-It is *placed* when node_choice.py has given it a node, and *open* when it has its ``Endpoint`` there. An attachment
+It starts when node_choice.py assigns it a node, and is open when it has its ``Endpoint`` there. An attachment
 that has ended is never opened again: its Bus gets a new one.
 One deadline, ``shutdown_s`` from the call of ``close``, bounds all of the close.
 """
@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Protocol
 from zmqcluster.bus.endpoint import Endpoint
 from zmqcluster.bus.lifecycle.closing import finish_work, send_outbox
 from zmqcluster.bus.portal import Portal
-from zmqcluster.bus.subscriptions.holders import Holder, current_holder
+from zmqcluster.bus.subscriptions.consumers import Consumer, current_consumer
 from zmqcluster.core import PendingRequest, RequestRoute, Scheduler, at_end
 from zmqcluster.errors import UsageError
 from zmqcluster.exits import Shutdown
@@ -85,7 +85,7 @@ class BusAttachment:
         self.start_request: Callable[[PendingRequest], None] = self._start_first_request
         self.request_route: RequestRoute | None = None
         self.failure: Exception | None = None
-        self._placer: int | None = None  # the thread that is giving it a node
+        self._assigning_thread: int | None = None  # the thread that is giving it a node
         self._own_node: OwnNode | None = None
         self._scheduler: Scheduler | None = None
         self._watcher: Pid | None = None
@@ -98,24 +98,24 @@ class BusAttachment:
     # --- the start
 
     @contextmanager
-    def being_placed(self) -> Iterator[None]:
+    def assigning_node(self) -> Iterator[None]:
         """The caller gives it a node during the block. An exception ends it."""
         try:
-            self._placer = threading.get_ident()
+            self._assigning_thread = threading.get_ident()
             yield
         except BaseException as error:
             self.fail(error)
             raise
         finally:
-            self._placer = None
+            self._assigning_thread = None
 
-    def is_placed_by_caller(self) -> bool:
-        """Return whether the caller has interrupted ``being_placed``, as a signal handler may. It cannot wait."""
-        return self._placer == threading.get_ident()
+    def is_caller_assigning_node(self) -> bool:
+        """Return whether the caller has interrupted ``assigning_node``, as a signal handler may. It cannot wait."""
+        return self._assigning_thread == threading.get_ident()
 
     def is_stopped_by_wait(self) -> bool:
         """Return whether a wait of the caller would never end, because it blocks the start or the node's loop."""
-        return self.is_placed_by_caller() or (self.is_open and self.portal.is_on_loop())
+        return self.is_caller_assigning_node() or (self.is_open and self.portal.is_on_loop())
 
     def use_own_node(self, node: OwnNode, loop: asyncio.AbstractEventLoop | None) -> None:
         """``node`` calls ``open_on`` when it has started, or else ``fail``. ``loop`` is None until it has one."""
@@ -183,7 +183,7 @@ class BusAttachment:
         if self.is_open and self.endpoint.handlers is not None:
             for handler in self.endpoint.handlers.calling():
                 handler.stop_calling()
-        begin = partial(self._begin_close, current_holder(), time.monotonic())
+        begin = partial(self._begin_close, current_consumer(), time.monotonic())
 
         def on_opened(_: object) -> None:
             if self._scheduler is None or (self.has_ended and self._own_node is None):
@@ -199,7 +199,7 @@ class BusAttachment:
             self.failure = self.portal.node_ended()
         self.close()
 
-    def _begin_close(self, closer: Holder, asked_s: float) -> None:
+    def _begin_close(self, closer: Consumer, asked_s: float) -> None:
         if self._closing is not None:
             return
         waited_s = 0.0 if self.portal.is_virtual else time.monotonic() - asked_s
@@ -208,7 +208,7 @@ class BusAttachment:
         self._closing = asyncio.create_task(self._close(closer, deadline))
         self._closing.add_done_callback(partial(self._on_closed, deadline))
 
-    async def _close(self, closer: Holder, deadline: ShutdownTime) -> list[str]:
+    async def _close(self, closer: Consumer, deadline: ShutdownTime) -> list[str]:
         if not self.is_open:
             return []
         self.outbox.flush()
@@ -243,7 +243,7 @@ class BusAttachment:
 
     def waits_for_caller(self) -> bool:
         """Return whether its close waits for the caller, who therefore cannot wait for that."""
-        return self.is_placed_by_caller() or (self.is_open and self.endpoint.is_serving_caller())
+        return self.is_caller_assigning_node() or (self.is_open and self.endpoint.is_serving_caller())
 
     def wait_until_closed(self) -> None:
         """Block after ``close``. If the node's loop is blocked, give up at the deadline."""

@@ -15,7 +15,7 @@ from typing import Any
 
 from zmqcluster.bus.endpoint import Endpoint
 from zmqcluster.bus.outbox import Outbox
-from zmqcluster.bus.subscriptions.holders import Holder
+from zmqcluster.bus.subscriptions.consumers import Consumer
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, REPORT_S, ShutdownTime, log_waiting
 
 __all__ = ["finish_work", "send_outbox"]
@@ -23,10 +23,10 @@ __all__ = ["finish_work", "send_outbox"]
 log = logging.getLogger("zmqcluster.bus")
 
 
-async def finish_work(endpoint: Endpoint, closer: Holder, failure: Exception | None, deadline: ShutdownTime) -> None:
+async def finish_work(endpoint: Endpoint, closer: Consumer, failure: Exception | None, deadline: ShutdownTime) -> None:
     """Stop the handlers, the servers and the members of queues. With a ``failure``, the readers of those raise it."""
     limit_s = DRAIN_SHARE * deadline.left_s
-    drains = endpoint.subscriptions.end_queues(closer, failure, limit_s)
+    drains = endpoint.subscriptions.drain_for_bus_close(closer, failure, limit_s)
     if handlers := endpoint.stop_handlers(limit_s):  # before the services, because a handler may make requests
         await _wait_for(asyncio.gather(*handlers), endpoint, limit_s)
         limit_s = DRAIN_SHARE * deadline.left_s

@@ -65,7 +65,7 @@ class Lifetime:
         """Return the open attachment, after its start if necessary."""
         attachment = self.started(will_block=True)
         attachment.portal.check_may_block()
-        if attachment.is_placed_by_caller():
+        if attachment.is_caller_assigning_node():
             raise UsageError(INTERRUPTED)
         if not attachment.is_open:
             attachment.portal.wait_for(attachment.opened)
@@ -101,7 +101,7 @@ class Lifetime:
         HOST.end_daemon_thread()
         self.running()
         new = self._new_attachment()
-        with new.being_placed():
+        with new.assigning_node():
             with self._lock:
                 ended = self.current
                 if self._is_closed and self._test is current_test():
@@ -114,7 +114,7 @@ class Lifetime:
                 self._is_closed = False
                 self.current = new
                 has_block = self.blocks_count > 0
-            self._node_choice.place(new, has_block=has_block, will_block=will_block)
+            self._node_choice.assign_node(new, has_block=has_block, will_block=will_block)
         if not was_closed:
             self._warn_of_lost_state(ended)
         return new

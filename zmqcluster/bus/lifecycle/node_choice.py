@@ -47,7 +47,7 @@ class NodeChoice:
         self._key = comparable(options)
         self._is_blocking = is_blocking
 
-    def place(self, attachment: BusAttachment, *, has_block: bool, will_block: bool) -> None:
+    def assign_node(self, attachment: BusAttachment, *, has_block: bool, will_block: bool) -> None:
         """Give a new attachment its node, and begin to open it.
 
         Raises:
@@ -55,7 +55,7 @@ class NodeChoice:
         """
         test = self._given.hosting_test(is_client=True)
         if test is not None:
-            self._place_in_test(attachment, test, has_block)
+            self._assign_test_node(attachment, test, has_block)
             return
         has_arguments = any(each is not None for each in self._given.options.values())
         is_simulated = getattr(asyncio._get_running_loop(), "is_virtual", False)
@@ -63,7 +63,7 @@ class NodeChoice:
         if is_simulated or not (has_arguments or current_test()):
             scheduler = _scheduler_of_caller()
         if scheduler is None:
-            self._place_on_own_node(attachment, will_block)
+            self._assign_shared_node(attachment, will_block)
             return
         if will_block:
             _check_may_block_for(scheduler.loop)
@@ -76,7 +76,7 @@ class NodeChoice:
         if BROADCAST_DRIVER not in scheduler.node_local and not scheduler.virtual:
             log.warning(NO_NETWORK, self._scope)
 
-    def _place_on_own_node(self, attachment: BusAttachment, will_block: bool) -> None:
+    def _assign_shared_node(self, attachment: BusAttachment, will_block: bool) -> None:
         self._given.check_client()
         options = cast(BusOptions, self._given.options)
         if self._choose_loop() is None:
@@ -99,7 +99,7 @@ class NodeChoice:
             return asyncio.get_running_loop()
         return loop
 
-    def _place_in_test(self, attachment: BusAttachment, test: CurrentTest, has_block: bool) -> None:
+    def _assign_test_node(self, attachment: BusAttachment, test: CurrentTest, has_block: bool) -> None:
         scheduler = _scheduler_in_context()
         if scheduler is None or self._is_blocking or not test.is_on_loop():
             loop = test.loop_with(NodeChoice, partial(test.client, ()))  # from now on, a blocking wait runs the loop

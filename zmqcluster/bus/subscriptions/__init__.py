@@ -6,6 +6,7 @@
     open_subscriptions.py   starts and ends those of one Bus, on its node
     receiver.py             fills a backlog, within the budget of the node
     topic_receiver.py       a subscription without a queue, which asks for retained values
-    queue_receiver.py       a subscription that shares its topic with others; holders.py judges its last message
+    queue_receiver.py       a subscription that shares its topic with others
+    consumers.py            whether the last message that such a subscription has read counts as handled
     subscribers.py          ``bus.subscribers``
 """

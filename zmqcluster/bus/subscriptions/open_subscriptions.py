@@ -1,7 +1,7 @@
 """``OpenSubscriptions``: the subscriptions of one Bus, on its node's loop. Each has a backlog and a receiver.
 
 A subscription to a topic ends at once. The member of a queue first *drains*: a task hands its unread messages to the
-other members, and waits for the message that a reader has *in hand*. See queue_receiver.py and holders.py.
+other members, and waits for the message that a reader has *in hand*. See queue_receiver.py and consumers.py.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Any
 
 from zmqcluster.bus.retained import Retainer
 from zmqcluster.bus.subscriptions.backlog import Backlog
-from zmqcluster.bus.subscriptions.holders import Holder, Holders, InHand
+from zmqcluster.bus.subscriptions.consumers import Consumer, Consumers, AckState
 from zmqcluster.bus.subscriptions.queue_receiver import QueueReceiver
 from zmqcluster.bus.subscriptions.topic_receiver import TopicReceiver
 from zmqcluster.cluster.pubsub.topics import Topics
@@ -33,10 +33,10 @@ class OpenSubscriptions:
         self._shutdown_s = shutdown_s
         self._is_closed = False
         self._receivers: dict[Backlog, TopicReceiver | QueueReceiver] = {}
-        self._holders: dict[Backlog, Holders] = {}
+        self._consumers: dict[Backlog, Consumers] = {}
         self._drains: dict[Backlog, asyncio.Task[None]] = {}
 
-    async def subscribe(self, backlog: Backlog, holders: Holders | None = None) -> None:
+    async def subscribe(self, backlog: Backlog, consumers: Consumers | None = None) -> None:
         """Return when every later broadcast of a connected node reaches ``backlog``, or its queue."""
         if self._is_closed:  # the close has sent the outbox, in which this has waited
             raise UsageError(f"the Bus {self._scope!r} is closed, so it cannot subscribe to {backlog.topic!r}")
@@ -45,8 +45,8 @@ class OpenSubscriptions:
             receiver = TopicReceiver(self._topics, backlog, self._retainer)
         else:
             receiver = QueueReceiver(self._topics, backlog, backlog.queue)
-        if holders is not None:
-            self._holders[backlog] = holders
+        if consumers is not None:
+            self._consumers[backlog] = consumers
         self._receivers[backlog] = receiver
         receiver.attach()
         loop = asyncio.get_running_loop()
@@ -54,16 +54,16 @@ class OpenSubscriptions:
             await receiver.begin()
         except BaseException:
             if not loop.is_closed():
-                self.end(backlog, InHand.HANDLED)
+                self.unsubscribe_nowait(backlog, AckState.HANDLED)
             raise
         if not backlog.is_closed:
             receiver.count_as(self._program)
 
     async def unsubscribe(
-        self, backlog: Backlog, in_hand: InHand = InHand.HANDLED, limit_s: float | None = None
+        self, backlog: Backlog, ack_state: AckState = AckState.HANDLED, limit_s: float | None = None
     ) -> None:
         """End a subscription. The member of a queue hands over what is unread, even if this is cancelled."""
-        self.end(backlog, in_hand, limit_s)
+        self.unsubscribe_nowait(backlog, ack_state, limit_s)
         if backlog in self._drains:
             await asyncio.wait([self._drains[backlog]])
 
@@ -84,17 +84,17 @@ class OpenSubscriptions:
 
     # --- the end. The returned tasks are the drains that are still running
 
-    def leave_queues(self, limit_s: float) -> list[asyncio.Task[None]]:
-        """The node stops. Each member gets time for its message in hand."""
+    def drain_for_node_stop(self, limit_s: float) -> list[asyncio.Task[None]]:
+        """The node stops. Each member gets time for its unacknowledged message."""
         for backlog in self._queues():
-            self.end(backlog, InHand.BUSY, limit_s)
+            self.unsubscribe_nowait(backlog, AckState.BUSY, limit_s)
         return list(self._drains.values())
 
-    def end_queues(self, closer: Holder, failure: Exception | None, limit_s: float) -> list[asyncio.Task[None]]:
+    def drain_for_bus_close(self, closer: Consumer, failure: Exception | None, limit_s: float) -> list[asyncio.Task[None]]:
         """``closer`` closes the Bus. With a ``failure``, the readers of the queues raise it."""
-        for backlog, holders in list(self._holders.items()):
+        for backlog, consumers in list(self._consumers.items()):
             backlog.close(failure)
-            self.end(backlog, holders.verdict_at_close(closer, has_message=backlog.has_in_hand), limit_s)
+            self.unsubscribe_nowait(backlog, consumers.ack_state_at_close(closer, has_message=backlog.has_unacked), limit_s)
         return list(self._drains.values())
 
     def close_backlogs(self, failure: Exception | None) -> None:
@@ -108,7 +108,7 @@ class OpenSubscriptions:
         if failure is not None:
             self.close_backlogs(failure)
         for backlog in list(self._receivers):
-            self.end(backlog, InHand.HANDLED)
+            self.unsubscribe_nowait(backlog, AckState.HANDLED)
         return list(self._drains.values())
 
     def draining_names(self) -> list[str]:
@@ -119,14 +119,14 @@ class OpenSubscriptions:
         """Return the backlogs of queues, apart from those of handlers, which leave when their handlers stop."""
         return [backlog for backlog in self._receivers if backlog.queue is not None and backlog.callback is None]
 
-    def end(self, backlog: Backlog, in_hand: InHand, limit_s: float | None = None) -> None:
-        """``unsubscribe`` without the wait. A later call may settle a message in hand that was still busy."""
+    def unsubscribe_nowait(self, backlog: Backlog, ack_state: AckState, limit_s: float | None = None) -> None:
+        """``unsubscribe`` without the wait. A later call may settle an unacknowledged message that was still busy."""
         receiver = self._receivers.get(backlog)
         if receiver is not None:
             receiver.count_as(None)
         if isinstance(receiver, QueueReceiver):
             self._leave_queue(backlog, receiver, self._shutdown_s if limit_s is None else limit_s)
-            receiver.settle_in_hand(in_hand)
+            receiver.settle_unacked(ack_state)
         elif receiver is not None:
             backlog.close()
             self._remove(backlog, receiver)
@@ -141,7 +141,7 @@ class OpenSubscriptions:
 
     def _remove(self, backlog: Backlog, receiver: TopicReceiver | QueueReceiver) -> None:
         self._drains.pop(backlog, None)
-        self._holders.pop(backlog, None)
+        self._consumers.pop(backlog, None)
         backlog.observe(None)
         del self._receivers[backlog]
         receiver.detach()

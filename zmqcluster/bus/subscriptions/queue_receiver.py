@@ -3,7 +3,7 @@
     joins ──> all peers know it ──> reads ──> leaving ──> what was on its way has arrived ──> left
                                                  └──────── hands over what is unread ─────────┘
 
-It also waits for the message that a reader has in hand: see holders.py. The handler of ``bus.on`` stays until the end,
+It also waits for the unacknowledged message: see consumers.py. The handler of ``bus.on`` stays until the end,
 and gets back what no other member can take.
 Invariant: a message is handled by one member, or a member gets ``Lagged``, or the log says that no member was left.
 """
@@ -18,7 +18,7 @@ from dataclasses import replace
 from functools import partial
 
 from zmqcluster.bus.subscriptions.backlog import Backlog
-from zmqcluster.bus.subscriptions.holders import InHand
+from zmqcluster.bus.subscriptions.consumers import AckState
 from zmqcluster.bus.subscriptions.receiver import Receiver
 from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.core import Delivery, Gap
@@ -140,17 +140,17 @@ class QueueReceiver(Receiver):
             if read.callback is None:
                 read.close()
 
-    def settle_in_hand(self, in_hand: InHand) -> None:
-        """After ``stop_reading``: say what has become of the message in hand, if there is one."""
-        if in_hand is InHand.BUSY:
+    def settle_unacked(self, ack_state: AckState) -> None:
+        """After ``stop_reading``: say what has become of the unacknowledged message, if there is one."""
+        if ack_state is AckState.BUSY:
             return
         stays_outstanding = False
-        if in_hand is InHand.FAILED and self._read.has_in_hand:
+        if ack_state is AckState.FAILED and self._read.has_unacked:
             self._tell_publishers()
             stays_outstanding = not self._tell_of_gap()  # its publisher may know a member that this node has not met
             log.warning("a member of the queue %r has ended while it handled a message, which is a gap", self.queue)
         with self.backlog.lock:
-            while self._read.has_in_hand:
+            while self._read.has_unacked:
                 self._read.finish()
                 self._tell_soon()
         if stays_outstanding:
@@ -173,7 +173,7 @@ class QueueReceiver(Receiver):
             self._unread.extendleft(reversed(self._read.take_all()))
             if not self._hand_over():
                 self._tell_of_gap()
-            self.settle_in_hand(InHand.FAILED)
+            self.settle_unacked(AckState.FAILED)
             self._tell_publishers()  # a publisher reports what is still outstanding after the next notice
             self._addressing.announce(replace(self._notice, state=LEFT))
             lost_count = self._lost_count + len(self._unread) + len(self.backlog)
@@ -183,7 +183,7 @@ class QueueReceiver(Receiver):
 
     def _is_reader_idle(self) -> bool:
         with self._read.lock:
-            return not self._read.has_in_hand and (self._read.is_closed or len(self._read) == 0)
+            return not self._read.has_unacked and (self._read.is_closed or len(self._read) == 0)
 
     def _has_late_publisher(self, marks: dict[Link, asyncio.Future[None]]) -> bool:
         return any(not mark.done() and self._topics.scope in link.account.received for link, mark in marks.items())

@@ -14,7 +14,7 @@ from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.message import Message
 from zmqcluster.bus.subscriptions.block import SubscriptionBlock
-from zmqcluster.bus.subscriptions.holders import Holders, InHand, current_holder
+from zmqcluster.bus.subscriptions.consumers import Consumers, AckState, current_consumer
 from zmqcluster.bus.subscriptions.plan import SubscriptionPlan
 from zmqcluster.core import Reader, TaskReader, ThreadReader
 from zmqcluster.errors import UsageError
@@ -42,7 +42,7 @@ class BaseSubscription(Generic[R]):
         self._plan = plan
         self._topic = plan.topic
         self._reader: R | None = None
-        self._holders: Holders | None = None  # of a queue
+        self._consumers: Consumers | None = None  # of a queue
         self._has_ended = False
 
     def _usage(self) -> str:
@@ -59,21 +59,21 @@ class BaseSubscription(Generic[R]):
         self._reader = reader_class(SubscriptionBlock(attachment, backlog, plan.on_lagged), plan.decoder, Message)
         self._has_ended = False
         if backlog.queue is not None:
-            self._holders = Holders()
-        return attachment.portal.submit(partial(attachment.endpoint.subscriptions.subscribe, backlog, self._holders))
+            self._consumers = Consumers()
+        return attachment.portal.submit(partial(attachment.endpoint.subscriptions.subscribe, backlog, self._consumers))
 
     def _unsubscribe(self, reader: R, error_type: object = None) -> Future[None]:
         block: SubscriptionBlock = reader.block
-        in_hand = InHand.HANDLED
-        if self._holders is not None:
-            in_hand = self._holders.verdict(current_holder(), has_raised=error_type is not None)
-            if error_type is not None and self._holders.was_closed_in_hand:
+        ack_state = AckState.HANDLED
+        if self._consumers is not None:
+            ack_state = self._consumers.ack_state(current_consumer(), has_raised=error_type is not None)
+            if error_type is not None and self._consumers.was_closed_before_ack:
                 log.warning(UNFINISHED, block.backlog.queue)
         reader.end()
         self._has_ended = True
         self._reader = None
         subscriptions = block.attachment.endpoint.subscriptions
-        return block.portal.clean_up(partial(subscriptions.unsubscribe, block.backlog, in_hand))
+        return block.portal.clean_up(partial(subscriptions.unsubscribe, block.backlog, ack_state))
 
     def _current_reader(self) -> R:
         reader = self._reader
@@ -83,8 +83,8 @@ class BaseSubscription(Generic[R]):
 
     def _iterated_reader(self) -> R:
         reader = self._current_reader()
-        if self._holders is not None:
-            self._holders.add_caller()
+        if self._consumers is not None:
+            self._consumers.add_caller()
         return reader
 
     def _ended(self) -> UsageError:

@@ -38,8 +38,8 @@ cdef class BaseBacklog:
     cdef uint64_t arrivals_count        # through its sink, since the last ``take``
     cdef double unread_s                # when that has reached UNREAD_COUNT, on the node's clock
     cdef list wakes
-    cdef Ring in_hand                   # for a queue, the publishers of the messages that readers are handling
-    cdef Totals finished                # by publisher, the messages that were in hand; None without any
+    cdef Ring unacked                   # for a queue, the publishers of the messages that readers are handling
+    cdef Totals finished                # by publisher, the messages that were handled; None without any
     cdef BacklogSink observer
 
     def __init__(self, topic, bint is_pattern, bint latest, queue, size_t count_max, size_t bytes_max,
@@ -57,7 +57,7 @@ cdef class BaseBacklog:
 
     def __dealloc__(self):
         ring_clear(&self.items)
-        ring_clear(&self.in_hand)
+        ring_clear(&self.unacked)
 
     def __len__(self):
         return self.items.used
@@ -66,8 +66,8 @@ cdef class BaseBacklog:
         return True
 
     @property
-    def has_in_hand(self):
-        return self.in_hand.used > 0
+    def has_unacked(self):
+        return self.unacked.used > 0
 
     @property
     def unread_since_s(self):
@@ -87,9 +87,9 @@ cdef class BaseBacklog:
         return take_item(self, wake)
 
     def finish(self):
-        """Count the oldest message in hand as handled. Return whether any waits for ``take_finished``."""
+        """Count the oldest unacknowledged message as handled. Return whether any waits for ``take_finished``."""
         with self.lock:
-            return finish_in_hand(self)
+            return finish_unacked(self)
 
     def reject(self, Delivery delivery not None):
         """A message that was just taken is invalid, and so is a gap."""
@@ -181,7 +181,7 @@ cdef object take_item(BaseBacklog backlog, object wake):
                 backlog.observer.on_gap_read()
             return item
         if backlog.queue is not None:
-            ring_push(&backlog.in_hand, (<Delivery>item).publisher)
+            ring_push(&backlog.unacked, (<Delivery>item).publisher)
         if backlog.last_messages is not None:
             note_taken(backlog.last_messages, <Delivery>item)
         return item
@@ -195,7 +195,7 @@ cdef int ask_for_next(BaseBacklog backlog) except -1:
     backlog.lock.acquire()
     try:
         observer = backlog.observer
-        if observer is None or not finish_in_hand(backlog):
+        if observer is None or not finish_unacked(backlog):
             return 0
     finally:
         backlog.lock.release()
@@ -216,11 +216,11 @@ cdef int forget_wake(BaseBacklog backlog, object wake) except -1:
 
 # --- the callers of these hold the lock
 
-cdef inline bint finish_in_hand(BaseBacklog backlog) except -1:
-    if backlog.in_hand.used:
+cdef inline bint finish_unacked(BaseBacklog backlog) except -1:
+    if backlog.unacked.used:
         if backlog.finished is None:
             backlog.finished = Totals.__new__(Totals)
-        backlog.finished.add_one(<str>steal(ring_pop(&backlog.in_hand)))
+        backlog.finished.add_one(<str>steal(ring_pop(&backlog.unacked)))
     return backlog.finished is not None
 
 

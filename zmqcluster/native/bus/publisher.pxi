@@ -10,10 +10,7 @@ cdef object last_valid_topic = object()         # only with the GIL
 
 
 cdef class BasePublisher:
-    """Publishes for one Bus, in any thread.
-
-    A subclass defines ``checked``, ``checked_headers``, ``encode_headers``, ``may_trace``, ``publish_with_care``,
-    ``await_with_care`` and ``on_published_after_exit``.
+    """Publishes for one Bus, in any thread. _core.pyi declares the hooks that a subclass defines.
 
     Args:
         lifetime: its ``current`` is the attachment of the Bus, or None.
@@ -63,7 +60,7 @@ cdef inline int submit_message(BasePublisher publisher, Delivery message) except
     if offer_plain_message(outbox, message):
         return 0
     if not offer_plain_message(current_outbox(publisher), message):
-        publisher.publish_with_care(message)
+        publisher.publish_slow_path(message)
     if publisher.host.has_exited:
         publisher.last_outbox[0] = None
         publisher.on_published_after_exit()
@@ -125,16 +122,16 @@ cdef object publish_prepared(QuickCoroutine call):
     if not is_usable(outbox):
         outbox = current_outbox(<BasePublisher>call.owner)
         if not is_usable(outbox):
-            return await_with_care(call)
+            return await_slow_path(call)
     cdef double now_s = clock_s(outbox.scheduler)
     cdef bint is_last = outbox.turns.is_over_at(now_s)
     if message.is_retained:
-        return await_with_care(call)
+        return await_slow_path(call)
     if is_other_thread(outbox.scheduler):
         if not offer_message(outbox, message):
-            return await_with_care(call)
+            return await_slow_path(call)
     elif not route_at_once(outbox, message, now_s, is_last):
-        return await_with_care(call)
+        return await_slow_path(call)
     if is_last:
         call.argument = outbox.turns
         call.next_step = begin_next_turn
@@ -146,8 +143,8 @@ cdef object publish_in_span(QuickCoroutine call):
     call.rest = span.end_after(quick_coroutine(call.name, publish_prepared, call.owner, message))
 
 
-cdef object await_with_care(QuickCoroutine call):
-    call.rest = call.owner.await_with_care(call.argument)
+cdef object await_slow_path(QuickCoroutine call):
+    call.rest = call.owner.await_slow_path(call.argument)
 
 
 cdef object begin_next_turn(QuickCoroutine call):

@@ -51,7 +51,7 @@ cdef object take_message(Reader reader, object wake):
     if reader.outbox.is_retired and reader.block.attachment.is_inherited:
         raise UsageError("this subscription belongs to the parent process: subscribe again after the fork")
     if reader.has_ended:
-        reader.backlog.finish()         # the end of the block may wait for the message in hand
+        reader.backlog.finish()         # the end of the block may wait for the unacknowledged message
         return END_OF_MESSAGES
     cdef bint was_closed = reader.backlog.is_closed
     item = take_item(reader.backlog, wake)

@@ -16,7 +16,7 @@
     stopping.py                   what a graceful shutdown waits for, and what it warns of
     protocol/ledger.py            decides who has missed broadcasts
     protocol/first_broadcasts.py  what a starting node keeps for the peers that it has yet to meet
-    protocol/first_sessions.py    which of those a peer gets, and the healthy start of mailboxes
+    protocol/first_sessions.py    which of those a peer gets, and the grace period of mailboxes
     protocol/own_interest.py      the topics that this node wants, and who has confirmed them
     protocol/peer_interest.py     the topics that one peer wants
     protocol/patterns.py          finds the patterns that match a topic

@@ -117,7 +117,7 @@ class Addressing(BaseAddressing):
     # --- what this node tells its peers
 
     async def join(self, notice: QueueMember) -> None:
-        """Announce a new member, and wait while this node meets its peers, so that a healthy start is no gap."""
+        """Announce a new member, and wait while this node meets its peers, so that a normal start is no gap."""
         self.announce(notice)
         self._joining.add(notice.subscription)
         try:
@@ -210,7 +210,7 @@ class Addressing(BaseAddressing):
         first = self._publishing.ledger.first
         if member.was_reading:
             has_skipped = self._losses.claim_skipped(notice, since_s) and not first.is_complete(notice.scope)
-            if self._losses.claim_untold(notice, since_s) or has_skipped:
+            if self._losses.claim_unreported(notice, since_s) or has_skipped:
                 self._due_gaps.append(member)
         if first.has_any(notice.scope) and not self.has_unassigned:
             self.has_unassigned = True
@@ -265,7 +265,7 @@ class Addressing(BaseAddressing):
         """Assign a message of a member that leaves. Return whether there is another. Raises LinkBusy."""
         members = self.table.queues_of(scope, message.topic).get(queue)
         if not members:
-            self._losses.on_untold_gap(scope, queue, self._now_s())
+            self._losses.on_unreported_gap(scope, queue, self._now_s())
             return False
         self.check_room(members)
         self._use_scope(scope)
@@ -279,7 +279,7 @@ class Addressing(BaseAddressing):
         """
         members = self.table.members_of(scope, queue)
         if not members:
-            self._losses.on_untold_gap(scope, queue, self._now_s())
+            self._losses.on_unreported_gap(scope, queue, self._now_s())
             return False
         with_room = self.with_room(members, running_sender())
         member = min(with_room or members, key=lambda each: each.outstanding_count)

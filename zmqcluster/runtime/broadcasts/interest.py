@@ -48,7 +48,7 @@ class InterestDriver:
         self._now_s = publishing.now_s
         self._own = OwnInterest()
         self.recoveries = Recoveries(scheduler, publishing, self._own.is_confirmed)
-        self._waiters: dict[str, dict[asyncio.Future[None], int]] = {}  # by scope, each with the number of its wish
+        self._waiters: dict[str, dict[asyncio.Future[None], int]] = {}  # by scope, with their registration numbers
         self._is_flush_due = False
         self._is_ticking = False
 

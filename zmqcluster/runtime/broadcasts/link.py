@@ -43,14 +43,14 @@ ALL_PUBLISHERS = None
 
 Unreported = Counter[tuple[str, Key | None]]  # by scope and key, the dropped broadcasts that are not reported yet
 
-BYSTANDER_S = 2.0
+DISCARDING_S = 2.0
 
 
 class LinkPace:
     """What a *review* needs to know of a peer: there protocol/pacing.py decides who may slow the publishers down.
 
-    A peer is a *receiver* if it has recently said that a broadcast had a subscriber or a member there. It is a
-    *bystander* for a while after it has said that it only discards the broadcasts.
+    A peer is a *receiver* if it has recently said that a broadcast had a subscriber or a member there. It counts as
+    discarding for a while after it has said that it only discards the broadcasts.
     """
 
     def __init__(self, connection: PeerConnection, *, is_hidden: bool) -> None:
@@ -71,8 +71,8 @@ class LinkPace:
         """A publisher waits for a queue's member on the peer. That delays its other receivers as a pause does."""
         self._has_refused = True
 
-    def is_bystander(self, now_s: float) -> bool:
-        return now_s < self._discarded_s + BYSTANDER_S
+    def is_discarding(self, now_s: float) -> bool:
+        return now_s < self._discarded_s + DISCARDING_S
 
     def is_receiver(self, recent_s: float) -> bool:
         """Return whether broadcasts have had a receiver on the peer since ``recent_s``, and it counts for the pace."""

@@ -224,7 +224,7 @@ class Publishing(Publisher):
                 self._warn_of_slow_node(link)
             release_if_heard(link)
             link.close_gaps()
-            only_discards = link.is_behind and link.pace.is_bystander(self.now_s())
+            only_discards = link.is_behind and link.pace.is_discarding(self.now_s())
             link.connection.pace_publishers(paces and not only_discards)
 
     def _warn_of_slow_node(self, link: Link) -> None:

@@ -3,8 +3,8 @@
 These rules serve mailboxes, which get no replay, and cannot say how old they are. So the publisher says for how long
 their node must have run to be concerned, and the node compares that with its own uptime.
 
-A node that meets its peers within ``STARTING_S`` of its start has a *healthy start*. It reports nothing of the earlier
-broadcasts of a publisher that is older than itself. The subscriptions of a Bus need no such excuse: see replay/.
+The first ``STARTING_S`` of a node are a grace period. If it meets an older publisher within them, it reports no gap for
+that publisher's earlier broadcasts. The subscriptions of a Bus need no grace period: see replay/.
 """
 
 from __future__ import annotations

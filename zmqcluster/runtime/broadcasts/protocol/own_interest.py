@@ -7,9 +7,9 @@ A *filter* is a topic or a pattern. Of each scope, a peer is told one of three *
                  While there have been only a few, so does each peer that runs the scope, before it publishes
     EVERYTHING   in all other cases, and while the filters exceed their bound
 
-A node narrows its interest freely, and waits when it widens it. The start of a scope and each new filter is a *wish*,
-with a number. It is in effect once all peers have confirmed that number. A confirmation also says when the peer last
-skipped something that the wish asks for. If that was after the wish, its subscribers have missed a broadcast.
+A node narrows its interest freely, and waits when it widens it. The start of a scope and each new filter is a numbered
+*registration* of interest. It is in effect once all peers have confirmed that number. A confirmation also says when the
+peer last skipped a matching broadcast. If that was after the registration, its subscribers have missed a broadcast.
 
 Invariant: a peer has only a few unconfirmed updates of a scope. Later changes are merged while they wait, so a blocked
 peer costs no more memory than the filters themselves.
@@ -53,7 +53,7 @@ def filter_bytes(wanted: Filter) -> int:
     return FILTER_BYTES + len(wanted.text)
 
 
-class Wish(NamedTuple):
+class InterestRegistration(NamedTuple):
     number: int
     time_s: float
 
@@ -70,7 +70,7 @@ class Unconfirmed(NamedTuple):
 
     notice: Interest
     narrowed_s: float  # when it was sent, if it withdraws anything; else infinite
-    number: float  # the wishes up to this are in effect after it
+    number: float  # the registrations up to this are in effect after it
 
 
 @mutable
@@ -78,18 +78,18 @@ class ToldInterest:
     """What one peer has been told of one scope."""
 
     extent: str
-    confirmed: float  # the number of the last wish that is in effect there; infinite while it sends everything
+    confirmed: float  # the last registration that is in effect there; infinite while it sends everything
     changed: dict[Filter, None] = field(default_factory=dict)  # since the last update, if the extent is LISTED
     unconfirmed: deque[Unconfirmed] = field(default_factory=deque)
 
 
 @mutable
 class Scope:
-    start: Wish
+    start: InterestRegistration
     is_routed: bool
     told: dict[str, ToldInterest]  # by peer
     is_running: bool = True
-    filters: dict[Filter, Wish] = field(default_factory=dict)
+    filters: dict[Filter, InterestRegistration] = field(default_factory=dict)
     wanted_count: int = 0  # with the filters that were withdrawn
     size_bytes: int = 0
     is_overflowing: bool = False
@@ -122,9 +122,9 @@ class OwnInterest:
         scope = self._scopes.get(name)
         if scope is None:
             told = {node: _told(peer.default_extent) for node, peer in self._peers.items()}
-            self._scopes[name] = Scope(self._wish(now_s), is_routed, told)
+            self._scopes[name] = Scope(self._register(now_s), is_routed, told)
         elif not scope.is_running or scope.is_routed != is_routed:
-            scope.start = self._wish(now_s)
+            scope.start = self._register(now_s)
             scope.is_routed = is_routed
             scope.is_running = True
         self._changed_scopes[name] = None
@@ -146,7 +146,7 @@ class OwnInterest:
             return False
         # Until a narrowing is confirmed, broadcasts from before it may arrive. What is skipped after those is a gap.
         oldest = [each for told in scope.told.values() for each in islice(told.unconfirmed, UNCONFIRMED_MAX)]
-        scope.filters[wanted] = self._wish(min([now_s, *(each.narrowed_s for each in oldest)]))
+        scope.filters[wanted] = self._register(min([now_s, *(each.narrowed_s for each in oldest)]))
         scope.wanted_count += 1
         self._on_filter_changed(name, wanted, filter_bytes(wanted))
         return True
@@ -164,9 +164,9 @@ class OwnInterest:
         for name, wanted in [each for each, until_s in self._lingering.items() if until_s <= now_s]:
             self._withdraw(name, wanted)
 
-    def _wish(self, now_s: float) -> Wish:
+    def _register(self, now_s: float) -> InterestRegistration:
         self._number += 1
-        return Wish(self._number, now_s)
+        return InterestRegistration(self._number, now_s)
 
     def _withdraw(self, name: str, wanted: Filter) -> None:
         self._lingering.pop((name, wanted), None)
@@ -211,11 +211,11 @@ class OwnInterest:
             self._review(name, node)
 
     def on_down(self, node: str) -> list[Missed]:
-        """End a session, and return the wishes that the peer has not confirmed."""
+        """End a session, and return the registrations that the peer has not confirmed."""
         del self._peers[node]
         missed = []
         for name, scope in self._scopes.items():
-            missed += _wishes_between(name, scope, scope.told.pop(node).confirmed, inf)
+            missed += _registrations_between(name, scope, scope.told.pop(node).confirmed, inf)
             self._changed_peers.setdefault(name, {}).pop(node, None)  # a stopped scope may have waited for this peer
         return missed
 
@@ -281,10 +281,10 @@ class OwnInterest:
         for plain, ago_ms in confirmed.skipped:
             skipped_s = now_s - ago_ms / 1000  # never too early, because the answer has taken some time
             if plain is None:
-                missed += _wishes_between(name, scope, told.confirmed, skipped_s)
+                missed += _registrations_between(name, scope, told.confirmed, skipped_s)
                 continue
             wanted = Filter(*plain)
-            # The broadcasts now resume for later wishes too, so their gap is here, and not only at their own answer.
+            # The broadcasts now resume for later registrations too, so their gap is here, not only at their answer.
             for each in (wanted, *(other for other in later if _may_overlap(wanted, other))):
                 if each in scope.filters and scope.filters[each].time_s <= skipped_s:
                     missed.append(Missed(name, each))
@@ -296,7 +296,7 @@ class OwnInterest:
     # --- waiting
 
     def number_of(self, name: str, wanted: Filter | None) -> int:
-        """Return the number of the wish for a filter, or else for the scope."""
+        """Return the number of the registration for a filter, or else for the scope."""
         scope = self._scopes.get(name)
         if scope is None:
             return 0
@@ -305,7 +305,7 @@ class OwnInterest:
         return scope.filters.get(wanted, scope.start).number
 
     def number_in_effect(self, name: str) -> float:
-        """Return the number up to which nobody has to wait for the wishes of a scope."""
+        """Return the number up to which nobody has to wait for the registrations of a scope."""
         return min((told.confirmed for _, told in self._awaited(name)), default=inf)
 
     def is_confirmed(self, node: str, name: str, wanted: Filter) -> bool:
@@ -314,7 +314,7 @@ class OwnInterest:
         return told is not None and told.confirmed >= self.number_of(name, wanted)
 
     def give_up(self, name: str, number: int) -> None:
-        """Stop waiting for the peers that have not confirmed a wish."""
+        """Stop waiting for the peers that have not confirmed a registration."""
         for peer, told in self._awaited(name):
             if told.confirmed < number:
                 peer.is_overdue = True
@@ -358,13 +358,13 @@ def _told(extent: str) -> ToldInterest:
     return ToldInterest(extent, inf if extent == EVERYTHING else 0)
 
 
-def _wishes_between(name: str, scope: Scope, after_number: float, until_s: float) -> list[Missed]:
+def _registrations_between(name: str, scope: Scope, after_number: float, until_s: float) -> list[Missed]:
     if not scope.is_running or after_number == inf:
         return []
-    wishes: list[tuple[Filter | None, Wish]] = list(scope.filters.items())
+    registrations: list[tuple[Filter | None, InterestRegistration]] = list(scope.filters.items())
     if not scope.is_routed:
-        wishes.append((None, scope.start))
-    return [Missed(name, wanted) for wanted, wish in wishes if wish.number > after_number and wish.time_s <= until_s]
+        registrations.append((None, scope.start))
+    return [Missed(name, wanted) for wanted, each in registrations if each.number > after_number and each.time_s <= until_s]
 
 
 def _parts(filters: Iterable[Filter]) -> Iterator[list[Filter]]:
@@ -381,7 +381,7 @@ def _parts(filters: Iterable[Filter]) -> Iterator[list[Filter]]:
     yield part
 
 
-def _notice(name: str, extent: str, changed: list[Filter], filters: dict[Filter, Wish]) -> Interest:
+def _notice(name: str, extent: str, changed: list[Filter], filters: dict[Filter, InterestRegistration]) -> Interest:
     added = tuple(each.plain for each in changed if each in filters)
     removed = tuple(each.plain for each in changed if each not in filters)
     return Interest(name, extent, added, removed)

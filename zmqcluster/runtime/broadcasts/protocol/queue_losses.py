@@ -1,7 +1,7 @@
 """The losses of queues of which one publisher could not yet tell a member.
 
-A broadcast is *skipped* if the publisher knows no member for its topic. A gap is *untold* if it knows no member of the
-queue. In both cases there may be one that it has yet to meet. So it remembers when that last happened, and a member
+The publisher skips a broadcast if it knows no member for its topic, and a gap stays unreported if it knows no member of
+the queue. In both cases there may be one that it has yet to meet. So it remembers when that last happened, and a member
 that had joined by then gets a gap when it is met.
 """
 
@@ -29,7 +29,7 @@ class Coverage:
 class QueueLosses:
     def __init__(self) -> None:
         self._coverages: dict[tuple[str, str, str, bool], Coverage] = {}
-        self._untold_s: dict[tuple[str, str], float] = {}  # by scope and queue
+        self._unreported_s: dict[tuple[str, str], float] = {}  # by scope and queue
 
     def on_first_member(self, member: QueueMember, published_s: float) -> None:
         """A topic or pattern has a member in its queue again. ``published_s`` is the time of its latest broadcast."""
@@ -40,9 +40,9 @@ class QueueLosses:
     def on_member_gone(self, member: QueueMember, now_s: float) -> None:
         self._coverage_of(member).until_s = now_s
 
-    def on_untold_gap(self, scope: str, queue: str, now_s: float) -> None:
-        self._untold_s[scope, queue] = now_s
-        forget_oldest(self._untold_s, QUEUES_MAX)
+    def on_unreported_gap(self, scope: str, queue: str, now_s: float) -> None:
+        self._unreported_s[scope, queue] = now_s
+        forget_oldest(self._unreported_s, QUEUES_MAX)
 
     def claim_skipped(self, member: QueueMember, since_s: float) -> bool:
         """Return whether a broadcast for a member was skipped after it had joined. Each is claimed only once."""
@@ -52,11 +52,11 @@ class QueueLosses:
         coverage.skipped_s = -inf
         return True
 
-    def claim_untold(self, member: QueueMember, since_s: float) -> bool:
+    def claim_unreported(self, member: QueueMember, since_s: float) -> bool:
         """The same for a gap of its queue."""
-        if self._untold_s.get((member.scope, member.queue), -inf) < since_s:
+        if self._unreported_s.get((member.scope, member.queue), -inf) < since_s:
             return False
-        del self._untold_s[member.scope, member.queue]
+        del self._unreported_s[member.scope, member.queue]
         return True
 
     def _coverage_of(self, member: QueueMember) -> Coverage:

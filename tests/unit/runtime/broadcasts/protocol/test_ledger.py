@@ -109,7 +109,7 @@ def test_a_flood_is_not_sent_to_a_peer_that_seems_too_young(ledger: Ledger) -> N
 
 
 @pytest.mark.parametrize(("published_s", "uptime_s"), [(40.0, 60), (99.0, STARTING_S)], ids=["old", "recent"])
-def test_what_is_not_kept_is_a_gap_except_in_a_healthy_start(ledger: Ledger, published_s, uptime_s) -> None:
+def test_what_is_not_kept_is_a_gap_except_in_the_grace_period(ledger: Ledger, published_s, uptime_s) -> None:
     ledger.first.close()
     publish(ledger, published_s)
     assert connect(ledger, "a", 100.0) == [Tell("a", Total("shop", 1, int(uptime_s * 1000)))]
@@ -284,7 +284,7 @@ def test_a_departure_is_reported_and_passed_on_only_if_it_is_news(ledger: Ledger
     assert gap(scope="bank") in ledger.on_departed(departed(scopes=("bank",)), 102.0)
 
 
-def test_a_healthy_start_reports_no_departure_of_an_older_publisher(ledger: Ledger) -> None:
+def test_the_grace_period_reports_no_departure_of_an_older_publisher(ledger: Ledger) -> None:
     assert ledger.on_departed(departed(node="older", started_ago_s=100), 5.0) == []
     assert ledger.on_departed(departed(node="younger", started_ago_s=4), 5.0) == [gap("younger")]
 

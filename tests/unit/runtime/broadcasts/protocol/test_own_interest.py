@@ -234,7 +234,7 @@ def test_an_answer_to_no_notice_is_ignored(own: OwnInterest) -> None:
 
 
 @pytest.mark.parametrize(("ago_ms", "missed"), [(1_001, []), (1_000, [Missed("shop", ORDERS)])], ids=["before", "at"])
-def test_a_skipped_broadcast_is_missed_from_the_time_of_the_wish(own: OwnInterest, ago_ms: int, missed) -> None:
+def test_a_skipped_broadcast_is_missed_from_the_time_of_the_registration(own: OwnInterest, ago_ms: int, missed) -> None:
     own.want("shop", ORDERS, 5.0)
     flush(own, 5.0)
     assert confirm(own, now_s=6.0, skipped=[(ORDERS, ago_ms)]) == missed
@@ -256,7 +256,7 @@ def test_a_later_filter_has_its_gap_where_its_broadcasts_resume(own: OwnInterest
     assert confirm(own, now_s=6.0, skipped=[(all_orders, 0)]) == [Missed("shop", all_orders), Missed("shop", ORDERS)]
 
 
-def test_a_wish_dates_back_to_an_unconfirmed_withdrawal(own: OwnInterest) -> None:
+def test_a_registration_dates_back_to_an_unconfirmed_withdrawal(own: OwnInterest) -> None:
     """A broadcast from before the withdrawal may still reach the new subscriber, and one after it is then a gap."""
     own.want("shop", ORDERS, 0.0)
     settle(own)
@@ -269,7 +269,7 @@ def test_a_wish_dates_back_to_an_unconfirmed_withdrawal(own: OwnInterest) -> Non
     assert confirm(own, now_s=13.0, skipped=[(ORDERS, 2_000)]) == [Missed("shop", ORDERS)]
 
 
-def test_the_end_of_a_session_returns_the_unconfirmed_wishes(own: OwnInterest) -> None:
+def test_the_end_of_a_session_returns_the_unconfirmed_registrations(own: OwnInterest) -> None:
     own.want("shop", ORDERS, 0.0)
     settle(own)
     own.want("shop", REFUNDS, 1.0)
