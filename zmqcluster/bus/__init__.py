@@ -2,7 +2,6 @@
 
     blocking.py       ``Bus``; asynchronous.py has ``AsyncBus``, and message.py ``Message``
     checks.py         errors for bad arguments; awaits.py has those for a missing or surplus ``await``
-    late_imports.py   imports the code of each feature at its first use
 
     lifecycle/        when a Bus starts and closes, and which node it uses
     portal.py         connects callers in any thread with the node's loop, through outbox.py

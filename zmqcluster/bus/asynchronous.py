@@ -16,27 +16,27 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 from zmqcluster.bus.awaits import Done, MustAwait, mark_async, require_await
 from zmqcluster.bus.checks import WantedSubscribers, checked_service, checked_subscribers, checked_topic
 from zmqcluster.bus.endpoint import HISTORY_BYTES
-from zmqcluster.bus.late_imports import HANDLERS, SERVERS, STREAMS, SUBSCRIBERS
+from zmqcluster.bus.handlers.handler import AsyncHandler
+from zmqcluster.bus.handlers.message_handler import prepare_handler
+from zmqcluster.bus.handlers.program_watch import prepare_watch
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.lifecycle.own_node import BusOptions
 from zmqcluster.bus.lifecycle.signals import calling_at_signal
+from zmqcluster.bus.message import Message
 from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.publisher import BusPublisher
 from zmqcluster.bus.reruns import origin_of
 from zmqcluster.bus.services.requester import REQUEST_TIMEOUT_S, REQUESTER
+from zmqcluster.bus.services.servers import Server
+from zmqcluster.bus.services.streams import AsyncServiceStream
 from zmqcluster.bus.subscriptions.backlog import BACKLOG_MAX, REPLAY_S
 from zmqcluster.bus.subscriptions.block import OnLagged
 from zmqcluster.bus.subscriptions.plan import SubscriptionOptions, SubscriptionPlan
+from zmqcluster.bus.subscriptions.subscribers import wait_for_subscribers
 from zmqcluster.bus.subscriptions.subscription import AsyncSubscription
 from zmqcluster.core import TaskWaiter
 from zmqcluster.errors import UsageError
-
-if TYPE_CHECKING:
-    from zmqcluster.bus.handlers.handler import AsyncHandler
-    from zmqcluster.bus.message import Message
-    from zmqcluster.bus.services.servers import Server
-    from zmqcluster.bus.services.streams import AsyncServiceStream
 
 __all__ = ["AsyncBus", "AsyncService", "attachment_of"]
 
@@ -214,10 +214,6 @@ class AsyncBus:
     async def _on(
         self, topic: object, function: Callable[[Message[Any]], object], kind: Any, options: SubscriptionOptions
     ) -> AsyncHandler:
-        await HANDLERS.until_done()
-        from zmqcluster.bus.handlers.handler import AsyncHandler
-        from zmqcluster.bus.handlers.message_handler import prepare_handler
-
         start = prepare_handler(self.scope, topic, function, kind, options)
         attachment = await self._lifetime.async_attachment()
         starting = attachment.portal.submit(partial(start, attachment, asyncio.get_running_loop()))
@@ -240,11 +236,6 @@ class AsyncBus:
         if asyncio.get_running_loop() is not attachment.portal.loop:
             loop = asyncio.get_running_loop()
         origin = origin_of(self.scope, name, function)
-        await SERVERS.until_done()
-        from zmqcluster.bus.services.function_kinds import may_be_generator
-
-        if may_be_generator(function):
-            await STREAMS.until_done()
         serve = partial(attachment.endpoint.serve, name, function, concurrency, origin, loop, cancellable)
         return AsyncService(attachment.portal, await attachment.portal.outcome(attachment.portal.submit(serve)))
 
@@ -257,8 +248,6 @@ class AsyncBus:
 
     def stream(self, name: str, *arguments: object, timeout_s: float | None = REQUEST_TIMEOUT_S) -> AsyncServiceStream:
         """As ``Bus.stream``, for ``async with`` and ``async for``."""
-        from zmqcluster.bus.services.streams import AsyncServiceStream
-
         return AsyncServiceStream(self._lifetime, REQUESTER.new_request(name, arguments, timeout_s))
 
     @mark_async
@@ -272,9 +261,6 @@ class AsyncBus:
 
     async def _subscribers(self, wanted: WantedSubscribers) -> list[str]:
         attachment = await self._lifetime.async_attachment()
-        await SUBSCRIBERS.until_done()
-        from zmqcluster.bus.subscriptions.subscribers import wait_for_subscribers
-
         waiting = partial(wait_for_subscribers, attachment.endpoint.topics, wanted)
         return await attachment.portal.outcome(attachment.portal.submit(waiting))
 
@@ -285,10 +271,6 @@ class AsyncBus:
         return MustAwait(self._watch_programs(function), "bus.watch_programs(function)")
 
     async def _watch_programs(self, function: Callable[[str, bool], object]) -> AsyncHandler:
-        await HANDLERS.until_done()
-        from zmqcluster.bus.handlers.handler import AsyncHandler
-        from zmqcluster.bus.handlers.program_watch import prepare_watch
-
         start = prepare_watch(self.scope, function)
         attachment = await self._lifetime.async_attachment()
         starting = attachment.portal.submit(partial(start, attachment, asyncio.get_running_loop()))

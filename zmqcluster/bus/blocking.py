@@ -12,27 +12,27 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 from zmqcluster.bus.awaits import refuse_await
 from zmqcluster.bus.checks import checked_service, checked_subscribers, checked_topic
 from zmqcluster.bus.endpoint import HISTORY_BYTES
-from zmqcluster.bus.late_imports import HANDLERS, SERVERS, STREAMS, SUBSCRIBERS, SUBSCRIPTIONS
+from zmqcluster.bus.handlers.handler import Handler
+from zmqcluster.bus.handlers.message_handler import prepare_handler
+from zmqcluster.bus.handlers.program_watch import prepare_watch
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.lifecycle.own_node import BusOptions
 from zmqcluster.bus.lifecycle.signals import calling_at_signal
+from zmqcluster.bus.message import Message
 from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.publisher import BusPublisher
 from zmqcluster.bus.reruns import origin_of
 from zmqcluster.bus.services.requester import REQUEST_TIMEOUT_S, REQUESTER
+from zmqcluster.bus.services.servers import Server
+from zmqcluster.bus.services.streams import ServiceStream
 from zmqcluster.bus.subscriptions.backlog import BACKLOG_MAX, REPLAY_S
 from zmqcluster.bus.subscriptions.block import OnLagged
+from zmqcluster.bus.subscriptions.plan import SubscriptionOptions, SubscriptionPlan
+from zmqcluster.bus.subscriptions.subscribers import wait_for_subscribers
+from zmqcluster.bus.subscriptions.subscription import Subscription
 from zmqcluster.core import ThreadWaiter
 from zmqcluster.errors import ConfigError, UsageError
-
-if TYPE_CHECKING:
-    from zmqcluster.bus.handlers.handler import Handler
-    from zmqcluster.bus.message import Message
-    from zmqcluster.bus.services.servers import Server
-    from zmqcluster.bus.services.streams import ServiceStream
-    from zmqcluster.bus.subscriptions.plan import SubscriptionOptions
-    from zmqcluster.bus.subscriptions.subscription import Subscription
 
 __all__ = ["Bus", "Service"]
 
@@ -202,10 +202,6 @@ class Bus:
         """
         if inspect.iscoroutinefunction(on_lagged):
             raise ConfigError("zc.Bus cannot await on_lagged: define it with `def`, or use zc.AsyncBus")
-        SUBSCRIPTIONS.wait()
-        from zmqcluster.bus.subscriptions.plan import SubscriptionPlan
-        from zmqcluster.bus.subscriptions.subscription import Subscription
-
         plan = SubscriptionPlan(
             self.scope,
             topic,
@@ -248,10 +244,6 @@ class Bus:
         message is handled. The other arguments are those of ``subscribe``. In a notebook it is replaced as a server is.
         """
         refuse_await("bus.on(topic, function)")
-        HANDLERS.wait()
-        from zmqcluster.bus.handlers.handler import Handler
-        from zmqcluster.bus.handlers.message_handler import prepare_handler
-
         start = prepare_handler(self.scope, topic, function, kind, options)
         attachment = self._lifetime.attachment()
         starting = attachment.portal.submit(partial(start, attachment, None))
@@ -272,11 +264,6 @@ class Bus:
         refuse_await("bus.serve(name, function)")
         name = checked_service(name, function, concurrency, cancellable)
         attachment = self._lifetime.attachment()
-        SERVERS.wait()
-        from zmqcluster.bus.services.function_kinds import may_be_generator
-
-        if may_be_generator(function):
-            STREAMS.wait()
         origin = origin_of(self.scope, name, function)
         serve = partial(attachment.endpoint.serve, name, function, concurrency, origin, None, cancellable)
         return Service(attachment.portal, attachment.portal.result(attachment.portal.submit(serve)))
@@ -301,9 +288,6 @@ class Bus:
             timeout_s: limits the wait for a server to begin, and then the wait for each item.
         """
         request = REQUESTER.new_request(name, arguments, timeout_s)
-        STREAMS.wait()
-        from zmqcluster.bus.services.streams import ServiceStream
-
         return ServiceStream(self._lifetime, request)
 
     def subscribers(self, topic: str, *, min_count: int = 0, timeout_s: float | None = 10.0) -> list[str]:
@@ -317,9 +301,6 @@ class Bus:
         refuse_await("bus.subscribers(topic)")
         wanted = checked_subscribers(topic, min_count, timeout_s)
         attachment = self._lifetime.attachment()
-        SUBSCRIBERS.wait()
-        from zmqcluster.bus.subscriptions.subscribers import wait_for_subscribers
-
         waiting = attachment.portal.submit(partial(wait_for_subscribers, attachment.endpoint.topics, wanted))
         return attachment.portal.result(waiting)
 
@@ -330,10 +311,6 @@ class Bus:
         as gone until it returns. The function runs as that of ``on`` does.
         """
         refuse_await("bus.watch_programs(function)")
-        HANDLERS.wait()
-        from zmqcluster.bus.handlers.handler import Handler
-        from zmqcluster.bus.handlers.program_watch import prepare_watch
-
         start = prepare_watch(self.scope, function)
         attachment = self._lifetime.attachment()
         starting = attachment.portal.submit(partial(start, attachment, None))

@@ -8,19 +8,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING
 
+from zmqcluster.bus.handlers.handler import Handlers
 from zmqcluster.bus.reruns import Origin, replace_earlier
 from zmqcluster.bus.scope import bus_scope_of
+from zmqcluster.bus.services.servers import Server, Services
 from zmqcluster.bus.subscriptions.open_subscriptions import OpenSubscriptions, start_on_node
 from zmqcluster.core import Delivery, current_scheduler
 from zmqcluster.errors import UsageError
 from zmqcluster.network.node_identity import program_name
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, SHUTDOWN_S
-
-if TYPE_CHECKING:
-    from zmqcluster.bus.handlers.handler import Handlers
-    from zmqcluster.bus.services.servers import Server, Services
 
 __all__ = ["HISTORY_BYTES", "Endpoint"]
 
@@ -81,8 +78,6 @@ class Endpoint:
     def start_services(self) -> Services:
         """Return its services, which start now unless they have."""
         if self.services is None:
-            from zmqcluster.bus.services.servers import Services  # see late_imports.py
-
             self.services = Services(self.scope, self.stop_s)
             if self._are_services_closed:
                 self.services.refuse()
@@ -110,8 +105,6 @@ class Endpoint:
         if self._are_handlers_closed:
             raise UsageError(f"the Bus {self.scope!r} is closed, so it cannot start a handler")
         if self.handlers is None:
-            from zmqcluster.bus.handlers.handler import Handlers  # see late_imports.py
-
             self.handlers = Handlers(self.scope, flush_outbox)
         self.has_state = True
         return self.handlers

@@ -1,4 +1,4 @@
-"""A Bus imports and starts its services at the first request or server. Each test needs a new interpreter."""
+"""A Bus starts its services at the first request or server. Each test needs a new interpreter."""
 
 from __future__ import annotations
 
@@ -20,10 +20,6 @@ with zc.Bus("first") as bus:
         next(iter(stop))
 """
 
-def is_of_services(module):
-    """Each Bus has its requester from the start."""
-    return module.startswith("zmqcluster.bus.services.") and module != "zmqcluster.bus.services.requester"
-
 def start_server(bus):
     with bus.subscribe("ready") as ready:
         server = subprocess.Popen([sys.executable, "-c", SERVER])
@@ -44,7 +40,6 @@ async def main():
         await asyncio.sleep(0.01)
 zc.run(main, name="member@127.0.0.1", topologies=[zc.Local()])
 '''
-SERVICES = ("cluster.groups", "cluster.map_replica", "cluster.replica.", "otp.supervisor.")
 
 with zc.Bus("first") as bus:
     server = start_server(bus)
@@ -52,8 +47,7 @@ with zc.Bus("first") as bus:
     assert "double" in subprocess.check_output(topics, text=True, timeout=50)
     stop_server(bus, server)
     subprocess.run([sys.executable, "-c", GROUP_MEMBER], timeout=50, check=True)
-    assert [name for name in sys.modules if f"{name}.".removeprefix("zmqcluster.").startswith(SERVICES)] == []
-    assert list(filter(is_of_services, sys.modules)) == []
+    assert bus._lifetime.attachment().endpoint.services is None
 """
 THREADS = """
 from concurrent.futures import ThreadPoolExecutor
@@ -84,40 +78,23 @@ async def main():
         await asyncio.gather(*requests)
         assert noted == list(range(20))
 
-def refuse_import_on_loop(event, arguments):
-    if event == "import" and is_of_services(arguments[0]):
-        assert asyncio._get_running_loop() is None
-
-sys.addaudithook(refuse_import_on_loop)
 asyncio.run(main())
 """
-FORK = """
-import signal, warnings
-
-warnings.simplefilter("ignore", DeprecationWarning)  # of a fork beside threads
-is_importing = threading.Event()
-is_forking = threading.Event()
-
-def hold_import(event, arguments):
-    if event == "import" and arguments[0] == "zmqcluster.bus.services.caller":
-        is_importing.set()
-        is_forking.wait()
+FEATURES = """
+def count():
+    yield 1
 
 with zc.Bus("first") as bus:
-    server = start_server(bus)
-    sys.addaudithook(hold_import)
-    os.register_at_fork(before=is_forking.set)
-    first = threading.Thread(target=bus.request, args=("double", 1), kwargs={"timeout_s": 50})
-    first.start()
-    is_importing.wait()
-    child = os.fork()
-    if child == 0:
-        signal.alarm(40)
-        os._exit(bus.request("double", 21, timeout_s=30))
-    status = os.waitpid(child, 0)[1]
-    first.join()
-    stop_server(bus, server)
-    assert os.waitstatus_to_exitcode(status) == 42
+    before = set(sys.modules)
+    bus.serve("double", lambda number: 2 * number)
+    bus.serve("count", count)
+    bus.on("news", lambda message: None)
+    bus.watch_programs(lambda name, is_running: None)
+    with bus.subscribe("news") as news, bus.stream("count", timeout_s=50) as items:
+        bus.publish("news", bus.request("double", 2, timeout_s=50))
+        assert (next(iter(news)).value, list(items), len(bus.subscribers("news"))) == (4, [1], 2)
+    imported = [name for name in sys.modules.keys() - before if name.startswith("zmqcluster.")]
+    assert imported == [], imported
 """
 
 
@@ -127,7 +104,7 @@ def run(script: str) -> None:
         subprocess.run([sys.executable, "-c", PRELUDE + script], env=environment, timeout=60, check=True)
 
 
-def test_publisher_imports_no_services_beside_servers_and_a_tool() -> None:
+def test_publisher_starts_no_services_beside_servers_and_a_tool() -> None:
     run(BYSTANDER)
 
 
@@ -135,9 +112,10 @@ def test_first_requests_and_servers_of_several_threads() -> None:
     run(THREADS)
 
 
-def test_first_requests_of_tasks_keep_their_order_and_do_not_block_the_loop() -> None:
+def test_first_requests_of_tasks_keep_their_order() -> None:
     run(TASKS)
 
 
-def test_child_can_request_after_a_fork_during_the_first_request() -> None:
-    run(FORK)
+def test_first_use_of_a_feature_imports_nothing() -> None:
+    """An import would block the node's loop, and a forked child could inherit it half done."""
+    run(FEATURES)

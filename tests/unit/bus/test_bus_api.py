@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import pickle
 import re
 import sys
@@ -11,7 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any
+from typing import Any, get_overloads, get_type_hints
 from unittest.mock import Mock
 
 import pytest
@@ -294,3 +295,13 @@ def test_value_that_has_waited_for_a_busy_link_is_retained(
         bus.publish("speed", 7, retain=True)
         with bus.subscribe("speed") as speeds:
             assert speeds.get(1).value == 7
+
+
+@pytest.mark.parametrize("bus_class", [zc.Bus, zc.AsyncBus])
+def test_type_hints_of_public_methods_resolve(bus_class: type) -> None:
+    methods = dict(inspect.getmembers(bus_class, inspect.isfunction))
+    assert {"publish", "subscribe", "on", "stream"} <= methods.keys()
+    for name, method in methods.items():
+        if name == "__init__" or not name.startswith("_"):
+            for form in (method, *get_overloads(method)):
+                assert "return" in get_type_hints(form), name

@@ -8,14 +8,13 @@ import subprocess
 import sys
 import tempfile
 
-MODULES_MAX = 388  # of this package, with those of the server
+MODULES_MAX = 405  # of this package, with all features of the Bus
 COMPILATIONS_MAX = 40  # of the methods of dataclasses: see zmqcluster/support/frozen.py
 UNUSED = (
     "aiohttp",
     "ctypes",
     "numpy",
     "sqlite3",
-    "zmqcluster.bus.subscriptions.subscription",
     "zmqcluster.cluster.groups.presence",
     "zmqcluster.cluster.registry",
     "zmqcluster.cluster.strong_registry",

@@ -19,11 +19,12 @@ from concurrent.futures import Future
 from contextlib import contextmanager
 from contextvars import Context
 from functools import partial
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from zmqcluster.bus.endpoint import Endpoint
 from zmqcluster.bus.lifecycle.closing import finish_work, send_outbox
 from zmqcluster.bus.portal import Portal
+from zmqcluster.bus.services.servers import Services
 from zmqcluster.bus.subscriptions.consumers import Consumer, current_consumer
 from zmqcluster.core import PendingRequest, RequestRoute, Scheduler, at_end
 from zmqcluster.errors import UsageError
@@ -37,9 +38,6 @@ from zmqcluster.runtime.lifecycle.shutdown import LAST_CALLS, ShutdownTime
 from zmqcluster.runtime.node_loop import AFTER_STOP
 from zmqcluster.runtime.process import forever
 from zmqcluster.support.node_local import NodeKey
-
-if TYPE_CHECKING:
-    from zmqcluster.bus.services.servers import Services
 
 __all__ = ["CLOSED", "BusAttachment"]
 

@@ -14,7 +14,6 @@ from typing import Any
 
 from zmqcluster.bus.awaits import AWAIT_CHECKS, MISSING, MissingAwait
 from zmqcluster.bus.checks import checked_service_name, checked_timeout
-from zmqcluster.bus.late_imports import REQUESTS
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.payloads import PlainDecoder
@@ -38,8 +37,6 @@ class Requester(BaseRequester):
 
     def _wait_through_outbox(self, request: PendingRequest, lifetime: Lifetime) -> Any:
         attachment = lifetime.attachment()
-        if attachment.request_route is None:
-            REQUESTS.wait()
         waiter = ThreadWaiter()
         queued = None
         try:
@@ -51,8 +48,6 @@ class Requester(BaseRequester):
 
     async def await_through_outbox(self, request: PendingRequest, lifetime: Lifetime) -> Any:
         attachment = await lifetime.async_attachment()
-        if attachment.request_route is None:
-            await REQUESTS.until_done()
         waiter = TaskWaiter()
         queued = None
         try:

@@ -9,9 +9,13 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from zmqcluster.bus.services.caller import ServiceCaller
+from zmqcluster.bus.services.function import ServiceFunction
+from zmqcluster.bus.services.function_kinds import may_be_generator
+from zmqcluster.bus.services.generator import ServiceGenerator
+from zmqcluster.bus.services.member import ServiceMember
 from zmqcluster.cluster.groups.handle import KIND as GROUPS
 from zmqcluster.cluster.groups.handle import Groups, drain_member, drain_members, start_for_node
 from zmqcluster.cluster.pubsub.topics import KIND as PUBSUB
@@ -24,10 +28,6 @@ from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, SHUTDOWN_S
 from zmqcluster.support.constants import CLEANUP_S_MAX
-
-if TYPE_CHECKING:
-    from zmqcluster.bus.services.function import ServiceFunction
-    from zmqcluster.bus.services.member import ServiceMember
 
 __all__ = ["Server", "Services"]
 
@@ -188,9 +188,8 @@ class Services:
         cancellable: bool = False,
     ) -> Server:
         """Add a member to the service ``name``. An async function runs on ``loop``, by default on the node's."""
-        from zmqcluster.bus.services.member import ServiceMember  # see bus/late_imports.py
-
-        served = _class_for(function)(name, function, concurrency, loop, cancellable)
+        served_class = ServiceGenerator if may_be_generator(function) else ServiceFunction
+        served = served_class(name, function, concurrency, loop, cancellable)
         await start_for_node(self._groups)
         member = await start_server(ServiceMember, (served,), {})
         server = Server(self._scope, self._groups, served, member, self._stop_s)
@@ -222,14 +221,3 @@ class Services:
         """Refuse further servers, and all requests that have not been sent."""
         self._is_closing = True
         self.caller.close()
-
-
-def _class_for(function: Callable[..., Any]) -> type[ServiceFunction]:
-    from zmqcluster.bus.services.function import ServiceFunction
-    from zmqcluster.bus.services.function_kinds import may_be_generator  # see bus/late_imports.py
-
-    if not may_be_generator(function):
-        return ServiceFunction
-    from zmqcluster.bus.services.generator import ServiceGenerator
-
-    return ServiceGenerator

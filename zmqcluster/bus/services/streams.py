@@ -15,9 +15,9 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 
-from zmqcluster.bus.late_imports import STREAMS
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
+from zmqcluster.bus.services.reading import ServiceReading
 from zmqcluster.bus.services.requester import GRACE_S, REQUESTER
 from zmqcluster.core import PendingRequest
 from zmqcluster.errors import CallTimeout, UsageError
@@ -34,8 +34,6 @@ class StreamBlock:
     """
 
     def __init__(self, attachment: BusAttachment, request: PendingRequest) -> None:
-        from zmqcluster.bus.services.reading import ServiceReading  # see bus/late_imports.py
-
         self.portal = attachment.portal
         self.items: deque[bytes] = deque()
         self.is_complete = False
@@ -195,7 +193,6 @@ class AsyncServiceStream(BaseServiceStream):
 
     async def __aenter__(self) -> Self:
         attachment = await self._lifetime.async_attachment()
-        await STREAMS.until_done()
         block = self._begin_block(attachment)
         try:
             await self._wait(block)

@@ -15,7 +15,7 @@ import threading
 from enum import Enum, auto
 from typing import Any
 
-__all__ = ["Consumer", "Consumers", "AckState", "current_consumer"]
+__all__ = ["AckState", "Consumer", "Consumers", "current_consumer"]
 
 Consumer = threading.Thread | asyncio.Task[Any]
 
@@ -51,7 +51,7 @@ class Consumers:
         self._consumers = {**running, current_consumer(): None}
 
     def ack_state_at_close(self, closer: Consumer, *, has_message: bool) -> AckState:
-        """``ack_state`` when the Bus closes. A consumer may do so in the middle of a message, as in a signal handler."""
+        """``ack_state`` when the Bus closes. A consumer may do so during a message, as in a signal handler."""
         self.was_closed_before_ack = has_message and closer in self._consumers
         return self.ack_state(closer)
 

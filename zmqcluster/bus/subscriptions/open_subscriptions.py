@@ -12,7 +12,7 @@ from typing import Any
 
 from zmqcluster.bus.retained import Retainer
 from zmqcluster.bus.subscriptions.backlog import Backlog
-from zmqcluster.bus.subscriptions.consumers import Consumer, Consumers, AckState
+from zmqcluster.bus.subscriptions.consumers import AckState, Consumer, Consumers
 from zmqcluster.bus.subscriptions.queue_receiver import QueueReceiver
 from zmqcluster.bus.subscriptions.topic_receiver import TopicReceiver
 from zmqcluster.cluster.pubsub.topics import Topics
@@ -90,11 +90,15 @@ class OpenSubscriptions:
             self.unsubscribe_nowait(backlog, AckState.BUSY, limit_s)
         return list(self._drains.values())
 
-    def drain_for_bus_close(self, closer: Consumer, failure: Exception | None, limit_s: float) -> list[asyncio.Task[None]]:
+    def drain_for_bus_close(
+        self, closer: Consumer, failure: Exception | None, limit_s: float
+    ) -> list[asyncio.Task[None]]:
         """``closer`` closes the Bus. With a ``failure``, the readers of the queues raise it."""
         for backlog, consumers in list(self._consumers.items()):
             backlog.close(failure)
-            self.unsubscribe_nowait(backlog, consumers.ack_state_at_close(closer, has_message=backlog.has_unacked), limit_s)
+            self.unsubscribe_nowait(
+                backlog, consumers.ack_state_at_close(closer, has_message=backlog.has_unacked), limit_s
+            )
         return list(self._drains.values())
 
     def close_backlogs(self, failure: Exception | None) -> None:

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import inspect
-from typing import TYPE_CHECKING, Any, TypedDict
+from typing import Any, TypedDict
 
 from zmqcluster.bus.checks import check_flag, check_on_lagged, checked_filters, checked_name, checked_seconds
+from zmqcluster.bus.handlers.callbacks import BusCallback
 from zmqcluster.bus.subscriptions.backlog import BACKLOG_MAX, REPLAY_S, Backlog
 from zmqcluster.bus.subscriptions.block import OnLagged
 from zmqcluster.bus.values import Decoder
 from zmqcluster.errors import ConfigError
-
-if TYPE_CHECKING:
-    from zmqcluster.bus.handlers.callbacks import BusCallback
 
 __all__ = ["SubscriptionOptions", "SubscriptionPlan"]
 

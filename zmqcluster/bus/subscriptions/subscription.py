@@ -14,7 +14,7 @@ from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.message import Message
 from zmqcluster.bus.subscriptions.block import SubscriptionBlock
-from zmqcluster.bus.subscriptions.consumers import Consumers, AckState, current_consumer
+from zmqcluster.bus.subscriptions.consumers import AckState, Consumers, current_consumer
 from zmqcluster.bus.subscriptions.plan import SubscriptionPlan
 from zmqcluster.core import Reader, TaskReader, ThreadReader
 from zmqcluster.errors import UsageError

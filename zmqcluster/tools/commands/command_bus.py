@@ -9,7 +9,6 @@ from functools import partial
 from typing import Any, TypeVar
 
 from zmqcluster.bus.blocking import Bus
-from zmqcluster.bus.late_imports import REQUESTS
 from zmqcluster.cluster.pubsub.topics import KIND
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import ClusterError, UsageError
@@ -76,7 +75,6 @@ class CommandBus(Bus):
 
     def request_encoded(self, name: str, arguments: tuple[bytes, ...], timeout_s: float) -> bytes:
         """As ``request``, without the classes of the result."""
-        REQUESTS.wait()
         endpoint = self._lifetime.attachment().endpoint
         return self._on_node(lambda: endpoint.start_services().caller.request(name, arguments, timeout_s))
 

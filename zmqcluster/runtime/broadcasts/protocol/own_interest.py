@@ -364,7 +364,9 @@ def _registrations_between(name: str, scope: Scope, after_number: float, until_s
     registrations: list[tuple[Filter | None, InterestRegistration]] = list(scope.filters.items())
     if not scope.is_routed:
         registrations.append((None, scope.start))
-    return [Missed(name, wanted) for wanted, each in registrations if each.number > after_number and each.time_s <= until_s]
+    return [
+        Missed(name, wanted) for wanted, each in registrations if each.number > after_number and each.time_s <= until_s
+    ]
 
 
 def _parts(filters: Iterable[Filter]) -> Iterator[list[Filter]]:
