@@ -199,9 +199,23 @@ def is_for_types(node: ast.ClassDef) -> bool:
     return node.name.startswith("_") or any(isinstance(base, ast.Name) and base.id == "Protocol" for base in node.bases)
 
 
+def is_hook(node: ast.stmt) -> bool:
+    """Whether it is a method that only a Python subclass defines."""
+    return "abstractmethod" in map(ast.unparse, getattr(node, "decorator_list", ()))
+
+
+def test_core_calls_each_hook_of_its_stub() -> None:
+    classes = [node for node in ast.parse((PACKAGE / "_core.pyi").read_text()).body if isinstance(node, ast.ClassDef)]
+    hooks = names_of([node for each in classes for node in each.body if is_hook(node)])
+    source = "".join(path.read_text() for path in (PACKAGE / "native").rglob("*.pxi"))
+    assert hooks
+    assert [name for name in hooks if f".{name}(" not in source] == []
+
+
 def missing(body: list[ast.stmt], owner: object) -> list[str]:
     """Return what a stub promises of ``owner``, a module or a class, and the compiled code has not."""
-    found = [name for name in sorted(names_of(body)) if not hasattr(owner, name)]
+    promised = names_of([node for node in body if not is_hook(node)])
+    found = [name for name in sorted(promised) if not hasattr(owner, name)]
     for node in body:
         if isinstance(node, ast.ClassDef) and hasattr(owner, node.name):
             found += [f"{node.name}.{name}" for name in missing(node.body, getattr(owner, node.name))]

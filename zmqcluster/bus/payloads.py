@@ -21,6 +21,10 @@ class PlainDecoder(BaseDecoder):
 
     # --- called by the core: see native/bus/decoder.pxi
 
+    def convert(self, value: object, payload: Payload) -> Any:
+        """Without a type, each value stays as it was decoded."""
+        return value
+
     def decode_unknown(self, payload: Payload) -> Any:
         """Return the plain form of a class that this program lacks, or None if the payload has no such class."""
         record = unknown_record(bytes(payload))
