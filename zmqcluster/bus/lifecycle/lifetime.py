@@ -1,5 +1,5 @@
-"""``Lifetime``: when a Bus has an *attachment* to a node: from its first use or block, until ``close`` or the end of
-its last block.
+"""``Lifetime``: when a Bus starts and closes. It runs from its first use or ``with`` block, until ``close`` or the end
+of its last block. Each such run is one ``BusAttachment`` to a node.
 
 A forked child opens an attachment of its own. So does a Bus without a block whose node has ended, such as a test's.
 Rule: under its lock nobody logs or waits. A handler of logging may want that lock while it holds its own.

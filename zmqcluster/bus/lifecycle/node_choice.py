@@ -1,9 +1,12 @@
-"""``NodeChoice``: which node a Bus uses, and on which loop that runs. In each row the first that applies is taken.
+"""``NodeChoice``: which node a Bus uses each time that it starts. It takes the first of these that applies:
 
-    node    the test's ── the caller's, without arguments ── that of a Bus with equal arguments ── a new one
-    loop    the one that has the nodes of this OS process ── that of an AsyncBus ── the host's thread
+1. The node of the running test, unless the settings of the Bus ask for another cluster.
+2. The node that its caller already has, if the Bus has no arguments for a node. A simulation ignores such arguments.
+3. The node that another Bus with equal arguments has started.
+4. A new node.
 
-The *host* has a thread for the nodes of programs without an event loop: see program/host/node_host.py.
+All nodes of an OS process share one event loop, so a new node joins the loop of the others. The first node runs on the
+caller's loop for an AsyncBus, and for a blocking Bus in a background thread, which ``HOST`` owns.
 """
 
 from __future__ import annotations
@@ -48,7 +51,7 @@ class NodeChoice:
         self._is_blocking = is_blocking
 
     def assign_node(self, attachment: BusAttachment, *, has_block: bool, will_block: bool) -> None:
-        """Give a new attachment its node, and begin to open it.
+        """Give a starting Bus its node, and begin to open it there. ``has_block`` says that ``with`` has started it.
 
         Raises:
             UsageError: the caller ``will_block`` for the start, and would thereby stop the node's loop.
@@ -77,6 +80,7 @@ class NodeChoice:
             log.warning(NO_NETWORK, self._scope)
 
     def _assign_shared_node(self, attachment: BusAttachment, will_block: bool) -> None:
+        """Join the node of a Bus with equal arguments, or start one."""
         self._given.check_client()
         options = cast(BusOptions, self._given.options)
         if self._choose_loop() is None:
@@ -93,13 +97,14 @@ class NodeChoice:
                 SharedNode(options, self._key, attachment.shutdown_s, loop).start(attachment, equal)
 
     def _choose_loop(self) -> asyncio.AbstractEventLoop | None:
-        """Return the loop of the program on which a new node runs; None for the host's thread."""
+        """Return the loop of the program on which a new node runs; None for the background thread."""
         loop = HOST.loop_of_program()
         if loop is None and not self._is_blocking and not HOST.has_thread:
             return asyncio.get_running_loop()
         return loop
 
     def _assign_test_node(self, attachment: BusAttachment, test: CurrentTest, has_block: bool) -> None:
+        """Use the test's node. A Bus that no ``with`` block will close is closed at the end of the test."""
         scheduler = _scheduler_in_context()
         if scheduler is None or self._is_blocking or not test.is_on_loop():
             loop = test.loop_with(NodeChoice, partial(test.client, ()))  # from now on, a blocking wait runs the loop
@@ -115,7 +120,7 @@ class NodeChoice:
 
 
 def _check_may_block_for(loop: asyncio.AbstractEventLoop | None) -> None:
-    """Raise UsageError if a blocked caller would stop ``loop``, which is None for the host's thread."""
+    """Raise UsageError if a blocked caller would stop ``loop``, which is None for the background thread."""
     if loop is None:
         is_stopped_by_caller = HOST.has_thread and HOST.is_own_thread()
     else:

@@ -1,4 +1,8 @@
-"""``SharedNode``: a node that Buses have started. It has a lease from the host, and stops with its last attachment."""
+"""``SharedNode``: a node that a Bus has started, and that all Buses with equal arguments use. It stops with the last.
+
+While it runs it holds a lease: its registration with ``HOST``, which keeps the thread of the nodes alive if it needs
+that, and stops it when the program exits.
+"""
 
 from __future__ import annotations
 

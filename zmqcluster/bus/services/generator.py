@@ -5,6 +5,8 @@
        │  ─── 3. calls for batches ──────────────────────────────────────┘
        │  <── 4. the reply, when the source has ended and the generator is closed
 
+The member is the server that got the request, and the source is the process that sends the items. The stand-in is a
+process that lives as long as the reader wants items, so the source monitors it.
 The request is open for as long as the stream. So a stream is queued, balanced, counted and drained like any request.
 """
 

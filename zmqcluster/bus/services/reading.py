@@ -1,6 +1,7 @@
 """The reader's end of a Bus's stream, on the node's loop: a request that stays open, and the reader of otp/streams.
 
-generator.py has the picture.
+The request makes a server start a source: a process from which this reader fetches batches of items. Its reply comes
+when the generator is closed. generator.py has the picture.
 """
 
 from __future__ import annotations

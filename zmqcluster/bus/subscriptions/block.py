@@ -1,4 +1,4 @@
-"""``SubscriptionBlock``: one block of a subscription, and what its reader does at a gap, an error or the end.
+"""``SubscriptionBlock``: one ``with`` block of a subscription, and what its reader does at a gap, an error or the end.
 
 The reader itself is in the core: see native/bus/reader.pxi.
 """

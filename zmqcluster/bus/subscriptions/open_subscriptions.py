@@ -1,7 +1,15 @@
-"""``OpenSubscriptions``: the subscriptions of one Bus, on its node's loop. Each has a backlog and a receiver.
+"""``OpenSubscriptions``: starts and ends the subscriptions of one Bus, on its node's loop.
 
-A subscription to a topic ends at once. The member of a queue first *drains*: a task hands its unread messages to the
-other members, and waits for the message that a reader has *in hand*. See queue_receiver.py and consumers.py.
+A subscription is identified by its backlog, the buffer of its unread messages, which a receiver fills.
+
+Every subscription ends through ``unsubscribe_nowait``. A plain one ends at once. A member of a queue first drains: a
+task hands its unread messages to the other members, and waits until the message that is being handled is acknowledged.
+The other methods choose which subscriptions end:
+
+    unsubscribe            one, at the end of its block or handler; it waits for the drain
+    drain_for_node_stop    the members of queues, before the node stops
+    drain_for_bus_close    the members of queues, as the first step of ``bus.close``
+    close                  all that are left, as its last step
 """
 
 from __future__ import annotations
@@ -23,7 +31,7 @@ __all__ = ["OpenSubscriptions", "start_on_node"]
 
 
 class OpenSubscriptions:
-    """``bus.subscribers`` counts each as ``program``. A drain takes at most ``shutdown_s``, unless it gets a limit."""
+    """``program`` is their name in ``bus.subscribers``, and ``shutdown_s`` the default time limit of a drain."""
 
     def __init__(self, scope: str, topics: Topics, retainer: Retainer, program: str | None, shutdown_s: float) -> None:
         self._scope = scope
@@ -33,12 +41,12 @@ class OpenSubscriptions:
         self._shutdown_s = shutdown_s
         self._is_closed = False
         self._receivers: dict[Backlog, TopicReceiver | QueueReceiver] = {}
-        self._consumers: dict[Backlog, Consumers] = {}
+        self._consumers: dict[Backlog, Consumers] = {}  # the threads and tasks that read each queue
         self._drains: dict[Backlog, asyncio.Task[None]] = {}
 
     async def subscribe(self, backlog: Backlog, consumers: Consumers | None = None) -> None:
         """Return when every later broadcast of a connected node reaches ``backlog``, or its queue."""
-        if self._is_closed:  # the close has sent the outbox, in which this has waited
+        if self._is_closed:  # this call was still queued when the close began
             raise UsageError(f"the Bus {self._scope!r} is closed, so it cannot subscribe to {backlog.topic!r}")
         receiver: TopicReceiver | QueueReceiver
         if backlog.queue is None:
@@ -67,8 +75,20 @@ class OpenSubscriptions:
         if backlog in self._drains:
             await asyncio.wait([self._drains[backlog]])
 
+    def unsubscribe_nowait(self, backlog: Backlog, ack_state: AckState, limit_s: float | None = None) -> None:
+        """Begin to end a subscription. If its last message is still ``BUSY``, a later call may give the outcome."""
+        receiver = self._receivers.get(backlog)
+        if receiver is not None:
+            receiver.count_as(None)
+        if isinstance(receiver, QueueReceiver):
+            self._leave_queue(backlog, receiver, self._shutdown_s if limit_s is None else limit_s)
+            receiver.settle_unacked(ack_state)
+        elif receiver is not None:
+            backlog.close()
+            self._remove(backlog, receiver)
+
     async def refuse_other_nodes(self, backlog: Backlog) -> bool:
-        """Let a subscription get only the messages of this node. Return False if it had better end at once."""
+        """Let a subscription get only the messages of this node. Return False if the caller should end it now."""
         receiver = self._receivers.get(backlog)
         if receiver is None or (isinstance(receiver, QueueReceiver) and receiver.has_member_elsewhere()):
             return False
@@ -82,18 +102,19 @@ class OpenSubscriptions:
         receivers = [self._receivers[each] for each in backlogs if each in self._receivers]
         return driver is not None and any(map(driver.recoveries.may_lack_messages, receivers))
 
-    # --- the end. The returned tasks are the drains that are still running
+    # --- the end of the Bus or its node. The returned tasks are the drains that are still running
 
     def drain_for_node_stop(self, limit_s: float) -> list[asyncio.Task[None]]:
         """The node stops. Each member gets time for its unacknowledged message."""
-        for backlog in self._queues():
-            self.unsubscribe_nowait(backlog, AckState.BUSY, limit_s)
+        for backlog in list(self._receivers):
+            if backlog.queue is not None and backlog.callback is None:  # a handler leaves its queue when it stops
+                self.unsubscribe_nowait(backlog, AckState.BUSY, limit_s)
         return list(self._drains.values())
 
     def drain_for_bus_close(
         self, closer: Consumer, failure: Exception | None, limit_s: float
     ) -> list[asyncio.Task[None]]:
-        """``closer`` closes the Bus. With a ``failure``, the readers of the queues raise it."""
+        """The thread or task ``closer`` closes the Bus. With a ``failure``, the readers of the queues raise it."""
         for backlog, consumers in list(self._consumers.items()):
             backlog.close(failure)
             self.unsubscribe_nowait(
@@ -116,24 +137,8 @@ class OpenSubscriptions:
         return list(self._drains.values())
 
     def draining_names(self) -> list[str]:
-        """For the log."""
+        """Return the queues that are still draining, for the log of a slow close."""
         return [f"the queue {backlog.queue!r}" for backlog in self._drains]
-
-    def _queues(self) -> list[Backlog]:
-        """Return the backlogs of queues, apart from those of handlers, which leave when their handlers stop."""
-        return [backlog for backlog in self._receivers if backlog.queue is not None and backlog.callback is None]
-
-    def unsubscribe_nowait(self, backlog: Backlog, ack_state: AckState, limit_s: float | None = None) -> None:
-        """``unsubscribe`` without the wait. A later call may settle an unacknowledged message that was still busy."""
-        receiver = self._receivers.get(backlog)
-        if receiver is not None:
-            receiver.count_as(None)
-        if isinstance(receiver, QueueReceiver):
-            self._leave_queue(backlog, receiver, self._shutdown_s if limit_s is None else limit_s)
-            receiver.settle_unacked(ack_state)
-        elif receiver is not None:
-            backlog.close()
-            self._remove(backlog, receiver)
 
     def _leave_queue(self, backlog: Backlog, receiver: QueueReceiver, limit_s: float) -> None:
         if backlog not in self._drains:

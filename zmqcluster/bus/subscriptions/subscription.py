@@ -1,4 +1,4 @@
-"""Subscriptions of a Bus: each is a block, during which its reader takes messages from a backlog and decodes them."""
+"""Subscriptions of a Bus: within a ``with`` block, the reader takes messages from a backlog and decodes them."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
 """``TopicReceiver``: a subscription without a queue, and how it gets retained values.
 
-    subscriber   in effect ──RetainedWanted, Mark──> publisher ──its values, for that subscription; MarkReached──>
+Once the subscription is in effect, it sends ``RetainedWanted`` and a ``Mark`` to each publisher that retains. The
+publisher sends its values to that subscription alone, and its ``MarkReached`` then says that they are complete.
 
 A subscription asks when it begins, when a publisher that retains first connects, and when its reader has met a gap.
 Those of one node take turns, because all answers together might not fit into the link.

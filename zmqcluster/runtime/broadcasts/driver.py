@@ -1,8 +1,8 @@
 """Driver of the ledger: it passes on the events of sessions and the notices of peers, and performs the effects.
 
-    a session begins or ends ──┐              ┌──> notices and kept broadcasts, to a Link
-    a notice arrives ──────────┼──> Ledger ───┤
-    a deadline passes ─────────┘              └──> Lagged, to the subscribers of this node
+a session begins or ends ──┐              ┌──> notices and kept broadcasts, to a Link
+a notice arrives ──────────┼──> Ledger ───┤
+a deadline passes ─────────┘              └──> Lagged, to the subscribers of this node
 """
 
 from __future__ import annotations
@@ -162,6 +162,9 @@ class BroadcastDriver:
             is_hidden=HIDDEN in capabilities,
         )
         started_s = self._ledger.started_s + start_time_s(description.incarnation) - start_time_s(own.incarnation)
+
+        # 1. Register the link before anything is sent: a send may find the connection broken, and ``on_down`` then
+        #    removes it. The account of a lost session is read first, because the ledger now reopens it.
         lost = self._ledger.lost_account(node)
         doubted_scopes = () if lost is None else tuple(lost.foreign_gaps)
         effects = self._ledger.on_up(peer, started_s, self.now_s())
@@ -171,15 +174,24 @@ class BroadcastDriver:
         connection.receive_broadcasts_with(SessionSource(link, self._on_notice, self._uptime_s))
         self.publishing.add_link(link)
         self.stopping.on_up(node)
-        self._perform([each for each in effects if isinstance(each, ReportGap)])  # of its last incarnation
+
+        # 2. Report the gaps of the peer's previous incarnation, and then note what subscriptions may lack of this one.
+        self._perform([each for each in effects if isinstance(each, ReportGap)])
         self.recoveries.on_up(link)
+
+        # 3. The greeting must be the first notice. This node's members of queues and its filters follow it.
         greet(link, self._greeting_for(link))
         self.addressing.greet(link)
         self.interest.send_updates()
+
+        # 4. Say what can be replayed before the ledger sends its kept broadcasts and totals, so that the peer knows
+        #    which gaps a replay will repair. These broadcasts may fill the link, so back pressure is checked next.
         if link.account.gets_broadcasts:
             self._open_replays(link, sends_first=link.account.lost_s == -inf, doubted_scopes=doubted_scopes)
         self._perform([each for each in effects if not isinstance(each, ReportGap)])
         self.publishing.review_if_behind(link)
+
+        # 5. A hidden node gets no broadcasts unless it asks, in each session.
         if self._wants_broadcasts:
             link.notify(Listening())
 

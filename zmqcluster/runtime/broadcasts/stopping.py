@@ -5,8 +5,8 @@ topologies have answered, its peers have named the other nodes, and no first att
 that is down does not prolong this, and neither does a *bystander*, which runs none of this node's scopes.
 
 A script that listens knows nothing of the programs on other hosts that dial it. So it stays until it has listened for
-one reconnect interval, in which each of them tries once. It stays beyond the first that arrives, because nobody knows
-how many there are.
+one round of connection attempts, in which each of them tries once. It stays beyond the first that arrives, because
+nobody knows how many there are.
 """
 
 from __future__ import annotations
@@ -146,7 +146,7 @@ class Stopping:
         return [*progressing, *self._nodes_to_join()]
 
     def awaits_dials(self) -> bool:
-        """Return whether this node has broadcast, and its first reconnect interval is not over."""
+        """Return whether this node has broadcast, and its first round of connection attempts is not over."""
         return self.is_in_first_round() and self._latest_s() > -inf
 
     def is_in_first_round(self) -> bool:
