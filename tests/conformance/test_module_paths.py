@@ -11,6 +11,7 @@ import re
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
+from importlib.util import find_spec
 from typing import Any
 
 import pytest
@@ -127,6 +128,11 @@ def test_each_server_is_found_by_its_path_and_sent_with_it() -> None:
 def test_each_error_and_example_is_found_by_its_path() -> None:
     found = {path: find_class(*path.split(":")) for path in ERRORS | EXAMPLES}
     assert [path for path, cls in found.items() if cls is None or wire_name(cls) != path] == []
+
+
+def test_the_chaos_run_of_another_release_finds_its_programs() -> None:
+    """With ``--upgrade-to``, it runs these modules in our interpreter."""
+    assert find_spec("zmqcluster.chaos.node_program") and find_spec("zmqcluster.chaos.accounts")
 
 
 def test_each_error_of_the_package_is_pinned() -> None:

@@ -1,5 +1,16 @@
-"""The programs that the command ``chaos`` tests unless it is given another. The run itself is in tools/chaos/.
+"""The chaos run of ``python -m zmqcluster chaos``: real nodes under load, with one fault after the other.
 
-    counters.py  the default program, and the ``Journal`` that the load of a user's program imports
-    accounts.py  the program with shards
+    campaign.py      the run, in the parent process
+    faults.py        draws the faults from a seed
+    flood.py         the fault in which all nodes overload one server
+    checks.py        what must hold after each fault
+    node_process.py  the OS process of a node, as the parent controls it
+
+    node_program.py  what runs in that process
+    snapshot.py      the state of one node, for the checks
+    counters.py      the default program under test
+    accounts.py      the program under test with shards
+
+This folder is not in tools/, because its path is released: programs import ``counters``, and ``--upgrade-to`` of
+another release runs ``node_program``.
 """

@@ -5,6 +5,5 @@
     dashboard/   one page that shows the traffic, the workers and what is wrong
     gateway/     connects plain ZeroMQ programs with a Bus
     lab/         injects faults into a simulated cluster, in the browser
-    chaos/       injects faults into real nodes under load
     web/         the web server and the styles that the dashboard and the lab share
 """

@@ -23,8 +23,8 @@ from typing import Any
 from tests.support.cookie import COOKIE
 from tests.support.names.linearizability import Operation, find_violation, registry_model
 from tests.support.node_process import free_name
-from zmqcluster.tools.chaos.faults import CUT, FREEZE, KILL
-from zmqcluster.tools.chaos.node_process import NodeProcess, Unresponsive
+from zmqcluster.chaos.faults import CUT, FREEZE, KILL
+from zmqcluster.chaos.node_process import NodeProcess, Unresponsive
 
 __all__ = ["operations_of", "problems_of", "record", "report"]
 

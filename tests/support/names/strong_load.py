@@ -1,4 +1,4 @@
-"""Load of a strong registry for the nodes of ``zmqcluster.tools.chaos``: each step is a line of their journal.
+"""Load of a strong registry for the nodes of ``zmqcluster.chaos``: each step is a line of their journal.
 
     {"step": "register", "pid": …, "key": "x", "at": 12.31}   {"step": "registered", "pid": …, "answer": true, "at": …}
 
@@ -14,7 +14,7 @@ import time
 from typing import Any
 
 import zmqcluster as zc
-from zmqcluster.tools.chaos.node_program import NodeJournal, say
+from zmqcluster.chaos.node_program import NodeJournal, say
 
 KEYS = ("x", "y")
 PAUSE_S = 1.5  # between two requests of a caller, at most

@@ -21,13 +21,13 @@ from random import Random, SystemRandom
 from typing import Any
 
 from zmqcluster.chaos import counters
+from zmqcluster.chaos.campaign import Campaign, CampaignReport, MergedJournal
+from zmqcluster.chaos.faults import CUT, DRAIN, FLOOD, FREEZE, KILL, UPGRADE, faults
+from zmqcluster.chaos.flood import ANSWERED, REFUSED, TIMED_OUT
+from zmqcluster.chaos.node_process import NodeProcess
 from zmqcluster.durable.workers.api import SHARDS_MAX
 from zmqcluster.errors import ConfigError
 from zmqcluster.program.load import check_module, search_current_folder
-from zmqcluster.tools.chaos.campaign import Campaign, CampaignReport, MergedJournal
-from zmqcluster.tools.chaos.faults import CUT, DRAIN, FLOOD, FREEZE, KILL, UPGRADE, faults
-from zmqcluster.tools.chaos.flood import ANSWERED, REFUSED, TIMED_OUT
-from zmqcluster.tools.chaos.node_process import NodeProcess
 from zmqcluster.tools.commands.command import DONE, FAILED, Command, Options, non_negative, print_remark, print_text
 
 __all__ = ["CHAOS"]

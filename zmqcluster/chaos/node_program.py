@@ -16,14 +16,14 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, cast
 
+from zmqcluster.chaos.flood import Flood
+from zmqcluster.chaos.snapshot import records_of, take_snapshot
 from zmqcluster.network.discovery.local import Local
 from zmqcluster.network.transport.zeromq.cuttable_transport import CutPeer, CuttableTransport
 from zmqcluster.program.load import load
 from zmqcluster.program.run import SERVICES, run
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.node import Node
-from zmqcluster.tools.chaos.flood import Flood
-from zmqcluster.tools.chaos.snapshot import records_of, take_snapshot
 
 __all__ = ["main"]
 

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
+from zmqcluster.chaos.flood import ANSWERED, REFUSED, TIMED_OUT, flood_problems
 from zmqcluster.errors import CallTimeout, Overloaded
-from zmqcluster.tools.chaos.flood import ANSWERED, REFUSED, TIMED_OUT, flood_problems
 
 HEALTHY = {"outcomes": [ANSWERED, REFUSED, TIMED_OUT, TIMED_OUT], "lost": [], "runs": [0, 2]}
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from zmqcluster.tools.chaos.checks import problems
+from zmqcluster.chaos.checks import problems
 
 PID_A, PID_B = "<a@h 1.1>", "<b@h 1.1>"
 

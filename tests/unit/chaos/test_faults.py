@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import islice
 from random import Random
 
-from zmqcluster.tools.chaos.faults import CUT, DRAIN, FLOOD, FREEZE, KILL, faults
+from zmqcluster.chaos.faults import CUT, DRAIN, FLOOD, FREEZE, KILL, faults
 from zmqcluster.tools.commands import chaos
 
 NODES = ["a", "b", "c", "d", "e"]

@@ -9,8 +9,8 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from zmqcluster.chaos.snapshot import Snapshot
 from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
-from zmqcluster.tools.chaos.snapshot import Snapshot
 from zmqcluster.tools.monitoring.text_table import listed
 
 __all__ = ["census", "problems"]

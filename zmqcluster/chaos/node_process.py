@@ -45,7 +45,7 @@ class NodeProcess:
         self._answers = asyncio.Queue()
         with self._log.open("ab") as log:
             self._process = await asyncio.create_subprocess_exec(
-                *(python, "-m", "zmqcluster.tools.chaos.node_program"),
+                *(python, "-m", "zmqcluster.chaos.node_program"),
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=log,

@@ -15,11 +15,11 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, takewhile
 
-from zmqcluster.tools.chaos.checks import census, problems
-from zmqcluster.tools.chaos.faults import KILL, UPGRADE, ChaosFault
-from zmqcluster.tools.chaos.flood import CALLS_PER_S, flood_problems
-from zmqcluster.tools.chaos.node_process import JsonLine, NodeProcess, Unresponsive
-from zmqcluster.tools.chaos.snapshot import Snapshot
+from zmqcluster.chaos.checks import census, problems
+from zmqcluster.chaos.faults import KILL, UPGRADE, ChaosFault
+from zmqcluster.chaos.flood import CALLS_PER_S, flood_problems
+from zmqcluster.chaos.node_process import JsonLine, NodeProcess, Unresponsive
+from zmqcluster.chaos.snapshot import Snapshot
 
 __all__ = ["Campaign", "CampaignReport", "MergedJournal"]
 
