@@ -14,6 +14,7 @@ from types import ModuleType
 import pytest
 
 import zmqcluster
+from tests.support.repository.layers import group_of
 from zmqcluster import errors, exits
 
 PACKAGE = Path(zmqcluster.__file__).parent
@@ -30,7 +31,7 @@ ClusterRegistry ClusterSupervisor Groups PubSub Presence message HashRing
 )
 # The names of release 0.5 in ``zc.inspect``, and in the modules that a custom store imports.
 RELEASED_NAMES = {
-    "monitoring.inspect": """
+    "tools.monitoring.inspect": """
         Branch CallInfo ChildPlace Diagnosis Event Inspector NodeInfo NodeReport Order OverloadInfo Overview Peer
         PeerOverview ProcessInfo RegistryInfo ask_about_workers ask_for_arguments at calls diagnose_at diagnose_here
         find_children node overload overload_at overview process processes registries report serve tree
@@ -79,9 +80,9 @@ def test_type_checkers_see_the_same_names() -> None:
 def test_what_a_program_does_not_use_is_not_imported() -> None:
     program = "import sys, zmqcluster.testing.plugin; print(*sys.modules)"
     loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.split()
-    rooms = {name.split(".")[1] for name in loaded if name.startswith("zmqcluster.")}
+    rooms = {group_of(name) for name in loaded if name.startswith("zmqcluster.")}
     shared = {"constants", "errors", "exits", "frozen", "lazy_imports", "private_names", "telemetry"}
-    assert rooms == {"_core", "core", "native", "testing", *shared}
+    assert rooms == {"core", "support", "testing", *shared}
 
 
 def test_modules_can_be_reached_from_the_package() -> None:

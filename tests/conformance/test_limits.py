@@ -24,12 +24,12 @@ def of(place: str) -> float:
 
 def figures() -> dict[str, list[float]]:
     """Return the figures of each row in their order, by the beginning of its first column."""
-    budget = of("constants.MAILBOX_BYTES_MAX") / MIB
+    budget = of("support.constants.MAILBOX_BYTES_MAX") / MIB
     subscriber, postponed = of("runtime.subscribers.SUBSCRIBER_PERCENT"), of("otp.postponed_events.POSTPONED_PERCENT")
     held = of("native.process.durable_backlog.NODE_HELD_BYTES_MAX") / MIB
     casts = of("durable.workers.send_queue.BYTES_MAX") / MIB
     return {
-        "one mailbox": [budget / 4, of("constants.SENDER_PAUSE_NS_MAX") / 1e9],
+        "one mailbox": [budget / 4, of("support.constants.SENDER_PAUSE_NS_MAX") / 1e9],
         "all mailboxes": [budget],
         "calls with a timeout": [of("native.process.overload_state.STANDING_WAIT_S_MAX")],
         "the mailbox of a subscriber": [subscriber, round(budget * subscriber / 100)],
@@ -39,7 +39,7 @@ def figures() -> dict[str, list[float]]:
             of("runtime.subscribers.CROWD_PERCENT"),
         ],
         "postponed events": [postponed, round(budget * postponed / 100)],
-        "functions that run": [of("constants.REMOTE_CALLS_MAX"), budget],
+        "functions that run": [of("support.constants.REMOTE_CALLS_MAX"), budget],
         "requests that wait for one server": [
             of("bus.services.member.WAITING_MAX"),
             of("bus.services.member.WAITING_BYTES_MAX") / MIB,
@@ -51,29 +51,32 @@ def figures() -> dict[str, list[float]]:
         ],
         "outcomes of a task stream": [of("otp.task_stream_server.BUFFERED_MAX")],
         "shared memory of one": [
-            of("transport.shared_memory.segments.SEGMENT_BYTES") / MIB,
-            of("transport.shared_memory.arena.SLOTS_MAX"),
-            of("transport.shared_memory.arena.SLOT_BYTES_MAX") / MIB,
-            2 * of("transport.shared_memory.sharing.IDLE_MS") / 1000,
+            of("network.transport.shared_memory.segments.SEGMENT_BYTES") / MIB,
+            of("network.transport.shared_memory.arena.SLOTS_MAX"),
+            of("network.transport.shared_memory.arena.SLOT_BYTES_MAX") / MIB,
+            2 * of("network.transport.shared_memory.sharing.IDLE_MS") / 1000,
         ],
         "waiting for one peer": [
-            of("constants.BUSY_BYTES") / MIB,
-            of("constants.BUFFER_BYTES_MAX") / MIB,
-            of("constants.UNACKED_MESSAGES_MAX"),
+            of("support.constants.BUSY_BYTES") / MIB,
+            of("support.constants.BUFFER_BYTES_MAX") / MIB,
+            of("support.constants.UNACKED_MESSAGES_MAX"),
         ],
-        "replies that wait for": [of("constants.BUFFER_BYTES_MAX") / MIB, of("constants.REPLIES_BYTES_MAX") / MIB],
+        "replies that wait for": [
+            of("support.constants.BUFFER_BYTES_MAX") / MIB,
+            of("support.constants.REPLIES_BYTES_MAX") / MIB,
+        ],
         "broadcasts of one publisher": [
-            of("constants.BUSY_BYTES") / MIB,
+            of("support.constants.BUSY_BYTES") / MIB,
             of("runtime.broadcasts.link.PUBLISHER_BYTES_MAX") / MIB,
         ],
         "the same, of all publishers": [
-            of("constants.WINDOW_BYTES_MAX") / MIB,
+            of("support.constants.WINDOW_BYTES_MAX") / MIB,
             of("runtime.broadcasts.link.PACING_BYTES_MAX") / MIB,
             of("runtime.broadcasts.link.EXCUSED_BYTES_MAX") / MIB,
         ],
         "history of the messages": [
             of("bus.endpoint.HISTORY_BYTES") / MIB,
-            of("constants.LONG_ENVELOPE_BYTES") / KIB,
+            of("support.constants.LONG_ENVELOPE_BYTES") / KIB,
         ],
         "topics whose last message": [
             of("native.bus.last_messages.REMEMBERED_TOPICS_MAX"),
@@ -100,8 +103,8 @@ def figures() -> dict[str, list[float]]:
         "queues, each with": [of("runtime.broadcasts.protocol.queue_losses.QUEUES_MAX")],
         "waiting for a lost node": [of("runtime.connections.peer_connections.WAITING_BYTES_MAX") / KIB],
         "changes of groups": [
-            of("protocol.replication.reader_window.SLOW_BYTES") / MIB,
-            of("cluster.paused_writers.PAUSE_S_MAX"),
+            of("network.protocol.replication.reader_window.SLOW_BYTES") / MIB,
+            of("cluster.map_replica.PAUSE_S_MAX"),
         ],
         "held replies": [
             of("native.process.durable_backlog.SERVER_HELD_BYTES_MAX") / MIB,
@@ -113,7 +116,7 @@ def figures() -> dict[str, list[float]]:
             of("native.process.durable_backlog.TURN_REPLY_BYTES") / MIB,
             of("native.process.durable_backlog.BACKLOG_LATE_S"),
         ],
-        "what one handler adds": [of("constants.COMMIT_BYTES_MAX") / MIB],
+        "what one handler adds": [of("support.constants.COMMIT_BYTES_MAX") / MIB],
         "running callbacks": [
             of("durable.state.after_commit.RUNNING_MAX"),
             of("runtime.lifecycle.first_process.FINISH_S_MAX"),
@@ -147,7 +150,7 @@ def figures() -> dict[str, list[float]]:
         "large casts": [of("durable.workers.send_queue.SENT_BYTES_MAX") / 2 / MIB],  # arguments count twice
         "messages of `on_commit` and `enqueue` that are due": [of("durable.workers.inbox_scan.INBOX_MAX")],
         "messages of `enqueue` that wait": [of("durable.mail.enqueuer.WAITING_BYTES_MAX") / MIB],
-        "arguments of one message": [of("constants.STATE_BYTES_MAX") / MIB],
+        "arguments of one message": [of("support.constants.STATE_BYTES_MAX") / MIB],
         "senders whose first message": [of("durable.mail.inbox.HELD_SENDERS_MAX")],
         "keys in `start=`": [of("durable.workers.api.START_KEYS_MAX")],
         "workers whose failed starts": [
@@ -174,7 +177,7 @@ def figures() -> dict[str, list[float]]:
             of("durable.jobs.signals.NAME_LENGTH_MAX"),
         ],
         "failed jobs": [
-            of("constants.KEEP_FAILED_JOBS_S") / 86_400,
+            of("support.constants.KEEP_FAILED_JOBS_S") / 86_400,
             of("durable.jobs.record.ERRORS_MAX"),
         ],
         "wake-ups that one node": [of("durable.workers.call.IN_FLIGHT_MAX")],
@@ -192,26 +195,28 @@ def figures() -> dict[str, list[float]]:
             of(f"native.scheduler.tallies.{name}")
             for name in ("TALLIES_MAX", "TALLIED_NAME_LENGTH_MAX", "TALLIES_KEPT")
         ],
-        "calls that hang": [of("monitoring.traffic.node_details.HANGS_MAX")],
-        "what a node reports": [of(f"monitoring.traffic.node_counts.{name}") for name in ("SCOPES_MAX", "ROWS_MAX")],
-        "the page of a worker": [
-            *(of(f"monitoring.saved_worker.{name}") for name in ("JOBS_SHOWN", "ROWS_SHOWN", "LISTED_MAX")),
-            of("monitoring.shown_values.VALUE_BYTES_MAX") / 1024,
-            of("monitoring.shown_values.TEXT_CHARS_MAX"),
+        "calls that hang": [of("tools.monitoring.traffic.node_details.HANGS_MAX")],
+        "what a node reports": [
+            of(f"tools.monitoring.traffic.node_counts.{name}") for name in ("SCOPES_MAX", "ROWS_MAX")
         ],
-        "messages of one kind that are counted": [of("monitoring.open_work.waiting_mail.COUNTED_MAX")],
+        "the page of a worker": [
+            *(of(f"tools.monitoring.saved_worker.{name}") for name in ("JOBS_SHOWN", "ROWS_SHOWN", "LISTED_MAX")),
+            of("tools.monitoring.shown_values.VALUE_BYTES_MAX") / 1024,
+            of("tools.monitoring.shown_values.TEXT_CHARS_MAX"),
+        ],
+        "messages of one kind that are counted": [of("tools.monitoring.open_work.waiting_mail.COUNTED_MAX")],
         "due messages of one kind": [
-            of(f"monitoring.open_work.waiting_mail.{name}") for name in ("SAMPLED_MAX", "INBOXES_MAX")
+            of(f"tools.monitoring.open_work.waiting_mail.{name}") for name in ("SAMPLED_MAX", "INBOXES_MAX")
         ],
         "jobs of one kind that are read": [
-            of(f"monitoring.open_work.survey.{name}") for name in ("SUSPECTED_MAX", "FAILED_MAX")
+            of(f"tools.monitoring.open_work.survey.{name}") for name in ("SUSPECTED_MAX", "FAILED_MAX")
         ],
         "workers of one kind that are read": [
-            of(f"monitoring.open_work.overdue_work.{name}") for name in ("STATES_MAX", "NAMES_MAX")
+            of(f"tools.monitoring.open_work.overdue_work.{name}") for name in ("STATES_MAX", "NAMES_MAX")
         ],
         "stored [traces]": [
             of("durable.alarms.alarms.TRACES_MAX"),
-            *(of(f"monitoring.work_tracer.{name}") for name in ("TRACESTATE_LENGTH_MAX", "HOPS_MAX")),
+            *(of(f"tools.monitoring.work_tracer.{name}") for name in ("TRACESTATE_LENGTH_MAX", "HOPS_MAX")),
         ],
     }
 

@@ -12,7 +12,7 @@ from dataclasses import replace
 from typing import Any
 
 import zmqcluster as zc
-from zmqcluster.network.protocol.node_events import NodeDown
+from zmqcluster import NodeDown
 
 
 class Tab(zc.GenServer, durable="tabs-behind-nat"):
