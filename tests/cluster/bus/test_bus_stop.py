@@ -168,7 +168,7 @@ def test_block_raises_for_a_lost_subscriber_of_its_host_only_if_that_is_alive(st
             while bus.request("has_peers", timeout_s=30) != expected:
                 time.sleep(0.05)
         try:
-            with zc.Bus("f") as bus:
+            with zc.Bus("f", shutdown_s=1) as bus:
                 bus.serve("has_peers", has_peers)
                 wait_until_peers(True)
                 os.kill({subscriber.pid}, {number})

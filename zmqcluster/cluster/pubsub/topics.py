@@ -140,6 +140,10 @@ class Topics(ScopeRoutes):
     def remove_if_unused(self) -> None:
         if self.subscribers is None and not self._has_bus:
             self._scheduler.routes.pop(self.scope, None)
+            if self.driver is not None:
+                latest_s: dict[str | None, float] = {topic: route.published_s for topic, route in self.cache.items()}
+                latest_s[None] = max([self._uncached_s, *self._members_s.values()])
+                self.driver.publishing.keep_topics(self.scope, latest_s)
             self.clear_cache()  # the sessions hold some of its routes
 
     def _update_extent(self) -> None:

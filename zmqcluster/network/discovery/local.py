@@ -46,14 +46,17 @@ class Local(Discovery):
     def __init__(self, run_dir: str | Path | None = None, **options: Unpack[DiscoveryOptions]) -> None:
         super().__init__(**options)
         self._entries = NodeEntries(Path(run_dir) if run_dir is not None else None)
-        self._has_changed, self._dialling = asyncio.Event(), asyncio.Lock()
+        self._has_changed = asyncio.Event()
+        self._dialling_subscriber = asyncio.Lock()
+        self._dialling_other = asyncio.Lock()
         self._up: set[str] = set()
         self._connected_at: dict[str, Address] = {}  # the nodes whose entries were read during their present session
 
     @property
     def is_joining(self) -> bool:
         """A Bus does not wait for a program of another scope, which may be suspended."""
-        return not all(map(self._entries.is_bystander, self._untried.intersection(self._connecting)))
+        untried = self._untried.intersection(self._connecting)
+        return any(self._entries.is_running(node) and not self._entries.is_bystander(node) for node in untried)
 
     async def find(self) -> Collection[Address]:
         """Read the entries, except those of connected nodes: they do not change during a session."""
@@ -78,11 +81,15 @@ class Local(Discovery):
         self._has_changed.clear()
 
     async def _try_connect(self, address: Address) -> bool:
-        """Among many nodes, dial one at a time: they share this host's cores, and all at once would time out."""
+        """Among many nodes, dial one at a time: they share this host's cores, and all at once would time out.
+
+        Subscribers do not wait behind the others, such as the workers of a pool, while the first messages grow old.
+        """
         if len(self._known) <= MANY_NODES:
             return await super()._try_connect(address)
         await asyncio.sleep(self._random.random() * self._node.timing.retry_ms / 1000)  # each node in another order
-        async with self._dialling:
+        is_subscriber = self._entries.may_subscribe(address.node)
+        async with self._dialling_subscriber if is_subscriber else self._dialling_other:
             return await super()._try_connect(address)
 
     def _on_event(self, event: NodeUp | NodeDown) -> None:
@@ -103,7 +110,8 @@ class Local(Discovery):
         has_changed = asyncio.Event()
         await self._entries.announce(host, bus_cluster, on_change=has_changed.set)
         self._up, self._connected_at, self._has_changed = {host.name}, {}, has_changed
-        self._dialling = asyncio.Lock()
+        self._dialling_subscriber = asyncio.Lock()
+        self._dialling_other = asyncio.Lock()
 
     async def withdraw(self) -> None:
         await self._entries.withdraw()

@@ -17,7 +17,7 @@ import json
 import logging
 import os
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
@@ -27,6 +27,7 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName
 from zmqcluster.network.discovery.address import Address, Host
 from zmqcluster.network.discovery.local_nodes import LOCAL_NODES
+from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.network.transport.name_lock import NameLock, acquire_name, is_name_held, remove_stale_sockets
 from zmqcluster.network.transport.name_locks import KEEP_S, NameLocks
 from zmqcluster.network.transport.node_entry import SUFFIX, NodeEntry, entry_directories, list_entries, live_entry, scan
@@ -58,10 +59,12 @@ class NodeEntries:
         self.strangers: dict[str, str] = {}
         self._directories: list[Path] = []  # they are still read after ``withdraw``, which precedes the goodbye
         self._scope_hashes: set[int] | None = None
+        self._subscribed_hashes: set[int] = set()
+        self._published_hashes: set[int] | None = None  # during the close
         self._entry: NodeEntry | None = None
         self._locks: NameLocks | None = None
         self._file_name = ""  # of the entry
-        self._written: tuple[object, ...] = ()  # the fields of the entry that may change
+        self._written: NodeEntry | None = None
         self._problems: set[str] = set()  # already logged, and not fixed yet
         self._keeping: asyncio.Task[None] | None = None
         self._times_at_find: dict[Path, int] = {}
@@ -99,11 +102,14 @@ class NodeEntries:
         if entry.bus_cluster != self._bus_cluster:
             self.strangers[entry.name] = f"is in the cluster {entry.bus_cluster!r}"
             return False
-        own_ids = self._cookie_ids()
-        if both_join or own_ids == entry.cookie_ids or not set(own_ids).isdisjoint(entry.cookie_ids):
+        if both_join or self._shares_cookie(entry):
             return True
         self.strangers[entry.name] = "does not share our cookie"
         return False
+
+    def _shares_cookie(self, entry: NodeEntry) -> bool:
+        own_ids = self._cookie_ids()
+        return own_ids == entry.cookie_ids or not set(own_ids).isdisjoint(entry.cookie_ids)
 
     def _cookie_ids(self) -> tuple[str, ...]:
         return self._keyring.ids() if self._keyring else ()
@@ -127,7 +133,7 @@ class NodeEntries:
         locks = NameLocks(host.name, partial(entry_directories, self._run_dirs), self._files)
         await acquire_name(locks.acquire)
         self._entry = entry
-        self._written = ()
+        self._written = None
         self._locks = locks
         self._follow_scopes(getattr(host, "scheduler", None))
         self._write(entry, locks)
@@ -138,16 +144,24 @@ class NodeEntries:
     def _follow_scopes(self, scheduler: Scheduler | None) -> None:
         """Of several topologies with entries, only the first lists the node's scopes."""
         self._scope_hashes = None
+        self._published_hashes = None
         if scheduler is not None and scheduler.node_local.setdefault(LOCAL_NODES, self) is self:
             self._scope_hashes = set(map(hash64, scheduler.routes))
+            self._subscribed_hashes = set(self._scope_hashes)
 
-    def announce_scope(self, scope: str) -> None:
-        if self._scope_hashes is not None and hash64(scope) not in self._scope_hashes:
-            self._scope_hashes.add(hash64(scope))
-            if len(self._scope_hashes) > SCOPES_MAX:
-                self._scope_hashes = None
-            if self._entry is not None and self._locks is not None:
-                self._write(self._entry, self._locks)
+    def announce_scope(self, scope: str, *, is_subscribed: bool = False) -> None:
+        scope_hash = hash64(scope)
+        if self._scope_hashes is None or scope_hash in self._subscribed_hashes:
+            return
+        if is_subscribed:
+            self._subscribed_hashes.add(scope_hash)
+        elif scope_hash in self._scope_hashes:
+            return
+        self._scope_hashes.add(scope_hash)
+        if len(self._scope_hashes) > SCOPES_MAX:
+            self._scope_hashes = None
+        if self._entry is not None and self._locks is not None:
+            self._write(self._entry, self._locks)
 
     def is_running(self, node: str) -> bool:
         try:
@@ -161,7 +175,32 @@ class NodeEntries:
         entry = live_entry(self._directories, node)
         if entry is None or entry.scope_hashes is None:
             return False
+        if self._published_hashes is not None and is_client_name(node):
+            return not self._is_subscriber(entry)
         return self._scope_hashes.isdisjoint(entry.scope_hashes)
+
+    def begin_close(self, published_scopes: Iterable[str]) -> None:
+        self._published_hashes = set(map(hash64, published_scopes))
+
+    def may_subscribe(self, node: str) -> bool:
+        entry = live_entry(self._directories, node)
+        return entry is None or self._is_subscriber(entry)
+
+    def sought_nodes(self, skipped: Collection[str]) -> list[str]:
+        own_name = self._file_name.removesuffix(SUFFIX)
+        names = {path.stem for directory in self._directories for path in directory.glob(f"*{SUFFIX}")}
+        entries = (live_entry(self._directories, name) for name in sorted(names - {own_name, *skipped}))
+        return [each.name for each in entries if each is not None and self._is_sought(each)]
+
+    def _is_subscriber(self, entry: NodeEntry) -> bool:
+        are_buses = self._bus_cluster is not None and entry.bus_cluster is not None
+        if are_buses and not self._shares_cookie(entry):
+            return False
+        if entry.subscribed_hashes is None:
+            return True
+        if self._published_hashes is None:
+            return bool(entry.subscribed_hashes)
+        return not self._published_hashes.isdisjoint(entry.subscribed_hashes)
 
     def _files(self, directory: Path) -> list[Path]:
         return [directory / self._file_name]
@@ -177,15 +216,16 @@ class NodeEntries:
     def _write(self, entry: NodeEntry, locks: NameLocks) -> None:
         """Write the entry where it is missing or outdated. Log each directory where that cannot be done."""
         hashes = None if self._scope_hashes is None else tuple(sorted(self._scope_hashes))
-        cookie_ids = self._cookie_ids()
-        is_outdated = self._written != (cookie_ids, hashes)
-        self._written = (cookie_ids, hashes)
+        subscribed = None if hashes is None else tuple(sorted(self._subscribed_hashes))
+        entry = replace(entry, cookie_ids=self._cookie_ids(), scope_hashes=hashes, subscribed_hashes=subscribed)
+        is_outdated = self._written != entry
+        self._written = entry
         self._directories = list(locks.held)
         problems = {*self._run_dirs.problems, *locks.problems.values()}
         for path in (directory / self._file_name for directory in locks.held):
             try:
                 if is_outdated or not path.exists():
-                    _replace(path, json.dumps(asdict(replace(entry, cookie_ids=cookie_ids, scope_hashes=hashes))))
+                    _replace(path, json.dumps(asdict(entry)))
             except OSError as error:
                 problems.add(f"run directory {path.parent}: {error.strerror}")
         for problem in sorted(problems - self._problems):

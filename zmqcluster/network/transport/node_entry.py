@@ -28,6 +28,7 @@ class NodeEntry:
         joins: other nodes with ``Local`` connect to it.
         bus_cluster, cookie_ids: of a node that a Bus has started. Other Buses with the same connect to it.
         scope_hashes: of all scopes of broadcasts that it has run; None if they are not known, or too many.
+        subscribed_hashes: of those in which it has ever subscribed. An entry of release 0.6 counts all its scopes.
     """
 
     name: str
@@ -39,6 +40,7 @@ class NodeEntry:
     bus_cluster: str | None = None
     cookie_ids: tuple[str, ...] = ()
     scope_hashes: tuple[int, ...] | None = None
+    subscribed_hashes: tuple[int, ...] | None = None
 
 
 def list_entries(run_dirs: RunDirectories | None = None) -> list[NodeEntry]:
@@ -92,6 +94,10 @@ def entry_directories(run_dirs: RunDirectories) -> list[Path]:
     return found
 
 
+def _hashes(field: Iterable[Any] | None) -> tuple[int, ...] | None:
+    return None if field is None else tuple(map(int, field))
+
+
 def _read(path: Path) -> NodeEntry | None:
     """Return the entry in a file; None: the file is malformed, or was removed meanwhile."""
     name = path.name.removesuffix(SUFFIX)
@@ -107,7 +113,8 @@ def _read(path: Path) -> NodeEntry | None:
             joins=bool(fields.get("joins", True)),
             bus_cluster=fields.get("bus_cluster"),
             cookie_ids=tuple(str(each) for each in fields.get("cookie_ids", ())),
-            scope_hashes=None if fields.get("scope_hashes") is None else tuple(map(int, fields["scope_hashes"])),
+            scope_hashes=_hashes(fields.get("scope_hashes")),
+            subscribed_hashes=_hashes(fields.get("subscribed_hashes", fields.get("scope_hashes"))),
         )
     except (OSError, ValueError, KeyError, TypeError, ConfigError):
         return None

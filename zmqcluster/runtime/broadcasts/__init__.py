@@ -14,6 +14,7 @@
     attendance.py                 asks the peers which programs and subscriptions they have
     replay/                       sends a Bus's subscriptions what they have missed, from the history
     stopping.py                   what a graceful shutdown waits for, and what it warns of
+    bus_close.py                  the programs that the close of a Bus waits for
     protocol/ledger.py            decides who has missed broadcasts
     protocol/first_broadcasts.py  what a starting node keeps for the peers that it has yet to meet
     protocol/first_sessions.py    which of those a peer gets, and the grace period of mailboxes

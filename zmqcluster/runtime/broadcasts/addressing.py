@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from zmqcluster.core import BaseAddressing, Delivery, Scheduler, running_sender
 from zmqcluster.errors import LinkBusy
+from zmqcluster.network.discovery.local_nodes import announce_subscription
 from zmqcluster.network.protocol.session import nodedown_reasons
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import (
@@ -118,6 +119,7 @@ class Addressing(BaseAddressing):
 
     async def join(self, notice: QueueMember) -> None:
         """Announce a new member, and wait while this node meets its peers, so that a normal start is no gap."""
+        announce_subscription(self._scheduler, notice.scope)
         self.announce(notice)
         self._joining.add(notice.subscription)
         try:
@@ -200,7 +202,7 @@ class Addressing(BaseAddressing):
             return -inf
         routes = self._scheduler.routes.get(member.scope)
         if routes is None:
-            return self._publishing.latest_s.get(member.scope, -inf)
+            return self._publishing.latest_of_closed_s(member.scope, Filter(member.topic, member.is_pattern))
         return max(routes.latest_broadcasts(Filter(member.topic, member.is_pattern)).values(), default=-inf)
 
     def _catch_up(self, member: QueueTableMember, since_s: float) -> None:
@@ -212,6 +214,7 @@ class Addressing(BaseAddressing):
             has_skipped = self._losses.claim_skipped(notice, since_s) and not first.is_complete(notice.scope)
             if self._losses.claim_unreported(notice, since_s) or has_skipped:
                 self._due_gaps.append(member)
+                self.links[member.node].on_loss_reported()
         if first.has_any(notice.scope) and not self.has_unassigned:
             self.has_unassigned = True
             self._poll_later(round(JOINING_S_MAX / POLL_S))

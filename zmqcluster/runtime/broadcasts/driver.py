@@ -22,6 +22,7 @@ from zmqcluster.network.protocol.session import nodedown_reasons
 from zmqcluster.network.protocol.session.handshake import HIDDEN, MESH, NodeDescription
 from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.runtime.broadcasts.addressing import ADDRESSING, Addressing
+from zmqcluster.runtime.broadcasts.bus_close import BusClose
 from zmqcluster.runtime.broadcasts.greeting import end_kept, greet, send_kept
 from zmqcluster.runtime.broadcasts.interest import InterestDriver
 from zmqcluster.runtime.broadcasts.link import Link
@@ -71,7 +72,11 @@ class BroadcastDriver:
     ) -> None:
         self.publishing = Publishing(scheduler)
         local_nodes = partial(scheduler.node_local.get, LOCAL_NODES)
-        self.stopping = Stopping(self.publishing, connections, scheduler.routes, is_searching, local_nodes)
+
+        def new_close() -> BusClose:
+            return BusClose(self.publishing, connections, self.addressing.table, timing, local_nodes)
+
+        self.stopping = Stopping(self.publishing, connections, scheduler.routes, is_searching, local_nodes, new_close)
         self.interest = InterestDriver(scheduler, self.publishing)
         self.recoveries = self.interest.recoveries
         self.addressing = Addressing(scheduler, self.publishing, self.stopping.is_joining)
@@ -92,7 +97,7 @@ class BroadcastDriver:
 
     def _keep_first_broadcasts(self, seconds: int) -> None:
         """Count the seconds one by one: while a program blocks the loop, as to load a model, it meets no peer."""
-        if seconds > 0:
+        if seconds > 0 or self.stopping.is_bus_closing:  # the programs that the close waits for need them
             self._keeping_timer = self._scheduler.loop.call_later(1, self._on_second_of_start, seconds - 1)
         else:
             self.addressing.assign_first_broadcasts()
@@ -173,7 +178,7 @@ class BroadcastDriver:
         link = Link(self._ledger.up[node], connection, self.now_s(), capabilities)
         connection.receive_broadcasts_with(SessionSource(link, self._on_notice, self._uptime_s))
         self.publishing.add_link(link)
-        self.stopping.on_up(node)
+        self.stopping.on_up(node, description)
 
         # 2. Report the gaps of the peer's previous incarnation, and then note what subscriptions may lack of this one.
         self._perform([each for each in effects if isinstance(each, ReportGap)])
@@ -208,6 +213,7 @@ class BroadcastDriver:
         return Greeting(uptime_ms, scopes, tuple(clients[:GREETED_CLIENTS_MAX]), self._wants_broadcasts)
 
     def on_down(self, node: str, reason: str) -> None:
+        self.stopping.on_down(self._links[node], reason)
         link = self.publishing.remove_link(node)
         self.addressing.on_down(node, reason, is_leaving=self._connections.is_leaving)
         source = link.connection.broadcast_source
@@ -215,7 +221,6 @@ class BroadcastDriver:
         link.on_down()
         has_left = reason == nodedown_reasons.LEFT
         self._scheduler.context.copy().run(self.recoveries.on_down, link, source.last_number, has_left=has_left)
-        self.stopping.on_down(link, reason)
         if has_left:
             self._perform(self._ledger.on_goodbye(node, self.now_s()))
         else:

@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from math import inf
 
 from zmqcluster.core import Gap, Scheduler
-from zmqcluster.network.discovery.local_nodes import LOCAL_NODES
+from zmqcluster.network.discovery.local_nodes import LOCAL_NODES, announce_subscription
 from zmqcluster.runtime.broadcasts.greeting import release_held
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.ledger import ReportGap
@@ -57,7 +57,7 @@ class InterestDriver:
     def start(self, scope: str, *, is_routed: bool = False) -> None:
         local_nodes = self._scheduler.node_local.get(LOCAL_NODES)
         if local_nodes is not None:
-            local_nodes.announce_scope(scope)
+            local_nodes.announce_scope(scope, is_subscribed=not is_routed)
         self._own.start(scope, self._now_s(), is_routed=is_routed)
         self._ledger.on_widened(scope, self._now_s())
         self._flush()  # at once, so that it precedes what a replica sends
@@ -70,6 +70,7 @@ class InterestDriver:
         now_s = self._now_s()
         can_be_published = encodable(wanted.text) == wanted.text
         if can_be_published and self._own.want(scope, wanted, now_s):
+            announce_subscription(self._scheduler, scope)
             self._ledger.on_widened(scope, now_s)
             self.send_updates()  # at once, so that it precedes a message that asks a publisher to broadcast
 

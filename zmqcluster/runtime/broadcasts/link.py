@@ -108,6 +108,7 @@ class Link(ConflatingLink):
         self.safe_bytes = min(PUBLISHER_BYTES_MAX, EXCUSED_BYTES_MAX, PACING_BYTES_MAX)
         self.totals = account.sent
         self.gaps: dict[int | None, Unreported] = {}  # by publisher
+        self.has_loss = False  # the node was told that messages from before this session cannot be sent again
         self.interest = PeerInterest()
         self.pace = LinkPace(connection, is_hidden=self.is_hidden)
         self.retained = RetainedQuestions(connection, self.marks)
@@ -177,6 +178,9 @@ class Link(ConflatingLink):
             gap[scope, counted_key] = 0
             self.notify(Dropped(scope, counted_key, 1), publisher)
         return True
+
+    def on_loss_reported(self) -> None:
+        self.has_loss = True
 
     def report_unsent(self, publisher: int, scope: str, key: Key | None, count: int) -> None:
         """Report broadcasts that have no bytes to send. These notices have the bounds of the broadcasts themselves."""

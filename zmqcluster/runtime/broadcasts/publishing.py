@@ -13,7 +13,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from math import inf
 
 from zmqcluster.core import Histories, Publisher, Route, Scheduler, encode, running_sender
 from zmqcluster.errors import LinkBusy
@@ -22,8 +23,9 @@ from zmqcluster.runtime.broadcasts.greeting import release_if_heard
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import BYTES_MAX, SCOPE_BYTES_MAX, FirstBroadcasts
 from zmqcluster.runtime.broadcasts.protocol.ledger import Ledger
-from zmqcluster.runtime.broadcasts.protocol.notices import Dropped
+from zmqcluster.runtime.broadcasts.protocol.notices import Dropped, Filter
 from zmqcluster.runtime.broadcasts.protocol.pacing import REVIEW_MS, Pacing
+from zmqcluster.runtime.broadcasts.protocol.patterns import matches
 from zmqcluster.runtime.broadcasts.replay.sender import ReplaySender
 from zmqcluster.support.constants import BUSY_BYTES
 from zmqcluster.support.node_log import RateLimit, log_fields
@@ -34,6 +36,7 @@ log = logging.getLogger("zmqcluster.node")
 
 RECENT_S = 60.0  # a node is a receiver if a broadcast had a subscriber there within this time before the latest one
 KEPT_AFTER_CLOSE_S = 10.0  # a history, after the last Bus of its scope
+CLOSED_TOPICS_MAX = 1_000  # a closed scope with more counts as if it had published to every topic
 
 
 def new_histories(scheduler: Scheduler) -> Histories:
@@ -55,6 +58,7 @@ class Publishing(Publisher):
         self._unkept_errors: dict[str, str] = {}  # by scope, why a first broadcast could not be encoded
         self._review_timer: asyncio.TimerHandle | None = None
         self._history_timers: dict[str, asyncio.TimerHandle] = {}  # by scope without a Bus
+        self._closed_topics: dict[str, dict[str | None, float]] = {}  # of those scopes: see ``keep_topics``
         self._reviewed_s = 0.0
         self._warnings = RateLimit()
 
@@ -105,12 +109,18 @@ class Publishing(Publisher):
 
     def keep_history(self, scope: str, bytes_max: int | None) -> None:
         """Set the bound of a history. With None its last Bus has closed, but a node may still ask for a replay."""
+        self._closed_topics.pop(scope, None)
         if scope in self._history_timers:
             self._history_timers.pop(scope).cancel()
         if bytes_max is None:
             self._history_timers[scope] = self._scheduler.loop.call_later(KEPT_AFTER_CLOSE_S, self._drop_history, scope)
         else:
             self.histories.of(scope).set_bound(bytes_max)
+
+    def keep_closed_histories(self) -> None:
+        """Keep them until ``drop_closed_histories``."""
+        for timer in self._history_timers.values():
+            timer.cancel()
 
     def drop_closed_histories(self) -> None:
         for scope in list(self._history_timers):
@@ -119,6 +129,32 @@ class Publishing(Publisher):
     def _drop_history(self, scope: str) -> None:
         self.keep_history(scope, 0)
         self.histories.of(scope).forget_topics()
+
+    # --- the topics that this node has published to. None stands for any
+
+    def keep_topics(self, scope: str, latest_s: Mapping[str | None, float]) -> None:
+        """The routes of a scope end. Keep the time of each topic's latest broadcast for as long as the history."""
+        published_s = {topic: time_s for topic, time_s in latest_s.items() if time_s > -inf}
+        self._closed_topics.pop(scope, None)
+        if scope in self._history_timers and len(published_s) <= CLOSED_TOPICS_MAX:
+            self._closed_topics[scope] = published_s
+
+    def topics_since(self, scope: str, since_s: float) -> list[str | None]:
+        return [topic for topic, time_s in self._latest_by_topic(scope).items() if time_s >= since_s]
+
+    def latest_of_closed_s(self, scope: str, wanted: Filter) -> float:
+        """Return when this node last broadcast to a filter of a scope without routes. It is never too early."""
+        times_s = [
+            time_s
+            for topic, time_s in self._latest_by_topic(scope).items()
+            if topic is None or topic == wanted.text or (wanted.is_pattern and matches(wanted.text, topic))
+        ]
+        return max(times_s, default=-inf)
+
+    def _latest_by_topic(self, scope: str) -> Mapping[str | None, float]:
+        if scope in self._closed_topics and scope not in self._scheduler.routes:
+            return self._closed_topics[scope]
+        return {None: self.latest_s.get(scope, -inf)}
 
     # --- first broadcasts
 

@@ -7,6 +7,9 @@ that is down does not prolong this, and neither does a *bystander*, which runs n
 A script that listens knows nothing of the programs on other hosts that dial it. So it stays until it has listened for
 one round of connection attempts, in which each of them tries once. It stays beyond the first that arrives, because
 nobody knows how many there are.
+
+Which receivers a node of Buses waits for is decided by bus_close.py. Any other node waits only for those that are
+connected and make progress.
 """
 
 from __future__ import annotations
@@ -19,7 +22,8 @@ from typing import NamedTuple
 from zmqcluster.ids import NodeName
 from zmqcluster.network.discovery.local_nodes import LocalNodes
 from zmqcluster.network.protocol.session import nodedown_reasons
-from zmqcluster.network.protocol.session.handshake import CLIENT
+from zmqcluster.network.protocol.session.handshake import CLIENT, QUIET, Neighbour, NodeDescription
+from zmqcluster.runtime.broadcasts.bus_close import BusClose
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.ledger import LOST_NODES_MAX
 from zmqcluster.runtime.broadcasts.publishing import Publishing
@@ -58,6 +62,7 @@ class Stopping:
     Args:
         is_searching: returns whether the node has yet to try nodes that a topology or a peer names.
         local_nodes: returns the entries of this host, if a topology has any.
+        new_close: makes the close of a node of Buses.
     Attributes:
         unreached: after ``leave``, the nodes that may have missed a broadcast, and were not told by this node.
     """
@@ -69,9 +74,12 @@ class Stopping:
         running_scopes: Iterable[str],
         is_searching: Callable[[], bool],
         local_nodes: Callable[[], LocalNodes | None],
+        new_close: Callable[[], BusClose],
     ) -> None:
         self.unreached: list[str] = []
         self._bus: BusRules | None = None
+        self._close: BusClose | None = None
+        self._new_close = new_close
         self._local_nodes = local_nodes
         self._of_this_host: set[str] = set()  # the connected nodes that have an entry
         self._publishing = publishing
@@ -90,16 +98,27 @@ class Stopping:
     def use_for_bus(self, rules: BusRules) -> None:
         """Buses have started this node."""
         self._bus = rules
+        self._close = self._new_close()
 
     @property
-    def _may_be_alone(self) -> bool:
-        return self._bus is not None and self._bus.may_be_alone
+    def is_bus_closing(self) -> bool:
+        return self._close is not None and self._close.has_begun
 
-    def on_up(self, node: str) -> None:
+    @property
+    def is_of_bus(self) -> bool:
+        return self._bus is not None
+
+    def on_up(self, node: str, description: NodeDescription) -> None:
         self._lost.pop(node, None)
         self._expected.pop(node, None)
+        if self._close is not None:
+            self._close.on_up(node)
         local_nodes = self._local_nodes()
-        if local_nodes is not None and local_nodes.is_running(node):
+        if local_nodes is None:
+            return
+        endpoint = self._connections.dialled_endpoint(node)
+        is_local_bus = QUIET in description.capabilities and endpoint.startswith("ipc://")
+        if is_local_bus or local_nodes.is_running(node):  # a Bus that is about to end has released its lock already
             self._of_this_host.add(node)
 
     def on_second_of_start(self) -> None:
@@ -109,15 +128,25 @@ class Stopping:
         """A peer has named its clients. This node cannot dial them, but they dial it."""
         for client in clients:
             is_new = client not in self._links and not self._connections.has_had_session(client)
+            if is_new and self._close is not None:
+                self._close.on_named(client, ())
             if is_new and self._ledger.first.is_open:
                 self._expected.setdefault(client, until_s)
+
+    def on_neighbours(self, neighbours: Iterable[Neighbour]) -> None:
+        if self._close is not None and not self._is_client:
+            for each in neighbours:
+                self._close.on_named(each.name, each.endpoints)
 
     def on_down(self, link: Link, reason: str) -> None:
         is_of_this_host = link.node in self._of_this_host
         self._of_this_host.discard(link.node)
+        if self._close is not None and reason != nodedown_reasons.LEFT and not self._connections.is_leaving:
+            self._close.on_lost(link, is_of_this_host=is_of_this_host)
         if link.is_hidden:
             return
-        self._last_running = [link.node, *self._connections.relay.named_nodes()]
+        if not (self.is_of_bus and link.is_client):  # the Buses of this host come and go while the others are cut off
+            self._last_running = [link.node, *self._connections.relay.named_nodes()]
         if self._is_bystander(link):
             return
         self._has_met_receiver = True
@@ -136,14 +165,23 @@ class Stopping:
 
     # --- waiting
 
+    def begin(self) -> None:
+        """The program has made its last broadcast."""
+        if self._close is not None:
+            self._close.begin()
+        self._send_held()
+
     def unsent_nodes(self) -> list[str]:
-        """Return the nodes to wait for: broadcasts wait for them, and they make progress or are being connected."""
+        """Return the nodes to wait for: those that may lack broadcasts, and those that are being connected."""
+        receivers = self._progressing_nodes() if self._close is None else self._close.review()
+        if receivers or not self._ledger.latest_s:
+            return receivers
+        return self._nodes_to_join()
+
+    def _progressing_nodes(self) -> list[str]:
         behind = [link.node for link in self._links.values() if link.is_behind and not self._is_bystander(link)]
         progressing = [node for node in behind if not self._publishing.pacing.is_stalled(node)]
-        progressing += [node for node, replays in self._publishing.replays.items() if replays.is_busy]
-        if not self._ledger.latest_s:
-            return progressing
-        return [*progressing, *self._nodes_to_join()]
+        return progressing + [node for node, replays in self._publishing.replays.items() if replays.is_busy]
 
     def awaits_dials(self) -> bool:
         """Return whether this node has broadcast, and its first round of connection attempts is not over."""
@@ -158,7 +196,7 @@ class Stopping:
         """Return whether peers that were discovered or named have yet to answer."""
         return bool(self._nodes_to_join())
 
-    def send_held(self) -> None:
+    def _send_held(self) -> None:
         """Send the last broadcast of each topic to the nodes that want only the latest."""
         for link in list(self._links.values()):
             link.send_held(lambda _scope, _topic: True)
@@ -175,7 +213,9 @@ class Stopping:
         awaited += [client for client, until_s in self._expected.items() if self._publishing.now_s() < until_s]
         if awaited:
             return awaited
-        if self._is_searching() or not all(map(_has_named_its_peers, self._links.values())):
+        # Clients name nobody, and the close of a Bus has its own rule for them as receivers.
+        informants = [link for link in self._links.values() if not (link.is_client and self.is_bus_closing)]
+        if self._is_searching() or not all(map(_has_named_its_peers, informants)):
             return ["the other nodes"]
         return []
 
@@ -193,36 +233,57 @@ class Stopping:
         if self._connections.is_leaving:
             await self._connections.leave()
             return
-        self.send_held()
+        self._send_held()
         self._publishing.stop_reviews()
         for link in list(self._links.values()):
             link.close_gaps(at_once=True)  # the goodbye must not pass the report
-        out_of_reach = self._out_of_reach_of_client() if self._is_client else self._out_of_reach_of_node()
-        listed = []
-        if self._bus is not None and self._publishing.published_s > self._publishing.heard_here_s:
-            listed = self._bus.unreached_addresses()
-            if self._bus.dial_round_s > 0 and not (listed or out_of_reach or self._has_met_any_receiver()):
-                listed = [ANY_NODE]
-        if self._is_client:  # a node that listens may have had its receivers among those that dial it, so it only warns
-            out_of_reach += listed
-        unanswered = await self._say_goodbye()
-        unconfirmed = [node for node in unanswered if node in self._lost and self._lost[node].was_unconfirmed]
-        unconfirmed = [node for node in unconfirmed if not self._has_died(node)]
-        self.unreached = sorted({*out_of_reach, *unconfirmed})
-        if missed := sorted({*self.unreached, *listed}):
+        if self._bus is not None and self._close is not None:
+            missed = await self._leave_as_bus(self._bus, self._close)
+        else:
+            missed = await self._leave_as_node()
+        if missed:
             name = self._connections.own.name
             fields = log_fields("broadcasts.unsent", node=name, peers=missed)
             text = "%s has stopped, and its broadcasts may not have reached %s"
             log.warning(text, name, ", ".join(missed), extra=fields)
 
+    async def _leave_as_node(self) -> list[str]:
+        out_of_reach = self._out_of_reach_of_client() if self._is_client else self._out_of_reach_of_node()
+        unanswered = await self._connections.leave()
+        unconfirmed = [node for node in unanswered if node in self._lost and self._lost[node].was_unconfirmed]
+        self.unreached = sorted({*out_of_reach, *(node for node in unconfirmed if not self._has_died(node))})
+        return self.unreached
+
+    async def _leave_as_bus(self, bus: BusRules, close: BusClose) -> list[str]:
+        """Return the nodes for the log, which may be more than ``unreached``."""
+        unreached = await close.unreached()
+        unreached.update(node for node in self._lost if self._is_lost_receiver(node) and close.has_missed(node))
+        if self._publishing.has_published_alone and not bus.may_be_alone:
+            unreached.update(self._sought_nodes() or ([ANY_NODE] if self._is_client and not unreached else []))
+        listed = []
+        if self._publishing.published_s > self._publishing.heard_here_s:
+            listed = bus.unreached_addresses()
+            if bus.dial_round_s > 0 and not (listed or unreached or self._has_met_any_receiver()):
+                listed = [ANY_NODE]
+        if self._is_client:  # a node that listens may have had its receivers among those that dial it, so it only warns
+            unreached.update(listed)
+        self.unreached = sorted(unreached)
+        bystanders = {link.node for link in self._links.values() if self._is_bystander(link)}
+        await self._connections.leave(bus.time_left_s(), bystanders)
+        return sorted({*unreached, *listed})
+
+    def _is_lost_receiver(self, node: str) -> bool:
+        """Return whether a Bus reports a lost node even if that is not known to live."""
+        if self._has_died(node):
+            return False
+        if not self._is_client:
+            return not self._lost[node].is_client  # a client that is lost seldom returns
+        if any(not link.is_client and not link.is_hidden for link in self._links.values()):
+            return False  # that peer would name it
+        return self._publishing.has_published_alone or node in self._last_running
+
     def _has_met_any_receiver(self) -> bool:
         return self._has_met_receiver or not all(map(self._is_bystander, self._links.values()))
-
-    async def _say_goodbye(self) -> list[str]:
-        if self._bus is None:
-            return await self._connections.leave()
-        bystanders = {link.node for link in self._links.values() if self._is_bystander(link)}
-        return await self._connections.leave(self._bus.time_left_s(), bystanders)
 
     def _has_died(self, node: str) -> bool:
         """Return whether a lost node was a process of this host, and is gone. Then it is no receiver any longer."""
@@ -232,15 +293,22 @@ class Stopping:
     def _out_of_reach_of_node(self) -> list[str]:
         """No peer tells a node which others are running. A client that is lost seldom returns."""
         lost_nodes = [node for node in self._lost_receivers() if not self._lost[node].is_client]
-        is_starting = self._ledger.first.is_open
-        sought = []
-        if is_starting and self._ledger.latest_s:
-            sought += self._awaited_nodes()
-        if self._publishing.has_published_alone and not self._may_be_alone:
-            sought += [node for node in self._connections.problems if not self._connections.has_had_session(node)]
-            if not sought and (self._is_searching() or (is_starting and self._has_fixed_port())):
-                sought.append(ANY_NODE)
+        sought = self._awaited_nodes() if self._ledger.first.is_open and self._ledger.latest_s else []
+        if self._publishing.has_published_alone:
+            sought += self._sought_nodes()
         return [*lost_nodes, *sought]
+
+    def _sought_nodes(self) -> list[str]:
+        """Return the nodes that this one has tried to reach, after a broadcast that has reached nobody."""
+        connections = self._connections
+        if self._is_client:
+            return [*connections.awaited_nodes(), *connections.problems]
+        is_starting = self._ledger.first.is_open
+        sought = self._awaited_nodes() if is_starting else []
+        sought += [node for node in connections.problems if not connections.has_had_session(node)]
+        if not sought and (self._is_searching() or (is_starting and self._has_fixed_port())):
+            return [ANY_NODE]
+        return sought
 
     def _has_fixed_port(self) -> bool:
         """Return whether others may know this node's address without its knowing them, as clients on other hosts do."""
@@ -251,15 +319,10 @@ class Stopping:
     def _out_of_reach_of_client(self) -> list[str]:
         connections = self._connections
         owed = [*self._lost_receivers(), *self._ledger.absent_receivers()]
-        if self._publishing.has_published_alone and not self._may_be_alone:
-            return [*owed, *connections.awaited_nodes(), *connections.problems] or [ANY_NODE]
         if self._publishing.has_published_alone:
-            return owed
+            return [*owed, *self._sought_nodes()] or [ANY_NODE]
         running = connections.relay.named_nodes() if self._publishing.has_visible_peer else self._last_running
-        local_nodes = self._local_nodes()
         absent = [node for node in running if node not in self._links]
-        if local_nodes is not None:
-            absent = [node for node in absent if not local_nodes.is_bystander(node)]
         if self._latest_s() > -inf:
             owed += [node for node in absent if not connections.has_had_session(node)]
         return [node for node in absent if node in owed]

@@ -134,7 +134,7 @@ class LostPeers:
         self._broadcasts.on_died(loss.peer.node, was_connected=loss.was_healthy and is_prompt)
 
     def _has_bus(self) -> bool:
-        return bool(self._broadcasts.addressing.addressees)
+        return bool(self._broadcasts.addressing.addressees) or self._broadcasts.stopping.is_of_bus  # also in its close
 
     def _is_open(self, loss: SessionLoss) -> bool:
         """Return whether the peer has neither returned nor been reported."""

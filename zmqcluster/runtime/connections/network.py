@@ -331,6 +331,7 @@ class Network:
 
     def on_neighbours(self, neighbours: Sequence[Neighbour]) -> None:
         """A peer is connected to ``neighbours``: connect to them too, so that all nodes become one mesh."""
+        self._broadcasts.stopping.on_neighbours(neighbours)
         for each in neighbours:
             if each.name in self.connections.up or each.name in self.dialled_neighbours:
                 continue

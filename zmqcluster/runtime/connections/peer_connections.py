@@ -40,16 +40,17 @@ from zmqcluster.network.protocol.session.handshake import (
     Refused,
     Welcome,
 )
+from zmqcluster.network.protocol.session.peer_offers import OTHER_CLUSTER
 from zmqcluster.network.protocol.session.session import Session
 from zmqcluster.network.protocol.session.session_events import ConnectRequested, EndRequested, LeaveRequested
 from zmqcluster.network.protocol.timing import Timing
-from zmqcluster.network.transport.interface import Transport
+from zmqcluster.network.transport.interface import DialEvent, Transport
 from zmqcluster.network.wire.frames import Kind
 from zmqcluster.runtime.connections.peers import PeerRecord, PeerRecords
 from zmqcluster.runtime.connections.relay.driver import RelayDriver
 from zmqcluster.runtime.connections.relay.outbox import RELAY
 from zmqcluster.runtime.connections.relay.tunnels import TUNNEL_SOURCE
-from zmqcluster.runtime.connections.session_driver import DIAL_SOURCE, SessionDriver, SessionObserver
+from zmqcluster.runtime.connections.session_driver import DIAL_SOURCE, PROBLEMS, SessionDriver, SessionObserver
 from zmqcluster.support.constants import BUSY_BYTES, CONTROL_BYTES_MAX
 from zmqcluster.support.node_log import RateLimit
 
@@ -166,6 +167,15 @@ class PeerConnections:
         """Return whether a session with ``node`` has ended."""
         peer = self.peers.get(node)
         return peer is not None and peer.left_ms > 0
+
+    def is_of_other_cluster(self, node: str) -> bool:
+        """Return whether the last attempt has shown that ``node`` has another cookie or cluster, or is too old."""
+        problem = self.problems.get(node, "")
+        return problem == PROBLEMS[DialEvent.AUTH_FAILED] or OTHER_CLUSTER in problem or handshake.TOO_OLD in problem
+
+    def is_port_closed(self, node: str) -> bool:
+        """Return whether nobody has listened at the address of ``node`` in the last attempt."""
+        return self.problems.get(node) == PROBLEMS[DialEvent.REFUSED]
 
     # --- connect and disconnect
 

@@ -48,7 +48,7 @@ from zmqcluster.runtime.connections.relay.tunnels import TUNNEL_SOURCE, Tunnels
 from zmqcluster.support.constants import ACCEPTED
 from zmqcluster.support.node_log import RateLimit, log_fields
 
-__all__ = ["DIAL_SOURCE", "SessionDriver", "SessionObserver"]
+__all__ = ["DIAL_SOURCE", "PROBLEMS", "SessionDriver", "SessionObserver"]
 
 # Begins the source of the frames that come back on a dial of this node. It is secret because such frames count as
 # authenticated, and whoever connects to the ROUTER may choose its own source.

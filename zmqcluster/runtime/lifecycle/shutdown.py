@@ -185,11 +185,11 @@ async def end_processes(scheduler: Scheduler, time: ShutdownTime) -> None:
 
 
 async def send_broadcasts(scheduler: Scheduler, time: ShutdownTime) -> None:
-    """Wait while broadcasts wait for nodes that make progress, or that this node is still connecting to."""
+    """Wait for the nodes that may lack broadcasts: see runtime/broadcasts/stopping.py."""
     driver = scheduler.node_local.get(BROADCAST_DRIVER)
     if driver is not None:
         stopping = driver.stopping
-        stopping.send_held()
+        stopping.begin()
         await time.wait_until(
             lambda: not (stopping.unsent_nodes() or stopping.awaits_dials() or driver.addressing.has_unassigned),
             lambda: [f"the broadcasts to {node}" for node in stopping.unsent_nodes()],

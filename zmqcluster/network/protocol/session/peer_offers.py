@@ -17,8 +17,9 @@ from zmqcluster.network.protocol.session.handshake import (
     wrong_name,
 )
 
-__all__ = ["PeerOffers", "other_address"]
+__all__ = ["OTHER_CLUSTER", "PeerOffers", "other_address"]
 
+OTHER_CLUSTER = "this is cluster"  # begins the detail of such a refusal
 REPLACED_INCARNATIONS_MAX = 8
 
 
@@ -41,7 +42,7 @@ class PeerOffers:
         own, their = self._own, offer.node
         is_replaced = their.incarnation in self.replaced
         checks = (
-            (WRONG_CLUSTER, their.cluster == own.cluster, f"this is cluster {own.cluster!r}, not {their.cluster!r}"),
+            (WRONG_CLUSTER, their.cluster == own.cluster, f"{OTHER_CLUSTER} {own.cluster!r}, not {their.cluster!r}"),
             (WRONG_NAME, offer.to == own.name, wrong_name(own.name, offer.to)),
             (OWN_NAME, their.name != own.name, f"{own.name} is the name of this node itself"),
             (

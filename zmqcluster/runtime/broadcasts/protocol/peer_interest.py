@@ -119,5 +119,14 @@ class PeerInterest:
     def wants_latest(self, scope: str, topic: str) -> bool:
         return scope in self._scopes and self._scopes[scope].latest.since_s(topic) < inf
 
+    def may_want(self, scope: str, topic: str | None) -> bool:
+        """Return whether the peer wants all or the latest broadcasts to ``topic``; with None, to any topic."""
+        if topic is not None:
+            return self.wants(scope, topic) or self.wants_latest(scope, topic)
+        if self.extent_of(scope) != LISTED:
+            return self.may_run(scope)
+        wanted = self._scopes[scope]
+        return any(each.topics or each.patterns for each in (wanted.complete, wanted.latest))
+
     def is_not_conflated(self, scope: str, topic: str) -> bool:
         return self.wants(scope, topic) or not self.wants_latest(scope, topic)

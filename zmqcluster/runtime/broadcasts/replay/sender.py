@@ -30,7 +30,7 @@ from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
 from zmqcluster.runtime.broadcasts.replay.protocol.selection import matcher_of, select_items
 from zmqcluster.support.frozen import mutable
 
-__all__ = ["ReplaySender"]
+__all__ = ["BUS_SENDER", "ReplaySender"]
 
 BUS_SENDER = 0  # under this id a connection keeps the order of the messages of all Buses
 WINDOW_BYTES = 512 * 1024
@@ -61,9 +61,14 @@ class ReplaySender:
         self._is_down = False
 
     @property
+    def is_pending(self) -> bool:
+        """Whether a replay is under way, or the node may be about to ask for one."""
+        return bool(self._replays or self._is_awaiting)
+
+    @property
     def is_busy(self) -> bool:
-        """Whether a replay makes progress, or the node may be about to ask for one."""
-        return bool(self._replays or self._is_awaiting) and self._now_s() < self._progress_s + STALL_S
+        """Whether that makes progress."""
+        return self.is_pending and self._now_s() < self._progress_s + STALL_S
 
     def on_down(self) -> None:
         self._is_down = True
@@ -157,6 +162,8 @@ class ReplaySender:
             replay.items = self._select(replay.wanted)
         parts, is_complete = _next_window(replay.items)
         for part in parts:
+            if any(type(content) is int or not content for _, _, _, _, content in part):
+                self._link.on_loss_reported()
             self._link.notify(Replayed(kind.scope, kind.latest, part, False), BUS_SENDER)
         if is_complete:
             self._replays.pop(kind, None)

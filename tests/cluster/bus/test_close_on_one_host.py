@@ -1,0 +1,107 @@
+"""The close of a Bus beside real programs of its host, of which it knows from the run directory."""
+
+import signal
+
+import pytest
+
+from tests.support.bus.scripts import output
+from tests.support.releases import NEW, OLD, needs_release
+
+pytestmark = pytest.mark.cluster
+
+RELEASES = [pytest.param(NEW, id="new"), pytest.param(OLD, id="old", marks=needs_release)]
+SUBSCRIBER = """
+    with zc.Bus("f") as bus, bus.subscribe("n", on_lagged=print, {}) as messages:
+        print("ready")
+        print(messages.get().value)
+"""
+LOG_EACH_WAIT = """
+    import zmqcluster.runtime.lifecycle.shutdown
+    zmqcluster.runtime.lifecycle.shutdown.REPORT_S = 0.2
+"""
+SCRIPTS = {
+    "Bus": """
+    with zc.Bus("f", {}) as bus:
+        bus.publish("n", 1)
+    """,
+    "AsyncBus": """
+    async def main():
+        async with zc.AsyncBus("f", {}) as bus:
+            await bus.publish("n", 1)
+    asyncio.run(main())
+    """,
+}
+
+
+def start_suspended(start, source, **options):
+    program = start(source, **options)
+    program.send_signal(signal.SIGSTOP)
+    return program
+
+
+def wait_until_awaited(publisher, subscriber):
+    assert any(f"waiting for the broadcasts to client-{subscriber.pid}-" in line for line in publisher.stderr)
+
+
+@pytest.mark.parametrize("python", RELEASES)
+@pytest.mark.parametrize(("kind", "options"), [("Bus", ""), ("AsyncBus", "latest=True"), ("Bus", "queue='q'")])
+def test_script_names_a_suspended_subscriber_that_it_has_never_met(start, kind, options, python):
+    subscriber = start_suspended(start, SUBSCRIBER.format(options), python=python)
+    error = start(SCRIPTS[kind].format("shutdown_s=0.5")).communicate()[1]
+    assert f"NoConnectionError: No connection to client-{subscriber.pid}-" in error
+
+
+@pytest.mark.parametrize("python", RELEASES)
+def test_job_waits_for_a_subscriber_that_it_has_lost_and_replays(start, python):
+    subscriber = start(SUBSCRIBER.format("replay_s=60"), python=python)
+    job = start(f"""{LOG_EACH_WAIT}
+    with zc.Bus("f") as bus:
+        while not bus.subscribers("n"):
+            time.sleep(0.05)
+        os.kill({subscriber.pid}, signal.SIGSTOP)
+        while bus.subscribers("n"):
+            time.sleep(0.05)
+        bus.publish("n", 1)
+    """)
+    wait_until_awaited(job, subscriber)
+    subscriber.send_signal(signal.SIGCONT)
+    output(job)
+    assert output(subscriber) == "1"
+
+
+def test_close_stops_waiting_for_a_subscriber_that_is_killed(start):
+    subscriber = start_suspended(start, SUBSCRIBER.format(""))
+    script = start(LOG_EACH_WAIT + SCRIPTS["Bus"].format(""))
+    wait_until_awaited(script, subscriber)
+    subscriber.kill()
+    output(script)
+
+
+@pytest.mark.parametrize(
+    "block",
+    ['zc.Bus("f") as bus', 'zc.Bus("f", cookie="a cookie that has 32 characters.") as bus, bus.subscribe("n")'],
+    ids=["no subscription", "other cookie"],
+)
+def test_script_does_not_wait_for_a_suspended_program_that_cannot_lack_its_message(start, block):
+    start_suspended(start, f'with {block}: print("ready"); bus.wait()')
+    script = start(LOG_EACH_WAIT + SCRIPTS["Bus"].format(""))
+    assert "waiting for the broadcasts" not in script.communicate()[1]
+    assert script.returncode == 0
+
+
+def test_script_among_many_programs_dials_the_subscriber_without_waiting_for_the_others(start):
+    """The others are as slow as the workers of a pool on one core. Each dial of one would take the whole setup time."""
+    subscriber = start(SUBSCRIBER.format(""))
+    workers = """
+        buses = [zc.Bus("f", name=f"a{number}").__enter__() for number in range(4)]
+        print("ready")
+        buses[0].wait()
+    """
+    start_suspended(start, workers)
+    in_order_of_names = """
+    import random, zmqcluster.network.discovery.local
+    zmqcluster.network.discovery.local.MANY_NODES = 2
+    random.Random.random = lambda self: 0.0
+    """
+    output(start(in_order_of_names + SCRIPTS["Bus"].format("")))
+    assert output(subscriber) == "1"

@@ -1,0 +1,206 @@
+"""Whom the close of a Bus waits for between hosts, for how long, and whom it then reports."""
+
+import pytest
+
+import zmqcluster as zc
+from tests.support.bus.broadcast_world import list_only_nodes
+from tests.support.bus.bus_world import BusWorld
+from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
+from zmqcluster.runtime.broadcasts.stopping import BusRules
+from zmqcluster.testing import Simulation
+
+KINDS = {"all": {}, "latest": {"latest": True}, "queue": {"queue": "workers"}}
+
+
+class JobWorld(BusWorld):
+    """``job`` publishes, on a node that stops as if its Bus had started it. One-letter names listen."""
+
+    def __init__(self, cluster, job):
+        super().__init__(cluster)
+        self.job = job
+
+    def start_job(self, **options):
+        self.scheduler = self.cluster.start(self.job).scheduler
+        self.stopping = self.scheduler.node_local[BROADCAST_DRIVER].stopping
+        self.stopping.use_for_bus(BusRules(True, list, lambda: 60.0, 0.0))
+        self.open(self.job, **options)
+
+    def start_reader(self, name="b", topic="t", **options):
+        self.start(name)
+        reader = self.subscribe(topic, name=name, **options)
+        self.meet(3)
+        return reader
+
+    def send(self, *values):
+        self.publish(*values, name=self.job, every_ms=50)
+
+    def begin_fault(self, fault, name="b"):
+        {"cut": self.cut, "stall": self.cluster.stall, "block": self.cluster.block}[fault](name)
+        return self.cluster.heal if fault == "cut" else lambda: self.cluster.resume(name)
+
+    def outcome(self, reader):
+        """Return what it has got by the time that a lost publisher would have been reported."""
+        self.meet(14)
+        return reader.read()
+
+    def close(self, end_fault=None, after_s=0):
+        """Return the unreached programs, and set ``took_s``."""
+        began_s = self.cluster.loop.time()
+        self.run(self.job, self.buses[self.job].close)
+        self.cluster.stop(self.job, wait=False)
+        if end_fault is not None:
+            self.cluster.run_ms(after_s * 1000)
+            end_fault()
+        self.cluster.eventually(lambda: self.scheduler.has_left, 70_000, step_ms=10)
+        self.took_s = self.cluster.loop.time() - began_s
+        return [name.partition("@")[0] for name in self.stopping.unreached]
+
+
+@pytest.fixture(params=["a", "job"])
+def world(request, monkeypatch):
+    list_only_nodes(monkeypatch)
+    with Simulation(1, ["a", "b", "c"], clients=["job", "web"], timing=zc.Timing.lan()) as cluster:
+        yield JobWorld(cluster, request.param)
+
+
+def running_job(world, name="b", topic="t", **options):
+    reader = world.start_reader(name, topic, **options)
+    world.start_job()
+    world.meet()
+    return reader
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_close_beside_a_healthy_subscriber_waits_for_no_timer(world, kind):
+    reader = running_job(world, **KINDS[kind])
+    world.publish(1, name=world.job)
+    assert world.close() == []
+    assert world.took_s < 0.05
+    assert reader.read() == [1]
+
+
+@pytest.mark.parametrize("name", ["b", "web"])
+@pytest.mark.parametrize("fault", ["stall", "cut", "block"])
+@pytest.mark.parametrize("kind", ["all", "latest"])
+def test_job_that_ends_in_a_short_fault_delivers(world, kind, fault, name):
+    if name == "web":
+        world.start("c")
+    reader = running_job(world, name, **KINDS[kind])
+    end_fault = world.begin_fault(fault, name)
+    world.send(*range(70))
+    assert world.close(end_fault, after_s=2) == []
+    assert world.outcome(reader) == ([69] if kind == "latest" else list(range(70)))
+
+
+@pytest.mark.parametrize("fault", ["stall", "cut", "block"])
+@pytest.mark.parametrize("kind", KINDS)
+def test_close_names_a_subscriber_that_stays_away_for_ten_seconds(world, kind, fault):
+    reader = running_job(world, **KINDS[kind])
+    world.send(0)
+    assert reader.read() == [0]
+    end_fault = world.begin_fault(fault)
+    world.send(1)
+    assert world.close() == ["b"]
+    assert 10 <= world.took_s < 12
+    end_fault()
+    assert world.outcome(reader)  # the message, or a gap
+
+
+@pytest.mark.parametrize("fault", ["stall", "cut", "block"])
+@pytest.mark.parametrize("topic", ["t", "other"])
+def test_close_does_not_wait_for_a_program_that_lacks_nothing(world, topic, fault):
+    running_job(world, topic=topic)
+    world.send(0)
+    world.meet(1)
+    world.begin_fault(fault)
+    world.meet(4)
+    world.publish(1, name=world.job, topic="unwanted")
+    assert world.close() == []
+    assert world.took_s < 1.5
+
+
+@pytest.mark.parametrize("options", [{"queue": "workers"}, {"replay_s": 0}])
+@pytest.mark.parametrize("lost_for_s", [0, 4])
+def test_close_names_a_subscriber_that_returns_to_a_gap(world, options, lost_for_s):
+    reader = running_job(world, **options)
+    end_fault = world.begin_fault("cut")
+    world.meet(lost_for_s)
+    world.send(1)
+    assert world.close(end_fault, after_s=4) == ["b"]
+    assert set(reader.read()) == {"lost"}
+
+
+def test_close_does_not_wait_for_a_lost_member_whose_queue_has_another(world):
+    world.start_reader("b", queue="workers")
+    reader = running_job(world, "c", queue="workers")
+    world.begin_fault("stall")
+    world.meet(4)
+    world.send(1, 2)
+    assert world.close() == []
+    assert reader.read()[-2:] == [1, 2]
+
+
+@pytest.mark.parametrize("name", ["b", "web"])
+@pytest.mark.parametrize("kind", KINDS)
+def test_script_waits_for_a_busy_program_that_a_peer_names(world, kind, name):
+    """They meet after the script's first ten seconds."""
+    world.start("c")
+    reader = world.start_reader(name, **KINDS[kind])
+    end_fault = world.begin_fault("block", name)
+    world.start_job()
+    world.send(1)
+    world.meet(4)
+    assert world.close(end_fault, after_s=7) == []
+    assert world.outcome(reader) == [1]
+
+
+@pytest.mark.parametrize("name", ["b", "web"])
+def test_script_names_a_program_that_a_peer_names_and_that_stays_busy(world, name):
+    world.start("c")
+    world.start_reader(name)
+    world.begin_fault("block", name)
+    world.start_job()
+    world.send(1)
+    assert world.close() == [name]
+
+
+def test_history_outlasts_a_close_of_more_than_ten_seconds(world):
+    """The return of the first subscriber is progress."""
+    readers = [world.start_reader("c", replay_s=30), running_job(world, replay_s=30)]
+    world.cluster.stall("b")
+    world.cluster.stall("c")
+    world.meet(4)
+    world.send(1)
+
+    def resume_in_turn():
+        world.cluster.resume("b")
+        world.meet(6)
+        world.cluster.resume("c")
+
+    assert world.close(resume_in_turn, after_s=6) == []
+    assert [each.read() for each in readers] == [[1], [1]]
+
+
+def test_pause_of_the_closing_program_does_not_use_up_its_patience(world):
+    reader = running_job(world, replay_s=30)
+    world.cluster.block("b")
+    world.send(1)
+
+    def pause_job():
+        world.cluster.block(world.job)
+        world.meet(12)
+        world.cluster.resume(world.job)
+        world.meet(2)
+        world.cluster.resume("b")
+
+    assert world.close(pause_job, after_s=1) == []
+    assert reader.read() == [1]
+
+
+def test_receiver_that_was_lost_long_ago_is_named_without_a_wait(world):
+    running_job(world)
+    world.cut()
+    world.meet(20)
+    world.send(1)
+    assert world.close() == ["b"]
+    assert world.took_s < 0.05
