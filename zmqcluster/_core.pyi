@@ -1105,8 +1105,8 @@ class Gap:
 
 @final
 class LastMessages:
-    def has_arrived(self, message: Delivery, of_any_publisher: bool) -> bool: ...
-    def is_stale(self, value: Delivery, of_any_publisher: bool) -> bool: ...
+    def has_arrived(self, message: Delivery, is_rival: Callable[[str], bool] | None) -> bool: ...
+    def is_stale(self, value: Delivery, is_rival: Callable[[str], bool] | None) -> bool: ...
     def forget(self, publisher: str) -> None: ...
 
 @final
@@ -1201,6 +1201,7 @@ class BaseOutbox:
 @final
 class History:
     size_bytes: int
+    reserve_bytes: int
     is_complete: bool
     first_bytes: int
     newest_number: int
@@ -1220,7 +1221,16 @@ class Histories:
     assigned_queues: dict[int, Collection[str]]
     last_number: int
     is_starting: bool
-    def __init__(self, began_ns: int, scope_bytes_max: int, bytes_max: int, is_virtual: bool = False) -> None: ...
+    slept_s: float
+    def __init__(
+        self,
+        began_ns: int,
+        scope_bytes_max: int,
+        bytes_max: int,
+        is_virtual: bool = False,
+        suspended_s: Callable[[], float] | None = None,
+    ) -> None: ...
+    def time_at(self, now_s: float) -> float: ...
     def of(self, scope: str) -> History: ...
     def keep_first(
         self, scope: str, time_s: float, sender: int, key: object, content: bytes, head_bytes: int, only_to: str | None

@@ -82,7 +82,7 @@ def forgets_a_first_session(recovery, link, on_up=Recovery.on_up):
         (Recovery, "hold", lets_live_messages_pass, "out of order", 0),
         (selection, "_items", omits_evicted, "silent gap", 0),
         (Hole, "locate", ignores_replay_s, "too old", 4),
-        (Hole, "locate", gives_up_at_once, "needless loss", 0),
+        (Hole, "locate", gives_up_at_once, "needless loss", 1),
         (Recovery, "on_up", forgets_a_first_session, "silent gap", 4),
         (Addressing, "hand_over", lambda *_: True, "silent loss", 2),
         (publishing, "FirstBroadcasts", ForgetsQueues, "handled twice", 0),

@@ -7,7 +7,7 @@ of a program is no exception. Each check begins its error with the words on the 
     wrong headers     it has the headers with which it was published
     out of order      the messages of a publisher arrive in its order, also between the topics of one subscription
     repeated          they arrive once; only a retained value comes again, after a gap
-    stale             a retained value never follows a newer message; with ``latest``, not that of any publisher
+    stale             a retained value never follows a newer message; with ``latest``, not that of a present publisher
     too old           nothing arrives that is older than ``replay_s`` and ``past_s`` allow
     needless loss     an owed message is missing only with an excuse: see ``Flow.excuses``
     silent gap        a gap of its publisher stands in its place
@@ -77,7 +77,7 @@ class Checks:
             _check_order(subscription)
             _check_repeats(subscription)
             if subscription.option == "latest":
-                _check_other_publishers(subscription)
+                _check_other_publishers(self, subscription)
         for subscription in of_topics:
             self.check_subscription(subscription)
         self.check_queue(each for each in self.subscriptions if each.option == "queue" and each.has_survived)
@@ -224,15 +224,20 @@ def _check_repeats(subscription: Subscription) -> None:
         since_gap.add(message)
 
 
-def _check_other_publishers(subscription: Subscription) -> None:
-    """For ``latest``. Only messages with a time can be compared."""
-    newest_s: dict[str, float] = defaultdict(lambda: -inf)  # by topic
+def _check_other_publishers(checks: Checks, subscription: Subscription) -> None:
+    """For ``latest``. Only messages with a time can be compared, and a publisher that has gone does not count."""
+    newest_s: dict[str, dict[Life, float]] = defaultdict(dict)  # by topic and publisher
     for arrival in subscription.arrivals:
         message = arrival.message
-        if arrival.time_s is not None:
-            is_stale = arrival.retained and arrival.time_s < newest_s[message.topic]
-            assert not is_stale, f"stale: {subscription} got {message} after a newer one of another publisher"
-            newest_s[message.topic] = max(newest_s[message.topic], arrival.time_s)
+        if arrival.time_s is None:
+            continue
+        for life, time_s in newest_s[message.topic].items():
+            if arrival.retained and arrival.time_s < time_s:
+                breaks = [each for each in checks.pairs[life, subscription.life].breaks if each.to_s > time_s]
+                was_away = any(each.from_s + REDIAL_S <= min(each.to_s, arrival.read_s) for each in breaks)
+                has_gone = was_away or life.open_until_s <= arrival.read_s or life.ended_s <= arrival.read_s
+                assert has_gone, f"stale: {subscription} got {message} after a newer one of another publisher"
+        newest_s[message.topic][message.life] = arrival.time_s
 
 
 class Flow:
@@ -362,7 +367,7 @@ class Flow:
             return self.has_ended_unseen(gap.read_s) or self.has_stayed_away_after_reset(gap)
         if gap.cause == "unreachable" and (self.has_ended_unseen(gap.read_s) or self.has_stayed_away(gap)):
             return True
-        if gap.cause == "lost" and (self.has_unknown_past() or self.has_unknown_start(gap)):
+        if gap.cause == "lost" and self.has_unknown_past():
             return True
         if gap.cause != "slow" and self.has_excuse_of_pubsub(gap):
             return True
@@ -377,15 +382,6 @@ class Flow:
         until_s = self.pair.settled_s(subscription.entered_s)
         of_past = [each for each in self.messages if self.earliest_s <= each.began_s <= until_s]
         return subscription.past_s > 0 and not all(self.is_sent_again(each, until_s) for each in of_past)
-
-    def has_unknown_start(self, gap: Gap) -> bool:
-        """A message has arrived before the publisher confirmed the subscription, and cannot be replayed.
-
-        The replay then says only that at least this one was published, so the subscription reports a possible gap.
-        """
-        early = (each for each in self.received if self.may_be_unconfirmed(each.began_s))
-        recent = (each for each in early if each.began_s <= gap.read_s <= self.settled_s(each) + READING_S_MAX)
-        return gap.lost_count == 0 and any("lost" in self.excuses(each) for each in recent)
 
     def has_ended_unseen(self, until_s: float) -> bool:
         return self.publisher.ended_s <= until_s and not self.pair.has_goodbye

@@ -78,6 +78,7 @@ class Backlog(BaseBacklog):
     Attributes:
         filters: that topic and the further ones.
         callback: calls the function of ``bus.on``. It is None if the program reads the messages itself.
+        merged_into: the backlog to which its messages move at once, together with those of other subscriptions.
     """
 
     def __init__(
@@ -94,11 +95,13 @@ class Backlog(BaseBacklog):
         past_s: float = 0.0,
         callback: BusCallback | None = None,
         shared_lock: ReentrantLock | None = None,
+        merged_into: Backlog | None = None,
     ) -> None:
         super().__init__(topic, is_pattern, latest, queue, backlog_max, BACKLOG_BYTES_MAX, shared_lock)
         self.scope = scope
         self.filters = (TopicFilter(topic, is_pattern), *further_filters)
         self.callback = callback
+        self.merged_into = merged_into
         self.replay_s = replay_s
         self.past_s = past_s
         self.gaps = GapCounts()

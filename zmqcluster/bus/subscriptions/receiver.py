@@ -46,6 +46,7 @@ class Receiver(BacklogSink):
         self.scope = topics.scope
         self.replay_s = backlog.replay_s
         self.past_s = backlog.past_s
+        self.reader: Hashable = backlog.merged_into or backlog
         self.program: str | None = None  # the name that ``bus.subscribers`` gives it, from its beginning to its end
 
     def attach(self) -> None:
@@ -87,7 +88,18 @@ class Receiver(BacklogSink):
     def has_newer(self, message: Delivery) -> bool:
         with self.backlog.lock:
             last_messages = self.backlog.last_messages
-            return last_messages is not None and last_messages.has_arrived(message, True)
+            return last_messages is not None and last_messages.has_arrived(message, self._is_rival)
+
+    def _is_rival(self, publisher: str) -> bool:
+        """One that has gone hides no value of another: its own is not sent again, and its clock may be wrong."""
+        driver = self._topics.driver
+        return driver is None or driver.recoveries.is_present(publisher)
+
+    def on_new_publisher(self, publisher: str) -> None:
+        for backlog in (self.backlog, self.backlog.merged_into):
+            if backlog is not None and backlog.last_messages is not None:
+                with backlog.lock:
+                    backlog.last_messages.forget(publisher)
 
     def on_dropped(self, dropped: Sequence[Delivery]) -> None:
         self.backlog.gaps.add_dropped(len(dropped), self._topics.published.now_s())

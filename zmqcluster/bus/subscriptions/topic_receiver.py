@@ -38,7 +38,7 @@ class TopicReceiver(Receiver):
         self._own = own
         self._takes_only_own = False
         self._asked_s = -inf
-        self._known: WeakSet[PeerAccount] = WeakSet()  # the publishers that it has ever asked
+        self._has_asked = False
         # These are guarded by the lock of the backlog.
         self._answered: WeakSet[PeerAccount] = WeakSet()  # since the last gap
         self._gaps_count = 0
@@ -46,14 +46,17 @@ class TopicReceiver(Receiver):
         self._is_asking_again = False
 
     async def begin(self) -> None:
-        await self._topics.take_effect(*self.filters)
+        topics = self._topics
+        began_s = topics.histories.time_at(topics.now_s())
+        await topics.take_effect(*self.filters)
+        if self.past_s and not self.backlog.is_closed and not self._takes_only_own:
+            await replay_own_past(self, topics.history, self._scheduler.node, began_s)
+            self.past_s += topics.histories.time_at(topics.now_s()) - began_s  # these waits do not shorten the past
         if self.backlog.is_closed or self._takes_only_own:
             return
         self.is_in_effect = True
         if self._own.is_used:
             self.backlog.remember()
-        if self.past_s:
-            replay_own_past(self, self._topics.history, self._scheduler.node, self._topics.now_s())
         self._begin_recovery()
         self._ask_all()
 
@@ -85,6 +88,8 @@ class TopicReceiver(Receiver):
             self.pass_on(item)
 
     def pass_on(self, item: Delivery | Gap) -> None:
+        if not self.is_in_effect and self._own.is_used:  # a retained value must not follow its replay from the past
+            self.backlog.remember()
         if isinstance(item, Gap) or not item.is_retained or self._is_due(item):
             super().pass_on(item)
 
@@ -93,7 +98,7 @@ class TopicReceiver(Receiver):
         with backlog.lock:
             if self._is_asking_again or backlog.last_messages is None:  # it may be older than what the gap has lost
                 return False
-            if backlog.last_messages.is_stale(value, backlog.latest):
+            if backlog.last_messages.is_stale(value, self._is_rival if backlog.latest else None):
                 return False
             invalid_hash = self._invalid.get((value.publisher, value.topic))
         return invalid_hash is None or invalid_hash != hash(bytes(value.payload))
@@ -106,10 +111,8 @@ class TopicReceiver(Receiver):
             return
         backlog = self.backlog
         with backlog.lock:
-            if backlog.last_messages is not None and link.account not in self._known:
-                backlog.last_messages.forget(link.node)
             backlog.remember()
-            self._known.add(link.account)
+            self._has_asked = True
             if link.account in self._answered or self._is_asking_again:
                 return
             on_answered = partial(self._on_answered, link, self._gaps_count)
@@ -140,7 +143,7 @@ class TopicReceiver(Receiver):
     # --- in the reader's thread, under the lock of the backlog
 
     def on_gap_read(self) -> None:
-        if self.backlog.last_messages is None or not (self._known or self._own.is_used):
+        if self.backlog.last_messages is None or not (self._has_asked or self._own.is_used):
             return
         self._answered.clear()
         self._gaps_count += 1

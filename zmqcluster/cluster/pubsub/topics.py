@@ -110,7 +110,7 @@ class Topics(ScopeRoutes):
             self.use_histories(self.driver.publishing.histories)
 
     def now_s(self) -> float:
-        """The clock of the history."""
+        """The clock of the node."""
         return self._scheduler.loop.time() if self.driver is None else self.driver.now_s()
 
     # --- its users

@@ -231,7 +231,7 @@ cdef int note_gap_read(BaseBacklog backlog) except -1:
         return 0
     backlog.last_messages.current_place = backlog.put_count
     for delivery in backlog.newest.values():
-        note_arrived(backlog.last_messages, <Delivery>delivery, backlog.put_count)
+        note_current(backlog.last_messages, <Delivery>delivery)
     return 0
 
 

@@ -15,7 +15,7 @@ cdef class Delivery:
     cdef readonly str publisher         # its node
     cdef readonly uint64_t number       # among the messages of that node; 0 if it has none, as that of a PubSub
     cdef readonly uint64_t time_ns      # of ``publish``, by the wall clock there; only together with a number
-    cdef readonly double routed_s       # on the publisher's node, by its monotonic clock
+    cdef readonly double routed_s       # on the publisher's node, by the history's clock
     cdef uint32_t size_bytes            # of the payload
     cdef readonly bint is_retained
     cdef uint8_t is_in_budget           # see sinks.pxi

@@ -4,6 +4,9 @@
 #    topic ──> the LastMessage of one publisher ──> that of the next
 #
 # A message is *current* until the reader meets a gap after it. The reader may then have emptied its cache.
+#
+# The messages of two publishers are compared by their wall clocks, but only if ``is_rival`` accepts the name of the
+# one whose message has arrived. With None for that function, they are never compared.
 
 cdef enum:
     REMEMBERED_TOPICS_MAX = 65_536      # then the table is emptied
@@ -35,19 +38,19 @@ cdef class LastMessages:
     def __cinit__(self):
         self.by_topic = {}
 
-    def has_arrived(self, Delivery message not None, bint of_any_publisher):
+    def has_arrived(self, Delivery message not None, is_rival):
         """Return whether a numbered message has arrived, or a newer one of its topic."""
         cdef LastMessage last = self.by_topic.get(message.topic)
         while last is not None:
             if last.publisher == message.publisher:
                 if last.arrived.number >= message.number:
                     return True
-            elif of_any_publisher and last.arrived.time_ns > message.time_ns:
+            elif is_rival and last.arrived.time_ns > message.time_ns and is_rival(last.publisher):
                 return True
             last = last.next
         return False
 
-    def is_stale(self, Delivery value not None, bint of_any_publisher):
+    def is_stale(self, Delivery value not None, is_rival):
         """Return whether a retained value would follow a newer message, or itself without a gap in between."""
         cdef LastMessage last = self.by_topic.get(value.topic)
         cdef bint is_current
@@ -56,7 +59,7 @@ cdef class LastMessages:
             is_current = last.place >= self.current_place
             newest = last.arrived if is_current else last.taken
             if last.publisher != value.publisher:
-                if of_any_publisher and 0 < value.time_ns < newest.time_ns:
+                if is_rival and 0 < value.time_ns < newest.time_ns and is_rival(last.publisher):
                     return True
             elif 0 < value.number < newest.number:
                 return True
@@ -66,12 +69,13 @@ cdef class LastMessages:
         return False
 
     def forget(self, str publisher not None):
-        """The name belongs to a new node."""
+        """The name belongs to a new node, whose numbers and times may be lower."""
         cdef LastMessage first, last
         for first in self.by_topic.values():
             last = of_publisher(first, publisher)
             if last is not None:
                 last.publisher = None
+                last.arrived = last.taken = last.taken_before = Stamp(0, 0)
 
 
 cdef inline LastMessage of_publisher(LastMessage last, str publisher):
@@ -113,9 +117,17 @@ cdef LastMessage add_last_message(LastMessages table, Delivery message, LastMess
     return last
 
 
+cdef int note_current(LastMessages table, Delivery message) except -1:
+    """A message still waits after a gap."""
+    cdef LastMessage last = of_publisher(table.by_topic.get(message.topic), message.publisher)
+    if last is not None:
+        last.place = table.current_place
+    return 0
+
+
 cdef int note_taken(LastMessages table, Delivery message) except -1:
     cdef LastMessage last = of_publisher(table.by_topic.get(message.topic), message.publisher)
-    if last is not None and message.number:
+    if last is not None and 0 < message.number <= last.arrived.number:     # a greater one is of a forgotten node
         last.taken_before = last.taken
         last.taken = Stamp(message.number, message.time_ns)
     return 0

@@ -158,6 +158,10 @@ class BroadcastDriver:
 
     def on_opening(self, node: str, description: NodeDescription) -> None:
         """Begin a session, before any message that has waited for it is sent."""
+        now_s = self.now_s()
+        if self._ledger.first.is_open and self.publishing.histories.time_at(now_s) > now_s + STARTING_S:
+            self.addressing.assign_first_broadcasts()
+            self.publishing.stop_keeping()  # the host has slept, so the first broadcasts are too old for this peer
         own = self._connections.own
         capabilities = description.capabilities
         peer = PeerIncarnation(

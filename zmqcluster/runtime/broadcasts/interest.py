@@ -141,8 +141,9 @@ class InterestDriver:
         self._flush_soon()
 
     def on_confirmed(self, link: Link, confirmed: Confirmed) -> None:
-        self._report(link, self._own.on_confirmed(link.node, confirmed, self._now_s()))
-        self.recoveries.on_confirmed(link)
+        missed = self._own.on_confirmed(link.node, confirmed, self._now_s())
+        self._report(link, missed)
+        self.recoveries.on_confirmed(link, missed)
         self._flush_soon()
 
     def on_down(self, link: Link, *, has_left: bool) -> None:

@@ -29,6 +29,7 @@ from zmqcluster.runtime.broadcasts.protocol.patterns import matches
 from zmqcluster.runtime.broadcasts.replay.sender import ReplaySender
 from zmqcluster.support.constants import BUSY_BYTES
 from zmqcluster.support.node_log import RateLimit, log_fields
+from zmqcluster.support.system.clocks import host_suspended_s
 
 __all__ = ["RECENT_S", "Publishing", "new_histories"]
 
@@ -40,8 +41,9 @@ CLOSED_TOPICS_MAX = 1_000  # a closed scope with more counts as if it had publis
 
 
 def new_histories(scheduler: Scheduler) -> Histories:
-    began_ns = int(scheduler.loop.time() * 1e9) if scheduler.virtual else time.time_ns()
-    return Histories(began_ns, SCOPE_BYTES_MAX, BYTES_MAX, scheduler.virtual)
+    if scheduler.virtual:
+        return Histories(int(scheduler.loop.time() * 1e9), SCOPE_BYTES_MAX, BYTES_MAX, is_virtual=True)
+    return Histories(time.time_ns(), SCOPE_BYTES_MAX, BYTES_MAX, suspended_s=host_suspended_s)
 
 
 class Publishing(Publisher):

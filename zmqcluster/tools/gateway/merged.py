@@ -80,7 +80,8 @@ class MergedSubscription:
 
     def _add_source(self, pattern: str) -> Backlog:
         is_pattern = ONE in pattern or REST in pattern
-        source = Backlog(self._merged.scope, pattern, is_pattern=is_pattern, replay_s=self._replay_s)
+        merged = self._merged
+        source = Backlog(merged.scope, pattern, is_pattern=is_pattern, replay_s=self._replay_s, merged_into=merged)
         self.sources[pattern] = source
         self._ages[pattern] = next(self._next_ages)
         if is_pattern:
@@ -125,4 +126,4 @@ class MergedSubscription:
     def _is_repeated(self, message: Delivery) -> bool:
         """A new owner may be replayed what the last one has had."""
         last_messages = self._merged.last_messages
-        return last_messages is not None and message.number > 0 and last_messages.has_arrived(message, False)
+        return last_messages is not None and message.number > 0 and last_messages.has_arrived(message, None)

@@ -66,8 +66,11 @@ class FirstBroadcasts:
         return [each for each in self._in_order() if each.only_to is None]
 
     def _in_order(self) -> list[KeptBroadcast]:
-        histories = self._histories.by_scope.items()
-        kept = [_kept_broadcast(scope, entry) for scope, history in histories for entry in history.first_entries()]
+        kept = [
+            _kept_broadcast(scope, entry, self._histories.slept_s)
+            for scope, history in self._histories.by_scope.items()
+            for entry in history.first_entries()
+        ]
         return sorted(kept, key=lambda each: each.number)
 
     def defer(self, number: int, queues: Iterable[str]) -> None:
@@ -89,10 +92,11 @@ class FirstBroadcasts:
         self._is_assigned.clear()
 
 
-def _kept_broadcast(scope: str, entry: Delivery | tuple[Any, ...]) -> KeptBroadcast:
+def _kept_broadcast(scope: str, entry: Delivery | tuple[Any, ...], slept_s: float) -> KeptBroadcast:
     if isinstance(entry, Delivery):  # of a Bus, whose outbox is no process
         head = encode((scope, entry.topic, None))
         payload = bytes(entry.payload)
-        return KeptBroadcast(entry.number, entry.routed_s, 0, scope, entry.topic, head, payload, None, entry.time_ns)
+        time_s = entry.routed_s - slept_s  # by the node's clock
+        return KeptBroadcast(entry.number, time_s, 0, scope, entry.topic, head, payload, None, entry.time_ns)
     number, time_s, sender, key, content, head_bytes, only_to = entry
     return KeptBroadcast(number, time_s, sender, scope, key, content[:head_bytes], content[head_bytes:], only_to)

@@ -13,6 +13,8 @@ The publisher also sends its position when it confirms a filter. A subscription 
     recoveries.py          the subscriptions of a node, and which gaps they are told of
     protocol/notices.py    what the two nodes tell each other
     protocol/selection.py  the part of a history that answers a question
+    protocol/clock.py      the offset of the publisher's clock, by which a hole finds its beginning
+    protocol/turns.py      the order in which holes of different sizes are filled
     protocol/hole.py       what one subscription lacks of one publisher, and the seam with its live messages
 
 The history itself is in native/bus/history.pxi.

@@ -15,13 +15,16 @@ import asyncio
 import time
 from collections.abc import Callable, Iterable
 from itertools import count
+from math import inf
 from typing import Any
 from weakref import WeakKeyDictionary
 
 from zmqcluster.core import Gap, History, Scheduler
+from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.ledger import RETURN_S, PeerAccount, ReportGap
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
+from zmqcluster.runtime.broadcasts.protocol.own_interest import Missed
 from zmqcluster.runtime.broadcasts.publishing import Publishing
 from zmqcluster.runtime.broadcasts.replay.protocol.hole import Hole, Window
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import HistoryPosition, Positions, Replayed
@@ -35,6 +38,9 @@ from zmqcluster.runtime.broadcasts.replay.recovery import (
 )
 
 __all__ = ["Recoveries", "replay_own_past"]
+
+OWN_STEP_COUNT = 1_000  # entries of a node's own history, between which its loop runs
+OWN_PASSES_MAX = 8
 
 
 class Recoveries:
@@ -53,6 +59,9 @@ class Recoveries:
         self._places = count(1)
 
     # --- as the Surroundings of each Recovery
+
+    def now_s(self) -> float:
+        return self._publishing.now_s()
 
     def has_started_after(self, account: PeerAccount) -> bool:
         return self._publishing.ledger.started_s > account.started_s
@@ -112,9 +121,19 @@ class Recoveries:
 
     # --- sessions
 
+    def is_present(self, node: str) -> bool:
+        """Return whether a publisher is connected, or was lost so recently that it is expected back."""
+        if node == self._scheduler.node or node in self._publishing.links:
+            return True
+        account = self._publishing.ledger.lost_account(node)
+        return account is not None and bool(account.doubted_scopes) and not account.has_died
+
     def on_up(self, link: Link) -> None:
         if link.account not in self._recoveries:
             self._recoveries[link.account] = Recovery(link.node, self)
+            if not is_client_name(link.node):  # which is never used again
+                for subscriber in self.subscribers:
+                    subscriber.on_new_publisher(link.node)
         recovery = self._recoveries[link.account]
         recovery.on_up(link)
         self._unconfirmed[recovery] = None
@@ -159,9 +178,9 @@ class Recoveries:
             self._forget_deadlines(link.account)
         recovery.on_positions(notice)
 
-    def on_confirmed(self, link: Link) -> None:
+    def on_confirmed(self, link: Link, missed: Iterable[Missed]) -> None:
         """Ask at once, because a publisher that stops waits only for the answer to its next mark."""
-        self._recoveries[link.account].on_confirmed()
+        self._recoveries[link.account].on_confirmed(set(missed))
 
     # --- gaps of the ledger
 
@@ -216,17 +235,25 @@ class Recoveries:
                 deadline.cancel()
 
 
-def replay_own_past(subscriber: ReplayTarget, history: History, node: str, now_s: float) -> None:
-    """Give a subscription that begins in the past the messages of its own node."""
+async def replay_own_past(subscriber: ReplayTarget, history: History, node: str, began_s: float) -> None:
+    """Give a subscription the messages of its own node, from ``past_s`` before ``began_s`` until this returns.
+
+    The loop runs meanwhile, and a further pass brings what was then published. The last pass does not pause.
+    """
     hole = Hole(node)
     holes = {subscriber: hole}
-    position = HistoryPosition(
-        subscriber.scope, history.newest_number, history.newest_s, is_replayable=True, is_sent=False
-    )
-    hole.locate(position, now_s, Window(0.0, subscriber.past_s, subscriber.replay_s))
     matcher = matcher_of([(wanted.text, wanted.is_pattern) for wanted in subscriber.filters])
-    for item in select_items(history, question_for(holes), matcher):
-        if item is not None:
-            take_item(item, node, holes, holes)
-    for _, gap in hole.close():
-        subscriber.pass_on(gap)
+    passes_count = 0
+    while hole.number < history.newest_number:
+        passes_count += 1
+        position = HistoryPosition(
+            subscriber.scope, history.newest_number, history.newest_s, is_replayable=True, is_sent=False
+        )
+        hole.locate(position, began_s, Window(0.0, subscriber.past_s, inf))
+        for index, item in enumerate(select_items(history, question_for(holes), matcher), 1):
+            if item is not None:
+                take_item(item, node, holes, holes)
+            if index % OWN_STEP_COUNT == 0 and passes_count < OWN_PASSES_MAX:
+                await asyncio.sleep(0)
+        for _, gap in hole.close():
+            subscriber.pass_on(gap)

@@ -4,14 +4,15 @@
 
 A hole begins for each subscription at the start of a session, and for one whose block begins before the publisher has
 confirmed it, or in the past. Any other has all messages up to the last number that has arrived, and needs no record.
-The holes of a scope share one question, so each message crosses the connection once.
+A publisher answers one question of a scope at a time, so holes share questions. If their subscriptions differ, a survey
+first finds their sizes, and the small ones have their turn before the large ones.
 """
 
 from __future__ import annotations
 
 import heapq
-from collections import deque
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections import Counter, deque
+from collections.abc import Callable, Container, Hashable, Iterable, Mapping
 from math import inf
 from operator import itemgetter
 from typing import Any, NamedTuple, Protocol
@@ -20,12 +21,15 @@ from zmqcluster.core import Delivery, Gap
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.ledger import PeerAccount
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
+from zmqcluster.runtime.broadcasts.protocol.own_interest import Missed
+from zmqcluster.runtime.broadcasts.replay.protocol.clock import ClockOffset
 from zmqcluster.runtime.broadcasts.replay.protocol.hole import HeldItem, Hole, Window
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
     ANSWER,
     CONFIRMATION,
     FILTERS_MAX,
     OPENING,
+    SURVEY,
     Item,
     Positions,
     PositionWanted,
@@ -33,6 +37,8 @@ from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
     ReplayKind,
     ReplayWanted,
 )
+from zmqcluster.runtime.broadcasts.replay.protocol.turns import plan_turns
+from zmqcluster.support.frozen import mutable
 
 __all__ = ["Beginning", "Recovery", "ReplayTarget", "Surroundings", "question_for", "take_item"]
 
@@ -50,6 +56,7 @@ class ReplayTarget(Protocol):
     replay_s: float
     past_s: float
     holds: dict[str, Any]  # by publisher, the Recovery that holds its messages
+    reader: Hashable  # subscriptions with the same reader keep the order between their topics
 
     def pass_on(self, item: Delivery | Gap) -> None:
         """Take a message or a gap without holding it."""
@@ -59,6 +66,8 @@ class ReplayTarget(Protocol):
         ...
 
     def forget_publisher(self, publisher: str) -> bool: ...
+
+    def on_new_publisher(self, publisher: str) -> None: ...
 
 
 class Beginning(NamedTuple):
@@ -73,11 +82,22 @@ class Surroundings(Protocol):
 
     subscribers: dict[ReplayTarget, Beginning]
 
+    def now_s(self) -> float: ...
+
     def has_started_after(self, account: PeerAccount) -> bool: ...
 
     def is_confirmed(self, node: str, subscriber: ReplayTarget) -> bool: ...
 
     def sinks_of(self, scope: str, topic: str) -> Iterable[Any]: ...
+
+
+@mutable
+class ReplayQuestion:
+    holes: dict[ReplayTarget, Hole]
+    offset: ClockOffset
+    survey: Counter[Hashable] | None = None  # the bytes that each reader lacks
+    has_answer: bool = False  # at least its first part
+    needs_retry: bool = False  # so the answer is ignored
 
 
 class Recovery:
@@ -100,9 +120,10 @@ class Recovery:
         self._surroundings = surroundings
         self._number = 0  # a subscription without a hole has all messages up to this one
         self._lost_place = 0  # of the end of the last session
-        self._unconfirmed: dict[ReplayTarget, None] = {}
+        self._unconfirmed: dict[ReplayTarget, bool] = {}  # whether each may have missed a message
         self._locating: deque[list[ReplayTarget]] = deque()  # by unanswered PositionWanted
-        self._asked: dict[ReplayKind, dict[ReplayTarget, Hole]] = {}
+        self._asked: dict[ReplayKind, ReplayQuestion] = {}
+        self._turns: dict[ReplayKind, deque[list[ReplayTarget]]] = {}  # that follow a survey
         self._confirmation: Positions | None = None  # until the Confirmed that follows it
         self._arrivals_count = 0
         self._last_held: object = None
@@ -132,6 +153,7 @@ class Recovery:
         self._locating.clear()
         self._confirmation = None
         self._asked.clear()
+        self._turns.clear()
         for subscriber in self.holes:
             subscriber.holds.pop(self._node, None)
 
@@ -140,7 +162,7 @@ class Recovery:
         if subscriber not in self.holes:
             self.holes[subscriber] = Hole(self._node)
         self.holes[subscriber].on_new_session()
-        self._unconfirmed[subscriber] = None
+        self._unconfirmed[subscriber] = not self.is_open or subscriber.past_s > 0
         if not _wants_latest(subscriber):  # a newer message makes the replay needless for it
             subscriber.holds[self._node] = self
 
@@ -155,7 +177,8 @@ class Recovery:
         if self.holes.pop(subscriber, None) is not None:
             subscriber.holds.pop(self._node, None)
             self._unconfirmed.pop(subscriber, None)
-            self._asked.get(ReplayKind(subscriber.scope, _wants_latest(subscriber)), {}).pop(subscriber, None)
+            for question in self._asked.values():
+                question.holes.pop(subscriber, None)
 
     # --- positions
 
@@ -173,11 +196,18 @@ class Recovery:
             self._locate(self._take_confirmed(), notice)
         elif notice.occasion == ANSWER and self._locating:
             self._locate(self._locating.popleft(), notice)
-        elif notice.occasion == CONFIRMATION:
+        elif notice.occasion == CONFIRMATION and notice.positions:
             self._confirmation = notice
+        else:
+            for question in self._asked.values():
+                question.offset.on_time(notice.now_s, self._surroundings.now_s())
 
-    def on_confirmed(self) -> None:
+    def on_confirmed(self, missed: set[Missed]) -> None:
         """The position before a confirmation is the end of the holes that have waited for that."""
+        for subscriber in self._unconfirmed if missed else ():
+            for wanted in subscriber.filters:
+                if (subscriber.scope, wanted) in missed:
+                    self._unconfirmed[subscriber] = True
         notice = self._confirmation
         self._confirmation = None
         if notice is not None and self.is_open and self._unconfirmed:
@@ -202,11 +232,13 @@ class Recovery:
                 self._end(subscribers, Hole.release)
 
     def _take_confirmed(self, scopes: Container[str] | None = None) -> list[ReplayTarget]:
+        """Return the newly confirmed subscriptions that may have missed a message. The holes of the others end."""
         candidates = [each for each in self._unconfirmed if scopes is None or each.scope in scopes]
         confirmed = [each for each in candidates if self._surroundings.is_confirmed(self._node, each)]
-        for subscriber in confirmed:
-            del self._unconfirmed[subscriber]
-        return confirmed
+        complete = [each for each in confirmed if not self._unconfirmed.pop(each)]
+        if complete:
+            self._end(complete, Hole.release)
+        return [each for each in confirmed if each in self.holes]
 
     def _locate(self, subscribers: list[ReplayTarget], notice: Positions) -> None:
         positions = {each.scope: each for each in notice.positions}
@@ -219,14 +251,16 @@ class Recovery:
             is_first = notice.occasion == OPENING and hole.is_new and not self._has_earlier_past(subscriber)
             if _wants_latest(subscriber) and notice.held_number:
                 hole.reach_back_to(notice.held_number)
-            window = Window(self._surroundings.subscribers[subscriber].age_s(), subscriber.past_s, subscriber.replay_s)
-            hole.locate(position, notice.now_s, window)
+            hole.locate(position, notice.now_s, self._window_of(subscriber))
             if notice.occasion == OPENING:
                 hole.on_opening(begins_with_first=is_first)
             if hole.is_empty or (is_first and position is not None and position.is_sent):
                 complete.append(subscriber)
         self._end(complete, Hole.release)
         self._ask()
+
+    def _window_of(self, subscriber: ReplayTarget) -> Window:
+        return Window(self._surroundings.subscribers[subscriber].age_s(), subscriber.past_s, subscriber.replay_s)
 
     def _has_earlier_past(self, subscriber: ReplayTarget) -> bool:
         """Return whether it may want messages from before this node's start, which no first broadcasts bring."""
@@ -243,26 +277,72 @@ class Recovery:
             if hole.until_number is not None and kind not in self._asked:
                 due.setdefault(kind, {})[subscriber] = hole
         for kind, holes in due.items():
-            if self.link is not None:  # an earlier question may have found the connection broken
-                self._asked[kind] = holes
-                self.link.notify(question_for(holes))
+            turn = self._next_turn(kind, holes)
+            needs_survey = not turn and not kind.latest and _may_delay_each_other(holes)
+            self._send(kind, ReplayQuestion(turn or holes, ClockOffset(), Counter() if needs_survey else None))
+
+    def _send(self, kind: ReplayKind, question: ReplayQuestion) -> None:
+        if self.link is not None:  # an earlier question may have found the connection broken
+            self._asked[kind] = question
+            question.offset.on_asked(self._surroundings.now_s())
+            self.link.notify(question_for(question.holes, is_survey=question.survey is not None))
+
+    def _next_turn(self, kind: ReplayKind, due: dict[ReplayTarget, Hole]) -> dict[ReplayTarget, Hole]:
+        turn: dict[ReplayTarget, Hole] = {}
+        while not turn and self._turns.get(kind):
+            turn = {each: due[each] for each in self._turns[kind].popleft() if each in due}
+        return turn
 
     def on_replayed(self, notice: Replayed) -> None:
         kind = ReplayKind(notice.scope, notice.latest)
-        holes = self._asked.get(kind)
-        if holes is None:
+        question = self._asked.get(kind)
+        if question is None:
             return
+        if not question.has_answer:
+            self._begin_answer(question, has_items=bool(notice.items))
+        if not question.needs_retry:
+            self._take_items(question, notice)
+        if notice.is_last:
+            self._end_answer(kind)
+
+    def _begin_answer(self, question: ReplayQuestion, *, has_items: bool) -> None:
+        """Correct where the holes begin. If that is still in doubt, the answer may precede their blocks."""
+        offset = question.offset
+        question.has_answer = True
+        offset.on_answer()
+        for subscriber, hole in question.holes.items():
+            hole.on_time(self._surroundings.now_s() + offset.lower_s, self._window_of(subscriber))
+        if offset.needs_retry and has_items and question.survey is None:
+            # Any other answer may be long, and its messages evicted before a retry.
+            question.needs_retry = all(hole.number == 0 and not each.past_s for each, hole in question.holes.items())
+
+    def _take_items(self, question: ReplayQuestion, notice: Replayed) -> None:
+        holes = question.holes
+        survey = question.survey
         by_topic: dict[str, list[ReplayTarget]] = {"": list(holes)}
         for item in notice.items:
-            topic, _, _, _, _ = item
+            topic, _, _, routed_s, content = item
             if topic not in by_topic:
                 by_topic[topic] = [each for each in self._surroundings.sinks_of(notice.scope, topic) if each in holes]
-            take_item(item, self._node, by_topic[topic], holes)
-        if notice.is_last:
-            del self._asked[kind]
+            if survey is None:
+                take_item(item, self._node, by_topic[topic], holes)
+            elif isinstance(content, int):
+                survey.update({each.reader: content for each in by_topic[topic] if routed_s > holes[each].wanted_s})
+
+    def _end_answer(self, kind: ReplayKind) -> None:
+        question = self._asked.pop(kind)
+        holes = question.holes
+        survey = question.survey
+        if question.needs_retry and holes:
+            self._send(kind, ReplayQuestion(holes, question.offset))
+        elif survey is None:
             self._number = max([self._number, *(hole.until_number or 0 for hole in holes.values())])
             self._end(holes, Hole.close)
-            self._ask()
+        else:
+            self._turns[kind] = deque(plan_turns({each: survey[each.reader] for each in holes}))
+        self._ask()
+        if kind not in self._asked:  # the subscriptions of any further turns have ended
+            self._turns.pop(kind, None)
 
     # --- held messages
 
@@ -320,7 +400,11 @@ class Recovery:
         self._last_held = None
 
 
-def question_for(holes: Mapping[ReplayTarget, Hole]) -> ReplayWanted:
+def _may_delay_each_other(holes: Mapping[ReplayTarget, Hole]) -> bool:
+    return len({each.reader for each in holes}) > 1 and len({(each.filters, each.replay_s) for each in holes}) > 1
+
+
+def question_for(holes: Mapping[ReplayTarget, Hole], *, is_survey: bool = False) -> ReplayWanted:
     """Return the question that covers these holes, which are of one scope and kind."""
     first = next(iter(holes))
     filters = tuple(dict.fromkeys((wanted.text, wanted.is_pattern) for each in holes for wanted in each.filters))
@@ -330,7 +414,7 @@ def question_for(holes: Mapping[ReplayTarget, Hole]) -> ReplayWanted:
         filters if len(filters) <= FILTERS_MAX else None,
         min(hole.number for hole in holes.values()),
         min(-inf if hole.since_s is None else hole.since_s for hole in holes.values()),
-        min(hole.wanted_s for hole in holes.values()),
+        SURVEY if is_survey else min(hole.wanted_s for hole in holes.values()),
         max(hole.until_number or 0 for hole in holes.values()),
     )
     for hole in holes.values():

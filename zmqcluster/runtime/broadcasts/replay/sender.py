@@ -5,10 +5,14 @@
 A window is sent in order with the live messages of Buses. So when it arrives, all that were sent before have arrived.
 A node has at most one replay of all messages, and one of the latest, for each scope. Nobody waits for a replay, apart
 from a publisher that stops.
+
+The subscriber finds the beginning of its block from this node's clock, and errs by the time for which that notice has
+waited. So the time is told again while it does not read, and before each replay.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from math import inf
@@ -27,17 +31,19 @@ from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
     ReplayKind,
     ReplayWanted,
 )
-from zmqcluster.runtime.broadcasts.replay.protocol.selection import matcher_of, select_items
+from zmqcluster.runtime.broadcasts.replay.protocol.selection import STAMP_BYTES, matcher_of, select_items
 from zmqcluster.support.frozen import mutable
 
 __all__ = ["BUS_SENDER", "ReplaySender"]
 
 BUS_SENDER = 0  # under this id a connection keeps the order of the messages of all Buses
-WINDOW_BYTES = 512 * 1024
+WINDOW_BYTES = 512 * 1024  # at most
 PART_BYTES = 32 * 1024  # of one notice, unless its last item is longer
 ITEM_BYTES = 128  # what each message counts, even if it is not sent. That bounds the time of a step too
 BUFFERED_BYTES_MAX = 4 * 1024 * 1024  # a peer may answer a mark without reading what precedes it
 RETRY_S = 0.05
+TIME_INTERVAL_S = 0.1
+TIME_COUNT_MAX = 600  # for one mark
 SCOPES_MAX = 128  # of the opening. For the others, the ledger reports a gap
 STALL_S = 1.0  # a node that stops waits this long for each answer
 
@@ -57,6 +63,7 @@ class ReplaySender:
         self._replays: dict[ReplayKind, Replay] = {}
         self._is_awaiting = False  # a mark is on its way, before which the node may ask
         self._needs_mark = False
+        self._time_timer: asyncio.TimerHandle | None = None
         self._progress_s = -inf
         self._is_down = False
 
@@ -119,7 +126,17 @@ class ReplaySender:
         link = self._link
         has_waiting = bool(link.gaps) or BUS_SENDER in link.connection.queued_senders()
         sent_number = self._histories.last_number if is_in_order and not has_waiting else 0
-        link.notify(Positions(occasion, self._now_s(), sent_number, link.conflation.held_number, tuple(positions)))
+        now_s = self._histories.time_at(self._now_s())
+        link.notify(Positions(occasion, now_s, sent_number, link.conflation.held_number, tuple(positions)))
+
+    def _tell_time(self, further_count: int = 0) -> None:
+        if further_count:
+            self._tell_time_later(further_count)
+        self._tell(CONFIRMATION, [], is_in_order=False)
+
+    def _tell_time_later(self, count: int) -> None:
+        context = self._scheduler.context.copy()
+        self._time_timer = self._scheduler.loop.call_later(TIME_INTERVAL_S, self._tell_time, count - 1, context=context)
 
     def _await_question(self) -> None:
         """Stay busy until the node has had its chance to ask for a replay. It asks before it answers a mark.
@@ -134,7 +151,10 @@ class ReplaySender:
     def _mark_again(self) -> None:
         self._is_awaiting = self._needs_mark and not self._is_down
         self._needs_mark = False
+        if self._time_timer is not None:
+            self._time_timer.cancel()
         if self._is_awaiting:
+            self._tell_time_later(TIME_COUNT_MAX)
             self._link.marks.send(self._mark_again, after=BUS_SENDER)
 
     # --- replays
@@ -160,7 +180,9 @@ class ReplaySender:
         self._progress_s = self._now_s()
         if replay.items is None:
             replay.items = self._select(replay.wanted)
-        parts, is_complete = _next_window(replay.items)
+            self._tell_time()
+        # Live messages wait behind a window, so it follows that of the connection. A little more lets that grow.
+        parts, is_complete = _next_window(replay.items, self._link.connection.window_bytes + PART_BYTES)
         for part in parts:
             if any(type(content) is int or not content for _, _, _, _, content in part):
                 self._link.on_loss_reported()
@@ -192,10 +214,11 @@ def _position(scope: str, history: History, *, is_replayable: bool, is_sent: boo
     return HistoryPosition(scope, history.newest_number, history.newest_s, is_replayable, is_sent)
 
 
-def _next_window(items: Iterator[Item | None]) -> tuple[list[tuple[Item, ...]], bool]:
+def _next_window(items: Iterator[Item | None], sent_bytes_max: int) -> tuple[list[tuple[Item, ...]], bool]:
     """Return the parts of a window, and whether it is the last."""
     parts: list[list[Item]] = []
     window_bytes = 0
+    sent_bytes = 0
     part_bytes = PART_BYTES
     for item in items:
         size_bytes = ITEM_BYTES
@@ -207,7 +230,8 @@ def _next_window(items: Iterator[Item | None]) -> tuple[list[tuple[Item, ...]], 
                 part_bytes = 0
             parts[-1].append(item)
             part_bytes += size_bytes
+            sent_bytes += size_bytes - ITEM_BYTES + STAMP_BYTES
         window_bytes += size_bytes
-        if window_bytes >= WINDOW_BYTES:
+        if window_bytes >= WINDOW_BYTES or sent_bytes >= sent_bytes_max:
             return list(map(tuple, parts)), False
     return list(map(tuple, parts)), True

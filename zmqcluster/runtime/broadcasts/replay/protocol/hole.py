@@ -21,6 +21,8 @@ from zmqcluster.runtime.broadcasts.replay.protocol.notices import HistoryPositio
 
 __all__ = ["HeldItem", "Hole", "Window"]
 
+JITTER_S = 0.02  # a smaller correction of a hole's beginning is not worth its exact counts
+
 
 class HeldItem(NamedTuple):
     place: int  # among all arrivals from that publisher
@@ -101,7 +103,7 @@ class Hole:
         """Set both ends of the hole. It ends at ``position``.
 
         ``now_s`` is the publisher's clock when it sent that. The subscription's age is measured later, so the hole may
-        begin a little early, but never too late.
+        begin too early, but never too late. ``on_time`` corrects that.
         """
         if self.is_new and window.past_s:
             self.began_s = now_s - window.age_s
@@ -111,6 +113,15 @@ class Hole:
         self.until_number = 0 if position is None else position.number
         self.is_empty = position is None or not self._lacks(position.number, position.routed_s)
         self._live_after = min(self._live_after, self.until_number)
+
+    def on_time(self, now_s: float, window: Window) -> None:
+        """The publisher's clock is at least ``now_s``. If the position was read late, the hole begins later."""
+        began_s = now_s - window.age_s
+        if self.since_s is not None and began_s - window.past_s > self.since_s + JITTER_S:
+            self.since_s = began_s - window.past_s
+            self._has_exact_counts = False
+            if self.began_s > -inf:
+                self.began_s = began_s
 
     @property
     def wanted_s(self) -> float:
@@ -164,7 +175,8 @@ class Hole:
         self.number = max(self.number, min(last.number, until_number))
         held = self._take_numbered()
         if not held:
-            self._add_gap(count if self._has_exact_counts and last.number <= until_number else 0)
+            known_count = count if self._has_exact_counts else min(count, 1)
+            self._add_gap(known_count if last.number <= until_number else 0)
             return []
         self._has_exact_counts = False
         items = []

@@ -1,11 +1,12 @@
 """The notices of a replay.
 
-All times in seconds are of the publisher's monotonic clock. The subscriber compares them only with each other.
+All times in seconds are of the clock of the publisher's history, which is monotonic and counts a sleep of its host. The
+subscriber compares them only with each other.
 """
 
 from __future__ import annotations
 
-from math import isfinite, isnan
+from math import inf, isfinite, isnan
 from typing import NamedTuple
 
 from zmqcluster.core import message
@@ -16,6 +17,7 @@ __all__ = [
     "CONFIRMATION",
     "FILTERS_MAX",
     "OPENING",
+    "SURVEY",
     "HistoryPosition",
     "Item",
     "PositionWanted",
@@ -33,6 +35,10 @@ CONFIRMATION = "confirmation"
 ANSWER = "answer"
 
 FILTERS_MAX = 64  # in one question
+
+# The ``oldest_s`` of a *survey*: a question whose answer counts the bytes of each topic. A publisher of 0.6 counts the
+# messages instead.
+SURVEY = inf
 
 # A topic, a number, the time of ``publish`` in nanoseconds, the time of routing, and one of these:
 # - the payload, which is empty if it was not kept;
@@ -69,6 +75,8 @@ class HistoryPosition:
 @frozen
 class Positions:
     """Sent at the start of a session, before the confirmation of a wider interest, and as an answer.
+
+    A ``CONFIRMATION`` without positions only tells the time. A subscriber of 0.6 ignores it.
 
     Attributes:
         sent_number: the wanted messages up to this one have been sent before this notice; 0 if that is not known.

@@ -16,11 +16,12 @@ from operator import itemgetter
 from zmqcluster.core import Delivery, History
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.broadcasts.protocol.peer_interest import Filters
-from zmqcluster.runtime.broadcasts.replay.protocol.notices import Item, ReplayWanted
+from zmqcluster.runtime.broadcasts.replay.protocol.notices import SURVEY, Item, ReplayWanted
 
-__all__ = ["matcher_of", "select_items"]
+__all__ = ["STAMP_BYTES", "matcher_of", "select_items"]
 
 CACHED_TOPICS_MAX = 1_024
+STAMP_BYTES = 30  # of an item on the wire, without its topic and its payload
 by_number = itemgetter(1)
 
 
@@ -55,7 +56,8 @@ def _items(
         if not is_wanted(message.topic):
             yield None
         elif message.routed_s < wanted.oldest_s:
-            last[message.topic] = _item(message, 1 + _count_of(last.get(message.topic)))
+            count = STAMP_BYTES + len(message.topic) + len(message.payload) if wanted.oldest_s == SURVEY else 1
+            last[message.topic] = _item(message, count + _count_of(last.get(message.topic)))
             yield None
         elif wanted.latest:
             last[message.topic] = _item(message, bytes(message.payload))

@@ -1,0 +1,266 @@
+"""A replay brings nothing too early or too old, and one topic or publisher does not cost another its messages."""
+
+import asyncio
+from itertools import pairwise
+
+import pytest
+
+import zmqcluster as zc
+from tests.support.bus.bus_world import SCOPE
+from tests.support.bus.bus_world import pair as pair
+from tests.support.bus.bus_world import world as world
+from zmqcluster.bus.asynchronous import attachment_of
+from zmqcluster.bus.subscriptions.topic_receiver import TopicReceiver
+from zmqcluster.core import Delivery, Histories
+from zmqcluster.runtime.broadcasts import interest, publishing
+from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
+from zmqcluster.tools.gateway.merged import MergedSubscription
+
+pytestmark = pytest.mark.usefixtures("quiet")
+
+FRAME = bytes(120_000)
+
+
+def start_publisher(world, began_ns=1, **options):
+    """Start a with other clocks for its history."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(publishing, "new_histories", lambda _: Histories(began_ns, 2**20, 2**20, **options))
+        world.start("a")
+
+
+def disconnect(world):
+    world.cut()
+    world.cluster.run_ms(3_000)
+
+
+def reconnect(world):
+    """Return when the publisher has sent its position, and the subscriber has yet to read it."""
+    world.cluster.weather(latency_ms=(20, 20))
+    world.cluster.heal()
+    world.cluster.eventually(lambda: world.cluster.node("a").nodes(), 15_000, step_ms=1)
+
+
+def merged_subscription(world, *patterns):
+    merged = MergedSubscription(world.run("b", attachment_of, world.buses["b"]), SCOPE)
+    world.run("b", merged.change_to, set(patterns))
+    return merged
+
+
+# --- ages
+
+
+@pytest.mark.parametrize("is_starting", [False, True])
+def test_sleep_of_the_publisher_counts_towards_the_age_of_a_message(world, is_starting):
+    sleeps_s = [500.0]
+    world.start("b")
+    usual, patient = world.subscribe(), world.subscribe(replay_s=300)
+    world.cluster.run_ms(60_000)
+    world.cut()
+    start_publisher(world, is_virtual=True, suspended_s=lambda: sum(sleeps_s))
+    if not is_starting:
+        world.heal()
+        world.meet()
+        disconnect(world)
+    world.publish("before", every_ms=100)
+    sleeps_s.append(25.0)
+    world.publish("after")
+    world.heal()
+    assert (usual.read(), patient.read()) == (["lost", "after"], ["before", "after"])
+
+
+def test_busy_subscriber_gets_its_block_and_its_past_and_nothing_earlier(pair):
+    disconnect(pair)
+    pair.publish(-3, -2, -1, every_ms=500)
+    controller, recorder = pair.subscribe(replay_s=60), pair.subscribe(past_s=1.2, replay_s=0)
+    pair.cluster.run_ms(100)
+    pair.publish(1)
+    reconnect(pair)
+    for _ in range(6):  # it reads each notice late
+        pair.cluster.block("b")
+        pair.cluster.run_ms(1_800)
+        pair.cluster.resume("b")
+        pair.cluster.run_ms(1)
+    assert (controller.read(), recorder.read()) == ([1], [-2, -1, "lost"])
+
+
+def test_subscriber_that_has_read_each_time_late_asks_again(pair, monkeypatch):
+    """As in a loop that is blocked again before it has caught up with its connection."""
+    driver = pair.cluster.node("b").scheduler.node_local[BROADCAST_DRIVER]
+    on_notice = driver._on_notice
+    unread = []
+
+    def read_after(delay_ms):
+        notices = unread.copy()
+        unread.clear()
+        pair.cluster.run_ms(delay_ms)
+        pair.cluster.at("b", lambda: [on_notice(*each) for each in notices])
+
+    disconnect(pair)
+    pair.publish("earlier", every_ms=500)
+    controller = pair.subscribe()
+    pair.publish("later")
+    monkeypatch.setattr(driver, "_on_notice", lambda *arguments: unread.append(arguments))
+    reconnect(pair)
+    for delay_ms in (2_000, 2_000, 0, 0):  # the position and the first answer are late
+        pair.cluster.run_ms(100)
+        read_after(delay_ms)
+    assert controller.read() == ["later"]
+
+
+def test_wait_for_a_confirmation_does_not_shorten_the_past(pair):
+    pair.publish("own", name="b")
+    pair.publish("other", every_ms=800)
+    pair.cluster.block("a")
+    recorder = pair.subscribe(past_s=1)
+    pair.cluster.resume("a")
+    assert recorder.read() == ["own", "other"]
+
+
+# --- other subscriptions
+
+
+@pytest.mark.parametrize(("replay_s", "expected"), [(0, ["lost", "live"]), (10, ["missed", "live"])])
+def test_commands_do_not_wait_for_the_replay_of_a_map(pair, replay_s, expected):
+    commands, maps = pair.subscribe(replay_s=replay_s), pair.subscribe("map")
+    disconnect(pair)
+    pair.publish(*[FRAME] * 50, topic="map")
+    pair.publish("missed")
+    reconnect(pair)
+    pair.publish("live")
+    pair.cluster.run_ms(200)
+    assert commands.read(0) == expected
+    early = maps.read(0)
+    assert len(early) < 25 and early + maps.read() == [FRAME] * 50
+
+
+def test_gateway_keeps_the_order_between_a_large_and_a_small_topic(pair):
+    merged = merged_subscription(pair, "map", "t")
+    pair.subscribe()
+    disconnect(pair)
+    pair.publish(FRAME, topic="map")
+    pair.publish(1)
+    pair.heal()
+    assert [each.topic for each in pair.run("b", merged.receive)] == ["map", "t"]
+
+
+def test_own_past_lets_the_loop_run_and_joins_the_live_messages(pair, monkeypatch):
+    bus = pair.buses["a"]
+    passed = []
+    passed_counts = [0]  # at each turn of the loop
+
+    def pass_on(receiver, item, original=TopicReceiver.pass_on):
+        passed.append(item)
+        original(receiver, item)
+
+    async def publish_in_each_turn():
+        for number in range(4_000, 4_100):
+            await bus.publish("t", number)
+            await asyncio.sleep(0)
+            passed_counts.append(len(passed))
+
+    async def record():
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(publish_in_each_turn())
+            async with bus.subscribe("t", past_s=60) as messages:
+                return [(await messages.get(1)).value for _ in range(4_100)]
+
+    monkeypatch.setattr(TopicReceiver, "pass_on", pass_on)
+    pair.subscribe(name="a")  # so the next one waits for no confirmation
+    pair.publish(*range(4_000))
+    assert pair.run("a", record) == list(range(4_100))
+    assert 0 < max(later - earlier for earlier, later in pairwise(passed_counts)) <= 2_000
+
+
+def test_messages_that_arrive_before_the_confirmation_are_no_gap(pair, monkeypatch):
+    pair.subscribe("t.1")
+    pair.publish(0, topic="t.1", every_ms=1_000)
+    monkeypatch.setattr(interest, "CONFIRMATION_S_MAX", 0.01)
+    pair.cluster.weather(latency_ms=(200, 200))
+    reader = pair.subscribe("t.*", replay_s=0)
+    pair.publish(1, 2, topic="t.1")
+    assert reader.read(2) == [1, 2]
+
+
+# --- eviction
+
+
+@pytest.mark.parametrize("alarm_bytes", [1, 4_000])
+def test_frames_do_not_evict_alarms(world, alarm_bytes):
+    world.start("a", history_bytes=2**20)
+    world.start("b")
+    world.meet()
+    alarms, both = world.subscribe("t.alarms"), world.subscribe("t.*")
+    disconnect(world)
+    values = [bytes([number]) * alarm_bytes for number in range(30)]
+    for value in values:
+        world.publish(FRAME, topic="t.frames")
+        world.publish(value, topic="t.alarms")
+    world.heal()
+    assert alarms.read() == values
+    seen = both.read()
+    assert seen[1::2] == values and seen[::2] == ["lost"] * 22 + [FRAME] * 8
+
+
+def test_reserve_is_bounded_and_its_evictions_are_a_gap(world):
+    world.start("a", history_bytes=80_000)
+    world.start("b")
+    world.meet()
+    alarms = world.subscribe()
+    disconnect(world)
+    for number in range(100):
+        world.publish(bytes(20_000), topic="frames")
+        world.publish(number)
+    world.heal()
+    seen = alarms.read()
+    assert seen == ["lost", *range(101 - len(seen), 100)]
+    (history,) = world.cluster.node("a").scheduler.node_local[BROADCAST_DRIVER].publishing.histories.by_scope.values()
+    assert 9_000 < history.reserve_bytes <= 10_000
+    world.run("a", world.buses["a"].close)
+    world.meet()
+    assert history.reserve_bytes == 0
+
+
+# --- publishers that have gone
+
+
+@pytest.mark.parametrize("cause", ["crashed", "unreachable"])
+def test_latest_gets_the_value_of_the_standby_after_a_failover(pair, cause):
+    pair.start("c")
+    pair.meet()
+    pair.publish("standby", name="c", retain=True, every_ms=100)
+    pair.publish("primary", retain=True, every_ms=100)
+    cache = pair.subscribe(latest=True)
+    assert cache.read()[-1] == ["primary"]
+    pair.cluster.crash("a") if cause == "crashed" else pair.cut("a")
+    pair.meet()
+    assert cache.read(2) == [cause, ["standby"]]
+
+
+@pytest.mark.parametrize("retain", [False, True])
+def test_latest_gets_the_value_of_a_publisher_that_restarts_with_an_earlier_clock(world, retain):
+    start_publisher(world, began_ns=2**60)  # with the real wall clock, which is far ahead of the virtual one
+    world.start("b")
+    world.meet()
+    cache = world.subscribe(latest=True, replay_s=10 if retain else 60)
+    world.publish("old")
+    assert cache.read() == ["old"]
+    world.cluster.stop("a")
+    world.cut()
+    world.start("a")
+    world.publish("new", retain=retain)
+    world.meet()
+    world.heal()
+    assert cache.read() == [["new"] if retain else "new"]
+
+
+def test_gateway_takes_lower_numbers_of_a_restarted_publisher_for_no_repeats(world):
+    start_publisher(world, began_ns=2**60)
+    world.start("b")
+    world.meet()
+    merged = merged_subscription(world, "t", "other")
+    world.publish("old")
+    world.cluster.stop("a")
+    world.start("a")
+    world.publish("new", every_ms=5_000)
+    messages = [each for each in world.run("b", merged.receive) if isinstance(each, Delivery)]
+    assert [zc.decode(each.payload) for each in messages] == ["old", "new"]
