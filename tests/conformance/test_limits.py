@@ -63,6 +63,8 @@ def figures() -> dict[str, list[float]]:
         ],
         "replies that wait for": [
             of("support.constants.BUFFER_BYTES_MAX") / MIB,
+            (of("support.constants.BUFFER_BYTES_MAX") + of("support.constants.MESSAGE_BYTES_MAX")) / MIB,
+            of("support.constants.LONG_ENVELOPE_BYTES") / 1024,
             of("support.constants.REPLIES_BYTES_MAX") / MIB,
         ],
         "broadcasts of one publisher": [

@@ -140,7 +140,7 @@ cdef int connection_down(Scheduler scheduler, PeerConnection connection, object 
     connection.deferred_queues.clear()
     connection.partial_envelopes = {}
     connection.shared_bytes = connection.queued_bytes = connection.deferred_bytes = connection.partial_bytes = 0
-    connection.broadcast_bytes = connection.huge_bytes = 0
+    connection.deferred_reply_bytes = connection.broadcast_bytes = connection.huge_bytes = 0
     connection.huge_frame = None
     if not connection.writing:
         connection.out.used = 0

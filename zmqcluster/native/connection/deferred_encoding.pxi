@@ -4,6 +4,7 @@
 #
 # A peer that has stopped reading thus costs the same memory whether one process sends to it or a thousand. The values
 # exist anyway, because the sender or the caller refers to them; an encoded copy of each would be additional.
+# A reply is the exception: usually nothing else refers to it, so it counts towards the bounds as if it were encoded.
 #
 # Rule: only immutable values are deferred: bytes, str, numbers, pids, and tuples of them; and a copy of a dict that has
 # only such values. Everything else is encoded at once, up to QUEUED_BYTES_MAX.
@@ -21,6 +22,7 @@ cdef class DeferredEnvelope:
     cdef tuple values
     cdef uint64_t timeout_ms            # of a call, after its values; 0: none
     cdef size_t size_bytes
+    cdef bint is_reply
 
 
 cdef int defer_envelope(PeerConnection connection, uint64_t sender, Py_ssize_t mark, Py_ssize_t start, object dest,
@@ -33,6 +35,9 @@ cdef int defer_envelope(PeerConnection connection, uint64_t sender, Py_ssize_t m
     deferred.head = connection.out.bytes[mark:start]
     deferred.values = tuple([(<dict>value).copy() if type(value) is dict else value for value in values])
     deferred.size_bytes = connection.out.used - mark
+    deferred.is_reply = connection.out.bytes[mark + 4] == <char>REPLY
+    if deferred.is_reply:
+        connection.deferred_reply_bytes += deferred.size_bytes
     connection.discard_envelope(mark)
     if mark == HEADER_BYTES:
         connection.out.used = 0
@@ -85,6 +90,8 @@ cdef int encode_deferred(PeerConnection connection) except -1:
         deferred = queue.envelopes.popleft()
         queue.size_bytes -= deferred.size_bytes
         connection.deferred_bytes -= deferred.size_bytes
+        if deferred.is_reply:
+            connection.deferred_reply_bytes -= deferred.size_bytes
         if deferred.values is None:
             connection.sent_count -= 1
         else:

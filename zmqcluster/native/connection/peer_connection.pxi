@@ -92,6 +92,7 @@ cdef class PeerConnection:
     cdef object deferred_queues             # a deque of the queues whose first envelope is deferred
     cdef uint64_t queued_bytes              # of encoded envelopes in sender_queues, and of long pending ones
     cdef uint64_t deferred_bytes            # of deferred envelopes
+    cdef uint64_t deferred_reply_bytes      # of the replies among them
     cdef public uint64_t encoded_bytes_max  # while queued_bytes is above it, long envelopes are deferred
     cdef uint64_t queues_turn_end_bytes     # until sent_bytes reaches it, the sender queues send before shared_frames
     cdef readonly uint64_t broadcast_bytes  # in sender_queues, and not counted in queued_bytes
@@ -406,7 +407,8 @@ cdef class PeerConnection:
         put_varint(&self.out, call.number)
         cdef Py_ssize_t start = self.out.used
         self.put(mark, call.value)
-        if self.shared_bytes + self.queued_bytes > REPLIES_BYTES_MAX and self.out.used - start > SHORT_REPLY_BYTES:
+        cdef uint64_t waiting_bytes = self.shared_bytes + self.queued_bytes + self.deferred_reply_bytes
+        if waiting_bytes > REPLIES_BYTES_MAX and self.out.used - start > SHORT_REPLY_BYTES:
             self.discard_envelope(mark)
             self.scheduler.call_hook("on_overload", ("send_refused", self.node, 1))
             return self.send_failure(sender, call.number, UnsendableReply(call.server, REPLY_DROPPED))

@@ -435,6 +435,31 @@ def test_replies_above_their_bound_then_only_short_ones_are_sent(connected: Sche
     assert outcome(short) == "short"
 
 
+class ProgramsEcho(Echo):
+    _sheds_load = True  # as every server of a program does
+
+
+def test_long_replies_to_a_frozen_caller_then_further_calls_do_not_begin(connected: SchedulerNetwork) -> None:
+    """Replies of ``bytes`` wait without being encoded, and count all the same."""
+    echoes = [Echo() for _ in range(300)]
+    calls = [connected["b"].call(start_echo(connected["a"], echo), "hold", None) for echo in echoes]
+    connected.run()
+    connected.block("a", "b")
+    for echo in echoes:
+        echo.held[0].reply(MEBIBYTE)
+    server = start_echo(connected["a"], ProgramsEcho())
+    late = connected["b"].call(server, "late", None)
+    connected.run()
+    assert connected.connection("a", "b").buffered_bytes < constants.REPLIES_BYTES_MAX + 2 * len(MEBIBYTE)
+    connected.unblock("a", "b")
+    connected.run()
+    assert [type(outcome(call)) for call in calls] == [bytes] * 256 + [UnsendableReply] * 44
+    assert isinstance(outcome(late), LinkBusy)
+    again = connected["b"].call(server, MEBIBYTE, None)
+    connected.run()
+    assert outcome(again) == MEBIBYTE
+
+
 def test_full_buffer_of_a_pending_connection_then_messages_are_refused(network: SchedulerNetwork) -> None:
     near, far = Recorder(network["a"]), Recorder(network["b"])
     results = near.run(send_all, far.pid, [MEBIBYTE] * 70)
