@@ -29,7 +29,7 @@ from zmqcluster.cluster.supervisor.child_processes import (
 )
 from zmqcluster.cluster.supervisor.loading_children import StatesLoaded
 from zmqcluster.cluster.supervisor.protocol.child_reconciler import STEP_ENDS_MAX
-from zmqcluster.cluster.supervisor.protocol.child_record import is_spec
+from zmqcluster.cluster.supervisor.protocol.child_record import ChildRecord, is_spec
 from zmqcluster.cluster.supervisor.protocol.child_requests import Ensure
 from zmqcluster.cluster.supervisor.protocol.child_runs import ChildRun, RunPhase
 from zmqcluster.cluster.supervisor.protocol.child_updates import LargeUpdate, UnsentMessages
@@ -85,6 +85,7 @@ __all__ = [
     "Ensure",
     "HostOptions",
     "MailboxBarrier",
+    "RetryFailed",
     "SupervisorServer",
     "Terminate",
 ]
@@ -121,6 +122,13 @@ class Vacate(LocalMessage):
 
     def __init__(self, has_successor: bool) -> None:
         self.has_successor = has_successor
+
+
+class RetryFailed(LocalMessage):
+    """Request to start a failed child again, unless its record has changed."""
+
+    def __init__(self, record: ChildRecord) -> None:
+        self.record = record
 
 
 class ReconcileStep(UndroppableMessage):
@@ -370,6 +378,8 @@ class SupervisorServer(Replica):
                 self.perform(self._supervisor.leave(self.now_ms()))
             case Vacate(has_successor=has_successor):
                 self.perform(self._supervisor.vacate(self.now_ms(), has_successor=has_successor))
+            case RetryFailed(record=record) if not self._has_just_woken():
+                self.perform(self._supervisor.reconciler.retry_failed(record, self.now_ms()))
             case ReconcileStep():
                 self.perform(self._supervisor.continue_reconciling(self.now_ms()))
             case Down(_, replica, reason) if not isinstance(reason, NoConnection):  # else NodeDown follows

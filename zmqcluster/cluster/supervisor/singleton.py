@@ -4,6 +4,9 @@
 
 When a node starts, it ensures the child, and retries until that succeeds. From then on the cluster supervisor keeps
 it running on some node. Source: the ``highlander`` library for Elixir.
+
+No caller would start a singleton again after it has exceeded its restart limit, so it is retried with a backoff. The
+nodes that list it do that, and not its owner, which may be lost: a child's record does not say that it is a singleton.
 """
 
 from __future__ import annotations
@@ -12,44 +15,85 @@ import asyncio
 import logging
 from typing import Any, Unpack
 
+from zmqcluster.cluster.replica_keys import SUPERVISORS
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor, EnsureOptions
-from zmqcluster.core import Continue, Stop
-from zmqcluster.errors import ClusterError, ConfigError
-from zmqcluster.exits import Normal
+from zmqcluster.cluster.supervisor.make_spec import checked_id
+from zmqcluster.cluster.supervisor.protocol.child_record import FAILED
+from zmqcluster.cluster.supervisor.server import RetryFailed
+from zmqcluster.core import Continue, LocalMessage, current_scheduler
+from zmqcluster.core import self as current_pid
+from zmqcluster.errors import ClusterError, ConfigError, RestartsExceeded
+from zmqcluster.network.protocol.restart_policy import PAUSE_MS_MAX
+from zmqcluster.otp.backoff import Backoff
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.gen_server import GenServer
+from zmqcluster.runtime.process import send_after
 
 __all__ = ["Singleton", "SingletonStarter"]
 
 RETRY_S = 1.0
+CHECK_S = 1.0
+BACKOFF = Backoff(first_s=RETRY_S, max_s=PAUSE_MS_MAX / 1000)
 
 log = logging.getLogger("zmqcluster.cluster")
 
 
-class SingletonStarter(GenServer):
-    """Ensures the child, then exits."""
+class CheckSingleton(LocalMessage):
+    """Time to look whether the child has failed."""
 
-    def init(self, singleton: Singleton) -> Continue:
+
+class SingletonStarter(GenServer):
+    """Ensures the child, and then retries it whenever it has failed."""
+
+    def init(self, singleton: Singleton, scope: str) -> Continue:
+        self._child_id = checked_id(singleton.id)
+        self._scope = scope
+        self._pause_s: float | None = None
+        self._healthy_s = 0.0  # since the last failure
         return Continue(singleton)
 
-    async def handle_continue(self, value: Any) -> Stop:
-        has_failed = False
-        while True:
-            try:
-                await value.ensure()
-            except ConfigError:
-                raise
-            except ClusterError as problem:
-                if not has_failed:
-                    log.warning("%r has not started; retrying: %s", value, problem)
-                has_failed = True
-                await asyncio.sleep(RETRY_S)
-            else:
-                return Stop(Normal())
+    async def handle_continue(self, value: Any) -> None:
+        await _ensure_until_it_exists(value)
+        self._check()
+
+    def handle_info(self, message: Any) -> None:
+        if isinstance(message, CheckSingleton):
+            self._check()
+
+    def _check(self) -> None:
+        supervisor = current_scheduler().node_local.get(SUPERVISORS[self._scope])
+        record = None if supervisor is None else supervisor.table.children.get(self._child_id)
+        if supervisor is None or record is None or record.state != FAILED:
+            self._healthy_s += CHECK_S
+            send_after(CHECK_S, current_pid(), CheckSingleton())
+            return
+        self._pause_s = BACKOFF.after_s(None if BACKOFF.is_over(self._healthy_s) else self._pause_s)
+        self._healthy_s = 0.0
+        log.warning("the singleton %r of %r has failed; retrying in %g s", record.id, self._scope, self._pause_s)
+        send_after(self._pause_s, supervisor.me, RetryFailed(record))
+        send_after(self._pause_s + CHECK_S, current_pid(), CheckSingleton())
+
+
+async def _ensure_until_it_exists(singleton: Singleton) -> None:
+    has_warned = False
+    while True:
+        try:
+            await singleton.ensure()
+        except ConfigError:
+            raise
+        except RestartsExceeded:
+            return
+        except ClusterError as problem:
+            if not has_warned:
+                log.warning("%r has not started; retrying: %s", singleton, problem)
+            has_warned = True
+            await asyncio.sleep(RETRY_S)
+        else:
+            return
 
 
 class Singleton:
-    """A child of ``workers`` that every node ensures when it starts.
+    """A child of ``workers`` that every node ensures when it starts, and retries with a backoff if it has failed.
 
     Args:
         workers: the cluster supervisor; list it before the singleton.
@@ -71,7 +115,8 @@ class Singleton:
         return await self._workers.ensure(self.id, *self._arguments, **self._options)
 
     def child_spec(self) -> ChildSpec:
-        return ChildSpec(f"{self._workers.scope}:{self.id}", SingletonStarter, (self,), restart="transient")
+        scope = self._workers.scope
+        return ChildSpec(f"{scope}:{self.id}", SingletonStarter, (self, scope), restart="transient")
 
     def __repr__(self) -> str:
         return f"Singleton({self._workers!r}, {self.id!r})"

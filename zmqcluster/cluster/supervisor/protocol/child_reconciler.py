@@ -49,6 +49,7 @@ from zmqcluster.cluster.supervisor.protocol.child_record import (
     ChildRecord,
     began_earlier,
     revokes,
+    supersedes,
 )
 from zmqcluster.cluster.supervisor.protocol.child_restarts import ChildRestarts
 from zmqcluster.cluster.supervisor.protocol.child_runs import ChildRun, RunPhase, is_first_start, replies, spec_of
@@ -356,6 +357,23 @@ class ChildReconciler:
         return effects
 
     # --- one child
+
+    def retry_failed(self, failed: ChildRecord, now_ms: int) -> list[Effect]:
+        """Give a failed child to a node that can run it, unless its record has changed.
+
+        Several replicas may do this at once. They choose the same node, and so write the same record.
+        """
+        record = self._table.children.get(failed.id)
+        if not self._members.exists(record) or record.state != FAILED or supersedes(record, failed):
+            return []
+        hosts = self._selection.order(record.id, record.spec)
+        if not hosts or self.is_suspended or self.is_leaving:
+            return []
+        host = record.owner.node
+        if host not in hosts:
+            host = hosts[0] if self._selection.is_steady else min(hosts)
+        self._hosted.hand_over(record, host, 0, now_ms)
+        return self.reconcile(record.id, now_ms)
 
     def _reconcile_run(self, run: ChildRun, record: ChildRecord | None, now_ms: int) -> list[Effect]:
         if record is None:

@@ -54,7 +54,7 @@ __all__ = [
 ]
 
 # WAITING: no node can start the child; the start is retried after a delay, and when a node joins.
-# FAILED: it exceeded its restart limit; it stays in this state, with its owner, until it is terminated.
+# FAILED: it exceeded its restart limit; it stays so, with its owner, until it is terminated or a Singleton retries it.
 RUNNING = "running"
 STOPPING = "stopping"  # being terminated; its process has not ended yet
 FINISHED = "finished"
