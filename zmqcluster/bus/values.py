@@ -11,10 +11,11 @@ from zmqcluster.native.json_number import NUMBER_TAG
 from zmqcluster.native.long_payload import Payload
 from zmqcluster.values.converter import Misfit
 from zmqcluster.values.hint import Hint
+from zmqcluster.values.json_mark import has_json_mark
 from zmqcluster.values.plain import Encoded
 from zmqcluster.values.reader import HintReader, check_message_type
 from zmqcluster.values.records import RecordConverter
-from zmqcluster.values.rules import BUS
+from zmqcluster.values.rules import BUS, GATEWAY_JSON
 
 __all__ = ["Decoder", "encode_value"]
 
@@ -45,6 +46,7 @@ class Decoder(PlainDecoder):
         self._has_decimal = reader.has_decimal()
         self._is_typed = kind is not Any
         self._convert = converter.convert
+        self._convert_json = HintReader(GATEWAY_JSON).converter(hint).convert if reader.has_bytes() else None
         record = None
         fields = {}
         if type(converter) is RecordConverter:
@@ -58,12 +60,16 @@ class Decoder(PlainDecoder):
         """After any exception, the payload is decoded by the annotations."""
         if self._has_decimal and LONG_NUMBER in bytes(payload):
             raise ValueError("the codec has dropped the digits of a long number")
+        if self._convert_json is not None and has_json_mark(payload):
+            return self._convert_json(value)
         return self._convert(value)
 
     def _from_parts(self, encoded: Encoded) -> Any:
         if not self._is_typed:
             return super()._from_parts(encoded)
         try:
+            if self._convert_json is not None and has_json_mark(encoded.content):
+                return self._convert_json(encoded)
             return self._convert(encoded)
         except Misfit as misfit:
             raise DecodeError(0, f"value{misfit}") from None

@@ -1,6 +1,6 @@
 """The program's code that gets a field before its type is checked: a validator of pydantic, or a converter of attrs.
 
-It gets the plain value, with Base64 decoded. A text stays a text only for code that decodes hex or Base64 itself.
+It gets the plain value. Where the plan decodes Base64, a text stays a text for code that decodes hex or Base64 itself.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The parsers of pydantic and msgspec. A parser goes first, and gets the plain value.
 
-    first attempt    the plain value, with Base64 decoded and the names of fields replaced by their aliases
+    first attempt    the plain value, with the gateway's Base64 decoded, and aliases for the names of fields
     second attempt   also with the conversions of this package, such as from a member's name or a list to an array
 
 Both attempts end in the parser, so nothing passes that its tags or constraints refuse. Each covers the whole value,
@@ -41,7 +41,9 @@ class Parser(NamedTuple):
 
     def run(self, converter: Converter, value: Any) -> Any:
         """Return what the library makes of ``value``. Raises Misfit with the cause of the second attempt."""
-        plan = Plan(self.knows, converter.rules.names_members_first, converts=False)
+        rules = converter.rules
+        decodes_bytes = rules.decodes_bytes_for_parsers
+        plan = Plan(self.knows, rules.names_members_first, converts=False, decodes_bytes=decodes_bytes)
         if self.skips_other_code:
             plan = plan._replace(made_by_others={})
         prepared = converter.prepare(value, plan)

@@ -67,6 +67,10 @@ class HintReader:
         """Whether an annotation that was read has a class with more digits than a float."""
         return any(cls in (Decimal, timedelta) for cls, _ in self._of_classes)
 
+    def has_bytes(self) -> bool:
+        """Whether an annotation that was read has a class that the gateway's JSON writes in Base64."""
+        return any(cls in (bytes, bytearray) for cls, _ in self._of_classes)
+
     def field_converter(self, hint: Hint, *, of_object: bool) -> Converter:
         outer = self._of_object
         self._of_object = of_object

@@ -53,7 +53,7 @@ class RecordLayout:
         self.is_guarded = False  # such code gets the whole dict
         self.ignores_unknown = True  # keys
         self.takes_unknown = False
-        self.reads_hex = False  # as the text for bytes
+        self.bytes_encoding: str | None = None  # of a text for bytes, if the class names one
         self._excluded: set[str] = set()  # fields that the gateway does not send
         self.is_root = getattr(cls, "__pydantic_root_model__", False)
         if not is_model(cls):
@@ -111,7 +111,7 @@ class RecordLayout:
         self.parser = pydantic_parser(annotation, is_strict=config.get("strict", False))
         self.ignores_unknown = config.get("extra") in (None, "ignore")
         self.takes_unknown = config.get("extra") == "allow"
-        self.reads_hex = config.get("val_json_bytes") == "hex"
+        self.bytes_encoding = config.get("val_json_bytes")
         self.keys = {}
         self.required = set()
         scope = scope_of(cls, local_names(cls))

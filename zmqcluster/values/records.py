@@ -308,7 +308,8 @@ class RecordConverter(Converter):
         layout = self._layout
         if layout.parser is not None:
             plan = plan._replace(knows=layout.parser.knows, keeps_objects=is_model(self.cls))
-        if layout.reads_hex and not plan.converts:  # most texts in hex are also Base64
+        tries_hex = layout.bytes_encoding == "hex" and not plan.converts  # most texts in hex are also Base64
+        if tries_hex or (layout.bytes_encoding == "utf8" and not self.rules.is_printed):
             plan = plan._replace(decodes_bytes=False)
         return plan.guarded() if layout.is_guarded else plan
 

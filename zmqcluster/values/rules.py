@@ -1,4 +1,4 @@
-"""The rules in which the Bus and the shell differ. What a peer sends through the gateway follows those of the Bus.
+"""The rules in which the Bus and the shell differ.
 
     rule                                  Bus                       shell
     ------------------------------------  ------------------------  --------------------------------
@@ -7,12 +7,14 @@
     True for an int                       accepted                  refused
     a number for a timedelta              seconds                   refused
     a text for bytes                      Base64                    0x00ff, or b'...'
+    the same, for a parser                left to the parser        decoded
     a key that the class lacks            dropped, with a warning   refused
     a member's name, for a parser         if it refuses the text    always
     tried last in a union                 datetime, timedelta,      datetime, int, bool, float
                                           bytes
 
-All other rules are the same for both, and stand in the converters.
+All other rules are the same for both, and stand in the converters. The gateway's JSON follows the rules of the Bus,
+except that its Base64 is also decoded for a parser: see json_mark.py.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ from typing import Any, NamedTuple
 from zmqcluster.values.plain import SentMember, SentObject
 from zmqcluster.values.text_forms import from_base64, from_text
 
-__all__ = ["BUS", "SHELL", "Rules"]
+__all__ = ["BUS", "GATEWAY_JSON", "SHELL", "Rules"]
 
 
 class Rules(NamedTuple):
@@ -37,6 +39,7 @@ class Rules(NamedTuple):
     takes_subclasses: bool
     takes_seconds: bool
     bytes_from_text: Callable[[str], bytes]
+    decodes_bytes_for_parsers: bool
     drops_unknown_keys: bool
     names_members_first: bool
     tried_last: tuple[tuple[type, ...], ...]  # groups of classes
@@ -60,17 +63,20 @@ BUS = Rules(
     takes_subclasses=True,
     takes_seconds=True,
     bytes_from_text=from_base64,
+    decodes_bytes_for_parsers=False,
     drops_unknown_keys=True,
     names_members_first=False,
     tried_last=((datetime,), (timedelta, bytes, bytearray)),  # a date has no time, and "GOOD" is also Base64
     wording=_for_programmers,
 )
+GATEWAY_JSON = BUS._replace(decodes_bytes_for_parsers=True)
 SHELL = Rules(
     is_printed=True,
     parses_numbers=True,
     takes_subclasses=False,
     takes_seconds=False,
     bytes_from_text=partial(from_text, bytes),
+    decodes_bytes_for_parsers=True,
     drops_unknown_keys=False,
     names_members_first=True,
     tried_last=((datetime, int, bool), (float,)),  # "5" is how a Decimal is printed

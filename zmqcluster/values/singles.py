@@ -207,7 +207,7 @@ class SingleConverter(Converter):
     def is_planned(self, outer: Any, plan: Plan) -> bool:
         self._refuse_mask(outer)
         if self.cls in BYTES and type(outer) is str:
-            return plan.decodes_bytes
+            return plan.decodes_bytes or (plan.converts and self.cls is bytearray)  # pydantic has no text for that
         if self._is_sent_secret(outer):
             return True
         return plan.converts or (self.cls in (Decimal, timedelta) and type(outer) is Number)

@@ -35,4 +35,5 @@ def exported(payload: bytes, format_name: str = "json") -> bytes:
 
 def imported(kind: Any, frame: bytes, format_name: str = "json") -> Any:
     """Return what a subscriber gets of a peer's frame."""
-    return received(kind, FORMATS[format_name](BYTES_MAX).decode(frame))
+    payload_format = FORMATS[format_name](BYTES_MAX)
+    return received(kind, payload_format.for_bus(payload_format.decode(frame)))
