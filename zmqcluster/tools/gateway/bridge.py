@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from zmqcluster.bus.asynchronous import AsyncBus
 from zmqcluster.tools.gateway.async_socket import AsyncSocket
 from zmqcluster.tools.gateway.curve import Curve
 from zmqcluster.tools.gateway.formats import Format
 from zmqcluster.tools.gateway.frames import Framing
+from zmqcluster.tools.gateway.loops import LoopProbes
 from zmqcluster.tools.gateway.relay import Relay
 
 __all__ = ["Bridge", "GatewaySettings"]
@@ -25,6 +26,7 @@ class GatewaySettings:
     has_sequence: bool
     timeout_s: float
     replay_s: float
+    probes: LoopProbes = field(default_factory=LoopProbes)
 
 
 class Bridge:

@@ -11,9 +11,10 @@ from zmqcluster.bus.asynchronous import attachment_of
 from zmqcluster.bus.values import Decoder
 from zmqcluster.core import Delivery, Gap
 from zmqcluster.errors import DecodeError
-from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
+from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex, matches
 from zmqcluster.tools.gateway.bridge import Bridge
 from zmqcluster.tools.gateway.counts import MessageRefused
+from zmqcluster.tools.gateway.loops import PROBE_PREFIX
 from zmqcluster.tools.gateway.merged import MergedSubscription
 from zmqcluster.tools.gateway.relay import RelayedConnection
 
@@ -68,6 +69,7 @@ class Outbound(Bridge):
     async def start(self, tasks: asyncio.TaskGroup) -> None:
         self._subscribers: dict[RelayedConnection, GatewaySubscriber] = {}
         self._patterns: Counter[str] = Counter()
+        self._returning: Counter[str] = Counter()  # the patterns of the subscribed probes: see loops.py
         self._changed = asyncio.Event()
         self._relay.call_when_connection_ends(self._on_closed)
         self._sequences = Sequences()
@@ -116,7 +118,7 @@ class Outbound(Bridge):
             if len(subscriber.patterns) == DEFAULT_SNDHWM:
                 self._warn_of_dropped_prefixes(connection)
         elif action == UNSUBSCRIBE and prefix in subscriber.patterns:
-            self._remove_pattern(subscriber.patterns.pop(prefix))
+            self._remove_pattern(prefix, subscriber.patterns.pop(prefix))
             subscriber.size_bytes -= len(prefix)
         if len(subscriber.patterns) > PEER_PREFIXES_MAX or subscriber.size_bytes > PEER_PREFIX_BYTES_MAX:
             rule = f"a SUB has at most {PEER_PREFIXES_MAX:,} prefixes, with {PEER_PREFIX_BYTES_MAX:,} bytes in all"
@@ -128,10 +130,15 @@ class Outbound(Bridge):
         self._counts.note("warning", f"{connection.name} has subscribed to {DEFAULT_SNDHWM:,} prefixes. {risk}")
 
     def _on_closed(self, connection: RelayedConnection) -> None:
-        for pattern in self._subscribers.pop(connection, GatewaySubscriber()).patterns.values():
-            self._remove_pattern(pattern)
+        for prefix, pattern in self._subscribers.pop(connection, GatewaySubscriber()).patterns.items():
+            self._remove_pattern(prefix, pattern)
 
     def _add_pattern(self, prefix: bytes) -> str | None:
+        if prefix.startswith(PROBE_PREFIX):
+            returning = self._settings.probes.patterns.get(prefix)  # None if it is that of another gateway
+            if returning is not None:
+                self._returning[returning] += 1
+            return returning
         try:
             pattern = self._framing.pattern_for(prefix, self._pattern)
         except MessageRefused as refusal:
@@ -141,12 +148,13 @@ class Outbound(Bridge):
         self._changed.set()
         return pattern
 
-    def _remove_pattern(self, pattern: str | None) -> None:
+    def _remove_pattern(self, prefix: bytes, pattern: str | None) -> None:
         if pattern is None:
             return
-        self._patterns[pattern] -= 1
-        if not self._patterns[pattern]:
-            del self._patterns[pattern]
+        patterns = self._returning if prefix.startswith(PROBE_PREFIX) else self._patterns
+        patterns[pattern] -= 1
+        if not patterns[pattern]:
+            del patterns[pattern]
             self._changed.set()
 
     async def _send(self) -> None:
@@ -170,6 +178,8 @@ class Outbound(Bridge):
             if self._settings.has_sequence:  # a refused message uses up its number
                 sequence.append(b"%d" % self._sequences.next(topic))
             try:
+                if self._returning:
+                    self._refuse_loop(topic)
                 payload = self._format.encode(self._decoder.decode(item.encoded_value))
                 frames = self._framing.join(topic.encode(), payload)
             except MessageRefused as refusal:
@@ -179,3 +189,9 @@ class Outbound(Bridge):
             else:
                 messages.append(frames + sequence)
         return messages
+
+    def _refuse_loop(self, topic: str) -> None:
+        for pattern in self._returning:
+            if matches(pattern, topic):
+                problem = f"it is not sent, because it would return through a forwarder to --in-pub {pattern!r}"
+                raise MessageRefused("loop", f"{problem}. Give each direction its own topics")

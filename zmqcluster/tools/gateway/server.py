@@ -117,6 +117,8 @@ class Gateway:
             secret_key = self._settings.curve.secret_key
         frame_bytes_max = OVERSIZE_FACTOR * self._settings.format.bytes_max
         bound = sockets.bind(kind.socket_type, path, frame_bytes_max, secret_key)
+        if kind.socket_type == SUB and self._may_loop():
+            sockets.subscribe(bound, self._settings.probes.add(endpoint.pattern))
         limits = RelayLimits(
             self._connections_max(), frame_bytes_max, needs_curve=secret_key is not None, peers=kind.peers
         )
@@ -135,6 +137,10 @@ class Gateway:
             await self._inputs_finished.wait()  # SUBs also get what this gateway has just published
             await bridge.finish_output()
         await relay.wait_closed()
+
+    def _may_loop(self) -> bool:
+        """A message with a sequence number cannot: as input, it has a frame too many."""
+        return not self._settings.has_sequence and any(each.option == "out" for each in self._endpoints)
 
     def _connections_max(self) -> int:
         descriptors_max, _ = resource.getrlimit(resource.RLIMIT_NOFILE)

@@ -526,6 +526,9 @@ class GatewaySockets:
         socket.bind(f"ipc://{path}")
         return MultipartSocket(socket)
 
+    def subscribe(self, subscriber: MultipartSocket, prefix: bytes) -> None:
+        subscriber.socket.set(zmq.SUBSCRIBE, prefix)
+
     def failed_handshakes(self, watched: MultipartSocket) -> MultipartSocket:
         """Return a socket that gets a message for each. Close it after ``watched``."""
         address = f"inproc://monitor-{watched.fd}"

@@ -1,0 +1,39 @@
+"""A gateway on both sides of a forwarder."""
+
+from __future__ import annotations
+
+import pytest
+import zmq
+
+from tests.support.gateway.site import Site
+from tests.support.node_process import free_port
+
+
+@pytest.mark.parametrize("mode", ["", "connect:"], ids=["bound", "connected"])
+def test_topic_that_would_return_is_not_sent_to_a_forwarder(site: Site, mode: str) -> None:
+    """The test does the work of ``zmq.proxy`` itself, so that it knows what has passed."""
+    out, in_pub = (f"{mode}tcp://127.0.0.1:{free_port()}" for _ in range(2))
+    site.start_with("--out", out, ">", "--in-pub", in_pub, "old.>", "--in", "tcp://127.0.0.1:*", ">")
+    open_socket = site.bind if mode else site.connect
+    upstream = open_socket(zmq.XSUB, "out")
+    downstream = open_socket(zmq.XPUB, "in-pub")
+    for _ in range(2):
+        upstream.send(downstream.recv())
+    push = site.connect(zmq.PUSH)
+    while "loop (" not in site.log.read_text():
+        downstream.send_multipart([b"old.first", b"0"])
+        upstream.poll(20)
+
+    push.send_multipart([b"old.order", b"1"])
+    push.send_multipart([b"new.order", b"2"])
+    while (message := upstream.recv_multipart())[0] == b"old.first":  # it may have preceded the probe
+        pass
+    assert message == [b"new.order", b"2"]
+    assert "would return through a forwarder to --in-pub 'old.>'" in site.log.read_text()
+
+    upstream.close()
+    if not mode:  # without the forwarder, the topic passes again
+        subscriber = site.connect(zmq.SUB, subscribe=b"old.")
+        while not subscriber.poll(20):
+            push.send_multipart([b"old.order", b"3"])
+    assert site.stop()["out"]["loop"] >= 2

@@ -1,0 +1,29 @@
+"""Loop detection: finds a forwarder, such as ``zmq.proxy``, that returns the output of ``--out`` to ``--in-pub``.
+
+    --out ──messages──> XSUB ── XPUB ──messages──> --in-pub
+          <───probe────              <───probe────
+
+A forwarder passes subscriptions upstream. So each ``--in-pub`` also subscribes to a *probe*, a random prefix. While an
+``--out`` has a subscriber of that probe, it sends none of the topics that the ``--in-pub`` would publish again.
+"""
+
+from __future__ import annotations
+
+import secrets
+
+__all__ = ["PROBE_PREFIX", "LoopProbes"]
+
+PROBE_PREFIX = b"zmqcluster-loop-probe-"
+
+
+class LoopProbes:
+    """The probes of one gateway."""
+
+    def __init__(self) -> None:
+        self.patterns: dict[bytes, str] = {}  # by probe, the pattern of its endpoint
+
+    def add(self, pattern: str) -> bytes:
+        """Return a new probe. A peer that only subscribes cannot guess it, so it cannot keep topics from others."""
+        probe = PROBE_PREFIX + secrets.token_hex(16).encode()
+        self.patterns[probe] = pattern
+        return probe
