@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 import pytest
 import zmq
 
@@ -20,9 +22,11 @@ def test_topic_that_would_return_is_not_sent_to_a_forwarder(site: Site, mode: st
     for _ in range(2):
         upstream.send(downstream.recv())
     push = site.connect(zmq.PUSH)
+    deadline_s = time.monotonic() + 30
     while "loop (" not in site.log.read_text():
+        assert time.monotonic() < deadline_s, "the gateway has not noticed the forwarder"
         downstream.send_multipart([b"old.first", b"0"])
-        upstream.poll(20)
+        time.sleep(0.02)
 
     push.send_multipart([b"old.order", b"1"])
     push.send_multipart([b"new.order", b"2"])
