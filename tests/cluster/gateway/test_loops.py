@@ -26,7 +26,7 @@ def test_topic_that_would_return_is_not_sent_to_a_forwarder(site: Site, mode: st
     while "loop (" not in site.log.read_text():
         assert time.monotonic() < deadline_s, "the gateway has not noticed the forwarder"
         downstream.send_multipart([b"old.first", b"0"])
-        time.sleep(0.02)
+        upstream.poll(20)  # a bound XSUB sends its subscriptions to a new peer only while it is used
 
     push.send_multipart([b"old.order", b"1"])
     push.send_multipart([b"new.order", b"2"])

@@ -63,6 +63,13 @@ def test_singleton_is_retried_with_a_backoff_and_then_runs_once(distribution: zc
 def test_child_that_failed_before_any_node_listed_it_returns_alone(is_owner_lost: bool) -> None:
     """A rolling upgrade finds such a record."""
     servers = zc.ClusterSupervisor("servers")
+
+    async def upgraded() -> None:
+        await zc.Supervisor.start_link([servers])
+        while servers.count() < 2:  # without the record, it would simply start the child
+            await asyncio.sleep(0.1)
+        await run(zc.Singleton(servers, "poller", Poller))
+
     with Simulation(1, 3, timing=TIMING) as simulation:
         simulation.start("a", partial(run, servers))
         simulation.run_ms(2_000)
@@ -74,7 +81,7 @@ def test_child_that_failed_before_any_node_listed_it_returns_alone(is_owner_lost
         if is_owner_lost:
             simulation.crash("a")
         assert states(simulation, servers, "b") == {"poller": "failed", "other": "failed"}
-        simulation.start("c", partial(run, servers, zc.Singleton(servers, "poller", Poller)))
+        simulation.start("c", upgraded)
         simulation.run_ms(8_000)
         assert states(simulation, servers, "b") == {"poller": "running", "other": "failed"}
 
