@@ -16,7 +16,7 @@ from collections.abc import Callable
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.network.transport.security.key_derivation import CookieKey, derive_key
 
-__all__ = ["Keyring"]
+__all__ = ["KEYS_MAX", "Keyring"]
 
 KEYS_MAX = 8  # a dial may have to try them all within SETUP_MS_MAX
 

@@ -209,3 +209,22 @@ def test_home_directory_that_does_not_exist_then_the_error_names_the_variable(
     assert find_keyring(None) is None
     with pytest.raises(CookieFileError, match=r"No such file or directory; HOME is '.*missing': set that"):
         make_cookie_file()
+
+
+def test_byte_order_mark_keeps_the_key_of_0_6_and_adds_the_cookie_that_was_meant(
+    home: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    path = write_file(home / "marked", "\ufeffa cookie\r\n")
+    assert found(path) == found(path) == ids("\ufeffa cookie", "a cookie")
+    assert caplog.text.count(f"{path} has a byte order mark") == 1
+
+
+@pytest.mark.parametrize(
+    ("text", "encoding", "problem"),
+    [("\na cookie", "utf-8-sig", "nothing but a byte order mark"), ("a cookie", "utf-16", "but in UTF-16")],
+)
+def test_file_with_an_unusable_mark_is_refused(home: Path, text: str, encoding: str, problem: str) -> None:
+    path = write_file(home / "marked")
+    path.write_text(text, encoding)
+    with pytest.raises(CookieFileError, match=problem):
+        read_cookie_file(path)
