@@ -33,6 +33,14 @@ with zc.Bus("factory", name="driver") as bus, bus.subscribe("<img gap", backlog_
         with contextlib.suppress(zc.CallTimeout):
             bus.request("<img move", timeout_s=0.5)
 """
+STUCK = """
+import threading, time, zmqcluster as zc
+with zc.Bus("factory", name="model") as bus:
+    bus.serve("infer", lambda: time.sleep(600), concurrency=3)
+    for _ in range(3):
+        threading.Thread(target=lambda: bus.request("infer", timeout_s=600)).start()
+    bus.wait()
+"""
 
 Programs = dict[str, subprocess.Popen[str]]
 
@@ -111,6 +119,12 @@ def test_a_hang_is_in_the_headline_and_timeouts_and_gaps_are_in_tables(opened: O
     expect(page.locator("#gaps tbody tr")).to_contain_text(["<img gapdriver"])
     assert page.evaluate("document.documentElement.scrollWidth") == 390
     kill(programs.pop("driver"))
+
+
+def test_a_service_whose_calls_do_not_end_is_not_idle(opened: OpenPage, programs: Programs) -> None:
+    programs["model"] = start("-c", STUCK)
+    expect(opened.page.locator(".flow", has_text="infer")).to_contain_text("3 running", timeout=SHOWN_MS_MAX)
+    kill(programs.pop("model"))
 
 
 def test_a_killed_publisher_is_in_the_headline(opened: OpenPage, programs: Programs) -> None:

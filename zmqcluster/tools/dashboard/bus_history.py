@@ -154,7 +154,8 @@ def _flows(summary: Summary) -> Iterator[FlowRow]:
     for service in summary.services:
         senders = _rates(service.callers, service.sent_per_s)
         receivers = _rates(service.servers, service.received_per_s)
-        yield FlowRow("service", service.scope, service.name, service.per_s, service.bytes_per_s, senders, receivers)
+        rates = service.per_s, service.bytes_per_s
+        yield FlowRow("service", service.scope, service.name, *rates, senders, receivers, running=service.running or 0)
     unmatched: dict[tuple[str, str], list[str]] = {}
     for each in summary.subscriptions:
         for wanted in each.filters:

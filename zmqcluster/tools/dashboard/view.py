@@ -167,8 +167,10 @@ class FlowRow:
     receivers: dict[str, float]
     troubled: tuple[str, ...] = ()  # the nodes that its problems name
     others: int = 0
+    running: int = 0  # the calls of a service that have begun and not ended
 
     def add(self, other: FlowRow) -> None:
+        self.running += other.running
         self.others += 1
         self.per_s += other.per_s
         self.bytes_per_s += other.bytes_per_s

@@ -58,7 +58,7 @@ export function drawFlows(target, flows, { hasScopes, nameOf, onProgram }) {
       for (const flow of flowsOf(name)) {
         const share = { per_s: flow[side][name], bytes_per_s: flow.per_s && flow.bytes_per_s * flow[side][name] / flow.per_s }
         const path = element("path", { class: `${isTroubled(flow) ? "look" : "good"} ${share.per_s ? "" : "idle"}`, "stroke-width": widthOf(share),
-          d: `M${from} ${y} C${bend} ${y} ${bend} ${middle(flow)} ${to} ${middle(flow)}` }, element("title", {}, `${nameOf(name)}: ${amount({ per_s: share.per_s })}`))
+          d: `M${from} ${y} C${bend} ${y} ${bend} ${middle(flow)} ${to} ${middle(flow)}` }, element("title", {}, `${nameOf(name)}: ${flow.running && !share.per_s ? "no new requests" : amount({ per_s: share.per_s })}`))
         lines.push({ path, side, program, flow: keyOf(flow) })
       }
     }

@@ -62,7 +62,10 @@ export const first = (shown, total) => total > shown.length ? `the first ${shown
 export const count = (number, noun) => `${number.toLocaleString("en")} ${noun}${number === 1 ? "" : "s"}`
 export const size = bytes => bytes < 1000 ? `${bytes} B` : bytes < 1e6 ? `${(bytes / 1e3).toFixed(1)} kB` : `${(bytes / 1e6).toFixed(1)} MB`
 export const rate = perSecond => perSecond < 10 ? perSecond.toFixed(1) : Math.round(perSecond).toLocaleString("en")
-export const amount = ({ per_s, bytes_per_s }) => !per_s ? "idle" : `${rate(per_s)}/s${bytes_per_s ? ` · ${size(Math.round(bytes_per_s))}/s` : ""}`
+export function amount({ per_s, bytes_per_s, running }) {
+  if (!per_s) return running ? `${running.toLocaleString("en")} running` : "idle"
+  return `${rate(per_s)}/s${bytes_per_s ? ` · ${size(Math.round(bytes_per_s))}/s` : ""}`
+}
 export const sentence = ({ level, what, more, link }) =>
   element("li", { class: level }, element("span", {}, element("b", {}, what), ` ${more}`, link && " ", link && element("a", { href: link, "data-key": what }, "Show them")))
 export const time = (ms, now_ms) => Math.abs(ms - now_ms) < 1000 ? "now" : ms < now_ms ? `${duration(now_ms - ms)} ago` : `in ${duration(ms - now_ms)}`
