@@ -26,6 +26,7 @@ from random import Random
 from zmqcluster.core import Scheduler
 from zmqcluster.errors import DecodeError
 from zmqcluster.ids import NodeName
+from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.network.protocol.failure_detector.probes import Probe
 from zmqcluster.network.protocol.node_events import NodeDown, NodeType, NodeUp
 from zmqcluster.network.protocol.session.handshake import (
@@ -368,7 +369,8 @@ async def dial_endpoints(own: NodeName, run_dirs: RunDirectories | None, node: N
     """Return the endpoints of ``node`` that follow from its name: its ipc socket on this host first, then tcp.
 
     A node on loopback without a port in its name may have taken any. If it is not in the run directories, as that of
-    another user, it is sought at the default port, and then at the one that it tries first.
+    another user, it is sought at the default port, and then at the one that it tries first. The name of a client
+    is unique and implies no port, so only its ipc socket follows from it.
 
     Args:
         own: the node that dials.
@@ -376,6 +378,9 @@ async def dial_endpoints(own: NodeName, run_dirs: RunDirectories | None, node: N
     Raises:
         ConnectionFailed: its host name can't be resolved.
     """
+    if run_dirs and is_client_name(node):
+        local = local_endpoint(node, run_dirs.paths, node.host)
+        return () if local is None else (local,)
     local = local_endpoint(node, run_dirs.paths, own.host) if run_dirs else None
     address = await resolve(node.host)
     tcp = tcp_endpoint(address, node.port or DEFAULT_PORT)

@@ -241,7 +241,7 @@ class PeerConnections:
     def _start(self, peer: PeerRecord, endpoints: tuple[str, ...]) -> None:
         if not peer.is_idle:
             return
-        if (relayed := self.relay.endpoints_of(peer)) is not None:
+        if (relayed := self.relay.endpoints_of(peer, endpoints)) is not None:
             self._driver.handle(peer, ConnectRequested(relayed))
         elif endpoints:
             self._driver.handle(peer, ConnectRequested(endpoints))
@@ -257,6 +257,8 @@ class PeerConnections:
         endpoints: tuple[str, ...] = ()
         try:
             endpoints = await self._resolve(NodeName.parse(peer.name))
+            if not endpoints:
+                peer.on_refused("nobody listens there")
         except (OSError, ClusterError) as error:
             peer.on_refused(error.problem if isinstance(error, ConnectionFailed) else str(error))
             if not self._driver.has_just_left(peer):  # the name of a container resolves only while it runs

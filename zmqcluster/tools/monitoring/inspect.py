@@ -45,7 +45,7 @@ from zmqcluster.support.frozen import frozen
 from zmqcluster.support.shown_text import encodable
 from zmqcluster.tools.monitoring.child_search import ChildPlace, find_children
 from zmqcluster.tools.monitoring.connection_diagnosis import Diagnosis, diagnose
-from zmqcluster.tools.monitoring.node_overview import Overview, PeerOverview, children_counts, overview
+from zmqcluster.tools.monitoring.node_overview import Overview, PeerOverview, children_counts, overview, unreached_nodes
 from zmqcluster.tools.monitoring.recent_events import RECENT_EVENTS, Event, RecentEvents
 from zmqcluster.tools.monitoring.supervision_tree import Branch, label_text, tree, tree_with_pauses
 from zmqcluster.tools.monitoring.voters_diagnosis import voter_problems
@@ -420,8 +420,13 @@ class Inspector(SystemServer):
         return overview()
 
     @call
+    def unreached(self) -> dict[str, str]:
+        """See ``unreached_nodes``."""
+        return unreached_nodes()
+
+    @call
     def port_of(self, peer: str) -> int | None:
-        """Return the TCP port at which a connected node listens. A client has none."""
+        """Return the TCP port at which a connected node listens. Most clients have none."""
         links = own_node().links
         record = links.peers.get(peer) if links and peer in links.up else None
         endpoints = record.session.offer.node.endpoints if record and record.session.offer else ()

@@ -6,11 +6,12 @@ import time
 
 from zmqcluster.cluster.replica_keys import SUPERVISORS
 from zmqcluster.core import current_scheduler, message
+from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.runtime.current_node import node as own_node
 from zmqcluster.support.frozen import frozen
 from zmqcluster.tools.monitoring.worker_counts import directories
 
-__all__ = ["Overview", "PeerOverview", "children_counts", "overview"]
+__all__ = ["Overview", "PeerOverview", "children_counts", "overview", "unreached_nodes"]
 
 
 @message(tag="inspect.peer_overview")
@@ -59,6 +60,19 @@ def _peer(name: str) -> PeerOverview:
     terms = node.terms(name)
     node_type = "hidden" if name in node.nodes("hidden") else "visible"
     return PeerOverview(name, node_type, node.state(name), terms.version if terms else 0)
+
+
+def unreached_nodes() -> dict[str, str]:
+    """Return the nodes that a topology lists and that are lost or could not be reached, each with the reason.
+
+    Clients come and go, so they do not count.
+    """
+    node = own_node()
+    if node.links is None:
+        return {}
+    problems = {**dict.fromkeys(node.links.lost_nodes(), "its connection was lost"), **node.links.problems}
+    listed = [name for name in sorted(node.unreached_nodes()) if not is_client_name(name)]
+    return {name: problems[name] for name in listed if name in problems}
 
 
 def children_counts() -> dict[str, int]:

@@ -157,9 +157,10 @@ def test_dead_publisher_is_named_until_it_is_replaced(cluster: Simulation) -> No
     cluster.run_ms(1_000)
     cluster.crash("a")
     cluster.run_ms(20_000)
-    assert problems(look(cluster)) == {"dead_publisher"}
+    assert problems(look(cluster)) == {"dead_publisher", "unreachable"}
     cluster.spawn("c", publish, "heat")
-    [note] = findings(look(cluster))
+    still_listed, note = findings(look(cluster))
+    assert still_listed.kind == "unreachable"
     assert (note.kind, note.is_problem) == ("gaps", False) and note.text.endswith("because a crashed")
 
 

@@ -363,3 +363,14 @@ def test_reader_that_takes_a_message_now_and_then_is_slow(cluster: Simulation) -
     cluster.spawn("b", lambda: read("heat", pause_s=7))
     cluster.run_ms(30_000)
     assert told(look(cluster)) == [("slow_subscriber", True)]
+
+
+def test_a_listed_node_that_is_cut_off_is_a_problem_until_it_is_back(cluster: Simulation) -> None:
+    cluster.cut({"a"}, {"b", "c"})
+    cluster.run_ms(5_000)
+    (finding,) = findings(look(cluster))
+    assert finding.is_problem
+    assert f"{cluster.full_name('a')} is listed in a topology, but cannot be reached" in finding.text
+    cluster.heal()
+    cluster.run_ms(10_000)
+    assert told(look(cluster)) == []

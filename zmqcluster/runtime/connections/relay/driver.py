@@ -12,6 +12,7 @@ from zmqcluster.network.protocol.session import nodedown_reasons
 from zmqcluster.network.protocol.session.handshake import DIALS, RELAYED, Neighbour, NodeDescription
 from zmqcluster.network.protocol.session.session_events import EndRequested, LeaveRequested
 from zmqcluster.network.protocol.timing import Timing
+from zmqcluster.network.transport.addresses import tcp_address
 from zmqcluster.runtime.connections.advertised_endpoints import moved_to
 from zmqcluster.runtime.connections.peers import PeerRecord, PeerRecords
 from zmqcluster.runtime.connections.relay.outbox import decode_packet
@@ -48,11 +49,14 @@ class RelayDriver:
             driver.dial_through(self.tunnels)
         self._mesh_ms = 0
 
-    def endpoints_of(self, peer: PeerRecord) -> tuple[str, ...] | None:
-        """Return the ways to a peer that only dials, and set its refusal if there are none. None: dial it as usual."""
+    def endpoints_of(self, peer: PeerRecord, announced: tuple[str, ...]) -> tuple[str, ...] | None:
+        """Return the ways to a peer that only dials, and set its refusal if there are none. None: dial it as usual.
+
+        A client that has ``announced`` a port listens there, whoever has dialled the last session.
+        """
         if self.tunnels and (known := self.tunnels.neighbour(peer.name)) and RELAYED in known.endpoints:
             return known.endpoints
-        if peer.only_dials:
+        if peer.only_dials and not any(map(tcp_address, announced)):
             peer.on_refused(NO_ROUTE if self.tunnels else ONLY_DIALS)
             return ()
         return None

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Iterable
 
 from zmqcluster.errors import CallTimeout, ClusterError, ConnectionFailed, NoConnectionError, NoProcessError
+from zmqcluster.ids import other_spelling
 from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.otp.gen_server import call
 from zmqcluster.runtime.current_node import node as own_node
@@ -56,13 +57,32 @@ async def measure(seeds: Iterable[str], interval_s: float = INTERVAL_S, timeout_
     names = list(seeds)
     before = await collect(names, timeout_s)
     if not any(report.scopes for report in before.reports.values()):  # there are no rates to wait for
+        await _add_unreached(before, timeout_s)
         return summarize(None, before)
     await asyncio.sleep(interval_s)
     after = await collect(names, timeout_s)
     for name in after.silent.keys() & before.reports.keys():
         if name not in own_node().nodes("connected"):
             after.silent[name] = HAS_LEFT
+    await _add_unreached(after, timeout_s)
     return summarize(before, after)
+
+
+async def _add_unreached(snapshot: Snapshot, timeout_s: float) -> None:
+    """Add the listed nodes that nobody reaches. They are nobody's peers, so they were not asked."""
+    asked = {*snapshot.reports, *snapshot.silent}
+    answers = await asyncio.gather(*(_unreached_by(each, timeout_s) for each in sorted(snapshot.reports)))
+    for unreached in answers:
+        for name, problem in unreached.items():
+            if asked.isdisjoint((name, other_spelling(name))):
+                snapshot.unreached.setdefault(name, problem)
+
+
+async def _unreached_by(name: str, timeout_s: float) -> dict[str, str]:
+    try:
+        return await inspect.at(name).unreached.within(timeout_s)()
+    except ClusterError:  # it has ended since its report, or runs 0.6, which lacks the method
+        return {}
 
 
 async def _add_report(snapshot: Snapshot, name: str, known_to: str | None, timeout_s: float) -> list[str]:

@@ -15,6 +15,7 @@ from zmqcluster.tools.monitoring.traffic.rows import Summary
 __all__ = ["Finding", "findings"]
 
 CHECKS = (
+    links.unreached_nodes,
     functions.hung_functions,
     links.full_links,
     subscribers.wrong_types,

@@ -154,6 +154,7 @@ class Summary:
         partial_scopes: those of which a node has reported only the busiest parts.
         peers: of each node that has answered, in either snapshot.
         silent: why each other node has not answered.
+        unreached: the nodes that a topology lists and that nobody reaches, each with the reason.
     """
 
     programs: dict[str, str]
@@ -166,3 +167,4 @@ class Summary:
     links: list[LinkRow]
     peers: dict[str, list[str]]
     silent: dict[str, str]
+    unreached: dict[str, str] = field(default_factory=dict)

@@ -12,8 +12,9 @@ __all__ = ["Snapshot"]
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """All by node. ``silent`` says why each other node has not answered."""
+    """All by node. ``silent`` says why each other node has not answered; for ``unreached`` see ``Summary``."""
 
     reports: dict[str, NodeTraffic]
     silent: dict[str, str]
     details: dict[str, Details] = field(default_factory=dict)
+    unreached: dict[str, str] = field(default_factory=dict)

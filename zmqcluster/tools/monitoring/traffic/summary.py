@@ -275,6 +275,7 @@ class Rows:
             sorted(self._links.values(), key=lambda each: (-each.standing_bytes, -each.bytes_per_s)),
             self._peers,
             dict(sorted(self._snapshot.silent.items())),
+            dict(sorted(self._snapshot.unreached.items())),
         )
 
     def _programs(self) -> dict[str, str]:

@@ -17,6 +17,7 @@ RECENT_S = 300.0  # an older event is only a note
 
 Kind = Literal[
     "not_answering",
+    "unreachable",
     "full_link",
     "wrong_type",
     "hung_service",

@@ -10,7 +10,7 @@ from zmqcluster.tools.monitoring.traffic.checks.finding import Finding, names_of
 from zmqcluster.tools.monitoring.traffic.report import HAS_LEFT, NO_INSPECTOR
 from zmqcluster.tools.monitoring.traffic.rows import Summary
 
-__all__ = ["full_links", "silent_nodes", "unconnected"]
+__all__ = ["full_links", "silent_nodes", "unconnected", "unreached_nodes"]
 
 FULL_BYTES = BUSY_BYTES // 2
 HARMLESS = (NO_INSPECTOR, HAS_LEFT)  # the reasons for which a healthy node does not answer
@@ -20,6 +20,12 @@ def silent_nodes(summary: Summary) -> Iterator[Finding]:
     for node, reason in summary.silent.items():
         text = f"{summary.programs[node]} does not answer: {reason}"
         yield Finding("not_answering", text, is_problem=reason not in HARMLESS, nodes=(node,))
+
+
+def unreached_nodes(summary: Summary) -> Iterator[Finding]:
+    for node, reason in summary.unreached.items():
+        text = f"{node} is listed in a topology, but cannot be reached: {reason}"
+        yield Finding("unreachable", text, is_problem=True, nodes=(node,))
 
 
 def full_links(summary: Summary) -> Iterator[Finding]:
