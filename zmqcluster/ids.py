@@ -16,8 +16,9 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.native.ids import Pid, Ref
 from zmqcluster.support.constants import DEFAULT_PORT
 
-__all__ = ["Addressee", "Destination", "NodeName", "Pid", "Ref", "Via", "is_name", "other_spelling"]
+__all__ = ["NAME_CHARACTERS", "Addressee", "Destination", "NodeName", "Pid", "Ref", "Via", "is_name", "other_spelling"]
 
+NAME_CHARACTERS = "letters of ASCII (a-z, A-Z), digits, '_', '-' or '.'"
 NAME_CHARS_MAX = 255  # the wire format has one byte for the length
 
 _NAME = re.compile(r"[A-Za-z0-9_.\-]{1,64}")
@@ -47,9 +48,7 @@ class NodeName(str):
         if not at:
             raise ConfigError(f"node name {text!r} lacks '@host': write it like 'orders@10.0.0.7:7101'")
         if not _NAME.fullmatch(name):
-            raise ConfigError(
-                f"node name {text!r}: the part before '@' must be 1 to 64 letters, digits, '_', '-' or '.'"
-            )
+            raise ConfigError(f"node name {text!r}: the part before '@' must be 1 to 64 {NAME_CHARACTERS}")
         host, port = _split_address(address)
         if not _HOST.fullmatch(host):
             advice = "; an IPv6 address stands in brackets" if "::" in address else ""

@@ -1,6 +1,6 @@
 """The options of a client's node. It may share its settings with a node of this host, and with other clients.
 
-It therefore takes a unique name, listens at no port, answers no health probes, and holds no ``"copies"``.
+It therefore takes a unique name, listens at no fixed port, answers no health probes, and holds no ``"copies"``.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from zmqcluster.network.discovery.local import Local
 from zmqcluster.network.discovery.multicast import Multicast
 from zmqcluster.network.discovery.static import Static
 from zmqcluster.network.node_identity import unique_name
-from zmqcluster.network.transport.addresses import is_loopback, own_address
+from zmqcluster.network.transport.addresses import own_address
 from zmqcluster.network.transport.security.cookie import CookieSource, find_keyring
 from zmqcluster.program.run import SERVICES
 from zmqcluster.program.settings import complete
@@ -48,8 +48,8 @@ def _own_host(topologies: Sequence[Topology], cookie: CookieSource | None) -> st
     address = _resolved_host(topologies)
     multicast = next((each for each in topologies if isinstance(each, Multicast)), None)
     # Multicast searches the interface of this address. Without a cookie it must stay on this host.
-    if multicast is not None and is_loopback(address.strip("[]")) and find_keyring(cookie) is not None:
-        return multicast.default_address() or address
+    if multicast is not None and find_keyring(cookie) is not None:
+        return multicast.own_address(address)
     return address
 
 

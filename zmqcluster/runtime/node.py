@@ -146,6 +146,7 @@ class Node:
         self.remote = RemoteService(options["spawn_allow"])
         self.callers = Callers()
         self.is_of_bus = False  # a Bus has started it: code without a context prefers any other node of the loop
+        self._is_listening_client = False
         self.endpoints: tuple[str, ...] = ()  # where other nodes dial this one; known after the start
         # Refused and dropped input: auth_failed refused control_malformed offer_surplus gossip_malformed gossip_foreign
         # datagram_malformed
@@ -183,7 +184,8 @@ class Node:
 
     # The package gives its own nodes these roles, before ``start``. They are no options, because no user chooses them.
 
-    def _become_client(self) -> None:
+    def _become_client(self, *, listens: bool = False) -> None:
+        self._is_listening_client = listens
         self.capabilities = of_client(self.capabilities)
 
     def _become_dialling_only(self) -> None:
@@ -318,7 +320,9 @@ class Node:
         from zmqcluster.network.transport.zeromq.transport import ZmqTransport
         from zmqcluster.runtime.connections.network import Network
 
-        if DIALS in self.capabilities and isinstance(transport, ZmqTransport):
+        if self._is_listening_client and isinstance(transport, ZmqTransport):
+            transport.listen_at_free_ports()
+        elif DIALS in self.capabilities and isinstance(transport, ZmqTransport):
             transport.listen_without_ports(raises_fd_limit=CLIENT not in self.capabilities)
         network = Network(
             self.scheduler,

@@ -1,17 +1,24 @@
-"""The node that a Bus starts if its caller has none: a client, or with ``name="camera@host"`` a node that listens."""
+"""The node that a Bus starts if its caller has none: a client, or with ``name="camera@host"`` a node that listens.
+
+A client with ``Multicast`` and a cookie also listens, at free ports, which its heartbeats announce. It remains a
+client: it hosts no workers, and is answered on the connections that it opens, so it still works behind a firewall.
+"""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Mapping
 from difflib import get_close_matches
+from ipaddress import ip_address
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.ids import NodeName
+from zmqcluster.ids import NAME_CHARACTERS, NodeName
+from zmqcluster.network.discovery import host_addresses
 from zmqcluster.network.discovery.discovery import Discovery
 from zmqcluster.network.discovery.local import AnnounceOnly, Local, LocalBuses, default_local
 from zmqcluster.network.discovery.multicast import Multicast
 from zmqcluster.network.protocol.session.handshake import CLIENT
+from zmqcluster.network.transport.addresses import tcp_address
 from zmqcluster.network.transport.run_directory import is_of_this_host
 from zmqcluster.program.client_options import client_options
 from zmqcluster.program.run import completed_options
@@ -51,18 +58,15 @@ def check_options(options: BusOptions) -> None:
     if not isinstance(name, str) or "@" in name:
         NodeName.parse(name)
     elif not LABEL.fullmatch(name):
-        raise ConfigError(f"name is 1 to 40 letters, digits, '_', '-' or '.', or 'camera@10.0.0.5', not {name!r:.100}")
+        raise ConfigError(f"name is 1 to 40 {NAME_CHARACTERS}, or 'camera@10.0.0.5', not {name!r:.100}")
 
 
 def own_node(given: BusOptions) -> Node:
     """Return the node, which is not started yet. Raises ConfigError."""
     options = given.copy()
     health = options.pop("health", None)
-    if "@" in (options.get("name") or ""):
-        node = _listening_node(options, health)
-    else:
-        node = _client_node(options, health)
-        node._become_client()
+    has_address = "@" in (options.get("name") or "")
+    node = _listening_node(options, health) if has_address else _client_node(options, health)
     node._become_node_of_bus()
     return node
 
@@ -75,7 +79,21 @@ def _client_node(given: NodeOptions, health: str | None) -> Node:
         from zmqcluster.tools.monitoring.health import health_service  # its HTTP server is slow to import
 
         options["services"] = (*options.get("services", ()), health_service(health))
-    return Node(**options)
+    node = Node(**options)
+    # ``listen`` may restrict the addresses, or be the port of a node with the same settings.
+    node._become_client(listens=options.get("listen") is None and _is_announced_to_other_hosts(node))
+    return node
+
+
+def _is_announced_to_other_hosts(node: Node) -> bool:
+    """Return whether a client has ``Multicast``, a cookie, and an address at which other hosts can dial it."""
+    if node.keyring is None or not any(isinstance(each, Multicast) for each in node.topologies):
+        return False
+    try:
+        address = ip_address(node.name.host)
+    except ValueError:  # it shares the settings of a node that is named after its host, and that listens
+        return False
+    return not address.is_loopback and host_addresses.is_of_this_host(address)
 
 
 def _listening_node(given: NodeOptions, health: str | None) -> Node:
@@ -102,12 +120,13 @@ def has_addresses(node: Node) -> bool:
 
 
 def dial_round_s(node: Node) -> float:
-    """Return the time in which each program that lists this node has dialled it; 0 if no other host can list it.
+    """Return the time in which each program that lists or hears this node has dialled it; 0 if no other host can.
 
     A port on loopback counts, because a tunnel or a container may lead there.
     """
     name = NodeName.parse(node.name)
-    if CLIENT in node.capabilities or (is_of_this_host(name) and name.port is None):
+    only_dials = CLIENT in node.capabilities and not any(map(tcp_address, node.endpoints))
+    if only_dials or (is_of_this_host(name) and name.port is None):
         return 0.0
     longest_pause_ms = node.timing.retry_ms_max * 3 // 2  # with its jitter
     return (longest_pause_ms + node.timing.catch_up_ms) / 1000

@@ -64,7 +64,7 @@ class Limit(HasTerms):
         ordered: bool = False,
     ) -> None:
         if not isinstance(name, str) or not NAME.fullmatch(name):
-            raise ConfigError(f"a limit has a name of 1 to 100 letters, digits and _ . : / -, not {name!r:.120}")
+            raise ConfigError(f"a limit has a name of 1 to 100 ASCII letters, digits and _ . : / -, not {name!r:.120}")
         self.name = str.__str__(name)
         self._declared = checked_settings({"running": running, "running_per_group": running_per_group, "rate": rate})
         if type(ordered) is not bool:

@@ -30,6 +30,9 @@ from zmqcluster.ids import NodeName
 from zmqcluster.network.discovery.address import Address, Host
 from zmqcluster.network.discovery.discovery import Discovery, DiscoveryOptions
 from zmqcluster.network.discovery.host_addresses import is_of_this_host
+from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
+from zmqcluster.network.transport import run_directory
+from zmqcluster.network.transport.addresses import is_loopback, tcp_address, tcp_endpoint
 from zmqcluster.network.transport.security.cookie import GENERATE_ADVICE
 from zmqcluster.network.transport.security.datagram_crypto import DatagramCrypto
 from zmqcluster.network.transport.security.keyring import Keyring
@@ -45,6 +48,9 @@ HEADER = b"zmqcluster/discovery/1 "
 DATAGRAM_BYTES_MAX = 1400
 NODES_MAX = 1000  # limit of the nodes that are remembered
 SILENT_INTERVALS = 4  # a node that was not heard for this many intervals is no longer found
+REPEATS_S = (0.25, 1.0, 2.0)  # after the start. A heartbeat may be lost, and a script ends before the next regular one
+WARNING_S = 30.0  # as for a node without any peer
+LISTED_MAX = 4  # interfaces, senders or nodes in one message
 ANY, LOOPBACK = IPv4Address("0.0.0.0"), IPv4Address("127.0.0.1")
 
 log = logging.getLogger("zmqcluster.discovery")
@@ -58,6 +64,8 @@ class _Heard:
 
 class Multicast(Discovery):
     """Connects to the nodes of the same network that use it too. They need the same cookie.
+
+    A Bus with this topology and a cookie listens at free ports of the interface, so it needs no address in its name.
 
     Args:
         port: the UDP port, the same on all nodes.
@@ -105,6 +113,9 @@ class Multicast(Discovery):
         self._news = asyncio.Event()
         self.refused_count = 0  # datagrams that were not heartbeats of this cluster
         self._refusals = RateLimit()
+        self._refused: dict[str, str] = {}  # the problem by sender, of the last few
+        self._timers: list[asyncio.TimerHandle] = []
+        self._has_met_other_host = False
 
     async def announce(self, host: Host) -> None:
         """Heartbeats begin with the first ``find``, so a network that is not there yet does not fail the start.
@@ -122,8 +133,15 @@ class Multicast(Discovery):
         fields = {"node": host.name, "incarnation": host.incarnation, "endpoints": host.endpoints}
         self._heartbeat = HEADER + json.dumps(fields, separators=(",", ":")).encode()
         self._host_address = NodeName(host.name).host
+        self._news = asyncio.Event()  # a Bus may start again, on another loop
+        if getattr(host, "is_of_bus", False):
+            loop = asyncio.get_running_loop()
+            self._timers = [loop.call_later(delay_s, self._news.set) for delay_s in REPEATS_S]
+            self._timers.append(loop.call_later(WARNING_S, self._warn_unless_hosts_have_met))
 
     async def withdraw(self) -> None:
+        while self._timers:
+            self._timers.pop().cancel()
         if self._transport is not None:
             self._transport.close()
         if self._sender is not None:
@@ -153,18 +171,60 @@ class Multicast(Discovery):
         """Return when a node was heard for the first time, or after about ``interval_s``."""
         await self.wait_for(self._news)
 
-    def default_address(self) -> str | None:
-        """Return the address of an interface that leads to other hosts; None if there is none, or one was given."""
+    def nobody(self) -> str:
+        nobody = super().nobody()
+        return "; ".join([nobody, *self._obstacles()]) if nobody else ""
+
+    def _obstacles(self) -> list[str]:
+        """Return what may keep this node from those of other hosts, as text."""
+        if self._crypto is None:
+            return [f"without a cookie it searches only this host: {GENERATE_ADVICE}"]
+        obstacles = [f"it has refused a datagram from {sender}: {problem}" for sender, problem in self._refused.items()]
+        interfaces = self._interfaces()
+        chosen = self._interface or self._host_address
+        if self._interface is None and not _is_address(chosen):
+            chosen = str(self._address_of(0))
+        others = sorted(set(interfaces.values()) - {interfaces.get(chosen, chosen)})[:LISTED_MAX]
+        searched = f"it searches only the interface {chosen}"
+        if others:
+            searched += f", and not {', '.join(others)}: choose another as in Multicast(interface={others[0]!r})"
+        obstacles.append(searched)
+        if not self._refused:
+            obstacles.append(f"firewalls, routers and the networks of containers may drop UDP port {self._port}")
+        return obstacles
+
+    def _warn_unless_hosts_have_met(self) -> None:
+        """The Buses of one host always meet, so their nodes do not warn that they are alone."""
+        peers = self._node.nodes()
+        if peers and not self._has_met_other_host:
+            reasons = [f"{node}: {problem}" for node in self._known if (problem := self._node.last_problem(node))]
+            text = "%s has not found a program of another host with %s in %.0f s; %s"
+            obstacles = "; ".join([*reasons[:LISTED_MAX], *self._obstacles()])
+            log.warning(text, self._node.name, self.label, WARNING_S, obstacles)
+
+    def _on_event(self, event: NodeUp | NodeDown) -> None:
+        if not run_directory.is_of_this_host(NodeName(event.node), self._host_address):
+            self._has_met_other_host = True
+        super()._on_event(event)
+
+    # --- interfaces
+
+    def own_address(self, resolved: str) -> str:
+        """Return the address for a client's name: that of ``interface``, or ``resolved`` unless that is loopback."""
         if self._interface is not None:
-            return None
-        indexes: list[int] = []
+            is_address = _is_address(self._interface)
+            return self._interface if is_address else self._interfaces().get(self._interface, resolved)
+        if not is_loopback(resolved.strip("[]")):
+            return resolved
+        default = self._address_of(0)  # the system chooses, which fails in a network without a default route
+        return str(default) if _is_external(default) else next(iter(self._interfaces().values()), resolved)
+
+    def _interfaces(self) -> dict[str, str]:
+        """Return the IPv4 address of each external interface, by its name. One that has none borrows another's."""
+        addresses = {}
         with suppress(OSError):  # the list needs netlink, which a unit of systemd may forbid
-            indexes = [index for index, _ in socket.if_nameindex()]
-        for index in (0, *indexes):  # with 0 the system chooses, which fails in a network without a default route
-            address = self._address_of(index)
-            if address != ANY and not address.is_loopback:
-                return str(address)
-        return None
+            addresses = {name: self._address_of(index) for index, name in socket.if_nameindex() if name != "lo"}
+        return {name: str(address) for name, address in addresses.items() if _is_external(address)}
 
     def _address_of(self, index: int) -> IPv4Address:
         """Return the source address of datagrams on an interface; ANY if it is down. Sends nothing."""
@@ -191,9 +251,13 @@ class Multicast(Discovery):
         except (DatagramRefused, ValueError) as error:
             self.refused_count += 1
             problem = error.problem if isinstance(error, DatagramRefused) else error
+            self._refused[sender] = str(problem)
+            if len(self._refused) > LISTED_MAX:
+                del self._refused[next(iter(self._refused))]
             if self._refusals.allows(str(problem), int(asyncio.get_running_loop().time() * 1000)):
                 log.info("%s: a datagram from %s is not a heartbeat of this cluster: %s", self.label, sender, problem)
             return
+        address = _as_seen_from_here(address, sender)
         before = self._heard.pop(address.node, None)
         if len(self._heard) < NODES_MAX:
             self._heard[address.node] = _Heard(address, asyncio.get_running_loop().time())
@@ -270,6 +334,10 @@ class Multicast(Discovery):
         return (address, 0) if self._interface or is_of_this_host(address) else (ANY, 0)
 
 
+def _is_external(address: IPv4Address) -> bool:
+    return address != ANY and not address.is_loopback
+
+
 def _is_address(text: str) -> bool:
     try:
         ip_address(text)
@@ -284,6 +352,16 @@ class _Receiver(asyncio.DatagramProtocol):
 
     def datagram_received(self, data: bytes, addr: tuple[str | Any, int]) -> None:
         self._topology.on_datagram(data, addr[0])
+
+
+def _as_seen_from_here(address: Address, sender: str) -> Address:
+    """A node that is named after its host may announce 127.0.1.1, although it listens at all addresses."""
+    tcp = tcp_address(address.endpoints[-1]) if address.endpoints else None
+    if tcp is None or not is_loopback(tcp[0]) or run_directory.is_of_this_host(address.node):
+        return address
+    if is_of_this_host(ip_address(sender)):
+        return address
+    return Address(address.node, (tcp_endpoint(sender, tcp[1]),), address.incarnation)
 
 
 def _parse(content: bytes) -> Address:

@@ -58,7 +58,10 @@ TEMPORARY_DIRECTORY = Path("/tmp")
 # Expected for some candidates, so not reported. The $TMPDIR of macOS is too long if the user's id has five digits.
 ABSENT = (errno.EROFS, errno.EACCES, errno.EPERM, errno.ENOENT, errno.ENAMETOOLONG)
 SEARCH_S = 10.0  # interval between searches for new directories
-OTHER_USERS = "programs of another user, such as root, are found only by a name with an address, as on another host"
+OTHER_USERS = (
+    "programs of another user, such as root, are found only by a name with an address, as on another host, "
+    "and so are those in another container; with a shared cookie, Multicast() finds them too"
+)
 
 
 class RunDirectories:

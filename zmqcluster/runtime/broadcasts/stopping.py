@@ -265,7 +265,8 @@ class Stopping:
             listed = bus.unreached_addresses()
             if bus.dial_round_s > 0 and not (listed or unreached or self._has_met_any_receiver()):
                 listed = [ANY_NODE]
-        if self._is_client:  # a node that listens may have had its receivers among those that dial it, so it only warns
+        # A Bus that listens may have had its receivers among those that dial it, so it only warns.
+        if self._is_client and listed != [ANY_NODE]:
             unreached.update(listed)
         self.unreached = sorted(unreached)
         bystanders = {link.node for link in self._links.values() if self._is_bystander(link)}

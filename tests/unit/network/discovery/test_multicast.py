@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from dataclasses import dataclass
 
 import pytest
@@ -10,6 +11,8 @@ import pytest
 from tests.support.node_process import free_port
 from zmqcluster.errors import ConfigError
 from zmqcluster.network.discovery.multicast import Multicast
+from zmqcluster.network.transport.security.datagram_crypto import DatagramCrypto
+from zmqcluster.network.transport.security.keyring import Keyring
 
 
 @dataclass
@@ -17,7 +20,7 @@ class Host:
     name: str = "a@127.0.0.1"
     incarnation: int = 5
     endpoints: tuple[str, ...] = ("tcp://127.0.0.1:7100",)
-    keyring: None = None
+    keyring: Keyring | None = None
 
 
 @pytest.mark.parametrize(("sender", "count"), [("127.0.0.1", 1), ("10.0.0.9", 0)])
@@ -40,3 +43,28 @@ def test_no_cookie_and_datagrams_that_would_leave_the_host_then_config_error(top
 def test_interface_of_an_ipv6_group_given_by_an_address_then_config_error() -> None:
     with pytest.raises(ConfigError, match="a name such as eth0, not '10"):
         Multicast(multicast_addr="ff15::7a6d", interface="10.0.0.5")
+
+
+def test_reason_to_be_alone_names_the_host_whose_clock_differs(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> str:
+        keyring = Keyring("a cookie")
+        topology = Multicast()
+        await topology.announce(Host(keyring=keyring))
+        ahead = DatagramCrypto(keyring, lambda: 1_600_000)
+        topology.on_datagram(ahead.seal(topology._heartbeat), "10.0.0.9")
+        return topology.nobody()
+
+    monkeypatch.setattr(time, "time", lambda: 1_000.0)
+    monkeypatch.setattr(Multicast, "_interfaces", lambda _: {})
+    assert "from 10.0.0.9: its clock and ours differ by +600 s" in asyncio.run(main())
+
+
+def test_node_whose_host_name_is_loopback_there_is_dialled_where_it_was_heard() -> None:
+    async def main() -> None:
+        topology = Multicast()
+        await topology.announce(Host("a@robot", endpoints=("tcp://127.0.1.1:7100",), keyring=Keyring("a cookie")))
+        assert topology._crypto is not None
+        topology.on_datagram(topology._crypto.seal(topology._heartbeat), "203.0.113.9")
+        assert topology._heard["a@robot"].address.endpoints == ("tcp://203.0.113.9:7100",)
+
+    asyncio.run(main())

@@ -153,6 +153,11 @@ class ZmqTransport:
         self.has_ports = False
         self.raises_fd_limit = raises_fd_limit
 
+    def listen_at_free_ports(self) -> None:
+        """Before ``open``, for a client that announces its ports. The limit of open files rises only for many peers."""
+        self._any_port = True
+        self.raises_fd_limit = False
+
     # --- open and close
 
     async def open(self, handler: TransportHandler) -> Endpoints:
