@@ -89,6 +89,34 @@ def test_script_does_not_wait_for_a_suspended_program_that_cannot_lack_its_messa
     assert script.returncode == 0
 
 
+def test_busy_subscriber_reads_the_goodbye_before_it_sees_the_connection_end(start, tmp_path):
+    """With one frame in each turn, it is as far behind as an overloaded one."""
+    subscriber = start(f"""
+    import zmqcluster.network.transport.zeromq.router_socket as router_socket
+    router_socket.DRAIN_FRAMES_MAX = 1
+    async def main():
+        async with zc.AsyncBus("f") as bus, bus.subscribe("n", on_lagged=print) as messages:
+            print("ready")
+            await messages.get()
+            open("{tmp_path}/blocked", "w").close()
+            while not os.path.exists("{tmp_path}/ended"):
+                time.sleep(0.05)
+            print([(await messages.get(10)).value for _ in range(10)])
+    asyncio.run(main())
+    """)
+    start(f"""
+    with zc.Bus("f", shutdown_s=1) as bus:
+        bus.publish("n", "first")
+        while not os.path.exists("{tmp_path}/blocked"):
+            time.sleep(0.05)
+        for number in range(10):
+            bus.publish("n", number)
+            time.sleep(0.02)  # so that each has a frame of its own
+    """).communicate()
+    (tmp_path / "ended").touch()
+    assert output(subscriber) == str(list(range(10)))
+
+
 def test_script_among_many_programs_dials_the_subscriber_without_waiting_for_the_others(start):
     """The others are as slow as the workers of a pool on one core. Each dial of one would take the whole setup time."""
     subscriber = start(SUBSCRIBER.format(""))

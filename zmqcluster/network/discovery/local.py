@@ -83,14 +83,20 @@ class Local(Discovery):
     async def _try_connect(self, address: Address) -> bool:
         """Among many nodes, dial one at a time: they share this host's cores, and all at once would time out.
 
-        Subscribers do not wait behind the others, such as the workers of a pool, while the first messages grow old.
+        Subscribers come first, because the first messages grow old while the workers of a pool dial each other.
         """
         if len(self._known) <= MANY_NODES:
             return await super()._try_connect(address)
-        await asyncio.sleep(self._random.random() * self._node.timing.retry_ms / 1000)  # each node in another order
-        is_subscriber = self._entries.may_subscribe(address.node)
-        async with self._dialling_subscriber if is_subscriber else self._dialling_other:
-            return await super()._try_connect(address)
+        pause_s = self._node.timing.retry_ms / 1000
+        await asyncio.sleep(self._random.random() * pause_s)  # each node in another order
+        if self._entries.may_subscribe(address.node):
+            async with self._dialling_subscriber:
+                return await super()._try_connect(address)
+        await asyncio.sleep(pause_s)  # until all subscribers wait for their lock
+        async with self._dialling_other:
+            async with self._dialling_subscriber:  # it is not held during the dial, so a retry need not wait for that
+                is_needless = self._entries.is_closing and self._entries.is_bystander(address.node)
+            return not is_needless and await super()._try_connect(address)
 
     def _on_event(self, event: NodeUp | NodeDown) -> None:
         self._connected_at.pop(event.node, None)

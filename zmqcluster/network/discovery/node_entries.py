@@ -175,9 +175,13 @@ class NodeEntries:
         entry = live_entry(self._directories, node)
         if entry is None or entry.scope_hashes is None:
             return False
-        if self._published_hashes is not None and is_client_name(node):
+        if self.is_closing and is_client_name(node):
             return not self._is_subscriber(entry)
         return self._scope_hashes.isdisjoint(entry.scope_hashes)
+
+    @property
+    def is_closing(self) -> bool:
+        return self._published_hashes is not None
 
     def begin_close(self, published_scopes: Iterable[str]) -> None:
         self._published_hashes = set(map(hash64, published_scopes))

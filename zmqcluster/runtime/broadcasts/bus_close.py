@@ -12,7 +12,7 @@ Invariant: each program that it has waited for has its messages, has ended, or i
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from functools import partial
 from math import inf
 from typing import NamedTuple
@@ -31,7 +31,8 @@ from zmqcluster.runtime.fairness import wait_until
 __all__ = ["BusClose"]
 
 PATIENCE_S = RETURN_S  # a subscriber waits as long for a lost publisher
-STEP_S_MAX = 1.0  # a longer time between two reviews is a pause of this program, in which no peer could make progress
+STEP_S_MAX = 0.1  # twice the time between two reviews. Beyond it, this program was paused or its host is overloaded
+NO_SESSION = -1  # in place of the acknowledged bytes, so that the start of a session is progress
 
 
 class LostProgram(NamedTuple):
@@ -45,7 +46,12 @@ class LostProgram(NamedTuple):
 
 
 class BusClose:
-    """The programs that may lack a message of one node. ``local_nodes`` returns the entries of this host, if any."""
+    """The programs that may lack a message of one node.
+
+    Args:
+        local_nodes: returns the entries of this host, if a topology has any.
+        local_peers: the connected nodes that have had such an entry.
+    """
 
     def __init__(
         self,
@@ -54,6 +60,7 @@ class BusClose:
         queues: QueueTable,
         timing: Timing,
         local_nodes: Callable[[], LocalNodes | None],
+        local_peers: Container[str],
     ) -> None:
         self._publishing = publishing
         self._links = publishing.links
@@ -62,6 +69,7 @@ class BusClose:
         self._queues = queues
         self._timing = timing
         self._local_nodes = local_nodes
+        self._local_peers = local_peers
         self._lost: dict[str, LostProgram] = {}  # the oldest first
         self._named: dict[str, tuple[str, ...]] = {}  # see ``on_named``
         self._of_this_host: set[str] = set()  # the programs there that it may have yet to meet
@@ -97,9 +105,10 @@ class BusClose:
         self._lost.pop(node, None)
         self._named.pop(node, None)
 
-    def on_lost(self, link: Link, *, is_of_this_host: bool) -> None:
+    def on_lost(self, link: Link) -> None:
         """Call this while the link still has its replays and its members of queues."""
         members = self._queues.members_on(link.node)
+        is_of_this_host = link.node in self._local_peers
         was_lacking = self._is_unconfirmed(link)
         self._lost[link.node] = LostProgram(link.account, link.interest, members, was_lacking, is_of_this_host)
         forget_oldest(self._lost, LOST_NODES_MAX)
@@ -121,7 +130,7 @@ class BusClose:
 
     def review(self) -> list[str]:
         """Ask for acknowledgements, and return the programs to wait for: none, once the patience is used up."""
-        acked_bytes = dict.fromkeys(self._review_absent(), 0)
+        acked_bytes = dict.fromkeys(self._review_absent(), NO_SESSION)
         acked_bytes |= {link.node: link.connection.acked_bytes for link in self._review_links()}
         now_s = self._publishing.now_s()
         has_progress = any(acked_bytes.get(node, inf) > before for node, before in self._acked_bytes.items())
@@ -217,8 +226,12 @@ class BusClose:
 
     def _is_subscriber(self, link: Link) -> bool:
         """Return whether a connected program wants any of the messages that this node has sent."""
-        if link.is_hidden or not (link.account.has_greeted or self._may_subscribe(link.node)):
+        if link.is_hidden:
             return False
+        if not link.account.has_greeted:  # it seems to want everything, but its entry may know better
+            is_ending = link.node in self._local_peers and not self._holds_lock(link.node)
+            if is_ending or not self._may_subscribe(link.node):
+                return False
         members = self._queues.members_on(link.node)
         has_work = any(each.has_unfinished_work for each in members)  # it may have been handed over, not published
         return has_work or self._wants_any(link.interest, members, since_s=self._ledger.started_s)

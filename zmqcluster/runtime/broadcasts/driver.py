@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from functools import partial
 from math import ceil, inf
 from typing import Any
@@ -73,8 +73,8 @@ class BroadcastDriver:
         self.publishing = Publishing(scheduler)
         local_nodes = partial(scheduler.node_local.get, LOCAL_NODES)
 
-        def new_close() -> BusClose:
-            return BusClose(self.publishing, connections, self.addressing.table, timing, local_nodes)
+        def new_close(local_peers: Container[str]) -> BusClose:
+            return BusClose(self.publishing, connections, self.addressing.table, timing, local_nodes, local_peers)
 
         self.stopping = Stopping(self.publishing, connections, scheduler.routes, is_searching, local_nodes, new_close)
         self.interest = InterestDriver(scheduler, self.publishing)

@@ -15,7 +15,7 @@ connected and make progress.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from math import inf
 from typing import NamedTuple
 
@@ -62,7 +62,7 @@ class Stopping:
     Args:
         is_searching: returns whether the node has yet to try nodes that a topology or a peer names.
         local_nodes: returns the entries of this host, if a topology has any.
-        new_close: makes the close of a node of Buses.
+        new_close: makes the close of a node of Buses, given its ``local_peers``.
     Attributes:
         unreached: after ``leave``, the nodes that may have missed a broadcast, and were not told by this node.
     """
@@ -74,7 +74,7 @@ class Stopping:
         running_scopes: Iterable[str],
         is_searching: Callable[[], bool],
         local_nodes: Callable[[], LocalNodes | None],
-        new_close: Callable[[], BusClose],
+        new_close: Callable[[Container[str]], BusClose],
     ) -> None:
         self.unreached: list[str] = []
         self._bus: BusRules | None = None
@@ -98,7 +98,7 @@ class Stopping:
     def use_for_bus(self, rules: BusRules) -> None:
         """Buses have started this node."""
         self._bus = rules
-        self._close = self._new_close()
+        self._close = self._new_close(self._of_this_host)
 
     @property
     def is_bus_closing(self) -> bool:
@@ -139,10 +139,10 @@ class Stopping:
                 self._close.on_named(each.name, each.endpoints)
 
     def on_down(self, link: Link, reason: str) -> None:
+        if self._close is not None and reason != nodedown_reasons.LEFT and not self._connections.is_leaving:
+            self._close.on_lost(link)
         is_of_this_host = link.node in self._of_this_host
         self._of_this_host.discard(link.node)
-        if self._close is not None and reason != nodedown_reasons.LEFT and not self._connections.is_leaving:
-            self._close.on_lost(link, is_of_this_host=is_of_this_host)
         if link.is_hidden:
             return
         if not (self.is_of_bus and link.is_client):  # the Buses of this host come and go while the others are cut off

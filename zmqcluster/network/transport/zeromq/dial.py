@@ -69,6 +69,8 @@ class SocketDial:
         socket, monitor: a new DEALER that is not connected yet, and its monitor; the dial closes both.
         is_raw: whether frames are pushed by libzmq's own functions.
         on_closed: called once, when the sockets are closed.
+        read_inbound: called before the end of a session's connection is reported. The peer's last frames and its
+            goodbye arrive on another connection, and a busy node would otherwise take a graceful stop for a crash.
     """
 
     def __init__(
@@ -83,7 +85,9 @@ class SocketDial:
         on_reply: Callable[[bytes], None],
         on_closed: Callable[[SocketDial], None],
         frame_receiver: FrameReceiver | None = None,
+        read_inbound: Callable[[], None] = lambda: None,
     ) -> None:
+        self._read_inbound = read_inbound
         self._frame_receiver, self._is_raw = frame_receiver, is_raw
         self._reader: RouterSocket | None = None
         self.endpoint = endpoint
@@ -210,6 +214,8 @@ class SocketDial:
             self._on_ready()  # the last replies may say why the connection ended
             while self._reader is not None and not self._is_closed and self._socket.events()[0]:
                 self._reader.drain()  # at most a window of frames
+            if self._is_established and self._reader is None and not self._is_closed:
+                self._read_inbound()
             self._end(final_event(event, self._was_connected))
 
     def _on_refused(self) -> None:

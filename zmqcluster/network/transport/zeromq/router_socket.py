@@ -14,6 +14,7 @@ from zmqcluster.network.transport.zeromq.socket_protocols import FrameSocket
 __all__ = ["RouterSocket", "drain_pyzmq"]
 
 DRAIN_FRAMES_MAX = 1024  # in one turn, unless the receiver ends the batch sooner; then the loop's other callbacks run
+CATCH_UP_BATCHES_MAX = 64  # other peers may keep the socket filled
 
 
 class RouterSocket:
@@ -62,6 +63,14 @@ class RouterSocket:
         """Stop reading. The caller that opened the socket closes it."""
         self._is_closed = True
         self._loop.remove_reader(self.socket.fd)
+
+    def catch_up(self) -> None:
+        """Read the frames that have arrived, without waiting for further turns."""
+        for _ in range(CATCH_UP_BATCHES_MAX):
+            self.drain()
+            if self._is_closed or not self.socket.events()[0]:
+                return
+        self.drain_soon()  # the last look may have consumed the event of the descriptor
 
     def drain(self) -> None:
         if self._is_closed or self.is_draining:

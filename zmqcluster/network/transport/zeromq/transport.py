@@ -363,6 +363,7 @@ class ZmqTransport:
             on_reply=on_reply,
             on_closed=self._dials.pop,
             frame_receiver=parts.router.frame_receiver,
+            read_inbound=parts.router.catch_up,
         )
         self._dials[dial] = None
         return dial
