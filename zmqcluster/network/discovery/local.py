@@ -24,6 +24,7 @@ from zmqcluster.network.transport.run_directory import OTHER_USERS, is_of_this_h
 __all__ = ["AnnounceOnly", "Local", "LocalBuses", "default_local"]
 
 MANY_NODES = 20  # with more, they are dialled one at a time
+FEW_NODES = 8  # with more, so are the clients that are starting, because many others may follow them
 RARE_INTERVALS = 120  # between two lookups while nothing changes
 DIALLING_INTERVALS = 10  # between two lookups while many nodes are still to be dialled
 DIALS_BEHIND_MAX = 4
@@ -85,7 +86,8 @@ class Local(Discovery):
 
         Subscribers come first, because the first messages grow old while the workers of a pool dial each other.
         """
-        if len(self._known) <= MANY_NODES:
+        may_be_of_pool = len(self._known) > FEW_NODES and self._entries.is_starting_client(address.node)
+        if len(self._known) <= MANY_NODES and not may_be_of_pool:
             return await super()._try_connect(address)
         pause_s = self._node.timing.retry_ms / 1000
         await asyncio.sleep(self._random.random() * pause_s)  # each node in another order

@@ -179,6 +179,11 @@ class NodeEntries:
             return not self._is_subscriber(entry)
         return self._scope_hashes.isdisjoint(entry.scope_hashes)
 
+    def is_starting_client(self, node: str) -> bool:
+        """Return whether ``node`` is the client of a Bus that has yet to open."""
+        entry = live_entry(self._directories, node) if is_client_name(node) else None
+        return entry is not None and entry.bus_cluster is not None and entry.scope_hashes == ()
+
     @property
     def is_closing(self) -> bool:
         return self._published_hashes is not None
