@@ -85,7 +85,8 @@ class Recoveries:
             if subscriber.past_s or not recovery.is_open or not self.is_confirmed(link.node, subscriber):
                 recovery.add_hole(subscriber)
                 self._unconfirmed[recovery] = None
-        self.review()
+        if subscriber.past_s:  # any other hole waits for a notice of its publisher
+            self.review()
 
     def _new_age(self) -> Callable[[], float]:
         """The monotonic clock stands still while a laptop sleeps. An age that is too great loses nothing."""
