@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 from collections import Counter
 from collections.abc import Iterator
 
@@ -22,6 +23,12 @@ def shards_first(request: pytest.FixtureRequest) -> None:
     """Choose the layout before the automatic fixtures of a module start their ``Workers``."""
     if "shards" in request.fixturenames:
         request.getfixturevalue("shards")
+
+
+def pytest_configure() -> None:
+    """A background job ignores SIGINT. The programs that tests end with it inherit that, but not a handler."""
+    if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
+        signal.signal(signal.SIGINT, lambda *_: None)
 
 
 def pytest_addhooks(pluginmanager: pytest.PytestPluginManager) -> None:

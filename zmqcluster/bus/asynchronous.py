@@ -13,7 +13,7 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
-from zmqcluster.bus.awaits import Done, MustAwait, mark_async, require_await
+from zmqcluster.bus.awaits import Done, MustAwait, mark_async, require_asyncio, require_await, shield_if_cancelled
 from zmqcluster.bus.checks import WantedSubscribers, checked_service, checked_subscribers, checked_topic
 from zmqcluster.bus.endpoint import HISTORY_BYTES
 from zmqcluster.bus.handlers.handler import AsyncHandler
@@ -22,9 +22,9 @@ from zmqcluster.bus.handlers.program_watch import prepare_watch
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.lifecycle.own_node import BusOptions
-from zmqcluster.bus.lifecycle.signals import calling_at_signal
+from zmqcluster.bus.lifecycle.signals import call_at_signal, forget_at_signal
 from zmqcluster.bus.message import Message
-from zmqcluster.bus.portal import Portal
+from zmqcluster.bus.portal import Portal, PortalCall, call_for_handle
 from zmqcluster.bus.publisher import BusPublisher
 from zmqcluster.bus.reruns import origin_of
 from zmqcluster.bus.services.requester import REQUEST_TIMEOUT_S, REQUESTER
@@ -113,7 +113,8 @@ class AsyncBus:
 
     async def _finish(self, attachment: BusAttachment | None, *, may_raise: bool) -> None:
         if attachment is not None and not attachment.waits_for_caller():
-            await attachment.until_closed()
+            with shield_if_cancelled():
+                await attachment.until_closed()
             self._lifetime.finish_close(attachment, may_raise=may_raise)
 
     @mark_async
@@ -216,8 +217,8 @@ class AsyncBus:
     ) -> AsyncHandler:
         start = prepare_handler(self.scope, topic, function, kind, options)
         attachment = await self._lifetime.async_attachment()
-        starting = attachment.portal.submit(partial(start, attachment, asyncio.get_running_loop()))
-        return AsyncHandler(attachment.portal, await attachment.portal.outcome(starting))
+        starting = partial(start, attachment, asyncio.get_running_loop())
+        return await call_for_handle(attachment.portal, starting, AsyncHandler).outcome()
 
     @mark_async
     def serve(
@@ -237,7 +238,7 @@ class AsyncBus:
             loop = asyncio.get_running_loop()
         origin = origin_of(self.scope, name, function)
         serve = partial(attachment.endpoint.serve, name, function, concurrency, origin, loop, cancellable)
-        return AsyncService(attachment.portal, await attachment.portal.outcome(attachment.portal.submit(serve)))
+        return await call_for_handle(attachment.portal, serve, AsyncService).outcome()
 
     @mark_async
     def request(
@@ -262,7 +263,7 @@ class AsyncBus:
     async def _subscribers(self, wanted: WantedSubscribers) -> list[str]:
         attachment = await self._lifetime.async_attachment()
         waiting = partial(wait_for_subscribers, attachment.endpoint.topics, wanted)
-        return await attachment.portal.outcome(attachment.portal.submit(waiting))
+        return await PortalCall(attachment.portal, waiting).outcome()
 
     @mark_async
     def watch_programs(self, function: Callable[[str, bool], object]) -> Coroutine[Any, Any, AsyncHandler]:
@@ -273,8 +274,8 @@ class AsyncBus:
     async def _watch_programs(self, function: Callable[[str, bool], object]) -> AsyncHandler:
         start = prepare_watch(self.scope, function)
         attachment = await self._lifetime.async_attachment()
-        starting = attachment.portal.submit(partial(start, attachment, asyncio.get_running_loop()))
-        return AsyncHandler(attachment.portal, await attachment.portal.outcome(starting))
+        starting = partial(start, attachment, asyncio.get_running_loop())
+        return await call_for_handle(attachment.portal, starting, AsyncHandler).outcome()
 
     @mark_async
     def wait(self) -> Coroutine[Any, Any, None]:
@@ -285,11 +286,18 @@ class AsyncBus:
     async def _wait(self) -> None:
         if self._lifetime.has_closed:
             return
+        require_asyncio()
         waiter = TaskWaiter()
-        with calling_at_signal(waiter.wake_soon):
+        try:
+            call_at_signal(waiter.wake_soon)
             attachment = await self._lifetime.async_attachment()
-            with attachment.portal.calling_at_end(waiter.wake):
+            try:
+                attachment.portal.call_at_end(waiter.wake)
                 await waiter.wait(inf, attachment.portal.check_of_wait())
+            finally:
+                attachment.portal.forget_at_end(waiter.wake)
+        finally:
+            forget_at_signal(waiter.wake_soon)
         if attachment.failure is not None:
             raise copy(attachment.failure)
 

@@ -1,6 +1,7 @@
 """Errors for a missing or surplus ``await``. Python's own come late, and do not say what to write.
 
 The core remembers which places of the program await their result: see native/bus/await_checks.pxi.
+What an ``AsyncBus`` does about Trio and AnyIO is here too.
 """
 
 from __future__ import annotations
@@ -9,6 +10,8 @@ import asyncio
 import inspect
 import sys
 from collections.abc import Callable, Coroutine, Generator
+from contextlib import AbstractContextManager, nullcontext
+from math import inf
 from types import FrameType
 from typing import Any, NoReturn, TypeVar
 
@@ -17,13 +20,26 @@ from zmqcluster.errors import UsageError
 from zmqcluster.runtime.introspection import is_awaited, is_dropped_or_tested
 from zmqcluster.support.private_names import PYTHON, private_attribute
 
-__all__ = ["AWAIT_CHECKS", "Done", "MustAwait", "mark_async", "refuse_await", "require_await"]
+__all__ = [
+    "AWAIT_CHECKS",
+    "Done",
+    "MustAwait",
+    "mark_async",
+    "refuse_await",
+    "require_asyncio",
+    "require_await",
+    "shield_if_cancelled",
+]
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
 
 MISSING = "a call of zc.AsyncBus does nothing until it is awaited: write `await {}`"
 SURPLUS = "zc.Bus blocks: write `{}` without await, or use `async with zc.AsyncBus(...) as bus:`"
+NO_ASYNCIO = (
+    "zc.AsyncBus needs an event loop of asyncio. Under Trio, use zc.Bus in a thread, as in "
+    "`await trio.to_thread.run_sync(bus.publish, topic, value)`, or run AnyIO with backend='asyncio'"
+)
 
 
 class AwaitChecks(BaseAwaitChecks):
@@ -49,6 +65,20 @@ class AwaitChecks(BaseAwaitChecks):
 AWAIT_CHECKS = AwaitChecks()
 refuse_await = AWAIT_CHECKS.refuse_await
 require_await = AWAIT_CHECKS.require_await
+
+
+def require_asyncio() -> None:
+    if asyncio._get_running_loop() is None:
+        raise UsageError(NO_ASYNCIO)
+
+
+def shield_if_cancelled() -> AbstractContextManager[object]:
+    """Let a task that AnyIO has cancelled wait for its cleanup. Unlike asyncio, AnyIO cancels each later await too."""
+    anyio = sys.modules.get("anyio")
+    if anyio is None or anyio.current_effective_deadline() != -inf:
+        return nullcontext()
+    shield: AbstractContextManager[object] = anyio.CancelScope(shield=True)
+    return shield
 
 
 def mark_async(function: F) -> F:

@@ -18,9 +18,9 @@ from zmqcluster.bus.handlers.program_watch import prepare_watch
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.lifecycle.own_node import BusOptions
-from zmqcluster.bus.lifecycle.signals import calling_at_signal
+from zmqcluster.bus.lifecycle.signals import call_at_signal, forget_at_signal
 from zmqcluster.bus.message import Message
-from zmqcluster.bus.portal import Portal
+from zmqcluster.bus.portal import Portal, PortalCall, call_for_handle
 from zmqcluster.bus.publisher import BusPublisher
 from zmqcluster.bus.reruns import origin_of
 from zmqcluster.bus.services.requester import REQUEST_TIMEOUT_S, REQUESTER
@@ -33,6 +33,7 @@ from zmqcluster.bus.subscriptions.subscribers import wait_for_subscribers
 from zmqcluster.bus.subscriptions.subscription import Subscription
 from zmqcluster.core import ThreadWaiter
 from zmqcluster.errors import ConfigError, UsageError
+from zmqcluster.support.interrupts import GuardedBlock, run_to_end
 
 __all__ = ["Bus", "Service"]
 
@@ -54,7 +55,7 @@ class Service:
         self._portal.result(self._portal.clean_up(stop))
 
 
-class Bus:
+class Bus(GuardedBlock):
     """A message bus among the programs that use the same scope: ``with zc.Bus("factory") as bus:``.
 
     On one host it needs no settings. It is safe in threads, and starts at its first use, and again after a fork. The
@@ -98,8 +99,12 @@ class Bus:
             raise
         return self
 
-    def __exit__(self, error_type: object = None, *_: object) -> None:
-        self._finish(self._lifetime.end_block(), may_raise=error_type is None)
+    def _begin_exit(self, error_type: object) -> Callable[[], None]:
+        def wait() -> None:
+            self._finish(attachment, may_raise=error_type is None)
+
+        attachment = self._lifetime.end_block()  # the last call, because it must not be repeated once it has returned
+        return wait
 
     def close(self) -> None:
         """Finish the work of its handlers and servers, send what waits, and end its subscriptions and retained values.
@@ -110,7 +115,7 @@ class Bus:
             NoConnectionError: its node has stopped without reaching a known receiver, or any configured address.
         """
         refuse_await("bus.close()")
-        self._finish(self._lifetime.begin_close(), may_raise=True)
+        self._finish(run_to_end(self._lifetime.begin_close), may_raise=True)
 
     def _finish(self, attachment: BusAttachment | None, *, may_raise: bool) -> None:
         if attachment is not None and not attachment.waits_for_caller():
@@ -246,8 +251,7 @@ class Bus:
         refuse_await("bus.on(topic, function)")
         start = prepare_handler(self.scope, topic, function, kind, options)
         attachment = self._lifetime.attachment()
-        starting = attachment.portal.submit(partial(start, attachment, None))
-        return Handler(attachment.portal, attachment.portal.result(starting))
+        return call_for_handle(attachment.portal, partial(start, attachment, None), Handler).result()
 
     def serve(
         self, name: str, function: Callable[..., object], *, concurrency: int = 1, cancellable: bool = False
@@ -266,7 +270,7 @@ class Bus:
         attachment = self._lifetime.attachment()
         origin = origin_of(self.scope, name, function)
         serve = partial(attachment.endpoint.serve, name, function, concurrency, origin, None, cancellable)
-        return Service(attachment.portal, attachment.portal.result(attachment.portal.submit(serve)))
+        return call_for_handle(attachment.portal, serve, Service).result()
 
     def request(self, name: str, *arguments: object, timeout_s: float | None = REQUEST_TIMEOUT_S) -> Any:
         """Call the function of one server of ``name``, and return its result.
@@ -301,8 +305,7 @@ class Bus:
         refuse_await("bus.subscribers(topic)")
         wanted = checked_subscribers(topic, min_count, timeout_s)
         attachment = self._lifetime.attachment()
-        waiting = attachment.portal.submit(partial(wait_for_subscribers, attachment.endpoint.topics, wanted))
-        return attachment.portal.result(waiting)
+        return PortalCall(attachment.portal, partial(wait_for_subscribers, attachment.endpoint.topics, wanted)).result()
 
     def watch_programs(self, function: Callable[[str, bool], object]) -> Handler:
         """Call ``function(name, is_running)`` for each program with a Bus in this scope, and when one comes or goes.
@@ -313,11 +316,10 @@ class Bus:
         refuse_await("bus.watch_programs(function)")
         start = prepare_watch(self.scope, function)
         attachment = self._lifetime.attachment()
-        starting = attachment.portal.submit(partial(start, attachment, None))
-        return Handler(attachment.portal, attachment.portal.result(starting))
+        return call_for_handle(attachment.portal, partial(start, attachment, None), Handler).result()
 
     def wait(self) -> None:
-        """Return when the bus is closed or, in the main thread, at Ctrl-C or SIGTERM.
+        """Return when the bus is closed or, in the main thread, at Ctrl-C or SIGTERM, unless that is ignored.
 
         Raises:
             NoConnectionError: the bus has lost its node.
@@ -326,10 +328,16 @@ class Bus:
         if self._lifetime.has_closed:
             return
         waiter = ThreadWaiter()
-        with calling_at_signal(waiter.wake):
+        try:
+            call_at_signal(waiter.wake)
             attachment = self._lifetime.attachment()
-            with attachment.portal.calling_at_end(waiter.wake):
+            try:
+                attachment.portal.call_at_end(waiter.wake)
                 waiter.wait(inf, attachment.portal.check_of_wait())
+            finally:
+                run_to_end(attachment.portal.forget_at_end, waiter.wake)
+        finally:
+            run_to_end(forget_at_signal, waiter.wake)
         if attachment.failure is not None:
             raise copy(attachment.failure)
 

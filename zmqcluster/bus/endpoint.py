@@ -97,7 +97,11 @@ class Endpoint:
         server = await services.serve(name, function, concurrency=concurrency, loop=loop, cancellable=cancellable)
         self.has_state = True
         if origin is not None:
-            await replace_earlier(server, origin)
+            try:
+                await replace_earlier(server, origin)
+            except asyncio.CancelledError:
+                server.abandon()
+                raise
         return server
 
     def start_handlers(self, flush_outbox: Callable[[], object]) -> Handlers:

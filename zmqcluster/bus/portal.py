@@ -2,21 +2,21 @@
 
 Invariant: each wait ends. When the Bus ends, all that is pending gets its error. The host tells of the end of its
 own loop. A loop of the program may be closed without notice, so those who wait outside of it call ``check`` regularly.
+Invariant: a caller that is interrupted or cancelled leaves nothing behind on the node: see ``PortalCall``.
 Source: the blocking portal of AnyIO, and trio's entry queue.
 """
 
 from __future__ import annotations
 
 import asyncio
+import sys
 import threading
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
-from contextlib import contextmanager
 from contextvars import Context
 from copy import copy
-from functools import partial
 from math import inf
-from typing import Any, TypeVar
+from typing import Any, Generic, Protocol, TypeVar
 
 from zmqcluster.bus.outbox import Outbox
 from zmqcluster.core import PendingRequest, Routes, TaskWaiter, ThreadWaiter
@@ -24,8 +24,10 @@ from zmqcluster.errors import NoConnectionError, UsageError
 from zmqcluster.program.host.futures import SharedFuture, settle
 from zmqcluster.program.host.node_host import HOST
 from zmqcluster.runtime.current_test import current_test
+from zmqcluster.support.interrupts import run_to_end
+from zmqcluster.support.system.threads import is_running
 
-__all__ = ["OWN_LOOP", "Portal"]
+__all__ = ["OWN_LOOP", "Portal", "PortalCall", "call_for_handle"]
 
 T = TypeVar("T")
 
@@ -57,9 +59,8 @@ class Portal:
         self._is_virtual = current_test() is not None  # until the loop is known
         self._is_told_of_end = False  # of its loop
         self._thread: threading.Thread | None = None
-        self._waiters: list[Callable[[], None]] = []
+        self._waiters: dict[Callable[[], None], None] = {}
         self._tasks: dict[asyncio.Task[Any], None] = {}
-        self._pending: dict[Future[Any], None] = {}
 
     # --- start and end
 
@@ -77,8 +78,6 @@ class Portal:
     def end(self, error: Exception) -> None:
         """End each wait with ``error``."""
         self.error = error
-        for future in list(self._pending):
-            settle(future, error=copy(error))
         for request in list(self.requests):
             request.abandon(copy(error))
             self.call_soon(request.cancel)
@@ -97,9 +96,12 @@ class Portal:
 
     @property
     def has_lost_loop(self) -> bool:
-        if self._thread is not None and not self._thread.is_alive():
-            return True
-        return self.loop is not None and self.loop.is_closed()
+        loop = self.loop
+        if loop is None:
+            return False
+        if loop.is_running():
+            return sys.is_finalizing()  # then its thread is frozen
+        return loop.is_closed() or (self._thread is not None and not is_running(self._thread))
 
     def node_ended(self) -> Exception:
         return NoConnectionError(f"the bus {self._scope!r}", "its node or the node's event loop has stopped")
@@ -107,43 +109,33 @@ class Portal:
     # --- work
 
     def submit(self, work: Callable[[], Coroutine[Any, Any, T]]) -> Future[T]:
-        """Run ``work`` on the node, after all that was published before. Cancelling the future cancels it."""
-        future: Future[T] = self._new_future()
-        try:
-            queued = self.outbox.put(self.start_task, (work, future))
-        except BaseException:
-            future.cancel()
-            raise
-        if queued is not None:
-            future.add_done_callback(lambda _: queued.cancel())
-        return future
+        """Start a ``PortalCall`` for a task that waits for it later. Cancelling the future abandons it."""
+        call = PortalCall(self, work)
+        call.future.add_done_callback(lambda _: call.abandon())
+        call.start()
+        return call.future
 
     def clean_up(self, work: Callable[[], Coroutine[Any, Any, None]]) -> Future[None]:
         """Run ``work`` without waiting for a busy link. It cannot be cancelled, and the end of the Bus replaces it."""
         done: Future[None] = SharedFuture()
 
-        def on_done(future: Future[None]) -> None:
-            if self.error is None:
-                settle(done, error=future.exception())
-            settle(done)
+        def on_done(_: object = None, error: BaseException | None = None) -> None:
+            self.forget_at_end(on_done)
+            settle(done, error=error if self.error is None else None)
 
-        def start(future: Future[None]) -> None:
+        def start() -> None:
             self.outbox.flush()
-            self.start_task(work, future)
+            if self.error is None:
+                self.create_task(work(), on_done)
 
-        if self.error is None:
-            future = self._new_future()
-            future.add_done_callback(on_done)
-            self.call_soon(start, future)
-        if self.error is not None:
-            settle(done)
+        try:
+            self.call_at_end(on_done)
+            if self.error is None:
+                self.call_soon(start)
+        except BaseException:
+            self.forget_at_end(on_done)
+            raise
         return done
-
-    def _new_future(self) -> Future[Any]:
-        future: Future[Any] = SharedFuture()
-        self._pending[future] = None
-        future.add_done_callback(self._pending.pop)
-        return future
 
     def create_task(
         self, work: Coroutine[Any, Any, T], on_done: Callable[[Any, BaseException | None], None]
@@ -164,18 +156,6 @@ class Portal:
         task.add_done_callback(on_task_done)
         return task
 
-    def start_task(self, work: Callable[[], Coroutine[Any, Any, T]], future: Future[T]) -> None:
-        """On the loop: ``create_task`` for a caller that waits for ``future``, and may cancel it."""
-
-        def on_future_done(_: object) -> None:
-            if future.cancelled():
-                self.call_soon(task.cancel)
-
-        if future.done():
-            return
-        task = self.create_task(work(), partial(settle, future))
-        future.add_done_callback(on_future_done)
-
     def call_soon(self, function: Callable[..., object], *arguments: Any) -> None:
         loop = self.loop
         assert loop is not None
@@ -191,16 +171,14 @@ class Portal:
 
     # --- waiting
 
-    @contextmanager
-    def calling_at_end(self, wake: Callable[[], None]) -> Iterator[None]:
-        """Call ``wake`` if the Bus ends during the block."""
-        self._waiters.append(wake)
-        try:
-            if self.error is not None:
-                wake()
-            yield
-        finally:
-            self._waiters.remove(wake)
+    def call_at_end(self, wake: Callable[[], None]) -> None:
+        """Call ``wake`` when the Bus ends, or now if it has ended."""
+        self._waiters[wake] = None
+        if self.error is not None:
+            wake()
+
+    def forget_at_end(self, wake: Callable[[], None]) -> None:
+        self._waiters.pop(wake, None)
 
     @property
     def is_virtual(self) -> bool:
@@ -265,3 +243,115 @@ class Portal:
         finally:
             future.cancel()
             del future
+
+
+class PortalCall(Generic[T]):
+    """Runs ``work`` on the node, after all that was published before. The caller gets its result, or abandons it.
+
+    The loop then withdraws work that has not begun, cancels work that runs, and passes the result of finished work to
+    ``undo``. So it does not matter how far the caller has come.
+
+    Rules: work that is cancelled cleans up after itself. A caller that gets the result returns without a further call
+    or ``await``, because it could be interrupted there: see support/interrupts.py.
+    """
+
+    def __init__(
+        self, portal: Portal, work: Callable[[], Coroutine[Any, Any, T]], undo: Callable[[T], object] | None = None
+    ) -> None:
+        self.future: Future[T] = SharedFuture()
+        self._portal = portal
+        self._work = work
+        self._undo = undo
+        self._is_started = False
+        self._queued: Future[None] | None = None  # if the outbox was full
+        self._task: asyncio.Task[T] | None = None
+
+    def result(self) -> T:
+        """Start it, and block for its result."""
+        try:
+            self.start()
+            self._portal.wait_for(self.future)
+            return self.future.result()
+        except BaseException:
+            run_to_end(self.abandon)
+            raise
+
+    async def outcome(self) -> T:
+        """``result`` on any loop."""
+        try:
+            self.start()
+            await self._portal.until_done(self.future)
+            return self.future.result()
+        except BaseException:
+            run_to_end(self.abandon)
+            raise
+
+    def start(self) -> None:
+        """Idempotent."""
+        if not self._is_started:
+            self._portal.call_at_end(self._on_bus_ended)
+            self._queued = self._portal.outbox.put(self._start_task)
+            self._is_started = True
+
+    def abandon(self) -> None:
+        """Idempotent."""
+        if self._portal.error is not None:  # it has ended with the Bus, or is that of this process's parent
+            return
+        self.future.cancel()
+        self._portal.forget_at_end(self._on_bus_ended)
+        if self._queued is not None:
+            self._queued.cancel()
+        self._portal.call_soon(self._take_back)
+
+    def _on_bus_ended(self) -> None:
+        settle(self.future, error=copy(self._portal.error))
+
+    # --- on the loop
+
+    def _start_task(self) -> None:
+        if self.future.done():
+            self._portal.forget_at_end(self._on_bus_ended)
+        elif self._task is None:
+            self._task = self._portal.create_task(self._work(), self._on_done)
+
+    def _on_done(self, result: T, error: BaseException | None) -> None:
+        settle(self.future, result, error)
+        self._portal.forget_at_end(self._on_bus_ended)
+
+    def _take_back(self) -> None:
+        task = self._task
+        self._task = None
+        if task is None:
+            return
+        if task.cancel():
+            task.add_done_callback(self._undo_result)
+        else:
+            self._undo_result(task)
+
+    def _undo_result(self, task: asyncio.Task[T]) -> None:
+        has_result = not task.cancelled() and task.exception() is None
+        if has_result and self._undo is not None:
+            self._undo(task.result())
+
+
+class Abandonable(Protocol):
+    """A handler or a server."""
+
+    def abandon(self) -> None: ...
+
+
+A = TypeVar("A", bound=Abandonable)
+
+
+def call_for_handle(
+    portal: Portal, start: Callable[[], Coroutine[Any, Any, A]], handle_class: Callable[[Portal, A], T]
+) -> PortalCall[T]:
+    """Return the call that starts a handler or a server. The loop makes its handle too, where nothing interrupts."""
+    started: A
+
+    async def work() -> T:
+        nonlocal started
+        started = await start()
+        return handle_class(portal, started)
+
+    return PortalCall(portal, work, lambda _: started.abandon())

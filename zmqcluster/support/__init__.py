@@ -1,18 +1,19 @@
 """Small modules that all layers may use.
 
-    constants.py       limits and sizes
-    frozen.py          dataclasses that are quick to import
-    lazy_imports.py    imports the module of a public name at its first use
-    node_local.py      the keys of what exists once on each node
+constants.py       limits and sizes
+frozen.py          dataclasses that are quick to import
+lazy_imports.py    imports the module of a public name at its first use
+node_local.py      the keys of what exists once on each node
 
-    node_log.py        the log records of a node
-    shown_text.py      escapes users' text for terminals and logs
-    secret_text.py     masks secrets in that text
-    own_command.py     the commands that messages suggest
-    text_encoding.py   the encoding of files that people have saved
+node_log.py        the log records of a node
+shown_text.py      escapes users' text for terminals and logs
+secret_text.py     masks secrets in that text
+own_command.py     the commands that messages suggest
+text_encoding.py   the encoding of files that people have saved
 
-    daemon_threads.py  threads that do not keep a program alive
-    host_lookup.py     name resolution that does not block the event loop
-    private_names.py   reads the private names of other libraries
-    system/            what differs between Linux, musl and macOS: a port starts here
+daemon_threads.py  threads that do not keep a program alive
+host_lookup.py     name resolution that does not block the event loop
+interrupts.py      cleanup that Ctrl-C cannot skip
+private_names.py   reads the private names of other libraries
+system/            what differs between Linux, musl and macOS: a port starts here
 """

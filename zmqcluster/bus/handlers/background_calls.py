@@ -92,6 +92,11 @@ class BackgroundCalls(ABC):
         """A cancellation ends only the wait for ``start_stopping``."""
         await asyncio.shield(self.start_stopping())
 
+    def abandon(self) -> None:
+        """Stop without a further call, because whoever has started it will not get its handle."""
+        self.stop_calling()
+        self.start_stopping()
+
     def start_stopping(self, limit_s: float | None = None) -> asyncio.Task[None]:
         """Only the first call's limit counts."""
         if self._stopping is None:

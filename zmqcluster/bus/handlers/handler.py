@@ -49,8 +49,7 @@ class Handlers:
                 await replace_earlier(calls, origin)
         except BaseException:
             if not asyncio.get_running_loop().is_closed():
-                calls.stop_calling()
-                calls.start_stopping()
+                calls.abandon()
             raise
 
     def busy_names(self) -> list[str]:

@@ -51,6 +51,14 @@ def prepare_handler(
     return start
 
 
+class CallingTask(asyncio.Task[bool]):
+    """The task that calls an async function. At the end of its loop, its ``MessageHandler`` decides when it ends."""
+
+    def cancel(self, msg: Any = None) -> bool:
+        """``asyncio.run`` cancels all tasks between two runs of the loop, and then waits for them."""
+        return self.get_loop().is_running() and super().cancel(msg)
+
+
 class MessageHandler(BackgroundCalls):
     """Calls ``function`` with each message."""
 
@@ -111,12 +119,27 @@ class MessageHandler(BackgroundCalls):
         read_until_changed = partial(self._read_until_changed, self._new_reader(TaskReader, call), call)
         has_more = True
         while has_more:
-            reading = asyncio.create_task(read_until_changed(), context=self._callback.task_context())
+            reading = CallingTask(read_until_changed(), context=self._callback.task_context())
             try:
+                await asyncio.wait([reading])
+            except asyncio.CancelledError:
+                if not self._stop_for_loop():
+                    raise
                 await asyncio.wait([reading])
             finally:
                 reading.cancel()
             has_more = reading.cancelled() or reading.result()
+
+    def _stop_for_loop(self) -> bool:
+        """Its task is cancelled, as at the end of ``asyncio.run``. Return whether it first handles what has arrived."""
+        attachment = self._attachment
+        is_stopping = self._is_cut_off or self._stopping is not None or attachment.is_closing or attachment.has_ended
+        if is_stopping or self._scheduler.virtual:
+            return False
+        if not attachment.closes_with(self._callback.loop):
+            log.warning(NO_READER, self._callback.name)
+            attachment.portal.call_soon(self.start_stopping)
+        return True
 
     async def _read_until_changed(self, reader: TaskReader, call: Callable[..., Awaitable[None]]) -> bool:
         """Return whether further messages may follow."""

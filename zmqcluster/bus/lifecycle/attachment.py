@@ -14,12 +14,11 @@ import asyncio
 import logging
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import Future
-from contextlib import contextmanager
 from contextvars import Context
 from functools import partial
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 from zmqcluster.bus.endpoint import Endpoint
 from zmqcluster.bus.lifecycle.closing import finish_work, send_outbox
@@ -40,6 +39,8 @@ from zmqcluster.runtime.process import forever
 from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["CLOSED", "BusAttachment"]
+
+T = TypeVar("T")
 
 log = logging.getLogger("zmqcluster.bus")
 
@@ -95,20 +96,20 @@ class BusAttachment:
 
     # --- the start
 
-    @contextmanager
-    def assigning_node(self) -> Iterator[None]:
-        """The caller gives it a node during the block. An exception ends it."""
+    def assign_node(self, assign: Callable[[BusAttachment], T]) -> T:
+        """Let ``assign`` give it a node. An exception ends it, unless it has a node by then."""
         try:
             self._assigning_thread = threading.get_ident()
-            yield
+            return assign(self)
         except BaseException as error:
-            self.fail(error)
+            if self._own_node is None and self._scheduler is None:
+                self.fail(error)
             raise
         finally:
             self._assigning_thread = None
 
     def is_caller_assigning_node(self) -> bool:
-        """Return whether the caller has interrupted ``assigning_node``, as a signal handler may. It cannot wait."""
+        """Return whether the caller has interrupted ``assign_node``, as a signal handler may. It cannot wait."""
         return self._assigning_thread == threading.get_ident()
 
     def is_stopped_by_wait(self) -> bool:
@@ -122,12 +123,14 @@ class BusAttachment:
             self.portal.attach(loop, Context())
 
     def open_on(self, scheduler: Scheduler) -> None:
-        """Begin to open, and settle ``opened`` later."""
+        """Begin to open, and settle ``opened`` later. Idempotent."""
         self._scheduler = scheduler
         self.portal.attach(scheduler.loop, scheduler.context)
         self.portal.call_soon(self._open, scheduler)
 
     def _open(self, scheduler: Scheduler) -> None:
+        if self.was_opened:
+            return
         try:
             self._watch(scheduler)
             self.endpoint = self._new_endpoint(self._on_services_started)
@@ -190,6 +193,14 @@ class BusAttachment:
                 self.portal.call_soon(begin)
 
         self.opened.add_done_callback(on_opened)
+
+    def closes_with(self, loop: asyncio.AbstractEventLoop) -> bool:
+        """Return whether the end of ``asyncio.run`` on that loop begins its close: see ``SharedNode._run``."""
+        return self._own_node is not None and loop is self.portal.loop
+
+    @property
+    def is_closing(self) -> bool:
+        return self._closing is not None
 
     def close_for_node(self) -> None:
         """``close``, which the program has not asked for. So its readers raise at the end."""

@@ -11,14 +11,17 @@ import logging
 import os
 import threading
 from copy import copy
+from functools import partial
 from typing import NoReturn
 from weakref import WeakSet
 
+from zmqcluster.bus.awaits import require_asyncio
 from zmqcluster.bus.checks import check_history_bytes, check_scope, checked_timeout
 from zmqcluster.bus.lifecycle.attachment import CLOSED, BusAttachment
 from zmqcluster.bus.lifecycle.node_choice import NodeChoice
 from zmqcluster.bus.lifecycle.own_node import BusOptions
 from zmqcluster.errors import NoConnectionError, UsageError
+from zmqcluster.program.host.host_thread import check_not_finalizing
 from zmqcluster.program.host.node_host import HOST
 from zmqcluster.program.settings import complete
 from zmqcluster.runtime.current_test import current_test
@@ -73,6 +76,7 @@ class Lifetime:
         return attachment
 
     async def async_attachment(self) -> BusAttachment:
+        require_asyncio()
         attachment = self.started(will_block=False)
         if not attachment.is_open:
             await attachment.portal.until_done(attachment.opened)
@@ -99,22 +103,25 @@ class Lifetime:
         if attachment is not None and attachment.is_open and not attachment.portal.has_lost_loop:
             return attachment
         HOST.end_daemon_thread()
+        check_not_finalizing()
         self.running()
-        new = self._new_attachment()
-        with new.assigning_node():
-            with self._lock:
-                ended = self.current
-                if self._is_closed and self._test is current_test():
-                    raise UsageError(CLOSED)
-                if ended is not None and ended.portal.error is None:
-                    return ended
-                if ended is not None and ended.portal.error is not None and self.blocks_count and ended.was_opened:
-                    raise copy(ended.portal.error)
-                was_closed = self._is_closed
-                self._is_closed = False
-                self.current = new
-                has_block = self.blocks_count > 0
-            self._node_choice.assign_node(new, has_block=has_block, will_block=will_block)
+        return self._new_attachment().assign_node(partial(self._start, will_block=will_block))
+
+    def _start(self, new: BusAttachment, *, will_block: bool) -> BusAttachment:
+        """Return ``new``, unless another attachment is open or starting."""
+        with self._lock:
+            ended = self.current
+            if self._is_closed and self._test is current_test():
+                raise UsageError(CLOSED)
+            if ended is not None and ended.portal.error is None:
+                return ended
+            if ended is not None and ended.portal.error is not None and self.blocks_count and ended.was_opened:
+                raise copy(ended.portal.error)
+            was_closed = self._is_closed
+            self._is_closed = False
+            self.current = new
+            has_block = self.blocks_count > 0
+        self._node_choice.assign_node(new, has_block=has_block, will_block=will_block)
         if not was_closed:
             self._warn_of_lost_state(ended)
         return new
@@ -137,31 +144,45 @@ class Lifetime:
             attachment.opened.result()
 
     def begin_block(self) -> None:
+        """If it is interrupted, the block does not count."""
         self.running()
         lost = None
-        with self._lock:
-            if self.current is not None and not self.blocks_count and (self._is_closed or self.current.has_ended):
-                if not self._is_closed:
-                    lost = self.current
-                self.current.outbox.retire()
-                self.current = None
-            self._is_closed = False
-            self.blocks_count += 1
-        self._warn_of_lost_state(lost)
+        is_counted = False
+        try:
+            with self._lock:
+                if self.current is not None and not self.blocks_count and (self._is_closed or self.current.has_ended):
+                    if not self._is_closed:
+                        lost = self.current
+                    self.current.outbox.retire()
+                    self.current = None
+                self._is_closed = False
+                self.blocks_count += 1
+                is_counted = True
+            self._warn_of_lost_state(lost)
+        except BaseException:
+            if is_counted:
+                self.end_block()
+            raise
 
     def end_block(self) -> BusAttachment | None:
-        """As ``begin_close``, if this was the last block."""
-        with self._lock:
-            self.blocks_count -= 1
-            if self.blocks_count:
-                return None
-            attachment = self._mark_closed()
-        if attachment is not None:
-            attachment.close()
+        """As ``begin_close``, if this was the last block. If it is interrupted, the block still counts."""
+        is_counted = True
+        try:
+            with self._lock:
+                self.blocks_count -= 1
+                is_counted = False
+                attachment = None if self.blocks_count else self._mark_closed()
+            if attachment is not None:
+                attachment.close()
+        except BaseException:
+            if not is_counted:
+                with self._lock:
+                    self.blocks_count += 1
+            raise
         return attachment
 
     def begin_close(self) -> BusAttachment | None:
-        """Return the attachment to wait for. Until its services have drained, it can still be used."""
+        """Return the attachment to wait for. Until its services have drained, it can still be used. Idempotent."""
         with self._lock:
             attachment = self._mark_closed()
         if attachment is not None:

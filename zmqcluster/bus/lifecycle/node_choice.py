@@ -28,6 +28,7 @@ from zmqcluster.program.node_arguments import NodeArguments
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.current_test import CurrentTest, current_test
 from zmqcluster.runtime.node_loop import loop_of_nodes, nodes_on
+from zmqcluster.support.interrupts import run_to_end
 
 __all__ = ["NodeChoice"]
 
@@ -73,9 +74,9 @@ class NodeChoice:
         with HOST.lock:
             for each in SHARED_NODES:
                 if each.node is scheduler.owner and not each.is_stopping:  # the caller is a served function
-                    each.add(attachment)
+                    run_to_end(each.add, attachment)
                     return
-        attachment.open_on(scheduler)
+        run_to_end(attachment.open_on, scheduler)
         if BROADCAST_DRIVER not in scheduler.node_local and not scheduler.virtual:
             log.warning(NO_NETWORK, self._scope)
 
@@ -92,9 +93,9 @@ class NodeChoice:
             on_loop = [each for each in SHARED_NODES if each.loop_of_program is loop]
             equal = [each for each in on_loop if each.key == self._key or each.options == options]
             if equal and not equal[-1].is_stopping:
-                equal[-1].add(attachment)
+                run_to_end(equal[-1].add, attachment)
             else:
-                SharedNode(options, self._key, attachment.shutdown_s, loop).start(attachment, equal)
+                run_to_end(SharedNode(options, self._key, attachment.shutdown_s, loop).start, attachment, equal)
 
     def _choose_loop(self) -> asyncio.AbstractEventLoop | None:
         """Return the loop of the program on which a new node runs; None for the background thread."""
@@ -109,7 +110,7 @@ class NodeChoice:
         if scheduler is None or self._is_blocking or not test.is_on_loop():
             loop = test.loop_with(NodeChoice, partial(test.client, ()))  # from now on, a blocking wait runs the loop
             scheduler = scheduler or asyncio.run_coroutine_threadsafe(_current_scheduler(), loop).result()
-        attachment.open_on(scheduler)
+        run_to_end(attachment.open_on, scheduler)
 
         async def close() -> None:
             attachment.close()

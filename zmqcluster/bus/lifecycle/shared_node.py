@@ -71,17 +71,19 @@ class SharedNode:
         return [attachment.opened for attachment in list(self._attachments)]
 
     def start(self, attachment: BusAttachment, earlier: list[SharedNode]) -> None:
-        """Start it after the ``earlier`` ones have stopped, which may have its name. The caller holds the lock."""
+        """Start it after the ``earlier`` ones have stopped, which may have its name. Otherwise as ``add``."""
         _delay_forks()
         self._earlier = earlier
-        self.add(attachment)
         HOST.start(self._lease, self.loop_of_program)
-        SHARED_NODES.append(self)
+        self.add(attachment)
+        if self not in SHARED_NODES:
+            SHARED_NODES.append(self)
         self._lease.ended.add_done_callback(self._on_ended)
 
     def add(self, attachment: BusAttachment) -> None:
-        """The caller holds the lock."""
-        self._attachments.append(attachment)
+        """The caller holds the lock. Idempotent."""
+        if attachment not in self._attachments:
+            self._attachments.append(attachment)
         attachment.use_own_node(self, self.loop_of_program or self._lease.loop)
         if self._joined is not None:
             attachment.open_on(self._joined)
@@ -142,6 +144,8 @@ class SharedNode:
     def _on_ended(self, ended: Future[None]) -> None:
         """Attachments are left if the start has failed, or if the host has given up on the loop."""
         with HOST.lock:
+            if self not in SHARED_NODES:  # ``start`` was repeated
+                return
             SHARED_NODES.remove(self)
             attachments = list(self._attachments)
         error = ended.exception()

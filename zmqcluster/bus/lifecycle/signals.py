@@ -6,33 +6,34 @@ import asyncio
 import os
 import signal
 import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from types import FrameType
 from typing import Any
 
-__all__ = ["calling_at_signal"]
+__all__ = ["call_at_signal", "forget_at_signal"]
 
 _callbacks: list[Callable[[], None]] = []  # several tasks may wait, and end in any order
 _replaced: dict[int, Any] = {}
 
 
-@contextmanager
-def calling_at_signal(callback: Callable[[], None]) -> Iterator[None]:
-    """Call ``callback`` at either signal during the block. Only the main thread can install the handlers."""
+def call_at_signal(callback: Callable[[], None]) -> None:
+    """Call ``callback`` at either signal, unless it is ignored. Only the main thread can install the handlers."""
     if threading.current_thread() is not threading.main_thread():
-        yield
         return
     _callbacks.append(callback)
-    try:
-        for number in (signal.SIGINT, signal.SIGTERM):
-            if number not in _replaced:
-                _replaced[number] = signal.signal(number, _on_signal)
-        yield
-    finally:
+    for number in (signal.SIGINT, signal.SIGTERM):
+        handler = signal.getsignal(number)
+        if number not in _replaced and handler != signal.SIG_IGN:
+            _replaced[number] = handler
+            signal.signal(number, _on_signal)
+
+
+def forget_at_signal(callback: Callable[[], None]) -> None:
+    """Idempotent."""
+    if _callbacks == [callback]:
+        _restore()
+    if callback in _callbacks:
         _callbacks.remove(callback)
-        if not _callbacks:
-            _restore()
 
 
 def _on_signal(number: int, frame: FrameType | None) -> None:

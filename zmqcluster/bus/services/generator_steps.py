@@ -8,6 +8,7 @@ Rule: a step raises nothing. It returns None after the last item, and ``error`` 
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import AsyncGenerator, Callable, Iterator
 from concurrent.futures import Future
 from contextlib import suppress
@@ -17,6 +18,7 @@ from queue import SimpleQueue
 from typing import Any, TypeVar
 
 from zmqcluster.bus.services.function import result_of_thread
+from zmqcluster.bus.subscriptions.generator_reader import GENERATOR_THREAD
 from zmqcluster.bus.values import encode_value
 from zmqcluster.core import THREAD_POOL, current_scheduler
 from zmqcluster.errors import FrameTooLarge
@@ -31,7 +33,7 @@ __all__ = ["StreamThread", "TaskSteps", "ThreadSteps"]
 T = TypeVar("T")
 
 ITEM_BYTES_MAX = MESSAGE_BYTES_MAX - 2 * BUFFERED_BYTES_MAX  # it shares a message with the items before it
-STEP_GRACE_S = 1.0  # for an async generator that has run ahead of its reader, perhaps into its ``finally``
+STEP_GRACE_S = 1.0  # for a generator that has run ahead of its reader, perhaps into its ``finally``
 END = object()
 
 
@@ -78,17 +80,21 @@ class StreamThread:
 
 
 class ThreadSteps:
-    """The steps of a plain generator. Nothing can interrupt one, so the close waits for it."""
+    """The steps of a plain generator. The close waits for the one that runs, unless that waits for a topic."""
 
     def __init__(self, generator: Iterator[Any], thread: StreamThread) -> None:
         self.error: BaseException | None = None
         self._generator = generator
         self._thread = thread
+        self._abandoned = threading.Event()
+        self._loop = current_scheduler().loop
 
     async def step(self) -> bytes | None:
         return await result_of_thread(self._thread.submit(self._step))
 
     def close(self, is_step_awaited: bool) -> None:
+        with suppress(RuntimeError):  # the loop is closed
+            self._loop.call_later(STEP_GRACE_S, self._abandoned.set)
         self._thread.submit(self._close)
         self._thread.end()
 
@@ -96,12 +102,16 @@ class ThreadSteps:
         await result_of_thread(self._thread.ended)
 
     def _step(self) -> bytes | None:
+        GENERATOR_THREAD.abandoned = self._abandoned
         try:
             item = next(self._generator, END)
             return None if item is END else _encoded(item)
         except BaseException as error:
-            self.error = error
+            if not (self._abandoned.is_set() and isinstance(error, GeneratorExit)):
+                self.error = error
             return None
+        finally:
+            GENERATOR_THREAD.abandoned = None
 
     def _close(self) -> None:
         try:

@@ -19,6 +19,7 @@ from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.payloads import PlainDecoder
 from zmqcluster.bus.portal import Portal
 from zmqcluster.core import BaseRequester, PendingRequest, TaskWaiter, ThreadWaiter
+from zmqcluster.support.interrupts import run_to_end
 
 __all__ = ["GRACE_S", "REQUESTER", "REQUEST_TIMEOUT_S"]
 
@@ -43,7 +44,7 @@ class Requester(BaseRequester):
             queued = _put_in_outbox(request, attachment, waiter.wake)
             waiter.wait(_limit_s(request), attachment.portal.check_of_wait())
         finally:
-            _withdraw(request, attachment.portal, queued)
+            run_to_end(_withdraw, request, attachment.portal, queued)
         return self.decoder.decode(request.result())
 
     async def await_through_outbox(self, request: PendingRequest, lifetime: Lifetime) -> Any:

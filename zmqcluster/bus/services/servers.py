@@ -83,6 +83,10 @@ class Server:
         self._start_stopping(self._stop_s)
         await asyncio.sleep(0)  # the task's first step
 
+    def abandon(self) -> None:
+        """Begin to stop, because whoever has started it will not get its handle."""
+        self._start_stopping(self._stop_s)
+
     def cut_off(self) -> None:
         """Shorten its stop: close its generators now, and then give up on the requests that still run."""
         self._end_streams()

@@ -5,11 +5,9 @@ Invariant: the loop ends without an error only after the generator has returned.
 
 from __future__ import annotations
 
-import threading
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable
 from concurrent.futures import Future
-from contextlib import ExitStack, contextmanager
 from copy import copy
 from functools import partial
 from math import inf
@@ -17,11 +15,13 @@ from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
+from zmqcluster.bus.portal import PortalCall
 from zmqcluster.bus.services.reading import ServiceReading
 from zmqcluster.bus.services.requester import GRACE_S, REQUESTER
 from zmqcluster.core import PendingRequest
 from zmqcluster.errors import CallTimeout, UsageError
 from zmqcluster.support.constants import CLEANUP_S_MAX
+from zmqcluster.support.interrupts import GuardedBlock
 
 __all__ = ["AsyncServiceStream", "ServiceStream"]
 
@@ -29,74 +29,90 @@ __all__ = ["AsyncServiceStream", "ServiceStream"]
 class StreamBlock:
     """One block of a stream, in its reader's thread. The reader keeps the time too, because the loop may be blocked.
 
-    Attributes:
-        pending: the start, or the next batch. It outlasts a wait that is cancelled, so that no item is lost.
+    Invariant: the call for a batch outlasts a wait that is interrupted or cancelled, so that no batch is lost.
     """
 
     def __init__(self, attachment: BusAttachment, request: PendingRequest) -> None:
         self.portal = attachment.portal
         self.items: deque[bytes] = deque()
         self.is_complete = False
-        self.limit_s = inf if request.timeout_s is None else request.timeout_s + GRACE_S
+        self._limit_s = inf if request.timeout_s is None else request.timeout_s + GRACE_S
         self._request = request
         self._reading = ServiceReading(request)
-        self._reader = threading.Lock()
+        self._readers: dict[object, None] = {}  # a token for each call that waits
         self._error: Exception | None = None
-        self.pending: Future[Any] | None = self.portal.submit(partial(self._open, attachment))
-        self._cleanup = ExitStack()
-        self._cleanup.enter_context(self.portal.calling_at_end(self._reading.close_soon))
+        opening = PortalCall(self.portal, partial(self._open, attachment), undo=lambda _: self.close_soon())
+        self._pending: PortalCall[Any] | None = opening  # and later the call for the next batch
 
     async def _open(self, attachment: BusAttachment) -> None:
         await self._reading.open(attachment.endpoint.start_services().caller)
+        self.portal.call_at_end(self._reading.close_soon)
 
-    @contextmanager
-    def waiting(self) -> Iterator[Future[Any]]:
-        """Yield the future to wait for, and then take its items. After an error, each further wait raises it again."""
-        if self.portal.error is not None:  # first, because in a forked child no lock is released and no future ends
-            raise copy(self.portal.error)
-        if not self._reader.acquire(blocking=False):
-            raise UsageError(f"the stream {self._request.name!r} has another reader: give each reader its own")
+    def wait(self) -> None:
+        """Wait for the start, or for the next batch. After an error, each further wait raises it again."""
+        token = object()
         try:
-            self.pending = pending = self.pending or self.portal.submit(self._reading.next_batch)
-            yield pending
+            pending = self._begin_wait(token)
+            self.portal.wait_for(pending, self._limit_s)
             self._take(pending)
+        finally:
+            self._readers.pop(token, None)
+
+    async def wait_in_task(self) -> None:
+        token = object()
+        try:
+            pending = self._begin_wait(token)
+            await self.portal.until_done(pending, self._limit_s)
+            self._take(pending)
+        finally:
+            self._readers.pop(token, None)
+
+    def _begin_wait(self, token: object) -> Future[Any]:
+        if self.portal.error is not None:  # first, because in a forked child no reader leaves and no future ends
+            raise copy(self.portal.error)
+        self._readers[token] = None
+        if len(self._readers) > 1:
+            raise UsageError(f"the stream {self._request.name!r} has another reader: give each reader its own")
+        self._pending = pending = self._pending or PortalCall(self.portal, self._reading.next_batch)
+        pending.start()
+        return pending.future
+
+    def _take(self, pending: Future[Any]) -> None:
+        try:
+            if pending.cancelled():
+                raise UsageError(f"the block of the stream {self._request.name!r} has ended")
+            if not pending.done():
+                raise CallTimeout(f"the stream {self._request.name!r}", self._request.timeout_s)
+            batch = pending.result()
         except Exception as error:
             self._error = error
             raise
-        finally:
-            self._reader.release()
-
-    def _take(self, pending: Future[Any]) -> None:
-        if pending.cancelled():
-            raise UsageError(f"the block of the stream {self._request.name!r} has ended")
-        if not pending.done():
-            raise CallTimeout(f"the stream {self._request.name!r}", self._request.timeout_s)
-        batch = pending.result()
-        self.pending = None
         if batch is not None:
-            self.items.extend(batch)
+            self.items = deque(batch)  # an interrupt after ``extend`` would have it taken twice
             self.is_complete = not batch
+        self._pending = None
 
-    def close(self, error: BaseException | None) -> Future[None] | None:
+    def close(self, error_type: object) -> Future[None] | None:
         """Return the future of the generator's end, or None after a timeout, Ctrl-C or a cancellation."""
         self.abandon()
-        if isinstance(self._error, TimeoutError) or not isinstance(error, Exception | None):
+        is_interrupted = isinstance(error_type, type) and not issubclass(error_type, Exception)
+        if is_interrupted or isinstance(self._error, TimeoutError):
             return None
         return self.portal.clean_up(self._reading.until_closed)
 
     def abandon(self) -> None:
-        """End the stream without a wait."""
-        self._cleanup.close()
+        """End the stream without a wait. Idempotent."""
         if self._request.span is not None:
             self._request.span.end(self._error)
-        if self.pending is not None:
-            self.pending.cancel()
+        if (pending := self._pending) is not None:
+            pending.abandon()
         self.close_soon()
 
     def close_soon(self) -> None:
         """Let the server close its generator. It takes no lock, so a finalizer may call it in any thread."""
         if self.portal.error is None:  # otherwise it has ended with the Bus, or is that of this process's parent
             self._reading.close_soon()
+            self.portal.forget_at_end(self._reading.close_soon)
 
 
 class BaseServiceStream:
@@ -147,7 +163,7 @@ class BaseServiceStream:
         __iter__ = __next__ = __aiter__ = __anext__ = __await__ = _refuse
 
 
-class ServiceStream(BaseServiceStream):
+class ServiceStream(GuardedBlock, BaseServiceStream):
     """What ``Bus.stream`` returns. In its ``with`` block, ``for`` yields the items of the server's generator."""
 
     _PREFIX = ""
@@ -157,17 +173,19 @@ class ServiceStream(BaseServiceStream):
         attachment.portal.check_may_block()
         block = self._begin_block(attachment)
         try:
-            self._wait(block)
+            block.wait()
         except BaseException:
             self._end_block().abandon()
             raise
         return self
 
-    def __exit__(self, error_type: object = None, error: BaseException | None = None, *_: object) -> None:
-        block = self._end_block()
-        closed = block.close(error)
-        if closed is not None:
-            block.portal.wait_for(closed, CLEANUP_S_MAX + GRACE_S)
+    def _begin_exit(self, error_type: object) -> Callable[[], object] | None:
+        block = self._block
+        if block is None:
+            return None
+        closed = block.close(error_type)
+        self._block = None
+        return None if closed is None else partial(block.portal.wait_for, closed, CLEANUP_S_MAX + GRACE_S)
 
     def __iter__(self) -> Self:
         return self
@@ -176,14 +194,10 @@ class ServiceStream(BaseServiceStream):
         block = self._current_block()
         if not block.items and not block.is_complete:
             block.portal.check_may_block()
-            self._wait(block)
+            block.wait()
         if block.is_complete:
             raise StopIteration
         return REQUESTER.decoder.decode(block.items.popleft())
-
-    def _wait(self, block: StreamBlock) -> None:
-        with block.waiting() as pending:
-            block.portal.wait_for(pending, block.limit_s)
 
 
 class AsyncServiceStream(BaseServiceStream):
@@ -195,15 +209,15 @@ class AsyncServiceStream(BaseServiceStream):
         attachment = await self._lifetime.async_attachment()
         block = self._begin_block(attachment)
         try:
-            await self._wait(block)
+            await block.wait_in_task()
         except BaseException:
             self._end_block().abandon()
             raise
         return self
 
-    async def __aexit__(self, error_type: object = None, error: BaseException | None = None, *_: object) -> None:
+    async def __aexit__(self, error_type: object = None, *_: object) -> None:
         block = self._end_block()
-        closed = block.close(error)
+        closed = block.close(error_type)
         if closed is not None:
             await block.portal.until_done(closed, CLEANUP_S_MAX + GRACE_S)
 
@@ -214,11 +228,7 @@ class AsyncServiceStream(BaseServiceStream):
         """Cancelling it loses no item."""
         block = self._current_block()
         if not block.items and not block.is_complete:
-            await self._wait(block)
+            await block.wait_in_task()
         if block.is_complete:
             raise StopAsyncIteration
         return REQUESTER.decoder.decode(block.items.popleft())
-
-    async def _wait(self, block: StreamBlock) -> None:
-        with block.waiting() as pending:
-            await block.portal.until_done(pending, block.limit_s)

@@ -15,6 +15,8 @@ import threading
 from enum import Enum, auto
 from typing import Any
 
+from zmqcluster.support.system.threads import is_running
+
 __all__ = ["AckState", "Consumer", "Consumers", "current_consumer"]
 
 Consumer = threading.Thread | asyncio.Task[Any]
@@ -67,5 +69,5 @@ class Consumers:
 
 def _is_running(consumer: Consumer) -> bool:
     if isinstance(consumer, threading.Thread):
-        return consumer.is_alive()
+        return is_running(consumer)
     return not consumer.done()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator, Coroutine, Iterator
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from concurrent.futures import Future
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, TypeVar
@@ -13,16 +13,19 @@ from zmqcluster.bus.checks import checked_timeout
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.message import Message
+from zmqcluster.bus.portal import PortalCall
 from zmqcluster.bus.subscriptions.block import SubscriptionBlock
 from zmqcluster.bus.subscriptions.consumers import AckState, Consumers, current_consumer
+from zmqcluster.bus.subscriptions.generator_reader import GeneratorReader, new_thread_reader
 from zmqcluster.bus.subscriptions.plan import SubscriptionPlan
 from zmqcluster.core import Reader, TaskReader, ThreadReader
 from zmqcluster.errors import UsageError
+from zmqcluster.support.interrupts import GuardedBlock
 
 __all__ = ["AsyncSubscription", "Subscription"]
 
 T = TypeVar("T")
-R = TypeVar("R", bound=Reader)
+R = TypeVar("R", bound=Reader | GeneratorReader)
 
 log = logging.getLogger("zmqcluster.bus")
 
@@ -53,16 +56,22 @@ class BaseSubscription(Generic[R]):
         if self._reader is not None:
             raise UsageError(f"this subscription is open already. For another one, {self._usage()}")
 
-    def _subscribe(self, attachment: BusAttachment, reader_class: type[R]) -> Future[None]:
+    def _prepare(self, attachment: BusAttachment, reader_class: Callable[..., R]) -> PortalCall[None]:
+        """Make its reader, and return the call that subscribes."""
         plan = self._plan
         backlog = plan.new_backlog()
         self._reader = reader_class(SubscriptionBlock(attachment, backlog, plan.on_lagged), plan.decoder, Message)
         self._has_ended = False
         if backlog.queue is not None:
             self._consumers = Consumers()
-        return attachment.portal.submit(partial(attachment.endpoint.subscriptions.subscribe, backlog, self._consumers))
+        subscriptions = attachment.endpoint.subscriptions
+        return PortalCall(
+            attachment.portal,
+            partial(subscriptions.subscribe, backlog, self._consumers),
+            undo=lambda _: subscriptions.unsubscribe_nowait(backlog, AckState.HANDLED),
+        )
 
-    def _unsubscribe(self, reader: R, error_type: object = None) -> Future[None]:
+    def _unsubscribe(self, reader: R, error_type: object) -> Future[None]:
         block: SubscriptionBlock = reader.block
         ack_state = AckState.HANDLED
         if self._consumers is not None:
@@ -71,9 +80,10 @@ class BaseSubscription(Generic[R]):
                 log.warning(UNFINISHED, block.backlog.queue)
         reader.end()
         self._has_ended = True
-        self._reader = None
         subscriptions = block.attachment.endpoint.subscriptions
-        return block.portal.clean_up(partial(subscriptions.unsubscribe, block.backlog, ack_state))
+        ended = block.portal.clean_up(partial(subscriptions.unsubscribe, block.backlog, ack_state))
+        self._reader = None
+        return ended
 
     def _current_reader(self) -> R:
         reader = self._reader
@@ -99,7 +109,7 @@ class BaseSubscription(Generic[R]):
         __iter__ = __next__ = __aiter__ = __anext__ = __await__ = _refuse
 
 
-class Subscription(BaseSubscription[ThreadReader], Generic[T]):
+class Subscription(GuardedBlock, BaseSubscription[ThreadReader | GeneratorReader], Generic[T]):
     """A subscription of a ``Bus``. It is in effect during its ``with`` block, where ``for`` yields its messages.
 
     The loop ends when the block or the bus is closed, and raises NoConnectionError if the bus has lost its node.
@@ -111,17 +121,15 @@ class Subscription(BaseSubscription[ThreadReader], Generic[T]):
         attachment = self._lifetime.attachment()
         self._check_unused()
         try:
-            attachment.portal.result(self._subscribe(attachment, ThreadReader))
+            self._prepare(attachment, new_thread_reader).result()
         except BaseException:
-            if self._reader is not None:
-                self._unsubscribe(self._reader)
+            self._reader = None
             raise
         return self
 
-    def __exit__(self, error_type: object = None, *_: object) -> None:
+    def _begin_exit(self, error_type: object) -> Callable[[], None] | None:
         reader = self._reader
-        if reader is not None:
-            reader.block.portal.result(self._unsubscribe(reader, error_type))
+        return None if reader is None else partial(reader.block.portal.result, self._unsubscribe(reader, error_type))
 
     def __iter__(self) -> Iterator[Message[T]]:
         return self._iterated_reader()
@@ -151,10 +159,9 @@ class AsyncSubscription(BaseSubscription[TaskReader], Generic[T]):
         attachment = await self._lifetime.async_attachment()
         self._check_unused()
         try:
-            await attachment.portal.outcome(self._subscribe(attachment, TaskReader))
+            await self._prepare(attachment, TaskReader).outcome()
         except BaseException:
-            if self._reader is not None:
-                self._unsubscribe(self._reader)
+            self._reader = None
             raise
         return self
 

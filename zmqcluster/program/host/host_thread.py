@@ -22,11 +22,15 @@ from zmqcluster.runtime.thread_pool import use_daemon_threads
 from zmqcluster.support.daemon_threads import is_late_thread
 from zmqcluster.support.system.threads import Thread
 
-__all__ = ["HostThread", "LoopWatcher", "check_threads"]
+__all__ = ["HostThread", "LoopWatcher", "check_not_finalizing", "check_threads"]
 
 GREEN_THREADS = (
     "{0} has replaced the threads of this program, and zmqcluster needs a real one for its node: "
     "run gunicorn with workers of the kind gthread or sync, or write {1}"
+)
+FINALIZING = (
+    "Python is shutting down and runs no more threads, so nothing was sent: "
+    "do this at the end of a `with` block or in a function of atexit, and not in __del__"
 )
 
 
@@ -35,7 +39,7 @@ class LoopWatcher(Protocol):
 
 
 class HostThread:
-    """It starts at once, and nobody waits for that. So whatever it logs cannot block the caller.
+    """Nobody waits until it has its loop. So whatever it logs cannot block the caller.
 
     Attributes:
         ended: done when its loop is closed, with the exception that has ended it early, if any.
@@ -51,7 +55,13 @@ class HostThread:
         self._unused = asyncio.Event()
         self._time: ShutdownTime | None = None
         self.thread = Thread(target=partial(Context().run, self._run), name="zmqcluster", daemon=True)
-        self.thread.start()
+
+    def start(self) -> None:
+        try:
+            self.thread.start()
+        except BaseException:  # after Ctrl-C, it may run all the same
+            self.end(None)
+            raise
 
     def begin(self, lease: Lease) -> None:
         """Run a lease as soon as there is a loop."""
@@ -98,8 +108,15 @@ class HostThread:
         await end_tasks_and_threads(self._time or ShutdownTime(0), threads)
 
 
+def check_not_finalizing() -> None:
+    """Raise UsageError in a finalizer at the program's exit, where the start of a thread would wait forever."""
+    if sys.is_finalizing():
+        raise UsageError(FINALIZING)
+
+
 def check_threads() -> None:
     """Raise UsageError where threads were replaced by greenlets: a loop in one of them would stop all others."""
+    check_not_finalizing()
     gevent = sys.modules.get("gevent.monkey")
     if gevent is not None and gevent.is_module_patched("threading"):
         raise UsageError(GREEN_THREADS.format("gevent", "monkey.patch_all(thread=False, queue=False)"))

@@ -33,9 +33,10 @@ class Lease:
         self.ended: Future[None] = SharedFuture()
         self._run = run
         self._released = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
 
     def begin_on(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Raises RuntimeError if the loop is closed."""
+        """Raises RuntimeError if the loop is closed. Idempotent."""
         self.loop = loop
         loop.call_soon_threadsafe(self._create_task, loop, context=Context())  # not the context of the first caller
 
@@ -51,6 +52,8 @@ class Lease:
             await self._released.wait()
 
     def _create_task(self, loop: asyncio.AbstractEventLoop) -> None:
+        if self._task is not None:
+            return
         self._task = loop.create_task(self._run_in_time(), name="zmqcluster-node")
         self._task.add_done_callback(self._on_task_done)
 

@@ -102,7 +102,7 @@ class NodeHost:
         call_at_child_exit(self._stop_at_exit)
 
     def start(self, lease: Lease, loop: asyncio.AbstractEventLoop | None = None) -> None:
-        """Begin to run a lease on a loop of the program, or else in the host's thread.
+        """Begin to run a lease on a loop of the program, or else in the host's thread. For a Bus it is idempotent.
 
         Raises:
             UsageError: a Background is running already, and this lease is another one.
@@ -122,9 +122,10 @@ class NodeHost:
 
     def _running_thread(self) -> HostThread:
         if self._thread is None or self._thread.is_ending:
-            thread = self._thread = HostThread()
+            thread = HostThread()
             thread.ended.add_done_callback(partial(self._on_thread_ended, thread))
-            return thread
+            thread.start()
+            self._thread = thread
         return self._thread
 
     def _on_lease_ended(self, lease: Lease, _: object) -> None:
@@ -198,10 +199,12 @@ class NodeHost:
         Args:
             before_earlier_hooks: register it again, so that it runs before all that ``atexit`` has until now.
         """
+        if self._has_exit_hook and not before_earlier_hooks:
+            return
         main = threading.main_thread()
         if threading.current_thread() is main and not main.is_alive():  # in a handler of ``atexit``
             self.has_exited = self.has_exited or not self._has_exit_hook
-        elif before_earlier_hooks or not self._has_exit_hook:
+        else:
             atexit.unregister(self._stop_at_exit)
             atexit.register(self._stop_at_exit)
             self._has_exit_hook = True

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import ParamSpec, TypeVar
 
-__all__ = ["Thread", "ThreadExecutor", "ensure_stack_size"]
+__all__ = ["Thread", "ThreadExecutor", "ensure_stack_size", "is_running"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -45,6 +45,15 @@ def ensure_stack_size() -> None:
     earlier_bytes = threading.stack_size(STACK_BYTES)
     if earlier_bytes not in (0, STACK_BYTES):  # STACK_BYTES may be from another thread that is between these lines
         threading.stack_size(earlier_bytes)
+
+
+def is_running(thread: threading.Thread) -> bool:
+    """Replaces ``Thread.is_alive``, in which Ctrl-C marks the thread as ended, before Python 3.13."""
+    if thread is threading.current_thread():
+        return True
+    if thread is threading.main_thread():  # it stays listed after its end. Signal handlers run in no other thread
+        return thread.is_alive()
+    return thread in threading.enumerate()
 
 
 class Thread(threading.Thread):

@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from zmqcluster.bus.blocking import Bus
+from zmqcluster.bus.portal import PortalCall
 from zmqcluster.cluster.pubsub.topics import KIND
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import ClusterError, UsageError
@@ -80,7 +81,7 @@ class CommandBus(Bus):
 
     def _on_node(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         portal = self._lifetime.attachment().portal
-        return portal.result(portal.submit(work))
+        return PortalCall(portal, work).result()
 
     async def _check_scope(self) -> None:
         stopping = current_scheduler().node_local[BROADCAST_DRIVER].stopping

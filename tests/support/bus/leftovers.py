@@ -1,0 +1,34 @@
+"""Counts all that a call of a Bus may leave behind on its node."""
+
+import asyncio
+
+from zmqcluster.core import current_scheduler
+
+
+def open_things(bus):
+    """Call it on the node's loop."""
+    attachment = bus._lifetime.current
+    endpoint = attachment.endpoint
+    addressing = endpoint.topics.addressing
+    servers = endpoint.start_services().servers()
+    members = [server.member() for server in servers]
+    return {
+        "subscriptions": len(endpoint.topics.addressed),
+        "members of the queue": len(addressing.table.members_of(endpoint.topics.scope, "packers")),
+        "handlers": len(endpoint.handlers.running()) if endpoint.handlers else 0,
+        "servers": len(servers),
+        "knows the extra service": endpoint.services.caller.has_members("extra"),
+        "served requests": sum(len(each.queue) + len(each.queue.running_requests()) for each in members if each),
+        "requests": len(attachment.portal.requests),
+        "waits": len(attachment.portal._waiters),
+        "tasks": len(attachment.portal._tasks),
+        "inquiries": len(addressing.start_inquiries()._open),
+        "buses": len(endpoint._shared.endpoints),
+        "processes": len(current_scheduler().pids()),
+    }
+
+
+async def endless():
+    """A stream that ends only when its reader has gone."""
+    yield 1
+    await asyncio.Event().wait()

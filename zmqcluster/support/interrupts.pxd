@@ -1,0 +1,1 @@
+# It has no C types. This file only has interrupts.py compiled.
