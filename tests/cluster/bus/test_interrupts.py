@@ -6,7 +6,7 @@ from tests.support.bus.scripts import output
 
 pytestmark = pytest.mark.cluster
 
-SEEDS_COUNT = 8  # each takes every eighth moment, so together they take all
+SEEDS_COUNT = 20  # each takes every twentieth moment, so together they take all
 PROGRAM = "from tests.support.bus.interrupted_program import *\n"
 
 
@@ -16,7 +16,7 @@ def test_interrupt_at_any_moment_leaves_nothing_open(start, seed):
     loop = "sys.modules['uvloop'] = None\n"  # asyncio's own loop is Python, and so has more moments
     counts = output(start(f"{loop}{PROGRAM}check_open_bus({seed}, {SEEDS_COUNT})"))
     print("interrupts:", counts)
-    assert min(map(int, counts.split())) > 3
+    assert min(map(int, counts.split())) > 2
 
 
 @pytest.mark.parametrize("seed", range(SEEDS_COUNT))
