@@ -154,6 +154,7 @@ def state_of_both(bus):
 def check_moments(use, read_state, first, step):
     """Return the number of interrupts."""
     clean = read_state()
+    use()  # a first use fills caches, so its moments are not those of later ones
     gc.disable()  # it would run finalizers at any moment
     moment = first
     while True:
@@ -183,5 +184,4 @@ def check_start_and_stop(first, step):
         with bus:
             bus.publish("state", 1)
 
-    use()  # for its imports
     print(check_moments(use, lambda: (len(HOST._leases), HOST.has_thread, bus._lifetime.blocks_count), first, step))

@@ -102,7 +102,7 @@ class ThreadSteps:
         await result_of_thread(self._thread.ended)
 
     def _step(self) -> bytes | None:
-        GENERATOR_THREAD.abandoned = self._abandoned
+        GENERATOR_THREAD.begin_step(self._abandoned)
         try:
             item = next(self._generator, END)
             return None if item is END else _encoded(item)
@@ -111,7 +111,7 @@ class ThreadSteps:
                 self.error = error
             return None
         finally:
-            GENERATOR_THREAD.abandoned = None
+            GENERATOR_THREAD.end_step()
 
     def _close(self) -> None:
         try:

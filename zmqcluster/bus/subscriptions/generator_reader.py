@@ -23,6 +23,12 @@ class GeneratorThread(threading.local):
 
     abandoned: threading.Event | None = None
 
+    def begin_step(self, abandoned: threading.Event) -> None:
+        self.abandoned = abandoned
+
+    def end_step(self) -> None:
+        self.abandoned = None
+
 
 GENERATOR_THREAD = GeneratorThread()
 
