@@ -14,13 +14,13 @@ from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
+from math import inf
 from queue import SimpleQueue
-from typing import Any, TypeVar
+from typing import Any, Self, TypeVar
 
 from zmqcluster.bus.services.function import result_of_thread
-from zmqcluster.bus.subscriptions.generator_reader import GENERATOR_THREAD
 from zmqcluster.bus.values import encode_value
-from zmqcluster.core import THREAD_POOL, current_scheduler
+from zmqcluster.core import THREAD_POOL, ThreadReader, current_scheduler
 from zmqcluster.errors import FrameTooLarge
 from zmqcluster.otp.streams.source import BUFFERED_BYTES_MAX
 from zmqcluster.program.host.futures import SharedFuture, settle
@@ -28,12 +28,13 @@ from zmqcluster.support.constants import MESSAGE_BYTES_MAX
 from zmqcluster.support.daemon_threads import perform
 from zmqcluster.support.system.threads import Thread
 
-__all__ = ["StreamThread", "TaskSteps", "ThreadSteps"]
+__all__ = ["GeneratorReader", "StreamThread", "TaskSteps", "ThreadSteps", "new_thread_reader"]
 
 T = TypeVar("T")
 
 ITEM_BYTES_MAX = MESSAGE_BYTES_MAX - 2 * BUFFERED_BYTES_MAX  # it shares a message with the items before it
 STEP_GRACE_S = 1.0  # for a generator that has run ahead of its reader, perhaps into its ``finally``
+CHECK_S = 0.5  # a plain generator that waits for a topic looks this often whether its reader has left
 END = object()
 
 
@@ -102,7 +103,7 @@ class ThreadSteps:
         await result_of_thread(self._thread.ended)
 
     def _step(self) -> bytes | None:
-        GENERATOR_THREAD.begin_step(self._abandoned)
+        GENERATOR_THREAD.abandoned = self._abandoned
         try:
             item = next(self._generator, END)
             return None if item is END else _encoded(item)
@@ -111,7 +112,7 @@ class ThreadSteps:
                 self.error = error
             return None
         finally:
-            GENERATOR_THREAD.end_step()
+            GENERATOR_THREAD.abandoned = None
 
     def _close(self) -> None:
         try:
@@ -120,6 +121,62 @@ class ThreadSteps:
                 close()
         except BaseException as error:
             self.error = self.error or error
+
+
+class GeneratorThread(threading.local):
+    """``abandoned`` is set when nobody wants the step that this thread runs. It is None outside of a step."""
+
+    abandoned: threading.Event | None = None
+
+
+GENERATOR_THREAD = GeneratorThread()
+
+
+def new_thread_reader(*arguments: Any) -> ThreadReader | GeneratorReader:
+    reader = ThreadReader(*arguments)
+    return reader if GENERATOR_THREAD.abandoned is None else GeneratorReader(reader)
+
+
+class GeneratorReader:
+    """``ThreadReader`` for a subscription that a plain generator has opened.
+
+    The next ``yield`` never comes while the generator waits for a quiet topic. So once its stream is abandoned, that
+    wait raises GeneratorExit. A wait with a timeout first gets all of its time, because it may be part of a cleanup.
+    """
+
+    def __init__(self, reader: ThreadReader) -> None:
+        self.block = reader.block
+        self.end = reader.end
+        self._reader = reader
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Any:
+        return self.read(inf)
+
+    def read(self, timeout_s: float) -> Any:
+        if timeout_s < inf:
+            try:
+                return self._reader.read(timeout_s)
+            except TimeoutError:
+                _exit_if_abandoned()
+                raise
+        while True:
+            _exit_if_abandoned()
+            try:
+                return self._reader.read(CHECK_S)
+            except TimeoutError as error:
+                if error.args != self.block.timeout(CHECK_S).args:  # ``on_lagged`` has raised it
+                    raise
+
+
+def _exit_if_abandoned() -> None:
+    """Only once, so that the generator's ``finally`` may read again."""
+    abandoned = GENERATOR_THREAD.abandoned
+    if abandoned is not None and abandoned.is_set():
+        GENERATOR_THREAD.abandoned = None
+        raise GeneratorExit
 
 
 class TaskSteps:

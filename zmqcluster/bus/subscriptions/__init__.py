@@ -2,7 +2,6 @@
 
 subscription.py         what ``subscribe`` returns; plan.py has its checked arguments
 block.py                what its reader does at a gap or an error
-generator_reader.py     the reader in a served generator, whose wait ends with its stream
 backlog.py              the messages that wait for the reader, and the counts of its gaps
 open_subscriptions.py   starts and ends those of one Bus, on its node
 receiver.py             fills a backlog, within the budget of the node

@@ -14,9 +14,9 @@ from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.message import Message
 from zmqcluster.bus.portal import PortalCall
+from zmqcluster.bus.services.generator_steps import GeneratorReader, new_thread_reader
 from zmqcluster.bus.subscriptions.block import SubscriptionBlock
 from zmqcluster.bus.subscriptions.consumers import AckState, Consumers, current_consumer
-from zmqcluster.bus.subscriptions.generator_reader import GeneratorReader, new_thread_reader
 from zmqcluster.bus.subscriptions.plan import SubscriptionPlan
 from zmqcluster.core import Reader, TaskReader, ThreadReader
 from zmqcluster.errors import UsageError
