@@ -117,6 +117,30 @@ def test_busy_subscriber_reads_the_goodbye_before_it_sees_the_connection_end(sta
     assert output(subscriber) == str(list(range(10)))
 
 
+def test_overloaded_subscriber_reads_the_end_of_a_handshake_before_it_gives_that_up(start):
+    """After its WELCOME, no turn of its loop reaches the socket in time."""
+    overload = """
+    from zmqcluster.network.protocol.session import session
+    from zmqcluster.network.transport.zeromq.router_socket import RouterSocket
+    drain, on = RouterSocket.drain, session.Session.on
+    sessions = set()
+    def note_session(self, *arguments):
+        sessions.add(self)
+        return on(self, *arguments)
+    def drain_late(self):
+        is_behind = any(each.state is session.State.WELCOME_SENT for each in sessions)
+        if is_behind and sys._getframe(1).f_code.co_name != "catch_up":
+            self.socket.events()
+            self._loop.call_later(0.05, self.drain)
+        else:
+            drain(self)
+    RouterSocket.drain, session.Session.on = drain_late, note_session
+    """
+    subscriber = start(overload + SUBSCRIBER.format("replay_s=0"))
+    output(start(SCRIPTS["Bus"].format("")))
+    assert output(subscriber) == "1"
+
+
 def test_script_among_many_programs_dials_the_subscriber_without_waiting_for_the_others(start):
     """The others are as slow as the workers of a pool on one core. Each dial of one would take the whole setup time."""
     subscriber = start(SUBSCRIBER.format(""))

@@ -41,7 +41,7 @@ from zmqcluster.network.protocol.session.handshake import (
     Welcome,
 )
 from zmqcluster.network.protocol.session.peer_offers import OTHER_CLUSTER
-from zmqcluster.network.protocol.session.session import Session
+from zmqcluster.network.protocol.session.session import Session, State
 from zmqcluster.network.protocol.session.session_events import ConnectRequested, EndRequested, LeaveRequested
 from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.network.transport.interface import DialEvent, Transport
@@ -105,6 +105,7 @@ class PeerConnections:
         self._observer = observer
         self._counters = counters
         self._transport = transport
+        self._catch_up: Callable[[], None] = getattr(transport, "catch_up", lambda: None)  # only sockets fall behind
         self._driver = SessionDriver(
             own,
             self.peers,
@@ -479,6 +480,8 @@ class PeerConnections:
                 self._drop_waiting(peer, now_ms)
             deadline_ms = peer.session.deadline_ms()
             if deadline_ms is not None and now_ms >= deadline_ms and not self.relay.is_repaired_by_mesh(peer):
+                if peer.session.state is State.WELCOME_SENT:
+                    self._catch_up()  # its READY may be unread, followed by first broadcasts that it sends only once
                 self._driver.perform(peer, peer.session.on_tick(now_ms))
         return now_ms + self._timing.beat_ms - self._timing.tick_ms // 4  # ticks jitter
 

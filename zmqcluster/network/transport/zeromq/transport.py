@@ -474,6 +474,11 @@ class ZmqTransport:
         if self._parts is not None:
             self._parts.acks.select(name, publishers)
 
+    def catch_up(self) -> None:
+        """Deliver the frames that have arrived, and still wait because this node is overloaded."""
+        if self._parts is not None:
+            self._parts.router.catch_up()
+
     def turned(self) -> None:
         if (parts := self._parts) is None:
             return
