@@ -233,11 +233,22 @@ def _check_other_publishers(checks: Checks, subscription: Subscription) -> None:
             continue
         for life, time_s in newest_s[message.topic].items():
             if arrival.retained and arrival.time_s < time_s:
-                breaks = [each for each in checks.pairs[life, subscription.life].breaks if each.to_s > time_s]
-                was_away = any(each.from_s + REDIAL_S <= min(each.to_s, arrival.read_s) for each in breaks)
+                was_away = _may_count_as_gone(checks, life, subscription, arrival.read_s)
                 has_gone = was_away or life.open_until_s <= arrival.read_s or life.ended_s <= arrival.read_s
                 assert has_gone, f"stale: {subscription} got {message} after a newer one of another publisher"
         newest_s[message.topic][message.life] = arrival.time_s
+
+
+def _may_count_as_gone(checks: Checks, publisher: Life, subscription: Subscription, read_s: float) -> bool:
+    """It had been out of reach for RETURN_S, or for REDIAL_S after a reset, when what is read now arrived."""
+    pair = checks.pairs[publisher, subscription.life]
+    resets_s = [each.from_s for each in publisher.faults if each.to_s - each.from_s < ROUNDING_S]
+    for from_s, to_s in pair.breaks[1:]:  # the first is the time before they met
+        away_s = REDIAL_S if any(abs(from_s - reset_s) < pair.calm_s for reset_s in resets_s) else RETURN_S
+        returned_s = pair.settled_s(to_s)
+        if from_s + away_s <= min(returned_s, read_s) + pair.calm_s and read_s <= returned_s + READING_S_MAX:
+            return True
+    return False
 
 
 class Flow:
