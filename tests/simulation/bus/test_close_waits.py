@@ -130,6 +130,16 @@ def test_close_names_a_subscriber_that_returns_to_a_gap(world, options, lost_for
     assert set(reader.read()) == {"lost"}
 
 
+def test_close_succeeds_after_a_replay_to_several_subscriptions(world):
+    """Their survey has counts in place of payloads, as the report of a loss has."""
+    reader = running_job(world)
+    world.subscribe("other")
+    end_fault = world.begin_fault("cut")
+    world.send(1)
+    assert world.close(end_fault, after_s=4) == []
+    assert reader.read() == [1]
+
+
 def test_close_does_not_wait_for_a_lost_member_whose_queue_has_another(world):
     world.start_reader("b", queue="workers")
     reader = running_job(world, "c", queue="workers")

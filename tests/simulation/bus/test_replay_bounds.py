@@ -28,6 +28,10 @@ def start_publisher(world, began_ns=1, **options):
         world.start("a")
 
 
+def publishing_of(world):
+    return world.cluster.node("a").scheduler.node_local[BROADCAST_DRIVER].publishing
+
+
 def disconnect(world):
     world.cut()
     world.cluster.run_ms(3_000)
@@ -133,6 +137,34 @@ def test_commands_do_not_wait_for_the_replay_of_a_map(pair, replay_s, expected):
     assert len(early) < 25 and early + maps.read() == [FRAME] * 50
 
 
+def test_subscription_loses_nothing_to_evictions_while_it_waits_for_its_turn(pair):
+    scans, maps = pair.subscribe("scan"), pair.subscribe("map")
+    disconnect(pair)
+    pair.publish(*[FRAME] * 50, topic="map")
+    pair.publish(*[FRAME] * 10, topic="scan")
+    reconnect(pair)
+    pair.cluster.run_ms(150)
+    pair.publish(*[FRAME] * 70, topic="unwanted")
+    assert (len(scans.read()), len(maps.read()), scans.gaps, maps.gaps) == (10, 50, [], [])
+    (sender,) = publishing_of(pair).replays.values()
+    assert not sender._snapshots
+
+
+def test_commands_do_not_wait_for_a_survey_of_many_topics(pair):
+    async def publish_tiles():
+        for number in range(2_000):
+            await pair.buses["a"].publish(f"map.{number:0200}", number)
+
+    commands, tiles = pair.subscribe(replay_s=0), pair.subscribe("map.*")
+    disconnect(pair)
+    pair.run("a", publish_tiles)
+    reconnect(pair)
+    pair.publish("live")
+    pair.cluster.run_ms(130)  # the position, and a round trip each for the survey and the first turn
+    assert commands.read(0) == ["live"]
+    assert tiles.read() == list(range(2_000))
+
+
 def test_gateway_keeps_the_order_between_a_large_and_a_small_topic(pair):
     merged = merged_subscription(pair, "map", "t")
     pair.subscribe()
@@ -213,7 +245,7 @@ def test_reserve_is_bounded_and_its_evictions_are_a_gap(world):
     world.heal()
     seen = alarms.read()
     assert seen == ["lost", *range(101 - len(seen), 100)]
-    (history,) = world.cluster.node("a").scheduler.node_local[BROADCAST_DRIVER].publishing.histories.by_scope.values()
+    (history,) = publishing_of(world).histories.by_scope.values()
     assert 9_000 < history.reserve_bytes <= 10_000
     world.run("a", world.buses["a"].close)
     world.meet()
@@ -234,6 +266,24 @@ def test_latest_gets_the_value_of_the_standby_after_a_failover(pair, cause):
     pair.cluster.crash("a") if cause == "crashed" else pair.cut("a")
     pair.meet()
     assert cache.read(2) == [cause, ["standby"]]
+
+
+@pytest.mark.parametrize("is_clock_ahead", [False, True])
+def test_script_that_has_ended_hides_only_the_replay_of_earlier_messages(world, is_clock_ahead):
+    start_publisher(world, is_virtual=not is_clock_ahead)
+    world.start("b")
+    world.start("c")
+    world.meet()
+    motor = world.subscribe("t.*", latest=True)
+    world.cut("c")
+    world.publish("go", name="c", topic="t.1", every_ms=3_000)
+    world.publish("stop", topic="t.1")
+    world.publish("stop", topic="t.2")
+    world.cluster.stop("a")
+    assert motor.read() == ["stop", "stop"]
+    world.publish("resume", name="c", topic="t.2")
+    world.heal()
+    assert motor.read() == ["resume"]
 
 
 @pytest.mark.parametrize("retain", [False, True])

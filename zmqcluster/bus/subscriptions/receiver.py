@@ -86,9 +86,16 @@ class Receiver(BacklogSink):
             self.add(item)
 
     def has_newer(self, message: Delivery) -> bool:
+        driver = self._topics.driver
+
+        def is_rival(publisher: str) -> bool:
+            """The command of a script that has ended still replaces those that were published before."""
+            has_left_later = driver is not None and driver.recoveries.has_left_after(publisher, message)
+            return has_left_later or self._is_rival(publisher)
+
         with self.backlog.lock:
             last_messages = self.backlog.last_messages
-            return last_messages is not None and last_messages.has_arrived(message, self._is_rival)
+            return last_messages is not None and last_messages.has_arrived(message, is_rival)
 
     def _is_rival(self, publisher: str) -> bool:
         """One that has gone hides no value of another: its own is not sent again, and its clock may be wrong."""

@@ -19,10 +19,16 @@ from math import inf
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from zmqcluster.core import Gap, History, Scheduler
+from zmqcluster.core import Delivery, Gap, History, Scheduler
 from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.runtime.broadcasts.link import Link
-from zmqcluster.runtime.broadcasts.protocol.ledger import RETURN_S, PeerAccount, ReportGap
+from zmqcluster.runtime.broadcasts.protocol.ledger import (
+    LOST_NODES_MAX,
+    RETURN_S,
+    PeerAccount,
+    ReportGap,
+    forget_oldest,
+)
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.broadcasts.protocol.own_interest import Missed
 from zmqcluster.runtime.broadcasts.publishing import Publishing
@@ -56,6 +62,7 @@ class Recoveries:
         self._recoveries: WeakKeyDictionary[PeerAccount, Recovery] = WeakKeyDictionary()  # the ledger bounds these
         self._unconfirmed: dict[Recovery, None] = {}  # those that may have such a hole
         self._deadlines: dict[ReplayTarget, dict[PeerAccount, asyncio.TimerHandle]] = {}  # of absent publishers
+        self._left_s: dict[str, float] = {}  # when each publisher said goodbye
         self._places = count(1)
 
     # --- as the Surroundings of each Recovery
@@ -129,6 +136,13 @@ class Recoveries:
         account = self._publishing.ledger.lost_account(node)
         return account is not None and bool(account.doubted_scopes) and not account.has_died
 
+    def has_left_after(self, node: str, replayed: Delivery) -> bool:
+        """Return whether a publisher said goodbye after another had published this. No wall clock decides that."""
+        link = self._publishing.links.get(replayed.publisher)
+        if link is None or node not in self._left_s:
+            return False
+        return self._left_s[node] > replayed.routed_s - self._recoveries[link.account].offset_s
+
     def on_up(self, link: Link) -> None:
         if link.account not in self._recoveries:
             self._recoveries[link.account] = Recovery(link.node, self)
@@ -147,6 +161,8 @@ class Recoveries:
         subscribers = self._of_scopes(link.account.received)
         recovery.heard_by.update(each for each in subscribers if each.forget_publisher(link.node))
         if has_left:
+            self._left_s[link.node] = self.now_s()
+            forget_oldest(self._left_s, LOST_NODES_MAX)
             recovery.give_up([each for each in subscribers if each in recovery.holes], Gap(0, "lost", link.node))
             recovery.release_all()
             self._forget_deadlines(link.account)

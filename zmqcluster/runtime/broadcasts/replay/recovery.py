@@ -108,6 +108,7 @@ class Recovery:
         is_open: the present session has brought its first positions.
         replayable_scopes: in which a replay accounts for all that this node has missed.
         heard_by: the subscriptions that have had a message in an earlier session.
+        offset_s: how far the publisher's clock is ahead of this node's, at least.
     """
 
     def __init__(self, node: str, surroundings: Surroundings) -> None:
@@ -116,6 +117,7 @@ class Recovery:
         self.replayable_scopes: set[str] = set()
         self.heard_by: set[ReplayTarget] = set()
         self.holes: dict[ReplayTarget, Hole] = {}
+        self.offset_s = -inf
         self._node = node
         self._surroundings = surroundings
         self._number = 0  # a subscription without a hole has all messages up to this one
@@ -183,6 +185,7 @@ class Recovery:
     # --- positions
 
     def on_positions(self, notice: Positions) -> None:
+        self.offset_s = notice.now_s - self._surroundings.now_s()
         self._number = max(self._number, notice.sent_number)
         if notice.occasion == OPENING:
             self.replayable_scopes.clear()

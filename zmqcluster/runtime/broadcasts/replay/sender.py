@@ -24,6 +24,7 @@ from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
     ANSWER,
     CONFIRMATION,
     OPENING,
+    SURVEY,
     HistoryPosition,
     Item,
     Positions,
@@ -31,7 +32,14 @@ from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
     ReplayKind,
     ReplayWanted,
 )
-from zmqcluster.runtime.broadcasts.replay.protocol.selection import STAMP_BYTES, matcher_of, select_items
+from zmqcluster.runtime.broadcasts.replay.protocol.selection import (
+    STAMP_BYTES,
+    HistorySnapshot,
+    Matcher,
+    matcher_of,
+    select_items,
+    survey_items,
+)
 from zmqcluster.support.frozen import mutable
 
 __all__ = ["BUS_SENDER", "ReplaySender"]
@@ -61,6 +69,7 @@ class ReplaySender:
         self._scheduler = scheduler
         self._now_s = now_s
         self._replays: dict[ReplayKind, Replay] = {}
+        self._snapshots: dict[ReplayKind, HistorySnapshot] = {}  # from a survey until the node asks no further
         self._is_awaiting = False  # a mark is on its way, before which the node may ask
         self._needs_mark = False
         self._time_timer: asyncio.TimerHandle | None = None
@@ -80,6 +89,7 @@ class ReplaySender:
     def on_down(self) -> None:
         self._is_down = True
         self._replays.clear()
+        self._snapshots.clear()
 
     # --- positions
 
@@ -156,6 +166,8 @@ class ReplaySender:
         if self._is_awaiting:
             self._tell_time_later(TIME_COUNT_MAX)
             self._link.marks.send(self._mark_again, after=BUS_SENDER)
+        else:
+            self._snapshots = {kind: each for kind, each in self._snapshots.items() if kind in self._replays}
 
     # --- replays
 
@@ -179,12 +191,13 @@ class ReplaySender:
             return
         self._progress_s = self._now_s()
         if replay.items is None:
-            replay.items = self._select(replay.wanted)
+            replay.items = self._select(kind, replay.wanted)
             self._tell_time()
         # Live messages wait behind a window, so it follows that of the connection. A little more lets that grow.
         parts, is_complete = _next_window(replay.items, self._link.connection.window_bytes + PART_BYTES)
+        is_survey = replay.wanted.oldest_s == SURVEY
         for part in parts:
-            if any(type(content) is int or not content for _, _, _, _, content in part):
+            if not is_survey and any(type(content) is int or not content for _, _, _, _, content in part):
                 self._link.on_loss_reported()
             self._link.notify(Replayed(kind.scope, kind.latest, part, False), BUS_SENDER)
         if is_complete:
@@ -196,18 +209,28 @@ class ReplaySender:
         else:
             self._step_later(0.0, kind)
 
-    def _select(self, wanted: ReplayWanted) -> Iterator[Item | None]:
+    def _select(self, kind: ReplayKind, wanted: ReplayWanted) -> Iterator[Item | None]:
+        if wanted.latest:  # one that is held would follow its own replay
+            self._link.send_held(lambda held_scope, _topic: held_scope == wanted.scope)
+        history = self._histories.of(wanted.scope)
+        if wanted.oldest_s == SURVEY:
+            self._snapshots[kind] = HistorySnapshot(history, wanted)
+            return survey_items(self._snapshots[kind], self._matcher_for(wanted))
+        if kind in self._snapshots and not self._snapshots[kind].covers(wanted):
+            del self._snapshots[kind]
+        return select_items(self._snapshots.get(kind, history), wanted, self._matcher_for(wanted))
+
+    def _matcher_for(self, wanted: ReplayWanted) -> Matcher:
+        if wanted.filters is not None:
+            return matcher_of(wanted.filters)
         scope = wanted.scope
         interest = self._link.interest
-        if wanted.latest:  # one that is held would follow its own replay
-            self._link.send_held(lambda held_scope, _topic: held_scope == scope)
-        if wanted.filters is not None:
-            return select_items(self._histories.of(scope), wanted, matcher_of(wanted.filters))
 
-        def is_wanted(topic: str) -> bool:
-            return interest.wants(scope, topic) or (wanted.latest and interest.wants_latest(scope, topic))
+        def match(topic: str) -> str | None:
+            is_wanted = interest.wants(scope, topic) or (wanted.latest and interest.wants_latest(scope, topic))
+            return topic if is_wanted else None
 
-        return select_items(self._histories.of(scope), wanted, is_wanted)
+        return match
 
 
 def _position(scope: str, history: History, *, is_replayable: bool, is_sent: bool = False) -> HistoryPosition:

@@ -36,8 +36,8 @@ ANSWER = "answer"
 
 FILTERS_MAX = 64  # in one question
 
-# The ``oldest_s`` of a *survey*: a question whose answer counts the bytes of each topic. A publisher of 0.6 counts the
-# messages instead.
+# The ``oldest_s`` of a *survey*: a question whose answer counts bytes, for all topics that match the same filters
+# together. A publisher of 0.6 counts the messages of each topic instead.
 SURVEY = inf
 
 # A topic, a number, the time of ``publish`` in nanoseconds, the time of routing, and one of these:

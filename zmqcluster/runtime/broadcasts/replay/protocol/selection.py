@@ -4,36 +4,74 @@
     └── a count for each topic ──┘    until_number ┘
 
 The answer is chosen at once, as references to the messages. So a replay that has begun loses nothing to a later
-eviction, and takes at most the memory of the history.
+eviction, and takes at most the memory of the history. A replay in several turns begins with its survey.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from bisect import bisect_left
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from functools import lru_cache
+from itertools import chain
 from operator import itemgetter
 
 from zmqcluster.core import Delivery, History
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.broadcasts.protocol.peer_interest import Filters
-from zmqcluster.runtime.broadcasts.replay.protocol.notices import SURVEY, Item, ReplayWanted
+from zmqcluster.runtime.broadcasts.replay.protocol.notices import Item, ReplayWanted
 
-__all__ = ["STAMP_BYTES", "matcher_of", "select_items"]
+__all__ = ["STAMP_BYTES", "HistorySnapshot", "Matcher", "matcher_of", "select_items", "survey_items"]
 
 CACHED_TOPICS_MAX = 1_024
 STAMP_BYTES = 30  # of an item on the wire, without its topic and its payload
 by_number = itemgetter(1)
 
+# Its result is false for an unwanted topic. Topics with equal results have the same subscriptions.
+Matcher = Callable[[str], Hashable]
 
-def matcher_of(filters: Iterable[tuple[str, bool]]) -> Callable[[str], bool]:
-    """Return a function that says whether a topic matches one of these texts and patterns."""
+
+class HistorySnapshot:
+    """The part of a history that a survey has measured. It stands in for the history in the following turns."""
+
+    def __init__(self, history: History, survey: ReplayWanted) -> None:
+        self.survey = survey
+        self.evicted = history.evicted_after(survey.number, survey.since_s)
+        self.messages = history.messages_after(survey.number, survey.since_s)
+
+    def covers(self, wanted: ReplayWanted) -> bool:
+        survey = self.survey
+        begins_inside = wanted.number >= survey.number and wanted.since_s >= survey.since_s
+        return begins_inside and wanted.until_number <= survey.until_number
+
+    def evicted_after(self, number: int, since_s: float) -> list[Delivery]:
+        return [each for each in self.evicted if each.number > number and each.routed_s >= since_s]
+
+    def messages_after(self, number: int, since_s: float) -> list[Delivery]:
+        first = bisect_left(self.messages, True, key=lambda each: each.number > number and each.routed_s >= since_s)
+        return self.messages[first:]
+
+
+def matcher_of(filters: Iterable[tuple[str, bool]]) -> Matcher:
+    """Return a function that says which of these texts and patterns a topic matches."""
     known = Filters()
     for text, is_pattern in filters:
         known.add(Filter(text, is_pattern), since_s=0.0)
-    return lambda topic: known.since_s(topic) == 0.0
+    return lambda topic: topic if topic in known.topics else frozenset(known.index.matching(topic))
 
 
-def select_items(history: History, wanted: ReplayWanted, is_wanted: Callable[[str], bool]) -> Iterator[Item | None]:
+def survey_items(snapshot: HistorySnapshot, matcher: Matcher) -> Iterator[Item | None]:
+    """Return the answer to a survey. All subscriptions wait for it, so one item stands for the topics of a pattern."""
+    matcher = lru_cache(CACHED_TOPICS_MAX)(matcher)
+    totals: dict[Hashable, Item] = {}
+    for message in chain(snapshot.evicted, snapshot.messages):
+        if message.topic and message.number <= snapshot.survey.until_number and (key := matcher(message.topic)):
+            size_bytes = STAMP_BYTES + len(message.topic) + len(message.payload)
+            totals[key] = _item(message, size_bytes + _count_of(totals.get(key)))
+        yield None
+    yield from sorted(totals.values(), key=by_number)
+
+
+def select_items(history: History | HistorySnapshot, wanted: ReplayWanted, is_wanted: Matcher) -> Iterator[Item | None]:
     """Return the answer. It has None for each message that yields no item, so that the caller can pause."""
     evicted = history.evicted_after(wanted.number, wanted.since_s)
     messages = history.messages_after(wanted.number, wanted.since_s)
@@ -41,7 +79,7 @@ def select_items(history: History, wanted: ReplayWanted, is_wanted: Callable[[st
 
 
 def _items(
-    evicted: list[Delivery], messages: list[Delivery], wanted: ReplayWanted, is_wanted: Callable[[str], bool]
+    evicted: list[Delivery], messages: list[Delivery], wanted: ReplayWanted, is_wanted: Matcher
 ) -> Iterator[Item | None]:
     last: dict[str, Item] = {}  # by topic, the item that a later one may still replace
     for message in evicted:
@@ -56,8 +94,7 @@ def _items(
         if not is_wanted(message.topic):
             yield None
         elif message.routed_s < wanted.oldest_s:
-            count = STAMP_BYTES + len(message.topic) + len(message.payload) if wanted.oldest_s == SURVEY else 1
-            last[message.topic] = _item(message, count + _count_of(last.get(message.topic)))
+            last[message.topic] = _item(message, 1 + _count_of(last.get(message.topic)))
             yield None
         elif wanted.latest:
             last[message.topic] = _item(message, bytes(message.payload))
