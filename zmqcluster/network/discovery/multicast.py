@@ -211,7 +211,7 @@ class Multicast(Discovery):
 
     def own_address(self, resolved: str) -> str:
         """Return the address for a client's name: that of ``interface``, or ``resolved`` unless that is loopback."""
-        if self._interface is not None:
+        if self._interface is not None and self._interface != str(ANY):  # nobody could dial that address
             is_address = _is_address(self._interface)
             return self._interface if is_address else self._interfaces().get(self._interface, resolved)
         if not is_loopback(resolved.strip("[]")):

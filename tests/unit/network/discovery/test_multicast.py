@@ -68,3 +68,7 @@ def test_node_whose_host_name_is_loopback_there_is_dialled_where_it_was_heard() 
         assert topology._heard["a@robot"].address.endpoints == ("tcp://203.0.113.9:7100",)
 
     asyncio.run(main())
+
+
+def test_wildcard_interface_does_not_become_the_address_of_a_client() -> None:
+    assert Multicast(interface="0.0.0.0").own_address("10.0.0.5") == "10.0.0.5"
