@@ -10,9 +10,16 @@ import zmq
 from tests.support.gateway.site import Site
 from tests.support.node_process import free_port
 
+PUBLISHER = """
+import zmqcluster as zc
+
+with zc.Bus("factory") as bus:
+    bus.publish("old.answer", 4)
+"""
+
 
 @pytest.mark.parametrize("mode", ["", "connect:"], ids=["bound", "connected"])
-def test_topic_that_would_return_is_not_sent_to_a_forwarder(site: Site, mode: str) -> None:
+def test_only_what_would_circle_is_not_sent_to_a_forwarder(site: Site, mode: str) -> None:
     """The test does the work of ``zmq.proxy`` itself, so that it knows what has passed."""
     out, in_pub = (f"{mode}tcp://127.0.0.1:{free_port()}" for _ in range(2))
     site.start_with("--out", out, ">", "--in-pub", in_pub, "old.>", "--in", "tcp://127.0.0.1:*", ">")
@@ -34,6 +41,10 @@ def test_topic_that_would_return_is_not_sent_to_a_forwarder(site: Site, mode: st
         pass
     assert message == [b"new.order", b"2"]
     assert "would return through a forwarder to --in-pub 'old.>'" in site.log.read_text()
+
+    # A forwarder may filter or rename, so what a program of the bus publishes need not return.
+    site.python("-c", PUBLISHER)
+    assert upstream.recv_multipart() == [b"old.answer", b"4"]
 
     upstream.close()
     if not mode:  # without the forwarder, the topic passes again

@@ -4,7 +4,8 @@
           <───probe────              <───probe────
 
 A forwarder passes subscriptions upstream. So each ``--in-pub`` also subscribes to a *probe*, a random prefix. While an
-``--out`` has a subscriber of that probe, it sends none of the topics that the ``--in-pub`` would publish again.
+``--out`` has a subscriber of that probe, it sends no message of this gateway that the ``--in-pub`` would publish again.
+Those of other programs pass, because the probe does not prove that they return. Source: split horizon in routing.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 from zmqcluster.bus.asynchronous import attachment_of
 from zmqcluster.bus.values import Decoder
-from zmqcluster.core import Delivery, Gap
+from zmqcluster.core import Delivery, Gap, current_scheduler
 from zmqcluster.errors import DecodeError
 from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex, matches
 from zmqcluster.tools.gateway.bridge import Bridge
@@ -76,6 +76,7 @@ class Outbound(Bridge):
         attachment = await attachment_of(self._bus)
         self._subscription = MergedSubscription(attachment, self._bus.scope, self._settings.replay_s)
         self._decoder = Decoder()
+        self._own_name = current_scheduler().node
         self._reading = tasks.create_task(self._read())
         self._following = tasks.create_task(self._follow_subscribers())
         self._sending = tasks.create_task(self._send())
@@ -178,7 +179,7 @@ class Outbound(Bridge):
             if self._settings.has_sequence:  # a refused message uses up its number
                 sequence.append(b"%d" % self._sequences.next(topic))
             try:
-                if self._returning:
+                if self._returning and item.publisher == self._own_name:
                     self._refuse_loop(topic)
                 payload = self._format.encode(self._decoder.decode(item.encoded_value))
                 frames = self._framing.join(topic.encode(), payload)
