@@ -147,7 +147,7 @@ def test_concurrent_requests_share_their_probes(pool, monkeypatch):
                 probes.append(self)
             return super().handle_call(request, caller)
 
-    monkeypatch.setattr("zmqcluster.bus.services.member.ServiceMember", Counting)
+    monkeypatch.setattr("zmqcluster.bus.services.servers.ServiceMember", Counting)
     for name in "ab":
         pool.serve(name, work_s=0, concurrency=100)
     pool.cluster.run_ms(100)
@@ -308,3 +308,24 @@ def test_own_requests_do_not_prolong_the_stop_of_the_only_server(pool):
     began_s = pool.cluster.loop.time()
     pool.cluster.stop("a")
     assert pool.cluster.loop.time() - began_s < 1
+
+
+def test_requests_of_a_frozen_caller_pause_while_its_results_wait(pool):
+    async def large(number):
+        pool.runs[number] += 1
+        await asyncio.sleep(0.01)
+        return bytes(8 * 2**20)
+
+    async def fetch(number):
+        pool.answers[number] = len(await ask(pool.services["b"], number, timeout_s=60))
+
+    pool.serve("a", large, concurrency=1)
+    for number in range(24):
+        pool.cluster.spawn("b", fetch, number)
+    pool.cluster.eventually(lambda: pool.runs, 1_000, step_ms=5)
+    pool.cluster.block("b")
+    pool.cluster.run_ms(500)
+    assert len(pool.runs) == 21  # the first that exceeds 160 MiB
+    pool.cluster.resume("b")
+    pool.cluster.eventually(lambda: len(pool.answers) == 24, 30_000)
+    assert pool.runs.total() == 24

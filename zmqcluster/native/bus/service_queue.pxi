@@ -23,6 +23,7 @@ REQUEST_DURATIONS_S = tuple([REQUEST_S_MIN * 2 ** bucket for bucket in range(REQ
 @cython.final
 cdef class QueuedRequest:
     cdef readonly Call caller
+    cdef str sender                     # the caller's node; None for this one
     cdef readonly tuple arguments
     cdef readonly bint is_stream
     cdef readonly bint is_abandoned     # as far as a sweep has found
@@ -61,6 +62,17 @@ cdef inline bint is_cancelled_or_lost(Call call) noexcept:
     """In any thread. Of a call from another node, only a withdrawal says that it is cancelled."""
     cdef PeerConnection connection = call.connection
     return call.state != OPEN or (connection is not None and connection.status != UP)
+
+
+cdef inline bint lacks_room_for_result(Call call) except -1:
+    """In any thread. Deferred replies count only for a service, because a Bus sends a refused request again.
+
+    Any other caller would get an error although it reads as fast as it can.
+    """
+    if not call.incoming or call.connection is None:
+        return False
+    cdef uint64_t waiting_bytes = call.connection.queued_bytes + call.connection.deferred_reply_bytes
+    return waiting_bytes > QUEUED_BYTES_MAX or lacks_room_for_reply(call)
 
 
 @cython.final
@@ -129,6 +141,8 @@ cdef class ServiceQueue(Runnable):
         cdef double now_s = clock_s(self.scheduler)
         request.arrived_s = now_s
         request.caller = caller
+        if caller.connection is not None:
+            request.sender = caller.connection.node
         request.is_stream = is_stream
         request.arguments = <tuple>caller.request
         for argument in request.arguments:
@@ -193,7 +207,7 @@ cdef class ServiceQueue(Runnable):
                 request.busy_since_s = request.began_s
                 if request.began_s >= request.deadline_s or is_cancelled_or_lost(request.caller):
                     self.call_on_loop(self.time_out, request.caller)
-                elif lacks_room_for_reply(request.caller):
+                elif lacks_room_for_result(request.caller):
                     self.call_on_loop(Call.refuse_as_busy, request.caller)
                 else:
                     self.running[request] = None

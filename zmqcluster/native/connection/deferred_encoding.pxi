@@ -4,7 +4,7 @@
 #
 # A peer that has stopped reading thus costs the same memory whether one process sends to it or a thousand. The values
 # exist anyway, because the sender or the caller refers to them; an encoded copy of each would be additional.
-# A reply is the exception: usually nothing else refers to it, so it counts towards the bounds as if it were encoded.
+# A reply is the exception: usually nothing else refers to it, so a service waits for room: see service_queue.pxi.
 #
 # Rule: only immutable values are deferred: bytes, str, numbers, pids, and tuples of them; and a copy of a dict that has
 # only such values. Everything else is encoded at once, up to QUEUED_BYTES_MAX.

@@ -137,13 +137,11 @@ cdef int schedule_queue(PeerConnection connection, SenderQueue queue) except -1:
 
 
 cdef bint is_queue_full(PeerConnection connection, int kind) except -1:
-    """Whether the running process must not queue more. Calls are limited by the number of callers."""
+    """Whether the running process must not queue more. Calls and replies are limited by the number of callers."""
     cdef SenderQueue queue
     if connection.queued_bytes > QUEUED_BYTES_MAX:
         return True
-    if kind == REPLY:
-        return connection.queued_bytes + connection.deferred_reply_bytes > QUEUED_BYTES_MAX
-    if kind == CALL or kind == CALL_METHOD:
+    if kind == CALL or kind == CALL_METHOD or kind == REPLY:
         return False
     if connection.sender_queues is None:            # pending
         return connection.queued_bytes + connection.deferred_bytes > BUFFER_BYTES_MAX

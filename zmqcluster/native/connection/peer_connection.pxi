@@ -407,8 +407,7 @@ cdef class PeerConnection:
         put_varint(&self.out, call.number)
         cdef Py_ssize_t start = self.out.used
         self.put(mark, call.value)
-        cdef uint64_t waiting_bytes = self.shared_bytes + self.queued_bytes + self.deferred_reply_bytes
-        if waiting_bytes > REPLIES_BYTES_MAX and self.out.used - start > SHORT_REPLY_BYTES:
+        if self.shared_bytes + self.queued_bytes > REPLIES_BYTES_MAX and self.out.used - start > SHORT_REPLY_BYTES:
             self.discard_envelope(mark)
             self.scheduler.call_hook("on_overload", ("send_refused", self.node, 1))
             return self.send_failure(sender, call.number, UnsendableReply(call.server, REPLY_DROPPED))

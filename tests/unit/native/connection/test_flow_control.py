@@ -439,8 +439,8 @@ class ProgramsEcho(Echo):
     _sheds_load = True  # as every server of a program does
 
 
-def test_long_replies_to_a_frozen_caller_then_further_calls_do_not_begin(connected: SchedulerNetwork) -> None:
-    """Replies of ``bytes`` wait without being encoded, and count all the same."""
+def test_burst_of_long_replies_then_none_is_dropped_and_calls_still_begin(connected: SchedulerNetwork) -> None:
+    """Replies of ``bytes`` wait without being encoded. The caller may be healthy, and gather them all."""
     echoes = [Echo() for _ in range(300)]
     calls = [connected["b"].call(start_echo(connected["a"], echo), "hold", None) for echo in echoes]
     connected.run()
@@ -450,14 +450,11 @@ def test_long_replies_to_a_frozen_caller_then_further_calls_do_not_begin(connect
     server = start_echo(connected["a"], ProgramsEcho())
     late = connected["b"].call(server, "late", None)
     connected.run()
-    assert connected.connection("a", "b").buffered_bytes < constants.REPLIES_BYTES_MAX + 2 * len(MEBIBYTE)
+    assert connected.connection("a", "b").buffered_bytes > constants.REPLIES_BYTES_MAX
     connected.unblock("a", "b")
     connected.run()
-    assert [type(outcome(call)) for call in calls] == [bytes] * 256 + [UnsendableReply] * 44
-    assert isinstance(outcome(late), LinkBusy)
-    again = connected["b"].call(server, MEBIBYTE, None)
-    connected.run()
-    assert outcome(again) == MEBIBYTE
+    assert [type(outcome(call)) for call in calls] == [bytes] * 300
+    assert outcome(late) == "late"
 
 
 def test_full_buffer_of_a_pending_connection_then_messages_are_refused(network: SchedulerNetwork) -> None:
