@@ -26,7 +26,7 @@ def check_frames(frames: list[bytes]) -> None:
             with suppress(MessageRefused, EncodeError):
                 value = kind(4_096).decode(frame)
                 _check_plain(value)
-                kind(4_096).encode(Decoder().decode(encode_value(kind(4_096).for_bus(value))))
+                kind(4_096).encode(Decoder().decode(encode_value(value)))
 
 
 def _check_framing(framing: Framing, frames: list[bytes]) -> None:

@@ -5,17 +5,18 @@ from __future__ import annotations
 from typing import Any
 
 from zmqcluster.bus.payloads import PlainDecoder
+from zmqcluster.core import Scheduler
 from zmqcluster.errors import DecodeError
 from zmqcluster.native.codec import encode_declaring
 from zmqcluster.native.json_number import NUMBER_TAG
 from zmqcluster.native.long_payload import Payload
+from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.values.converter import Misfit
 from zmqcluster.values.hint import Hint
-from zmqcluster.values.json_mark import has_json_mark
 from zmqcluster.values.plain import Encoded
 from zmqcluster.values.reader import HintReader, check_message_type
 from zmqcluster.values.records import RecordConverter
-from zmqcluster.values.rules import BUS, GATEWAY_JSON
+from zmqcluster.values.rules import BUS, GATEWAY_JSON, Rules
 
 __all__ = ["Decoder", "encode_value"]
 
@@ -36,40 +37,42 @@ class Decoder(PlainDecoder):
         ConfigError: ``kind`` is no type, or none that can be sent.
     """
 
-    def __init__(self, kind: Any = None) -> None:
+    def __init__(self, kind: Any = None, rules: Rules = BUS) -> None:
         if kind is None:
             kind = Any
         hint = kind if type(kind) is Hint else Hint(kind)
         check_message_type(hint)
-        reader = HintReader(BUS)
+        reader = HintReader(rules)
         converter = reader.converter(hint)
         self._has_decimal = reader.has_decimal()
         self._is_typed = kind is not Any
         self._convert = converter.convert
-        self._convert_json = HintReader(GATEWAY_JSON).converter(hint).convert if reader.has_bytes() else None
         record = None
         fields = {}
         if type(converter) is RecordConverter:
             record = converter.cls
             fields = {name: part.exact for name, part in converter.fields.items()}
         super().__init__(converter.exact if self._is_typed else None, record, fields)
+        if rules is BUS and reader.has_bytes():
+            self._of_base64 = Decoder(hint, GATEWAY_JSON)
+            self.for_sender = self._for_sender
 
     # --- called by the core: see native/bus/decoder.pxi
+
+    def _for_sender(self, scheduler: Scheduler, sender: str) -> Decoder:
+        driver = scheduler.node_local.get(BROADCAST_DRIVER)
+        return self._of_base64 if driver is not None and sender in driver.base64_senders.names else self
 
     def convert(self, value: object, payload: Payload) -> Any:
         """After any exception, the payload is decoded by the annotations."""
         if self._has_decimal and LONG_NUMBER in bytes(payload):
             raise ValueError("the codec has dropped the digits of a long number")
-        if self._convert_json is not None and has_json_mark(payload):
-            return self._convert_json(value)
         return self._convert(value)
 
     def _from_parts(self, encoded: Encoded) -> Any:
         if not self._is_typed:
             return super()._from_parts(encoded)
         try:
-            if self._convert_json is not None and has_json_mark(encoded.content):
-                return self._convert_json(encoded)
             return self._convert(encoded)
         except Misfit as misfit:
             raise DecodeError(0, f"value{misfit}") from None

@@ -35,6 +35,7 @@ from zmqcluster.network.protocol.session.handshake import (
     DIALS,
     MEMORY,
     QUIET,
+    TEXTS,
     VERSION_MAX,
     VERSION_MIN,
     NodeDescription,
@@ -190,6 +191,9 @@ class Node:
 
     def _become_dialling_only(self) -> None:
         self.capabilities += (DIALS,)
+
+    def _become_base64_sender(self) -> None:
+        self.capabilities = tuple(each for each in self.capabilities if each != TEXTS)
 
     def _become_node_of_bus(self) -> None:
         self.capabilities += (QUIET,)

@@ -9,6 +9,5 @@ unions.py      chooses the member of a union
 records.py     the program's classes; record_layout.py says how each takes a dict
 parsers.py     the parsers of pydantic and msgspec, which go first
 own_code.py    what validators and the converters of attrs get
-json_mark.py   recognises a payload that comes from the gateway's JSON
 plain.py       encoded values, and their plain forms if this program lacks their classes
 """

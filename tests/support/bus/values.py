@@ -8,6 +8,7 @@ from typing import Any
 from zmqcluster.bus.values import Decoder, encode_value
 from zmqcluster.tools.gateway.formats import FORMATS
 from zmqcluster.values.plain import IS_EXPORTING
+from zmqcluster.values.rules import BUS, GATEWAY_JSON
 
 BYTES_MAX = 2**20
 
@@ -35,5 +36,5 @@ def exported(payload: bytes, format_name: str = "json") -> bytes:
 
 def imported(kind: Any, frame: bytes, format_name: str = "json") -> Any:
     """Return what a subscriber gets of a peer's frame."""
-    payload_format = FORMATS[format_name](BYTES_MAX)
-    return received(kind, payload_format.for_bus(payload_format.decode(frame)))
+    payload = encode_value(FORMATS[format_name](BYTES_MAX).decode(frame))
+    return Decoder(kind, GATEWAY_JSON if format_name == "json" else BUS).decode(payload)

@@ -64,6 +64,10 @@ class Lifetime:
         """Before its start: it is the Bus of a command, which ``watch_programs`` and ``subscribers`` leave out."""
         self._is_tool = True
 
+    def use_for_json(self) -> None:
+        """Before its start: it is the only Bus of a gateway whose peers write bytes in Base64."""
+        self._node_choice.sends_base64 = True
+
     def attachment(self) -> BusAttachment:
         """Return the open attachment, after its start if necessary."""
         attachment = self.started(will_block=True)

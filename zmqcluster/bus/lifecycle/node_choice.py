@@ -46,6 +46,7 @@ class NodeChoice:
     def __init__(self, scope: str, options: BusOptions, *, is_blocking: bool) -> None:
         check_options(options)
         HOST.expect_use()
+        self.sends_base64 = False  # what a new node announces
         self._scope = scope
         self._given = NodeArguments(options)
         self._key = comparable(options)
@@ -95,7 +96,8 @@ class NodeChoice:
             if equal and not equal[-1].is_stopping:
                 run_to_end(equal[-1].add, attachment)
             else:
-                run_to_end(SharedNode(options, self._key, attachment.shutdown_s, loop).start, attachment, equal)
+                shared = SharedNode(options, self._key, attachment.shutdown_s, loop, sends_base64=self.sends_base64)
+                run_to_end(shared.start, attachment, equal)
 
     def _choose_loop(self) -> asyncio.AbstractEventLoop | None:
         """Return the loop of the program on which a new node runs; None for the background thread."""

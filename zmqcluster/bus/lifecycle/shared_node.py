@@ -51,12 +51,19 @@ class SharedNode:
     """
 
     def __init__(
-        self, options: BusOptions, key: object, shutdown_s: float, loop_of_program: asyncio.AbstractEventLoop | None
+        self,
+        options: BusOptions,
+        key: object,
+        shutdown_s: float,
+        loop_of_program: asyncio.AbstractEventLoop | None,
+        *,
+        sends_base64: bool,
     ) -> None:
         self.options = options
         self.key = key
         self.loop_of_program = loop_of_program
         self.node: Node | None = None
+        self._sends_base64 = sends_base64
         self._lease = Lease(self._run, shutdown_s, is_of_bus=True)
         self._earlier: list[SharedNode] = []
         self._attachments: list[BusAttachment] = []
@@ -114,6 +121,8 @@ class SharedNode:
         await wait_until(lambda: all(each._lease.ended.done() for each in self._earlier), None)
         self._earlier = []
         self.node = own_node(self.options)
+        if self._sends_base64:
+            self.node._become_base64_sender()
         async with running_node(self.node, None, (), lease.time) as node:
             stopping = node.scheduler.node_local[BROADCAST_DRIVER].stopping
             rules = BusRules(

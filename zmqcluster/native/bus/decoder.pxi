@@ -18,6 +18,7 @@ cdef class BaseDecoder:
     cdef list reader                    # a RecordReader for payloads like the last one, or None. Threads share it
     cdef uint32_t fitting_count
     cdef public bint expects_unknown    # the codec has refused the last payload, and a refusal is slow
+    cdef public object for_sender       # None, or it returns the decoder to use, given the scheduler and a node's name
 
     def __init__(self, exact, record, dict fields not None):
         self.exact = exact

@@ -69,12 +69,15 @@ cdef object take_message(Reader reader, object wake):
 
 cdef inline object message_of(Reader reader, Delivery delivery):
     cdef dict headers = None
+    cdef BaseDecoder decoder = reader.decoder
     payload = delivery.payload
     try:
         if may_have_headers(payload):
             headers = decode_headers(payload)
             payload = without_headers(payload)
-        value = decode_payload(reader.decoder, payload)
+        if decoder.for_sender is not None:
+            decoder = decoder.for_sender(reader.outbox.scheduler, delivery.publisher)
+        value = decode_payload(decoder, payload)
     except DecodeError as error:
         return reader.block.on_rejected(delivery, error)
     message = PyType_GenericAlloc(<PyTypeObject*>reader.message_class, 0)   # its constructor would be interpreted

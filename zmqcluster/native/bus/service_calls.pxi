@@ -35,7 +35,7 @@ cdef class EncodedFunction:
         """Return the outcome of a plain function, or the awaitable that it has returned."""
         try:
             self.enter_span(request)
-            result = self.function(*self.decoded(request.arguments))
+            result = self.function(*self.decoded(request, request.arguments))
             if may_be_awaitable(result) and inspect.isawaitable(result):
                 return result
             outcome = encode_declaring(result)
@@ -50,7 +50,7 @@ cdef class EncodedFunction:
         try:
             self.enter_span(request)
             if begun is None:
-                begun = self.function(*self.decoded(request.arguments))
+                begun = self.function(*self.decoded(request, request.arguments))
             outcome = encode_declaring(await begun)
         except BaseException as error:
             end_span(request.span, None if request.is_abandoned and type(error) is CancelledError else error)
@@ -61,7 +61,7 @@ cdef class EncodedFunction:
     def begin_stream(self, QueuedRequest request not None):
         """Return the generator, or raise. The caller ends the span."""
         self.enter_span(request)
-        return self.function(*self.decoded(request.arguments[1:]))
+        return self.function(*self.decoded(request, request.arguments[1:]))
 
     cdef inline int enter_span(self, QueuedRequest request) except -1:
         current = tracer
@@ -71,12 +71,14 @@ cdef class EncodedFunction:
             request.span.enter()
         return 0
 
-    cdef tuple decoded(self, tuple arguments):
+    cdef tuple decoded(self, QueuedRequest request, tuple arguments):
         cdef Py_ssize_t position
         cdef BaseDecoder decoder
         cdef tuple values = PyTuple_New(len(arguments))
         for position in range(len(arguments)):
             decoder = self.decoders[position] if position < len(self.decoders) else self.further_decoder
+            if decoder.for_sender is not None and request.sender is not None:
+                decoder = decoder.for_sender(request.caller.scheduler, request.sender)
             try:
                 value = decode_payload(decoder, arguments[position])
             except DecodeError as error:

@@ -22,6 +22,7 @@ from zmqcluster.network.protocol.session import nodedown_reasons
 from zmqcluster.network.protocol.session.handshake import HIDDEN, MESH, NodeDescription
 from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.runtime.broadcasts.addressing import ADDRESSING, Addressing
+from zmqcluster.runtime.broadcasts.base64_senders import Base64Senders
 from zmqcluster.runtime.broadcasts.bus_close import BusClose
 from zmqcluster.runtime.broadcasts.greeting import end_kept, greet, send_kept
 from zmqcluster.runtime.broadcasts.interest import InterestDriver
@@ -81,6 +82,7 @@ class BroadcastDriver:
         self.recoveries = self.interest.recoveries
         self.addressing = Addressing(scheduler, self.publishing, self.stopping.is_joining)
         scheduler.node_local[ADDRESSING] = self.addressing
+        self.base64_senders = Base64Senders()
         self.now_s = self.publishing.now_s
         self._scheduler = scheduler
         self._connections = connections
@@ -164,6 +166,7 @@ class BroadcastDriver:
             self.publishing.stop_keeping()  # the host has slept, so the first broadcasts are too old for this peer
         own = self._connections.own
         capabilities = description.capabilities
+        self.base64_senders.on_up(node, capabilities)
         peer = PeerIncarnation(
             node,
             description.incarnation,
@@ -219,6 +222,7 @@ class BroadcastDriver:
     def on_down(self, node: str, reason: str) -> None:
         self.stopping.on_down(self._links[node], reason)
         link = self.publishing.remove_link(node)
+        self.base64_senders.on_down(node)
         self.addressing.on_down(node, reason, is_leaving=self._connections.is_leaving)
         source = link.connection.broadcast_source
         assert source is not None

@@ -130,7 +130,10 @@ def _bus_of(options: Options) -> AsyncBus:
     node = {name: value for name, value in security_of(options).items() if value is not None}
     if options.node is not None:
         node["topologies"] = [Static([str(full_name_of(options.node))])]
-    return AsyncBus(options.scope, name=options.name, **node)
+    bus = AsyncBus(options.scope, name=options.name, **node)
+    if options.format == "json":
+        bus._lifetime.use_for_json()
+    return bus
 
 
 def _report(line: str) -> None:

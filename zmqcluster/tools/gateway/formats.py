@@ -12,12 +12,9 @@ from datetime import date, time, timedelta
 from enum import Enum
 from typing import Any
 
-from zmqcluster.bus.values import encode_value
 from zmqcluster.native.json_number import sendable_number
-from zmqcluster.native.notes import Undecoded
 from zmqcluster.network.wire.msgpack_codec import pack_plain, unpack_plain
 from zmqcluster.tools.gateway.counts import MessageRefused
-from zmqcluster.values.json_mark import with_json_mark
 
 __all__ = ["FORMATS", "Format"]
 
@@ -26,7 +23,7 @@ MODULES_OF_TEXTS = ("decimal", "fractions", "uuid", "pathlib", "ipaddress", "zon
 
 
 class Format:
-    """Base class. Decoding and encoding raise only MessageRefused."""
+    """Base class. Its public methods raise only MessageRefused."""
 
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
@@ -44,10 +41,6 @@ class Format:
         if type(arguments) is not list:
             raise MessageRefused("malformed", f"the arguments must be a list, not {type(arguments).__name__}")
         return arguments
-
-    def for_bus(self, value: object) -> object:
-        """Return what the Bus is to send for a decoded value. Raises EncodeError, as the Bus would."""
-        return value
 
     def encode(self, value: object) -> bytes:
         try:
@@ -109,9 +102,6 @@ class Json(Format):
         self._encoder = json.JSONEncoder(
             separators=(",", ":"), allow_nan=False, check_circular=False, default=self._simplified
         )
-
-    def for_bus(self, value: object) -> object:
-        return Undecoded(with_json_mark(encode_value(value)))
 
     def _decode(self, payload: bytes) -> Any:
         return self._decoder.decode(payload.decode())

@@ -35,7 +35,7 @@ class Inbound(Bridge):
             for frames in messages:
                 try:
                     topic, payload = self._framing.split(frames, self._pattern)
-                    await self._bus.publish(topic, self._format.for_bus(self._format.decode(payload)))
+                    await self._bus.publish(topic, self._format.decode(payload))
                 except MessageRefused as refusal:
                     self._counts.add(refusal.reason, refusal.detail)
                 except (EncodeError, FrameTooLarge) as error:

@@ -79,7 +79,6 @@ class GatewayRequests(Bridge):
             arguments = self._framing.arguments(payload, self._format)
             if len(arguments) > ARGUMENTS_MAX:
                 raise MessageRefused("oversized", f"a request has at most {ARGUMENTS_MAX} arguments")
-            arguments = [self._format.for_bus(each) for each in arguments]
             result = await self._bus.request(name, *arguments, timeout_s=self._settings.timeout_s)
         except MessageRefused as refusal:
             return self._refuse(refusal)

@@ -9,8 +9,8 @@ from pydantic import BaseModel, ConfigDict, create_model
 
 import zmqcluster as zc
 from tests.support.bus.values import exported, foreign, imported, received
-from zmqcluster.bus.values import Decoder, encode_value
-from zmqcluster.values.json_mark import has_json_mark, with_json_mark
+from zmqcluster.network.protocol.session.handshake import TEXTS
+from zmqcluster.runtime.broadcasts.base64_senders import DEPARTED_MAX, Base64Senders
 
 
 class Speed(Enum):
@@ -60,10 +60,14 @@ def test_text_of_a_peer_is_base64_only_in_json_and_unless_the_model_says_utf8() 
     assert imported(TextCommand, b'{"line": "STOP", "speed": "SLOW"}').line == b"STOP"
 
 
-@pytest.mark.parametrize("length", [0, 15, 16, 31, 32, 256, 65_535, 65_536])
-def test_mark_does_not_change_a_value(length: int) -> None:
-    for value in ("x" * min(length, 65_535), [{}] * length, dict.fromkeys(map(str, range(length)))):
-        payload = encode_value(value)
-        assert not has_json_mark(payload)
-        assert has_json_mark(with_json_mark(payload))
-        assert Decoder().decode(with_json_mark(payload)) == value
+def test_only_departed_senders_are_forgotten_and_an_upgraded_one_at_once() -> None:
+    senders = Base64Senders()
+    senders.on_up("gateway", ())
+    senders.on_down("gateway")
+    senders.on_up("gateway", ())
+    scripts = [f"script{number}" for number in range(DEPARTED_MAX + 1)]
+    for name in scripts:
+        senders.on_up(name, ())
+        senders.on_down(name)
+    senders.on_up(scripts[1], (TEXTS,))
+    assert senders.names == {"gateway", *scripts[2:]}

@@ -1,0 +1,72 @@
+"""The sender of a text for a model's ``bytes`` decides whether it is Base64."""
+
+from __future__ import annotations
+
+import subprocess
+
+import msgpack
+import pytest
+import zmq
+
+from tests.support.gateway.site import Site
+from tests.support.releases import NEW, OLD, needs_release
+
+DECODED = repr(b"I3\x8f") + "\n"
+UNCHANGED = repr(b"STOP") + "\n"
+RECEIVER = """
+import pydantic, zmqcluster as zc
+
+class Command(pydantic.BaseModel):
+    line: bytes
+
+def run(command: Command):
+    print(command.line)
+
+with zc.Bus("factory") as bus, bus.subscribe("a.command", Command) as commands:
+    bus.serve("a.run", run)
+    print("ready")
+    input()
+    run(commands.get().value)
+"""
+SENDER = """
+import zmqcluster as zc
+
+with zc.Bus("factory") as bus:
+    bus.request("a.run", {"line": "STOP"}, timeout_s=30)
+    bus.publish("a.command", {"line": "STOP"})
+"""
+
+
+@pytest.fixture
+def receiver(site: Site) -> subprocess.Popen[str]:
+    """It reads its message only after a line of input, so the sender may have gone by then."""
+    process: subprocess.Popen[str] = site.python("-c", RECEIVER)
+    assert process.stdout is not None and process.stdout.readline() == "ready\n", site.log.read_text()
+    return process
+
+
+@pytest.mark.parametrize(
+    ("python", "line"), [pytest.param(OLD, DECODED, marks=needs_release), (NEW, UNCHANGED)], ids=["released", "current"]
+)
+def test_text_of_a_program_is_base64_only_in_0_6(
+    site: Site, receiver: subprocess.Popen[str], python: str, line: str
+) -> None:
+    environment = site.host.environment()
+    if python == OLD:
+        environment.pop("PYTHONPATH", None)
+    subprocess.run([python, "-c", SENDER], env=environment, cwd=site.folder if python == OLD else None, check=True)
+    assert receiver.communicate("\n")[0] == 2 * line
+
+
+@pytest.mark.parametrize(
+    ("name", "frame", "line"),
+    [("json", b'{"line": "STOP"}', DECODED), ("msgpack", msgpack.packb({"line": "STOP"}), UNCHANGED)],
+    ids=["json", "msgpack"],
+)
+def test_text_of_a_gateway_is_base64_only_in_json(
+    site: Site, receiver: subprocess.Popen[str], name: str, frame: bytes, line: str
+) -> None:
+    site.start("--name", "edge", "--format", name, "--frames", "spaced")
+    assert site.request(b"a.run " + frame)[0].startswith(b"ok ")
+    site.connect(zmq.PUSH).send(b"a.command " + frame)
+    assert receiver.communicate("\n")[0] == 2 * line
