@@ -112,7 +112,7 @@ class Bus(GuardedBlock):
         In a handler or a served function it returns at once, and the bus closes after that call.
 
         Raises:
-            NoConnectionError: its node has stopped without reaching a known receiver, or any configured address.
+            NoConnectionError: it has not reached a known receiver, or any configured address.
         """
         refuse_await("bus.close()")
         self._finish(run_to_end(self._lifetime.begin_close), may_raise=True)

@@ -69,6 +69,60 @@ def test_job_waits_for_a_subscriber_that_it_has_lost_and_replays(start, python):
     assert output(subscriber) == "1"
 
 
+def test_bus_that_is_not_the_last_of_its_node_names_its_own_subscriber_once(start):
+    subscriber = start_suspended(start, SUBSCRIBER.format(""))
+    script = start("""
+    with zc.Bus("outer"):
+        try:
+            with zc.Bus("f", shutdown_s=0.5) as bus:
+                bus.publish("n", 1)
+                with zc.Bus("inner") as inner:
+                    inner.publish("n", 1)
+                print("closed")
+        except zc.NoConnectionError as error:
+            print(error)
+    """)
+    printed, logged = script.communicate()
+    assert printed.startswith(f"closed\nNo connection to client-{subscriber.pid}-")
+    assert script.returncode == 0, logged
+
+
+@pytest.mark.parametrize("options", ["", "queue='q'"])
+def test_bus_that_is_not_the_last_has_delivered_although_another_keeps_publishing(start, options):
+    source = SUBSCRIBER.format(options).replace("with ", 'with zc.Bus("g") as other, other.subscribe("n"), ')
+    subscriber = start_suspended(start, source + "        bus.wait()")
+    script = start(f"""{LOG_EACH_WAIT}
+    other = zc.Bus("g").__enter__()
+    def chatter():
+        while True:
+            other.publish("n", 0)
+            time.sleep(0.001)
+    threading.Thread(target=chatter, daemon=True).start()
+    with zc.Bus("f") as bus:
+        bus.publish("n", 1)
+    os._exit(0)
+    """)
+    wait_until_awaited(script, subscriber)
+    subscriber.send_signal(signal.SIGCONT)
+    output(script)
+    assert subscriber.stdout.readline() == "1\n"
+
+
+def test_ctrl_c_ends_the_wait_for_a_suspended_subscriber(start):
+    """Otherwise the exit would go on waiting, here until the script's alarm."""
+    subscriber = start_suspended(start, SUBSCRIBER.format(""))
+    patient = """
+    import zmqcluster.runtime.broadcasts.bus_close
+    zmqcluster.runtime.broadcasts.bus_close.PATIENCE_S = 60
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    """
+    script = start(LOG_EACH_WAIT + patient + SCRIPTS["Bus"].format(""))
+    wait_until_awaited(script, subscriber)
+    script.send_signal(signal.SIGINT)
+    assert f"may not have reached client-{subscriber.pid}-" in script.communicate()[1]
+    assert script.returncode == -signal.SIGINT
+
+
 def test_close_stops_waiting_for_a_subscriber_that_is_killed(start):
     subscriber = start_suspended(start, SUBSCRIBER.format(""))
     script = start(LOG_EACH_WAIT + SCRIPTS["Bus"].format(""))

@@ -52,6 +52,8 @@ INHERITED = "this belongs to the parent process: subscribe or serve again after 
 class OwnNode(Protocol):
     """A node that Buses have started: see shared_node.py."""
 
+    async def deliver(self, attachment: BusAttachment, deadline: ShutdownTime) -> list[str]: ...
+
     def release(self, attachment: BusAttachment, left_s: float, on_released: Callable[[list[str]], None]) -> None: ...
 
     def abandon(self, attachment: BusAttachment) -> None: ...
@@ -66,6 +68,7 @@ class BusAttachment:
         start_request: the step of the outbox for a request.
         request_route: lets a task on the node's loop skip the outbox; None until its services have started.
         failure: why it has ended, unless the program has closed it.
+        is_interrupted: Ctrl-C has ended a wait for its close, which then waits only for programs that make progress.
     """
 
     endpoint: Endpoint
@@ -81,6 +84,7 @@ class BusAttachment:
         self.is_open = False
         self.was_opened = False
         self.is_inherited = False
+        self.is_interrupted = False
         self.start_request: Callable[[PendingRequest], None] = self._start_first_request
         self.request_route: RequestRoute | None = None
         self.failure: Exception | None = None
@@ -224,7 +228,11 @@ class BusAttachment:
         await finish_work(self.endpoint, closer, self.failure, deadline)  # first, because that work may still publish
         is_sent = await send_outbox(self.endpoint, self.outbox, self.failure or UsageError(CLOSED), deadline)
         await self.endpoint.close(self.failure)
-        return [] if is_sent else ["a slow subscriber"]
+        unreached = [] if is_sent else ["a slow subscriber"]
+        if self._own_node is not None:
+            self._end()
+            unreached += await self._own_node.deliver(self, deadline)
+        return unreached
 
     def _on_closed(self, deadline: ShutdownTime, closing: asyncio.Task[list[str]]) -> None:
         def on_released(unreached: list[str]) -> None:
@@ -264,7 +272,8 @@ class BusAttachment:
             for wait_s in waits_for_stop(lambda: portal.loop, self.shutdown_s):
                 if portal.wait_for(self.closed, wait_s):
                     return
-        except KeyboardInterrupt:  # or the program's exit would go on waiting for its handlers and servers
+        except KeyboardInterrupt:  # or the program's exit would go on waiting for its handlers, servers and peers
+            self.is_interrupted = True
             if self.is_open:
                 portal.call_soon(self.endpoint.cut_off)
             raise

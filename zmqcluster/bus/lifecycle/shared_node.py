@@ -27,6 +27,7 @@ from zmqcluster.program.run import running_node
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.broadcasts.stopping import BusRules
 from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime
 from zmqcluster.runtime.node import Node
 
 __all__ = ["SHARED_NODES", "SharedNode"]
@@ -69,6 +70,7 @@ class SharedNode:
         self._attachments: list[BusAttachment] = []
         self._joined: Scheduler | None = None
         self._unreached: list[str] = []
+        self._last: BusAttachment | None = None  # whose close stops the node
 
     @property
     def is_stopping(self) -> bool:
@@ -95,6 +97,22 @@ class SharedNode:
         if self._joined is not None:
             attachment.open_on(self._joined)
 
+    async def deliver(self, attachment: BusAttachment, deadline: ShutdownTime) -> list[str]:
+        """Wait for the subscribers of a Bus, and name who was not reached. For the last, the node's stop does that."""
+        if self._joined is None or self._attachments == [attachment]:
+            return []
+        driver = self._joined.node_local[BROADCAST_DRIVER]
+
+        async def wait_for(awaited: Callable[[], list[str]]) -> None:
+            await deadline.wait_until(
+                lambda: not (awaited() or driver.addressing.has_unassigned),
+                lambda: [f"the broadcasts to {node}" for node in awaited()],
+                deadline.limit_s,
+            )
+
+        scope = attachment.endpoint.topics.scope
+        return await driver.stopping.close_scope(scope, lambda: attachment.is_interrupted, wait_for)
+
     def release(self, attachment: BusAttachment, left_s: float, on_released: Callable[[list[str]], None]) -> None:
         """On the loop: a Bus has ended. After the last, stop within ``left_s``, and name who was not reached."""
         with HOST.lock:
@@ -103,6 +121,7 @@ class SharedNode:
             if is_last:
                 self._lease.release()
         if is_last:
+            self._last = attachment
             self._lease.time.begin(left_s)
             self._lease.ended.add_done_callback(lambda _: on_released(self._unreached))
         else:
@@ -130,6 +149,7 @@ class SharedNode:
                 unreached_addresses=partial(unreached_addresses, node),
                 time_left_s=lambda: lease.time.left_s,
                 dial_round_s=dial_round_s(node),
+                is_interrupted=lambda: self._last is not None and self._last.is_interrupted,
             )
             stopping.use_for_bus(rules)
             await wait_until(lambda: not stopping.is_joining(), JOIN_S_MAX)

@@ -35,10 +35,10 @@ class LocalNodes(Protocol):
     def begin_close(self, published_scopes: Iterable[str]) -> None:
         """From now on, only the subscribers of these scopes matter to this node."""
 
-    def may_subscribe(self, node: str) -> bool:
+    def may_subscribe(self, node: str, scopes: Collection[str] = ()) -> bool:
         """Return False if the entry of a node shows another cookie, or that it has never subscribed.
 
-        During the close, only subscriptions in the published scopes count.
+        Only subscriptions in ``scopes`` count, or without them in those of ``begin_close``, or else in any.
         """
         ...
 

@@ -176,7 +176,7 @@ class NodeEntries:
         if entry is None or entry.scope_hashes is None:
             return False
         if self.is_closing and is_client_name(node):
-            return not self._is_subscriber(entry)
+            return not self._is_subscriber(entry, self._published_hashes)
         return self._scope_hashes.isdisjoint(entry.scope_hashes)
 
     def is_starting_client(self, node: str) -> bool:
@@ -191,9 +191,9 @@ class NodeEntries:
     def begin_close(self, published_scopes: Iterable[str]) -> None:
         self._published_hashes = set(map(hash64, published_scopes))
 
-    def may_subscribe(self, node: str) -> bool:
+    def may_subscribe(self, node: str, scopes: Collection[str] = ()) -> bool:
         entry = live_entry(self._directories, node)
-        return entry is None or self._is_subscriber(entry)
+        return entry is None or self._is_subscriber(entry, set(map(hash64, scopes)) or self._published_hashes)
 
     def sought_nodes(self, skipped: Collection[str]) -> list[str]:
         own_name = self._file_name.removesuffix(SUFFIX)
@@ -201,15 +201,15 @@ class NodeEntries:
         entries = (live_entry(self._directories, name) for name in sorted(names - {own_name, *skipped}))
         return [each.name for each in entries if each is not None and self._is_sought(each)]
 
-    def _is_subscriber(self, entry: NodeEntry) -> bool:
+    def _is_subscriber(self, entry: NodeEntry, scope_hashes: set[int] | None) -> bool:
         are_buses = self._bus_cluster is not None and entry.bus_cluster is not None
         if are_buses and not self._shares_cookie(entry):
             return False
         if entry.subscribed_hashes is None:
             return True
-        if self._published_hashes is None:
+        if scope_hashes is None:
             return bool(entry.subscribed_hashes)
-        return not self._published_hashes.isdisjoint(entry.subscribed_hashes)
+        return not scope_hashes.isdisjoint(entry.subscribed_hashes)
 
     def _files(self, directory: Path) -> list[Path]:
         return [directory / self._file_name]

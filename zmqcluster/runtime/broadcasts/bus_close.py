@@ -1,4 +1,4 @@
-"""The close of a node that Buses have started: it waits for each program that lives, and may lack one of its messages.
+"""The close of a Bus on a node of its own: it waits for each program that lives, and may lack one of its messages.
 
     a program     counts as living                              may lack a message
     connected     always                                        that it wants, and has not acknowledged
@@ -7,28 +7,31 @@
     never met     while that lock is held, or a peer names it   always, unless its entry shows no subscription
 
 Meanwhile the node runs as before, so it reconnects and replays. It gives up after ``PATIENCE_S`` without progress.
+The last Bus of the node waits for all scopes. Before that, the last Bus of a scope waits for that scope.
 Invariant: each program that it has waited for has its messages, has ended, or is in the result of ``unreached``.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable
+from dataclasses import dataclass, field
 from functools import partial
 from math import inf
 from typing import NamedTuple
 
 from zmqcluster.network.discovery.local_nodes import LocalNodes
 from zmqcluster.network.protocol.timing import Timing
+from zmqcluster.runtime.broadcasts.addressing import Addressing
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.ledger import LOST_NODES_MAX, RETURN_S, PeerAccount, forget_oldest
 from zmqcluster.runtime.broadcasts.protocol.peer_interest import PeerInterest
-from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTable, QueueTableMember
+from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTableMember
 from zmqcluster.runtime.broadcasts.publishing import Publishing
-from zmqcluster.runtime.broadcasts.replay.sender import BUS_SENDER
+from zmqcluster.runtime.broadcasts.replay.sender import BUS_SENDER, STALL_S
 from zmqcluster.runtime.connections.peer_connections import PeerConnections
 from zmqcluster.runtime.fairness import wait_until
 
-__all__ = ["BusClose"]
+__all__ = ["BusClose", "CloseWait"]
 
 PATIENCE_S = RETURN_S  # a subscriber waits as long for a lost publisher
 STEP_S_MAX = 0.1  # twice the time between two reviews. Beyond it, this program was paused or its host is overloaded
@@ -45,6 +48,23 @@ class LostProgram(NamedTuple):
     is_of_this_host: bool
 
 
+@dataclass(slots=True, eq=False)
+class CloseWait:
+    """One close, for the messages of ``scope``. With None it is for all scopes, and the node stops afterwards."""
+
+    scope: str | None
+    is_interrupted: Callable[[], bool]
+    began_s: float
+    reviewed_s: float
+    stalled_s: float = 0.0
+    has_given_up: bool = False
+    of_this_host: set[str] = field(default_factory=set)  # the programs there that it may have yet to meet
+    absent: set[str] = field(default_factory=set)  # all that it has waited for without a session
+    beyond_repair: set[str] = field(default_factory=set)  # those of them whose messages cannot be sent again
+    confirmed: set[Link] = field(default_factory=set)  # these have answered its mark, while other scopes may publish
+    acked_bytes: dict[str, int] = field(default_factory=dict)  # by awaited program, at the last review
+
+
 class BusClose:
     """The programs that may lack a message of one node.
 
@@ -57,7 +77,7 @@ class BusClose:
         self,
         publishing: Publishing,
         connections: PeerConnections,
-        queues: QueueTable,
+        addressing: Addressing,
         timing: Timing,
         local_nodes: Callable[[], LocalNodes | None],
         local_peers: Container[str],
@@ -66,25 +86,17 @@ class BusClose:
         self._links = publishing.links
         self._ledger = publishing.ledger
         self._connections = connections
-        self._queues = queues
+        self._addressing = addressing
+        self._queues = addressing.table
         self._timing = timing
         self._local_nodes = local_nodes
         self._local_peers = local_peers
         self._lost: dict[str, LostProgram] = {}  # the oldest first
         self._named: dict[str, tuple[str, ...]] = {}  # see ``on_named``
-        self._of_this_host: set[str] = set()  # the programs there that it may have yet to meet
+        self._named_here: set[str] = set()  # the same, for the programs of this host
         self._marked: set[Link] = set()  # these have yet to answer a mark that follows the last message
-        self._absent: set[str] = set()  # all that the close has waited for without a session
-        self._beyond_repair: set[str] = set()  # those of them that lack a message which cannot be sent again
-        self._acked_bytes: dict[str, int] = {}  # by awaited program, at the last review
-        self._began_s = inf
-        self._reviewed_s = inf
+        self._failed_s: dict[str, float] = {}  # by scope, the start of the last close that has reported a program
         self._dialled_s = -inf
-        self._stalled_s = 0.0
-
-    @property
-    def has_begun(self) -> bool:
-        return self._began_s < inf
 
     # --- events
 
@@ -96,7 +108,7 @@ class BusClose:
         if not self._ledger.first.is_open or node in self._links:
             return
         if self._holds_lock(node):
-            self._of_this_host.add(node)
+            self._named_here.add(node)
         else:
             self._named[node] = endpoints
             forget_oldest(self._named, LOST_NODES_MAX)
@@ -109,69 +121,88 @@ class BusClose:
         """Call this while the link still has its replays and its members of queues."""
         members = self._queues.members_on(link.node)
         is_of_this_host = link.node in self._local_peers
-        was_lacking = self._is_unconfirmed(link)
+        was_lacking = self._is_unconfirmed(link, None)
         self._lost[link.node] = LostProgram(link.account, link.interest, members, was_lacking, is_of_this_host)
         forget_oldest(self._lost, LOST_NODES_MAX)
 
     # --- waiting
 
-    def begin(self) -> None:
-        """The last Bus of the node has closed. Only the first call counts."""
-        if self.has_begun:
-            return
-        self._began_s = self._reviewed_s = self._publishing.now_s()
-        self._publishing.keep_closed_histories()
-        local_nodes = self._local_nodes()
-        if local_nodes is not None and (scopes := self._published_scopes()):
-            local_nodes.begin_close(scopes)
-            dialled = [*self._connections.awaited_nodes(), *self._connections.problems]  # also by other topologies
-            self._of_this_host.update(local_nodes.sought_nodes(skipped=self._links), filter(self._holds_lock, dialled))
-            self._of_this_host = set(filter(local_nodes.may_subscribe, self._of_this_host))
-
-    def review(self) -> list[str]:
-        """Ask for acknowledgements, and return the programs to wait for: none, once the patience is used up."""
-        acked_bytes = dict.fromkeys(self._review_absent(), NO_SESSION)
-        acked_bytes |= {link.node: link.connection.acked_bytes for link in self._review_links()}
+    def begin(self, scope: str | None, is_interrupted: Callable[[], bool]) -> CloseWait:
         now_s = self._publishing.now_s()
-        has_progress = any(acked_bytes.get(node, inf) > before for node, before in self._acked_bytes.items())
-        if has_progress or not self._acked_bytes:
-            self._stalled_s = 0.0
+        wait = CloseWait(scope, is_interrupted, began_s=now_s, reviewed_s=now_s)
+        local_nodes = self._local_nodes()
+        if local_nodes is not None and (scopes := self._published_scopes(scope)):
+            if scope is None:
+                local_nodes.begin_close(scopes)
+            dialled = [*self._connections.awaited_nodes(), *self._connections.problems]  # also by other topologies
+            running = {*local_nodes.sought_nodes(skipped=self._links), *filter(self._holds_lock, dialled)}
+            wait.of_this_host = {node for node in running if local_nodes.may_subscribe(node, scopes)}
+        self._publishing.closes.add(wait)
+        return wait
+
+    def end(self, wait: CloseWait, *, has_failed: bool) -> None:
+        """The node goes on. No later close waits again for the messages whose failure was reported."""
+        self._publishing.closes.discard(wait)
+        if has_failed and wait.scope is not None:
+            self._failed_s[wait.scope] = wait.began_s
+
+    def review(self, wait: CloseWait) -> list[str]:
+        """Ask for acknowledgements, and return the programs to wait for: none, once the patience is used up."""
+        acked_bytes = dict.fromkeys(self._review_absent(wait), NO_SESSION)
+        acked_bytes |= {link.node: link.connection.acked_bytes for link in self._review_links(wait)}
+        now_s = self._publishing.now_s()
+        has_progress = any(acked_bytes.get(node, inf) > before for node, before in wait.acked_bytes.items())
+        if has_progress or not wait.acked_bytes:
+            wait.stalled_s = 0.0
         else:
-            self._stalled_s += min(now_s - self._reviewed_s, STEP_S_MAX)
-        self._acked_bytes = acked_bytes
-        self._reviewed_s = now_s
-        return sorted(acked_bytes) if self._stalled_s < max(PATIENCE_S, self._timing.setup_ms / 1000) else []
+            wait.stalled_s += min(now_s - wait.reviewed_s, STEP_S_MAX)
+        wait.acked_bytes = acked_bytes
+        wait.reviewed_s = now_s
+        patience_s = STALL_S if wait.is_interrupted() else max(PATIENCE_S, self._timing.setup_ms / 1000)
+        wait.has_given_up = wait.stalled_s >= patience_s
+        return [] if wait.has_given_up else sorted(acked_bytes)
 
-    async def unreached(self) -> set[str]:
+    async def unreached(self, wait: CloseWait) -> set[str]:
         """Return the living programs that may lack a message. Even after the deadline, they get one round trip."""
-        self.begin()
-        await wait_until(lambda: not self._review_links(), self._timing.round_trip_ms / 1000)
-        unconfirmed = [link.node for link in self._review_links()]
-        return {*unconfirmed, *self._review_absent(), *self._beyond_repair.intersection(self._links)}
+        await wait_until(lambda: not self._review_links(wait), self._timing.round_trip_ms / 1000)
+        unconfirmed = [link.node for link in self._review_links(wait)]
+        return {*unconfirmed, *self._review_absent(wait), *wait.beyond_repair.intersection(self._links)}
 
-    def _review_links(self) -> list[Link]:
+    def _review_links(self, wait: CloseWait) -> list[Link]:
         """Return those that may lack a message. A mark spares the wait for the acknowledgement at the peer's tick."""
-        self._beyond_repair.update(node for node, link in self._links.items() if link.has_loss and node in self._absent)
-        unconfirmed = [link for link in self._links.values() if self._is_unconfirmed(link)]
+        wait.beyond_repair.update(node for node, link in self._links.items() if link.has_loss and node in wait.absent)
+        if wait.scope is None or self._addressing.has_unassigned:  # further messages may follow a mark
+            wait.confirmed = set()
+        replays = self._publishing.replays
+        links = [link for node, link in self._links.items() if link not in wait.confirmed or replays[node].is_pending]
+        unconfirmed = [link for link in links if self._is_unconfirmed(link, wait.scope)]
         for link in unconfirmed:
             if link.is_unconfirmed and link not in self._marked:
                 self._marked.add(link)
-                link.marks.send(partial(self._marked.discard, link), after=BUS_SENDER)
+                link.marks.send(partial(self._on_mark_reached, link, wait.confirmed), after=BUS_SENDER)
         return unconfirmed
 
-    def _review_absent(self) -> list[str]:
+    def _on_mark_reached(self, link: Link, confirmed: set[Link]) -> None:
+        self._marked.discard(link)
+        confirmed.add(link)
+
+    def _review_absent(self, wait: CloseWait) -> list[str]:
         """Return the living programs without a session that may lack a message."""
         named = self._named_nodes()
-        lost = [node for node in self._lost if (node in named or self._may_return(node)) and self.has_missed(node)]
+        lost = [node for node in self._lost if node in named or self._may_return(node, wait.began_s)]
+        lost = [node for node in lost if self.has_missed(node, wait.scope)]
         for node in lost:
             program = self._lost[node]
-            if program.was_lacking and any(member.has_unfinished_work for member in program.members):
-                self._beyond_repair.add(node)  # a queue gets no replay
-        living = {*named, *filter(self._holds_lock, self._of_this_host)} if self._published_scopes() else set()
-        unmet = sorted(filter(self._may_subscribe, living - self._links.keys() - self._lost.keys()))
-        unmet = [node for node in unmet if not self._connections.is_of_other_cluster(node)]
+            if program.was_lacking and self._has_work(program.members, wait.scope):
+                wait.beyond_repair.add(node)  # a queue gets no replay
+        unmet = []
+        if self._published_scopes(wait.scope):
+            strangers = {*named, *self._named_here, *wait.of_this_host} - self._links.keys() - self._lost.keys()
+            living = [node for node in sorted(strangers) if node in named or self._holds_lock(node)]
+            unmet = [node for node in living if self._may_subscribe(node, wait.scope)]
+            unmet = [node for node in unmet if not self._connections.is_of_other_cluster(node)]
         self._dial_named(unmet)
-        self._absent.update(lost, unmet)
+        wait.absent.update(lost, unmet)
         return [*lost, *unmet]
 
     def _dial_named(self, nodes: Iterable[str]) -> None:
@@ -202,7 +233,7 @@ class BusClose:
         is_client = not self._named[named]
         return self._ledger.has_ended(named) if is_client else self._connections.is_port_closed(named)
 
-    def _may_return(self, node: str) -> bool:
+    def _may_return(self, node: str, began_s: float) -> bool:
         """Between hosts, a pause or a short cut looks like a loss of power.
 
         A session without a greeting does not count: a script that ends during its handshake leaves one behind.
@@ -211,46 +242,57 @@ class BusClose:
         if lost.is_of_this_host:
             return self._holds_lock(node)
         account = lost.account
-        return account.has_greeted and not account.has_died and account.lost_s > self._began_s - PATIENCE_S
+        return account.has_greeted and not account.has_died and account.lost_s > began_s - PATIENCE_S
 
-    # --- who may lack a message
+    # --- who may lack a message of the scope ``closed``, or with None of any
 
-    def has_missed(self, node: str) -> bool:
+    def has_missed(self, node: str, closed: str | None) -> bool:
         """Return whether a program is lost, and may lack a message."""
         lost = self._lost.get(node)
         if lost is None or lost.account.peer.is_hidden:
             return False
-        sole_members = [each for each in lost.members if not self._queues.is_covered(each.notice)]
-        is_lacking = lost.was_lacking or self._wants_any(lost.interest, sole_members, since_s=lost.account.lost_s)
-        return is_lacking and self._may_subscribe(node)
+        if lost.was_lacking:
+            is_lacking = self._is_receiver(lost.interest, lost.members, closed)
+        else:
+            sole_members = [each for each in lost.members if not self._queues.is_covered(each.notice)]
+            is_lacking = self._wants_any(lost.interest, sole_members, closed, since_s=lost.account.lost_s)
+        return is_lacking and self._may_subscribe(node, closed)
 
-    def _is_subscriber(self, link: Link) -> bool:
-        """Return whether a connected program wants any of the messages that this node has sent."""
-        if link.is_hidden:
+    def _is_unconfirmed(self, link: Link, closed: str | None) -> bool:
+        is_pending = link.is_unconfirmed or link in self._marked or self._publishing.replays[link.node].is_pending
+        if link.is_hidden or not is_pending:
             return False
         if not link.account.has_greeted:  # it seems to want everything, but its entry may know better
             is_ending = link.node in self._local_peers and not self._holds_lock(link.node)
-            if is_ending or not self._may_subscribe(link.node):
+            if is_ending or not self._may_subscribe(link.node, closed):
                 return False
-        members = self._queues.members_on(link.node)
-        has_work = any(each.has_unfinished_work for each in members)  # it may have been handed over, not published
-        return has_work or self._wants_any(link.interest, members, since_s=self._ledger.started_s)
+        return self._is_receiver(link.interest, self._queues.members_on(link.node), closed)
 
-    def _is_unconfirmed(self, link: Link) -> bool:
-        is_pending = link.is_unconfirmed or link in self._marked or self._publishing.replays[link.node].is_pending
-        return is_pending and self._is_subscriber(link)
+    def _is_receiver(self, interest: PeerInterest, members: list[QueueTableMember], closed: str | None) -> bool:
+        """Return whether a program wants any of the messages that this node has published, or has handed over."""
+        started_s = self._ledger.started_s
+        return self._has_work(members, closed) or self._wants_any(interest, members, closed, since_s=started_s)
 
-    def _wants_any(self, interest: PeerInterest, members: list[QueueTableMember], *, since_s: float) -> bool:
-        for scope in self._published_scopes():
+    def _has_work(self, members: list[QueueTableMember], closed: str | None) -> bool:
+        return any(each.has_unfinished_work and self._is_awaited(each.notice.scope, closed) for each in members)
+
+    def _wants_any(
+        self, interest: PeerInterest, members: list[QueueTableMember], closed: str | None, *, since_s: float
+    ) -> bool:
+        for scope in self._published_scopes(closed):
             of_scope = [each for each in members if each.notice.scope == scope]
             for topic in self._publishing.topics_since(scope, since_s):
                 if interest.may_want(scope, topic) or any(topic is None or each.matches(topic) for each in of_scope):
                     return True
         return False
 
-    def _may_subscribe(self, node: str) -> bool:
+    def _may_subscribe(self, node: str, closed: str | None) -> bool:
         local_nodes = self._local_nodes()
-        return local_nodes is None or local_nodes.may_subscribe(node)
+        return local_nodes is None or local_nodes.may_subscribe(node, self._published_scopes(closed))
 
-    def _published_scopes(self) -> list[str]:
-        return [scope for scope, time_s in self._ledger.latest_s.copy().items() if time_s > -inf]
+    def _published_scopes(self, closed: str | None) -> list[str]:
+        latest_s = self._ledger.latest_s.copy()
+        return [scope for scope, time_s in latest_s.items() if time_s > -inf and self._is_awaited(scope, closed)]
+
+    def _is_awaited(self, scope: str, closed: str | None) -> bool:
+        return closed in (None, scope) and self._ledger.latest_s.get(scope, -inf) >= self._failed_s.get(scope, -inf)

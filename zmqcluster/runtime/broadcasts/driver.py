@@ -75,7 +75,7 @@ class BroadcastDriver:
         local_nodes = partial(scheduler.node_local.get, LOCAL_NODES)
 
         def new_close(local_peers: Container[str]) -> BusClose:
-            return BusClose(self.publishing, connections, self.addressing.table, timing, local_nodes, local_peers)
+            return BusClose(self.publishing, connections, self.addressing, timing, local_nodes, local_peers)
 
         self.stopping = Stopping(self.publishing, connections, scheduler.routes, is_searching, local_nodes, new_close)
         self.interest = InterestDriver(scheduler, self.publishing)
@@ -99,7 +99,7 @@ class BroadcastDriver:
 
     def _keep_first_broadcasts(self, seconds: int) -> None:
         """Count the seconds one by one: while a program blocks the loop, as to load a model, it meets no peer."""
-        if seconds > 0 or self.stopping.is_bus_closing:  # the programs that the close waits for need them
+        if seconds > 0 or self.publishing.closes:  # the programs that the close waits for need them
             self._keeping_timer = self._scheduler.loop.call_later(1, self._on_second_of_start, seconds - 1)
         else:
             self.addressing.assign_first_broadcasts()

@@ -56,6 +56,7 @@ class Publishing(Publisher):
         self.links: dict[str, Link] = {}
         self.replays: dict[str, ReplaySender] = {}  # one for each link
         self.pacing = Pacing()
+        self.closes: set[object] = set()  # while a Bus waits for its subscribers, no history expires
         self._scheduler = scheduler
         self._unkept_errors: dict[str, str] = {}  # by scope, why a first broadcast could not be encoded
         self._review_timer: asyncio.TimerHandle | None = None
@@ -115,14 +116,18 @@ class Publishing(Publisher):
         if scope in self._history_timers:
             self._history_timers.pop(scope).cancel()
         if bytes_max is None:
-            self._history_timers[scope] = self._scheduler.loop.call_later(KEPT_AFTER_CLOSE_S, self._drop_history, scope)
+            self._expire_later(scope)
         else:
             self.histories.of(scope).set_bound(bytes_max)
 
-    def keep_closed_histories(self) -> None:
-        """Keep them until ``drop_closed_histories``."""
-        for timer in self._history_timers.values():
-            timer.cancel()
+    def _expire_later(self, scope: str) -> None:
+        self._history_timers[scope] = self._scheduler.loop.call_later(KEPT_AFTER_CLOSE_S, self._expire, scope)
+
+    def _expire(self, scope: str) -> None:
+        if self.closes:
+            self._expire_later(scope)
+        else:
+            self._drop_history(scope)
 
     def drop_closed_histories(self) -> None:
         for scope in list(self._history_timers):

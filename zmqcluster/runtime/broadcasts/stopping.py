@@ -15,7 +15,7 @@ connected and make progress.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Awaitable, Callable, Container, Iterable
 from math import inf
 from typing import NamedTuple
 
@@ -23,7 +23,7 @@ from zmqcluster.ids import NodeName
 from zmqcluster.network.discovery.local_nodes import LocalNodes
 from zmqcluster.network.protocol.session import nodedown_reasons
 from zmqcluster.network.protocol.session.handshake import CLIENT, QUIET, Neighbour, NodeDescription
-from zmqcluster.runtime.broadcasts.bus_close import BusClose
+from zmqcluster.runtime.broadcasts.bus_close import BusClose, CloseWait
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.ledger import LOST_NODES_MAX
 from zmqcluster.runtime.broadcasts.publishing import Publishing
@@ -45,6 +45,7 @@ class BusRules(NamedTuple):
     unreached_addresses: Callable[[], list[str]]  # the nodes that the program has listed, if it has reached none
     time_left_s: Callable[[], float]  # of ``shutdown_s``
     dial_round_s: float  # 0 unless other hosts can know the node's address
+    is_interrupted: Callable[[], bool] = lambda: False  # the close of the last Bus, by Ctrl-C
 
 
 class LostLink(NamedTuple):
@@ -79,6 +80,7 @@ class Stopping:
         self.unreached: list[str] = []
         self._bus: BusRules | None = None
         self._close: BusClose | None = None
+        self._last_wait: CloseWait | None = None
         self._new_close = new_close
         self._local_nodes = local_nodes
         self._of_this_host: set[str] = set()  # the connected nodes that have an entry
@@ -99,10 +101,6 @@ class Stopping:
         """Buses have started this node."""
         self._bus = rules
         self._close = self._new_close(self._of_this_host)
-
-    @property
-    def is_bus_closing(self) -> bool:
-        return self._close is not None and self._close.has_begun
 
     @property
     def is_of_bus(self) -> bool:
@@ -165,15 +163,44 @@ class Stopping:
 
     # --- waiting
 
+    async def close_scope(
+        self,
+        scope: str,
+        is_interrupted: Callable[[], bool],
+        wait_for: Callable[[Callable[[], list[str]]], Awaitable[None]],
+    ) -> list[str]:
+        """A Bus has closed, and others keep the node running. Return the programs that may lack its messages.
+
+        ``wait_for`` waits until its argument names no program, or the Bus's time is over.
+        """
+        close = self._close
+        if close is None or scope in self._running_scopes or scope not in self._ledger.latest_s:
+            return []
+        self._send_held()
+        wait = close.begin(scope, is_interrupted)
+        unreached = []
+        try:
+            await wait_for(lambda: close.review(wait))
+            unreached = sorted(await self._unreached_programs(close, wait))
+        finally:
+            close.end(wait, has_failed=bool(unreached))
+        self._warn_of(unreached, "has closed a Bus")
+        return unreached
+
     def begin(self) -> None:
-        """The program has made its last broadcast."""
-        if self._close is not None:
-            self._close.begin()
+        """The program has made its last broadcast. Idempotent."""
+        if self._bus is not None and self._close is not None and self._last_wait is None:
+            self._last_wait = self._close.begin(None, self._bus.is_interrupted)
         self._send_held()
 
     def unsent_nodes(self) -> list[str]:
         """Return the nodes to wait for: those that may lack broadcasts, and those that are being connected."""
-        receivers = self._progressing_nodes() if self._close is None else self._close.review()
+        if self._close is None or self._last_wait is None:
+            receivers = self._progressing_nodes()
+        else:
+            receivers = self._close.review(self._last_wait)
+            if self._last_wait.has_given_up:
+                return []
         if receivers or not self._ledger.latest_s:
             return receivers
         return self._nodes_to_join()
@@ -214,7 +241,7 @@ class Stopping:
         if awaited:
             return awaited
         # Clients name nobody, and the close of a Bus has its own rule for them as receivers.
-        informants = [link for link in self._links.values() if not (link.is_client and self.is_bus_closing)]
+        informants = [link for link in self._links.values() if not link.is_client or self._last_wait is None]
         if self._is_searching() or not all(map(_has_named_its_peers, informants)):
             return ["the other nodes"]
         return []
@@ -233,19 +260,22 @@ class Stopping:
         if self._connections.is_leaving:
             await self._connections.leave()
             return
-        self._send_held()
+        self.begin()
         self._publishing.stop_reviews()
         for link in list(self._links.values()):
             link.close_gaps(at_once=True)  # the goodbye must not pass the report
-        if self._bus is not None and self._close is not None:
-            missed = await self._leave_as_bus(self._bus, self._close)
+        if self._bus is not None and self._close is not None and self._last_wait is not None:
+            missed = await self._leave_as_bus(self._bus, await self._unreached_programs(self._close, self._last_wait))
         else:
             missed = await self._leave_as_node()
+        self._warn_of(missed, "has stopped")
+
+    def _warn_of(self, missed: list[str], event: str) -> None:
         if missed:
             name = self._connections.own.name
             fields = log_fields("broadcasts.unsent", node=name, peers=missed)
-            text = "%s has stopped, and its broadcasts may not have reached %s"
-            log.warning(text, name, ", ".join(missed), extra=fields)
+            text = "%s %s, and its broadcasts may not have reached %s"
+            log.warning(text, name, event, ", ".join(missed), extra=fields)
 
     async def _leave_as_node(self) -> list[str]:
         out_of_reach = self._out_of_reach_of_client() if self._is_client else self._out_of_reach_of_node()
@@ -254,10 +284,13 @@ class Stopping:
         self.unreached = sorted({*out_of_reach, *(node for node in unconfirmed if not self._has_died(node))})
         return self.unreached
 
-    async def _leave_as_bus(self, bus: BusRules, close: BusClose) -> list[str]:
+    async def _unreached_programs(self, close: BusClose, wait: CloseWait) -> set[str]:
+        living = await close.unreached(wait)
+        lost = filter(self._is_lost_receiver, self._lost)
+        return living | {node for node in lost if close.has_missed(node, wait.scope)}
+
+    async def _leave_as_bus(self, bus: BusRules, unreached: set[str]) -> list[str]:
         """Return the nodes for the log, which may be more than ``unreached``."""
-        unreached = await close.unreached()
-        unreached.update(node for node in self._lost if self._is_lost_receiver(node) and close.has_missed(node))
         if self._publishing.has_published_alone and not bus.may_be_alone:
             unreached.update(self._sought_nodes() or ([ANY_NODE] if self._is_client and not unreached else []))
         listed = []

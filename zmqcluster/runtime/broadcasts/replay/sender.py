@@ -42,7 +42,7 @@ from zmqcluster.runtime.broadcasts.replay.protocol.selection import (
 )
 from zmqcluster.support.frozen import mutable
 
-__all__ = ["BUS_SENDER", "ReplaySender"]
+__all__ = ["BUS_SENDER", "STALL_S", "ReplaySender"]
 
 BUS_SENDER = 0  # under this id a connection keeps the order of the messages of all Buses
 WINDOW_BYTES = 512 * 1024  # at most
