@@ -88,6 +88,10 @@ class DirectAcceptor:
         connection = self._connections.get(source)
         return connection is not None and connection.frame_sender.push_bytes(frame)
 
+    def catch_up(self) -> None:
+        for connection in list(self._connections.values()):
+            connection.catch_up()
+
     def close(self) -> None:
         self._thread.close()
         while self._admitted:

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from zmqcluster.native.frame_io import FrameReceiver
 from zmqcluster.network.transport.direct_ipc.frame_stream import StreamFrameReader, StreamFrameSender
 from zmqcluster.network.transport.direct_ipc.zmtp_handshake import Handshake
+from zmqcluster.network.transport.zeromq.router_socket import CATCH_UP_BATCHES_MAX
 from zmqcluster.support.constants import IPC_SEND_BUFFER_BYTES
 from zmqcluster.support.system.sockets import SEND_FLAGS
 
@@ -43,10 +44,12 @@ class TurnScheduler:
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.calls_count = 0
         self._loop = loop
         self._is_scheduled = False
 
     def call_soon(self, callback: Callable[[], object]) -> None:
+        self.calls_count += 1
         if not self._is_scheduled:
             self._is_scheduled = True
             self._loop.call_soon(self._call, callback)
@@ -87,14 +90,29 @@ class StreamConnection:
             connected.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, IPC_SEND_BUFFER_BYTES)
         fd = connected.fileno()
         frame_sender.attach(fd, self._on_full)
-        call_soon = TurnScheduler(loop).call_soon
-        self._reader = StreamFrameReader(fd, source, frame_receiver, frame_bytes_max, on_end, call_soon)
+        self._turns = TurnScheduler(loop)
+        self._reader = StreamFrameReader(fd, source, frame_receiver, frame_bytes_max, on_end, self._turns.call_soon)
         loop.add_reader(fd, self._reader.on_readable)
 
     @property
     def is_reading(self) -> bool:
         """Whether a frame is being handled now."""
         return self._reader.is_reading
+
+    def catch_up(self) -> None:
+        """Read the frames that have arrived, without waiting for further turns."""
+        for _ in range(CATCH_UP_BATCHES_MAX):
+            calls_count = self._turns.calls_count
+            self._reader.on_readable()
+            has_frames_left = self._turns.calls_count > calls_count
+            if not (has_frames_left or self._has_unread_bytes()):
+                return
+
+    def _has_unread_bytes(self) -> bool:
+        try:
+            return bool(self._socket.recv(1, socket.MSG_PEEK))
+        except OSError:  # it would block, or has been closed
+            return False
 
     def close(self) -> None:
         """Close the connection. Nothing is called after this."""

@@ -33,6 +33,7 @@ class DirectDial:
         endpoint: an ipc endpoint.
         new_handshake: returns the dialler's end.
         on_closed: called once, when the socket is closed.
+        read_inbound: see ``SocketDial``.
     """
 
     def __init__(
@@ -44,6 +45,7 @@ class DirectDial:
         on_event: Callable[[DialEvent], None],
         on_reply: Callable[[bytes], None],
         on_closed: Callable[[DirectDial], object],
+        read_inbound: Callable[[], None] = lambda: None,
     ) -> None:
         self.endpoint = endpoint
         self.frame_sender = StreamFrameSender()
@@ -53,6 +55,7 @@ class DirectDial:
         self._on_event = on_event
         self._on_reply = on_reply
         self._on_closed = on_closed
+        self._read_inbound = read_inbound
         self._socket: socket.socket | None = None  # until the handshake is over
         self._connection: StreamConnection | None = None
         self._retry_s = RETRY_S_MIN
@@ -136,9 +139,13 @@ class DirectDial:
             CallableFrameReceiver(lambda _, frame: self._on_reply(frame)),
             frame_bytes_max=CONTROL_BYTES_MAX,
             on_writable=lambda: self._on_event(DialEvent.WRITABLE),
-            on_end=lambda _: self._end(DialEvent.DISCONNECTED),
+            on_end=self._on_disconnected,
         )
         self._on_event(DialEvent.CONNECTED)
+
+    def _on_disconnected(self, _problem: str | None) -> None:
+        self._read_inbound()
+        self._end(DialEvent.DISCONNECTED)
 
     def _drop_socket(self) -> None:
         connecting, self._socket = self._socket, None

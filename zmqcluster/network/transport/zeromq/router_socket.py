@@ -11,7 +11,7 @@ from collections.abc import Callable
 from zmqcluster.native.frame_io import FrameReceiver, drain_raw
 from zmqcluster.network.transport.zeromq.socket_protocols import FrameSocket
 
-__all__ = ["RouterSocket", "drain_pyzmq"]
+__all__ = ["CATCH_UP_BATCHES_MAX", "RouterSocket", "drain_pyzmq"]
 
 DRAIN_FRAMES_MAX = 1024  # in one turn, unless the receiver ends the batch sooner; then the loop's other callbacks run
 CATCH_UP_BATCHES_MAX = 64  # other peers may keep the socket filled

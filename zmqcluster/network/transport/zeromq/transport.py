@@ -386,6 +386,7 @@ class ZmqTransport:
             on_event=on_event,
             on_reply=on_reply,
             on_closed=self._dials.pop,
+            read_inbound=self.catch_up,
         )
         self._dials[dial] = None
         return dial
@@ -476,8 +477,11 @@ class ZmqTransport:
 
     def catch_up(self) -> None:
         """Deliver the frames that have arrived, and still wait because this node is overloaded."""
-        if self._parts is not None:
-            self._parts.router.catch_up()
+        if (parts := self._parts) is None:
+            return
+        parts.router.catch_up()
+        if parts.acceptor is not None:
+            parts.acceptor.catch_up()
 
     def turned(self) -> None:
         if (parts := self._parts) is None:
