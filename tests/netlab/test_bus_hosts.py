@@ -141,6 +141,24 @@ def test_script_without_a_receiver_only_warns(site: Site) -> None:
     assert "may not have reached any node" in site.run("a", "-c", SCRIPT).finish()
 
 
+@pytest.mark.parametrize("is_killed", [False, True], ids=["cut off", "killed"])
+def test_close_names_a_receiver_that_was_lost_long_ago_unless_it_has_died(site: Site, is_killed: bool) -> None:
+    """The publisher's neighbour on its own host says nothing about the other host."""
+    long_ago = "from zmqcluster.runtime.broadcasts import bus_close; bus_close.PATIENCE_S = 0"
+    publisher, receiver = site.start("a", setup=long_ago), site.start("b")
+    expect_meeting(publisher, receiver)
+    if is_killed:
+        receiver.process.kill()
+        publisher.expect("crashed")
+    else:
+        expect_meeting(publisher, site.start("a"))
+        site.lab.cut("a", "b")
+        publisher.expect("no sign of life")
+    publisher.publish("too late")
+    output, _ = publisher.process.communicate()
+    assert ("NoConnectionError" in output) != is_killed, output
+
+
 def test_workers_reconnect_after_a_reset_and_outlive_a_hub(site: Site) -> None:
     hub = site.start("a", "name='hub@10.77.0.1', topologies=[zc.Multicast()]")
     a, b = site.start("a"), site.start("b")

@@ -25,7 +25,7 @@ from zmqcluster.network.protocol.session import nodedown_reasons
 from zmqcluster.network.protocol.session.handshake import CLIENT, QUIET, Neighbour, NodeDescription
 from zmqcluster.runtime.broadcasts.bus_close import BusClose, CloseWait
 from zmqcluster.runtime.broadcasts.link import Link
-from zmqcluster.runtime.broadcasts.protocol.ledger import LOST_NODES_MAX
+from zmqcluster.runtime.broadcasts.protocol.ledger import LOST_NODES_MAX, PeerAccount, forget_oldest
 from zmqcluster.runtime.broadcasts.publishing import Publishing
 from zmqcluster.runtime.connections.peer_connections import PeerConnections
 from zmqcluster.support.constants import DEFAULT_PORT
@@ -51,6 +51,7 @@ class BusRules(NamedTuple):
 class LostLink(NamedTuple):
     """A session that has ended without a goodbye of the peer."""
 
+    account: PeerAccount
     lost_s: float
     is_client: bool
     was_unconfirmed: bool
@@ -151,9 +152,8 @@ class Stopping:
         if reason == nodedown_reasons.LEFT:
             return
         now_s = self._publishing.now_s()
-        self._lost[link.node] = LostLink(now_s, link.is_client, link.is_unconfirmed, is_of_this_host)
-        if len(self._lost) > LOST_NODES_MAX:
-            del self._lost[next(iter(self._lost))]
+        self._lost[link.node] = LostLink(link.account, now_s, link.is_client, link.is_unconfirmed, is_of_this_host)
+        forget_oldest(self._lost, LOST_NODES_MAX)
 
     def _is_bystander(self, link: Link) -> bool:
         """Return whether a node is a tool, or runs none of this node's scopes."""
@@ -308,13 +308,15 @@ class Stopping:
 
     def _is_lost_receiver(self, node: str) -> bool:
         """Return whether a Bus reports a lost node even if that is not known to live."""
-        if self._has_died(node):
+        lost = self._lost[node]
+        if self._has_died(node) or (lost.is_client and (lost.account.has_died or not lost.account.has_greeted)):
             return False
         if not self._is_client:
-            return not self._lost[node].is_client  # a client that is lost seldom returns
+            return not lost.is_client  # a client that is lost seldom returns
         if any(not link.is_client and not link.is_hidden for link in self._links.values()):
             return False  # that peer would name it
-        return self._publishing.has_published_alone or node in self._last_running
+        has_met_only_clients = not self._last_running  # as with Multicast, where no peer names the others
+        return has_met_only_clients or self._publishing.has_published_alone or node in self._last_running
 
     def _has_met_any_receiver(self) -> bool:
         return self._has_met_receiver or not all(map(self._is_bystander, self._links.values()))
