@@ -1,5 +1,6 @@
 """The close of a Bus beside real programs of its host, of which it knows from the run directory."""
 
+import os
 import signal
 
 import pytest
@@ -143,15 +144,22 @@ def test_script_does_not_wait_for_a_suspended_program_that_cannot_lack_its_messa
     assert script.returncode == 0
 
 
-def test_busy_subscriber_reads_the_goodbye_before_it_sees_the_connection_end(start, tmp_path):
-    """With one frame in each turn, it is as far behind as an overloaded one."""
+@pytest.mark.parametrize("direct_ipc", [False, True])
+def test_busy_subscriber_reads_the_goodbye_before_it_sees_the_connection_end(start, tmp_path, direct_ipc):
+    """With one frame in each turn, or none with ``direct_ipc``, it is as far behind as an overloaded one."""
     subscriber = start(f"""
     import zmqcluster.network.transport.zeromq.router_socket as router_socket
     router_socket.DRAIN_FRAMES_MAX = 1
+    def stop_polling_direct_connections():
+        import gc
+        for acceptor in [each for each in gc.get_objects() if type(each).__name__ == "DirectAcceptor"]:
+            for connection in acceptor._connections.values():
+                asyncio.get_running_loop().remove_reader(connection._socket)
     async def main():
-        async with zc.AsyncBus("f") as bus, bus.subscribe("n", on_lagged=print) as messages:
+        async with zc.AsyncBus("f", direct_ipc={direct_ipc}) as bus, bus.subscribe("n", on_lagged=print) as messages:
             print("ready")
             await messages.get()
+            stop_polling_direct_connections()
             open("{tmp_path}/blocked", "w").close()
             while not os.path.exists("{tmp_path}/ended"):
                 time.sleep(0.05)
@@ -211,3 +219,29 @@ def test_script_among_many_programs_dials_the_subscriber_without_waiting_for_the
     """
     output(start(in_order_of_names + SCRIPTS["Bus"].format("")))
     assert output(subscriber) == "1"
+
+
+@pytest.mark.skipif(not hasattr(os, "sched_setaffinity"), reason="this system cannot pin a process to a core")
+def test_each_of_many_workers_on_one_core_has_delivered_when_it_has_closed(start):
+    subscriber = start("""
+    signal.alarm(0)
+    with zc.Bus("f") as bus, bus.subscribe("n", on_lagged=print) as messages:
+        print("ready")
+        print(sorted(messages.get().value for _ in range(32)))
+    """)
+    pool = start("""
+    import multiprocessing
+    from zmqcluster import Bus
+    signal.alarm(0)
+    os.sched_setaffinity(0, [min(os.sched_getaffinity(0))])
+    context = multiprocessing.get_context("fork")
+    all_started = context.Barrier(32)
+    def work(number):
+        all_started.wait()
+        with Bus("f") as bus:
+            bus.publish("n", number)
+    with context.Pool(32) as pool:
+        pool.map(work, range(32), chunksize=1)
+    """)
+    output(pool)
+    assert output(subscriber) == str(list(range(32)))
