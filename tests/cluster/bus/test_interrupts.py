@@ -1,5 +1,8 @@
 """Ctrl-C, cancellations and signals in real programs with a Bus."""
 
+import os
+import signal
+
 import pytest
 
 from tests.support.bus.scripts import output
@@ -86,6 +89,82 @@ def test_shutdown_s_bounds_the_handler_of_a_loop_that_ends(start):
     assert program.returncode == 0
 
 
+def test_async_handler_runs_in_a_task_of_the_loops_factory(start):
+    """With its factory, Sentry keeps the tags of one handler from the others."""
+    source = """
+        async def main():
+            def new_task(loop, coroutine, **options):
+                tasks.append(asyncio.Task(coroutine, loop=loop, **options))
+                return tasks[-1]
+            async def pack(order):
+                print(asyncio.current_task() in tasks)
+            tasks = []
+            asyncio.get_running_loop().set_task_factory(new_task)
+            async with zc.AsyncBus("f") as bus:
+                await bus.on("orders", pack)
+                await bus.publish("orders", 1)
+        asyncio.run(main())
+    """
+    assert output(start(source)) == "True"
+
+
+def test_handler_ends_if_its_tasks_are_cancelled_without_the_node(start):
+    """A fixture may cancel the tasks that its test has left, and wait for them."""
+    source = """
+        async def main():
+            async with zc.AsyncBus("f") as bus:
+                orders = asyncio.Queue()
+                earlier = asyncio.all_tasks()
+                await bus.on("orders", orders.put)
+                await bus.publish("orders", 1)
+                await orders.get()
+                await asyncio.wait([task for task in asyncio.all_tasks() - earlier if task.cancel()])
+                print(await bus.subscribers("orders"))
+        asyncio.run(main())
+    """
+    assert output(start(source)) == "[]"
+
+
+def test_interrupt_in_an_async_handler_lets_the_bus_close(start):
+    program = start("""
+        async def pack(order):
+            raise KeyboardInterrupt
+        async def main():
+            bus = zc.AsyncBus("f")
+            await bus.on("orders", pack)
+            await bus.publish("orders", 1)
+            await bus.wait()
+        asyncio.run(main())
+    """)
+    assert "was still open" not in program.communicate()[1]
+    assert program.returncode == -signal.SIGINT
+
+
+def test_ctrl_c_ends_the_wait_for_a_suspended_subscriber(start, tmp_path):
+    subscriber = start("""
+        with zc.Bus("f") as bus, bus.subscribe("orders"):
+            print("ready")
+            bus.wait()
+    """)
+    program = start("""
+        from zmqcluster.runtime.broadcasts import bus_close
+        bus_close.PATIENCE_S = 600
+        with zc.Bus("f", shutdown_s=600) as bus:
+            bus.subscribers("orders", min_count=1, timeout_s=30)
+            print("ready")
+            while not os.path.exists(os.path.expanduser("~/suspended")):
+                time.sleep(0.01)
+            bus.publish("orders", 1)
+    """)
+    subscriber.send_signal(signal.SIGSTOP)
+    os.waitpid(subscriber.pid, os.WUNTRACED)
+    (tmp_path / "suspended").touch()
+    assert any("stopping: waiting for" in line for line in program.stderr)
+    program.send_signal(signal.SIGINT)
+    assert "may not have reached" in program.stderr.read()
+    assert program.wait() == -signal.SIGINT
+
+
 def test_generator_that_waits_for_a_quiet_topic_ends_with_its_reader(start):
     """Its ``finally`` can still read the subscription."""
     source = """
@@ -113,6 +192,28 @@ def test_generator_that_waits_for_a_quiet_topic_ends_with_its_reader(start):
                 is_closed.acquire()
     """
     assert start(source).communicate() == ("parked\nparked\n", "")
+
+
+def test_generator_also_stops_waiting_for_a_shared_subscription(start):
+    source = """
+        is_waiting, is_closed = threading.Event(), threading.Event()
+        def follow():
+            try:
+                yield "listening"
+                is_waiting.set()
+                yield from alarms
+            finally:
+                is_closed.set()
+        with zc.Bus("f") as bus, bus.subscribe("alarms") as alarms:
+            bus.serve("follow", follow)
+            with bus.stream("follow", timeout_s=None) as items:
+                next(items)
+                is_waiting.wait()
+            is_closed.wait()
+            bus.publish("alarms", "fire")
+            print(alarms.get().value)
+    """
+    assert output(start(source)) == "fire"
 
 
 @pytest.mark.parametrize("before", ["pass", "bus.publish('state', 'on')"], ids=["unused", "used"])

@@ -6,6 +6,7 @@ built-in function or a constructor. A profiler counts them, and raises KeyboardI
 
 import gc
 import itertools
+import logging
 import signal
 import sys
 import threading
@@ -27,6 +28,8 @@ def is_moment(frame, event):
         return False
     while frame is not None:
         if frame.f_code is threading.Condition.wait.__code__:  # Python may turn it into a RuntimeError there
+            return False
+        if frame.f_globals is vars(logging):  # it may keep its lock, and a busy machine adds warnings
             return False
         frame = frame.f_back
     return True
@@ -138,7 +141,7 @@ def run_peer():
         bus.serve("report", report)
         print("ready")
         signal.alarm(600)
-        bus.wait()
+        signal.pause()  # ``bus.wait`` would change its state after "ready"
 
 
 def state_of_both(bus):
@@ -151,9 +154,8 @@ def state_of_both(bus):
     return bus.request("report", timeout_s=30), PortalCall(bus._lifetime.current.portal, report).result(), handlers
 
 
-def check_moments(use, read_state, first, step):
+def check_moments(use, read_state, clean, first, step):
     """Return the number of interrupts."""
-    clean = read_state()
     use()  # a first use fills caches, so its moments are not those of later ones
     gc.disable()  # it would run finalizers at any moment
     moment = first
@@ -172,8 +174,10 @@ def check_moments(use, read_state, first, step):
 
 def check_open_bus(first, step):
     with zc.Bus("plant") as bus:
-        state_of_both(bus)
-        print(*(check_moments(partial(use, bus), partial(state_of_both, bus), first, step) for use in USES))
+        read_state = partial(state_of_both, bus)
+        read_state()
+        clean = read_state()  # only once: a later reading might catch the end of the use before it
+        print(*(check_moments(partial(use, bus), read_state, clean, first, step) for use in USES))
 
 
 def check_start_and_stop(first, step):
@@ -184,4 +188,7 @@ def check_start_and_stop(first, step):
         with bus:
             bus.publish("state", 1)
 
-    print(check_moments(use, lambda: (len(HOST._leases), HOST.has_thread, bus._lifetime.blocks_count), first, step))
+    def read_state():
+        return len(HOST._leases), HOST.has_thread, bus._lifetime.blocks_count
+
+    print(check_moments(use, read_state, (0, False, 0), first, step))

@@ -79,6 +79,7 @@ INTERPRETER = (
     # Threads, and the exit
     "tests/cluster/bus/test_bus_threads.py",
     "tests/cluster/bus/test_bus_waits.py",
+    "tests/cluster/bus/test_interrupts.py",
     "tests/cluster/runtime/test_process_pools.py",
     "tests/cluster/runtime/test_shutdown.py",
     "tests/cluster/runtime/test_threads.py",

@@ -51,14 +51,6 @@ def prepare_handler(
     return start
 
 
-class CallingTask(asyncio.Task[bool]):
-    """The task that calls an async function. At the end of its loop, its ``MessageHandler`` decides when it ends."""
-
-    def cancel(self, msg: Any = None) -> bool:
-        """``asyncio.run`` cancels all tasks between two runs of the loop, and then waits for them."""
-        return self.get_loop().is_running() and super().cancel(msg)
-
-
 class MessageHandler(BackgroundCalls):
     """Calls ``function`` with each message."""
 
@@ -119,11 +111,13 @@ class MessageHandler(BackgroundCalls):
         read_until_changed = partial(self._read_until_changed, self._new_reader(TaskReader, call), call)
         has_more = True
         while has_more:
-            reading = CallingTask(read_until_changed(), context=self._callback.task_context())
+            reading = asyncio.create_task(read_until_changed(), context=self._callback.task_context())
+            _outlast_end_of_loop(reading)
             try:
                 await asyncio.wait([reading])
             except asyncio.CancelledError:
-                if not self._stop_for_loop():
+                was_interrupted = reading.done() and not reading.cancelled() and reading.exception() is not None
+                if was_interrupted or not self._stop_for_loop():
                     raise
                 await asyncio.wait([reading])
             finally:
@@ -136,7 +130,7 @@ class MessageHandler(BackgroundCalls):
         is_stopping = self._is_cut_off or self._stopping is not None or attachment.is_closing or attachment.has_ended
         if is_stopping or self._scheduler.virtual:
             return False
-        if not attachment.closes_with(self._callback.loop):
+        if not attachment.is_node_cancelled:
             log.warning(NO_READER, self._callback.name)
             attachment.portal.call_soon(self.start_stopping)
         return True
@@ -214,6 +208,19 @@ class MessageHandler(BackgroundCalls):
             self._subscriptions.unsubscribe_nowait(self._backlog, AckState.FAILED)
         if not self._callback.loop.is_closed():
             self._reading.cancel()
+
+
+def _outlast_end_of_loop(task: asyncio.Task[bool]) -> None:
+    """Let it ignore ``asyncio.run``, which cancels all tasks between two runs of the loop, and then waits for them.
+
+    A subclass of Task would bypass the loop's task factory, with which Sentry gives each task its own scope.
+    """
+
+    def cancel(msg: Any = None) -> bool:
+        return task.get_loop().is_running() and type(task).cancel(task, msg)
+
+    task.cancel = cancel  # type: ignore[method-assign]
+    task.add_done_callback(lambda _: delattr(task, "cancel"))  # it is a reference cycle
 
 
 def _variables() -> list[tuple[object, int]]:

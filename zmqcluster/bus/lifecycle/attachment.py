@@ -52,6 +52,9 @@ INHERITED = "this belongs to the parent process: subscribe or serve again after 
 class OwnNode(Protocol):
     """A node that Buses have started: see shared_node.py."""
 
+    @property
+    def is_cancelled(self) -> bool: ...
+
     async def deliver(self, attachment: BusAttachment, deadline: ShutdownTime) -> list[str]: ...
 
     def release(self, attachment: BusAttachment, left_s: float, on_released: Callable[[list[str]], None]) -> None: ...
@@ -198,9 +201,10 @@ class BusAttachment:
 
         self.opened.add_done_callback(on_opened)
 
-    def closes_with(self, loop: asyncio.AbstractEventLoop) -> bool:
-        """Return whether the end of ``asyncio.run`` on that loop begins its close: see ``SharedNode._run``."""
-        return self._own_node is not None and loop is self.portal.loop
+    @property
+    def is_node_cancelled(self) -> bool:
+        """Whether its close is about to begin, as at the end of ``asyncio.run``: see ``SharedNode._run``."""
+        return self._own_node is not None and self._own_node.is_cancelled
 
     @property
     def is_closing(self) -> bool:

@@ -76,6 +76,10 @@ class SharedNode:
     def is_stopping(self) -> bool:
         return self._lease.is_released
 
+    @property
+    def is_cancelled(self) -> bool:
+        return self._lease.is_cancelled
+
     def openings(self) -> list[Future[None]]:
         return [attachment.opened for attachment in list(self._attachments)]
 

@@ -28,7 +28,7 @@ from zmqcluster.support.constants import MESSAGE_BYTES_MAX
 from zmqcluster.support.daemon_threads import perform
 from zmqcluster.support.system.threads import Thread
 
-__all__ = ["GeneratorReader", "StreamThread", "TaskSteps", "ThreadSteps", "new_thread_reader"]
+__all__ = ["GENERATOR_THREAD", "GeneratorReader", "StreamThread", "TaskSteps", "ThreadSteps"]
 
 T = TypeVar("T")
 
@@ -132,21 +132,14 @@ class GeneratorThread(threading.local):
 GENERATOR_THREAD = GeneratorThread()
 
 
-def new_thread_reader(*arguments: Any) -> ThreadReader | GeneratorReader:
-    reader = ThreadReader(*arguments)
-    return reader if GENERATOR_THREAD.abandoned is None else GeneratorReader(reader)
-
-
 class GeneratorReader:
-    """``ThreadReader`` for a subscription that a plain generator has opened.
+    """``ThreadReader`` for a plain generator that reads a subscription.
 
     The next ``yield`` never comes while the generator waits for a quiet topic. So once its stream is abandoned, that
     wait raises GeneratorExit. A wait with a timeout first gets all of its time, because it may be part of a cleanup.
     """
 
     def __init__(self, reader: ThreadReader) -> None:
-        self.block = reader.block
-        self.end = reader.end
         self._reader = reader
 
     def __iter__(self) -> Self:
@@ -167,7 +160,7 @@ class GeneratorReader:
             try:
                 return self._reader.read(CHECK_S)
             except TimeoutError as error:
-                if error.args != self.block.timeout(CHECK_S).args:  # ``on_lagged`` has raised it
+                if error.args != self._reader.block.timeout(CHECK_S).args:  # ``on_lagged`` has raised it
                     raise
 
 

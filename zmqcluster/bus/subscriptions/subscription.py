@@ -14,7 +14,7 @@ from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.message import Message
 from zmqcluster.bus.portal import PortalCall
-from zmqcluster.bus.services.generator_steps import GeneratorReader, new_thread_reader
+from zmqcluster.bus.services.generator_steps import GENERATOR_THREAD, GeneratorReader
 from zmqcluster.bus.subscriptions.block import SubscriptionBlock
 from zmqcluster.bus.subscriptions.consumers import AckState, Consumers, current_consumer
 from zmqcluster.bus.subscriptions.plan import SubscriptionPlan
@@ -25,7 +25,7 @@ from zmqcluster.support.interrupts import GuardedBlock
 __all__ = ["AsyncSubscription", "Subscription"]
 
 T = TypeVar("T")
-R = TypeVar("R", bound=Reader | GeneratorReader)
+R = TypeVar("R", bound=Reader)
 
 log = logging.getLogger("zmqcluster.bus")
 
@@ -56,7 +56,7 @@ class BaseSubscription(Generic[R]):
         if self._reader is not None:
             raise UsageError(f"this subscription is open already. For another one, {self._usage()}")
 
-    def _prepare(self, attachment: BusAttachment, reader_class: Callable[..., R]) -> PortalCall[None]:
+    def _prepare(self, attachment: BusAttachment, reader_class: type[R]) -> PortalCall[None]:
         """Make its reader, and return the call that subscribes."""
         plan = self._plan
         backlog = plan.new_backlog()
@@ -109,7 +109,7 @@ class BaseSubscription(Generic[R]):
         __iter__ = __next__ = __aiter__ = __anext__ = __await__ = _refuse
 
 
-class Subscription(GuardedBlock, BaseSubscription[ThreadReader | GeneratorReader], Generic[T]):
+class Subscription(GuardedBlock, BaseSubscription[ThreadReader], Generic[T]):
     """A subscription of a ``Bus``. It is in effect during its ``with`` block, where ``for`` yields its messages.
 
     The loop ends when the block or the bus is closed, and raises NoConnectionError if the bus has lost its node.
@@ -121,7 +121,7 @@ class Subscription(GuardedBlock, BaseSubscription[ThreadReader | GeneratorReader
         attachment = self._lifetime.attachment()
         self._check_unused()
         try:
-            self._prepare(attachment, new_thread_reader).result()
+            self._prepare(attachment, ThreadReader).result()
         except BaseException:
             self._reader = None
             raise
@@ -131,20 +131,25 @@ class Subscription(GuardedBlock, BaseSubscription[ThreadReader | GeneratorReader
         reader = self._reader
         return None if reader is None else partial(reader.block.portal.result, self._unsubscribe(reader, error_type))
 
+    def _reader_for_caller(self) -> ThreadReader | GeneratorReader:
+        reader = self._reader or self._current_reader()  # which raises
+        return reader if GENERATOR_THREAD.abandoned is None else GeneratorReader(reader)
+
     def __iter__(self) -> Iterator[Message[T]]:
-        return self._iterated_reader()
+        self._iterated_reader()
+        return self._reader_for_caller()
 
     def __next__(self) -> Message[T]:
         if self._has_ended:
             raise StopIteration
-        message: Message[T] = next(self._current_reader())
+        message: Message[T] = next(self._reader_for_caller())
         return message
 
     def get(self, timeout_s: float | None = None) -> Message[T]:
         """Return the next message. Raises TimeoutError after ``timeout_s``, and UsageError once it is closed."""
         refuse_await("messages.get()")
         try:
-            message: Message[T] = self._current_reader().read(checked_timeout(timeout_s))
+            message: Message[T] = self._reader_for_caller().read(checked_timeout(timeout_s))
         except StopIteration:
             raise self._ended() from None
         return message

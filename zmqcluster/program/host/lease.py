@@ -35,6 +35,10 @@ class Lease:
         self._released = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
+    @property
+    def is_cancelled(self) -> bool:
+        return self._task is not None and self._task.cancelling() > 0
+
     def begin_on(self, loop: asyncio.AbstractEventLoop) -> None:
         """Raises RuntimeError if the loop is closed. Idempotent."""
         self.loop = loop
