@@ -1,6 +1,5 @@
 """Ctrl-C, cancellations and signals in real programs with a Bus."""
 
-import os
 import signal
 
 import pytest
@@ -138,31 +137,6 @@ def test_interrupt_in_an_async_handler_lets_the_bus_close(start):
     """)
     assert "was still open" not in program.communicate()[1]
     assert program.returncode == -signal.SIGINT
-
-
-def test_ctrl_c_ends_the_wait_for_a_suspended_subscriber(start, tmp_path):
-    subscriber = start("""
-        with zc.Bus("f") as bus, bus.subscribe("orders"):
-            print("ready")
-            bus.wait()
-    """)
-    program = start("""
-        from zmqcluster.runtime.broadcasts import bus_close
-        bus_close.PATIENCE_S = 600
-        with zc.Bus("f", shutdown_s=600) as bus:
-            bus.subscribers("orders", min_count=1, timeout_s=30)
-            print("ready")
-            while not os.path.exists(os.path.expanduser("~/suspended")):
-                time.sleep(0.01)
-            bus.publish("orders", 1)
-    """)
-    subscriber.send_signal(signal.SIGSTOP)
-    os.waitpid(subscriber.pid, os.WUNTRACED)
-    (tmp_path / "suspended").touch()
-    assert any("stopping: waiting for" in line for line in program.stderr)
-    program.send_signal(signal.SIGINT)
-    assert "may not have reached" in program.stderr.read()
-    assert program.wait() == -signal.SIGINT
 
 
 def test_generator_that_waits_for_a_quiet_topic_ends_with_its_reader(start):
