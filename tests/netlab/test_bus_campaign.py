@@ -3,9 +3,12 @@
     host b: left, right ──> host a: hub <── host c: far, old
 
 Only the hub listens, so it relays between the hosts b and c. The programs of one host meet over ipc. ``old`` runs the
-last release, and with each third seed the hub does too. The checks are the same for both releases, and are in
-tests/support/bus: delivery_checks.py, service_checks.py and presence_checks.py. They judge by the sessions, stalls and
-delays that the programs have seen, so a busy machine only makes them more lenient.
+last release, and with each third seed the hub does too. The checks are the files ``*_checks.py`` of tests/support/bus.
+They judge by the sessions, stalls and delays that the programs have seen, so a busy machine only makes them lenient.
+
+Besides these *members* there are *visitors*: the scripts, jobs and pools of campaign_script.py, which end during a
+fault. Programs of this release promise more than those of 0.6: a close that succeeds has delivered, and their calls may
+be interrupted at any moment.
 
 Before each fault all programs rest, so that ``left`` and ``right`` stop watching each other. No session may end in a
 rest, and no warning be logged. The long rests of the soak test outlast every silence that a node tolerates.
@@ -25,16 +28,17 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from dataclasses import replace
 from functools import cache, partial
-from itertools import pairwise
+from itertools import cycle, pairwise
 from math import inf
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.support.bus.campaign_program import CALLERS
+from tests.support.bus.campaign_program import CALLERS, INTERRUPTED_CALLER
 from tests.support.bus.delivery_checks import Checks
 from tests.support.bus.delivery_record import Arrival, Gap, Life, Pair, Published, Session, Span, Subscription
+from tests.support.bus.interrupt_checks import check_interrupts
 from tests.support.bus.journal import JournalReader
 from tests.support.bus.presence_checks import check_presence
 from tests.support.bus.service_checks import check_services
@@ -50,11 +54,17 @@ pytestmark = needs_release
 HOSTS = {"hub": "a", "left": "b", "right": "b", "far": "c", "old": "c"}
 QUIET_PAIR = ("left", "right")
 STYLES = {"left": "blocking", "right": "async"}  # the seed draws the others
-HISTORIES_BYTES = (8 * 2**20, 8 * 2**20, 8 * 2**20, 2_000)
+HISTORY_BYTES = 8 * 2**20  # the default
+HISTORIES_BYTES = (HISTORY_BYTES, HISTORY_BYTES, HISTORY_BYTES, 2_000)
+VISITORS = ("script", "job", "interrupted", "pool")
+WORKERS_COUNT = 3
+LATE_CONFIRMATION = "stops; its calls may fail"  # on a busy machine, of a service that stops just as a rest begins
+NOT_REACHED = "may not have reached "  # in the warning of a close, before the names
 CALM_S = 1.0
 STALL_S = 0.5  # a program that runs writes to its journal more often
 DELAY_S = CALM_S / 4  # with a slower message, several round trips would not fit into CALM_S
 WITHIN_S = 60.0
+SHUTDOWN_S = 60.0  # the default
 SHORT_REST_S = 3.5  # a peer that is watched would be down by then
 LONG_REST_S = 35.0
 
@@ -69,13 +79,24 @@ def eventually(check: Callable[[], None]) -> None:
     return check()
 
 
-class Program:
-    """One OS process of a member, and its journal."""
+def merged(spans: list[Span]) -> list[Span]:
+    result: list[Span] = []
+    for span in sorted(spans):
+        if result and result[-1].overlaps(*span):
+            result[-1] = Span(result[-1].from_s, max(result[-1].to_s, span.to_s))
+        else:
+            result.append(span)
+    return result
 
-    def __init__(self, life: Life, process: subprocess.Popen[bytes], journal: JournalReader) -> None:
+
+class Program:
+    """One Bus, with its journal. The workers of a pool have the process of their parent."""
+
+    def __init__(self, life: Life, process: subprocess.Popen[bytes], journal: JournalReader, python: str) -> None:
         self.life = life
         self.process = process
         self.journal = journal
+        self.is_released = python != NEW
 
     def read_journal(self) -> None:
         self.journal.read()
@@ -86,9 +107,30 @@ class Program:
         self.process.stdin.write(f"{command}\n".encode())
         self.process.stdin.flush()
 
+    def check_ready(self) -> None:
+        assert self.journal.find("ready"), f"{self.life} has not started"
+
+    def end_input(self) -> None:
+        assert self.process.stdin is not None
+        self.process.stdin.close()
+
+    def wait_for_close(self) -> None:
+        assert self.process.wait(SHUTDOWN_S + WITHIN_S) == 0, f"{self.life} has failed"
+        self.read_journal()
+        for time_s, _ in self.journal.find("opening"):  # a visitor may wait long before it starts its Bus
+            self.life.started_s = time_s
+        self.life.closing_s = self.journal.find("closing")[0][0]
+        self.life.ended_s, _, unreached = self.journal.find("closed")[0]
+        if unreached is None:
+            warnings = [text for _, _, text in self.journal.find("warning") if NOT_REACHED in text]
+            unreached = [name for text in warnings for name in text.partition(NOT_REACHED)[2].split(", ")]
+        if not self.is_released:
+            self.life.unreached = unreached
+
     def end(self) -> None:
         with self.process:
-            self.process.kill()
+            if self.process.poll() is None:
+                os.killpg(self.process.pid, signal.SIGKILL)
 
 
 class Campaign:
@@ -99,6 +141,8 @@ class Campaign:
         self.seed = seed
         self.rest_s = rest_s
         self.chance = random.Random(seed)
+        self.hub = lab[HOSTS["hub"]].node_name
+        self.visitor_kinds = cycle(self.chance.sample(VISITORS, len(VISITORS)))
         self.programs: list[Program] = []
         self.running: dict[str, Program] = {}  # by member
         self.faults: list[tuple[str, Span]] = []  # with the host
@@ -112,33 +156,62 @@ class Campaign:
         # The kill comes first, so that the other faults pass the time until a lost program must be reported.
         for fault in (self.kill, *self.chance.sample((self.cut, self.pause, self.reset, self.restart), 4)):
             member = self.chance.choice((*HOSTS, *QUIET_PAIR))
+            visitors = self.start_visitors(member, is_outage=fault in (self.cut, self.pause))
             self.rest()
-            print(f"{time.monotonic():.3f} s: {fault.__name__} {member}")
+            for visitor in visitors:
+                eventually(visitor.check_ready)
+            print(f"{time.monotonic():.3f} s: {fault.__name__} {member}, with {[each.life for each in visitors]}")
+            for visitor in visitors:
+                visitor.end_input()
             fault(member)
+            for visitor in visitors:
+                visitor.wait_for_close()
             self.recover()
         self.settle()
         eventually(self.check)
 
     def start(self, member: str) -> None:
         label = f"{member}{len(self.programs)}"
-        host = self.lab[HOSTS[member]]
-        hub = self.lab[HOSTS["hub"]].node_name
-        is_released = member == "old" or (member == "hub" and self.seed % 3 == 0)
-        life = Life(label, time.monotonic(), self.chance.choice(HISTORIES_BYTES))
-        life.program = hub.partition("@")[0] if member == "hub" else label
+        is_hub = member == "hub"
+        python = OLD if member == "old" or (is_hub and self.seed % 3 == 0) else NEW
+        life = Life(label, time.monotonic(), self.chance.choice(HISTORIES_BYTES), host=HOSTS[member], is_relay=is_hub)
+        life.program = self.hub.partition("@")[0] if is_hub else label
         style = STYLES.get(member) or self.chance.choice(("blocking", "async"))
-        arguments = (label, self.seed, style, life.history_bytes, hub if member == "hub" else label, hub)
-        python = OLD if is_released else NEW
-        command = ["ip", "netns", "exec", host.namespace, python, "-m", "tests.support.bus.campaign_program"]
-        run_dir = str(self.lab.run_dir / host.name)
+        arguments = [label, self.seed, style, life.history_bytes, self.hub if is_hub else label, self.hub]
+        if python == NEW:
+            arguments.append("interrupts")
+        (self.running[member],) = self.launch([life], HOSTS[member], python, "campaign_program", arguments)
+
+    def start_visitors(self, member: str, *, is_outage: bool) -> list[Program]:
+        """Each fault has one on any host. An outage has another beside its member, which is never of 0.6."""
+        choice = self.chance.choice
+        visitors = self.start_visitor(choice(list(self.lab.hosts)), choice((NEW, NEW, NEW, OLD)))
+        if is_outage:
+            visitors += self.start_visitor(HOSTS[member], NEW)
+        return visitors
+
+    def start_visitor(self, host: str, python: str) -> list[Program]:
+        kind = next(self.visitor_kinds)
+        labels = [f"{kind}{len(self.programs) + index}" for index in range(WORKERS_COUNT if kind == "pool" else 1)]
+        now_s = time.monotonic()
+        lives = [Life(each, now_s, HISTORY_BYTES, program=each, host=host, may_serve=False) for each in labels]
+        return self.launch(lives, host, python, "campaign_script", [kind, self.seed, self.hub, *labels])
+
+    def launch(self, lives: list[Life], host: str, python: str, module: str, arguments: list[Any]) -> list[Program]:
+        command = ["ip", "netns", "exec", self.lab[host].namespace, python, "-m", f"tests.support.bus.{module}"]
+        run_dir = str(self.lab.run_dir / host)
         settings = {"HOME": str(self.folder), "ZMQCLUSTER_RUN_DIR": run_dir, "ZMQCLUSTER_COOKIE": COOKIE}
-        journal = JournalReader(self.folder / label)
         process = subprocess.Popen(
-            [*command, *map(str, arguments)], cwd=self.folder, env=os.environ | settings, stdin=subprocess.PIPE
+            [*command, *map(str, arguments)],
+            cwd=self.folder,
+            env=os.environ | settings,
+            stdin=subprocess.PIPE,
+            process_group=0,  # with the workers of a pool
         )
-        program = self.running[member] = Program(life, process, journal)
-        self.programs.append(program)
-        self.stack.callback(program.end)
+        programs = [Program(life, process, JournalReader(self.folder / life.label), python) for life in lives]
+        self.programs += programs
+        self.stack.callback(programs[0].end)
+        return programs
 
     def read_journals(self) -> None:
         for program in self.programs:
@@ -167,6 +240,7 @@ class Campaign:
         time.sleep(self.rest_s)
         for member, program in self.running.items():
             troubles = [each for each in program.journal.troubles(since_s) if not is_planned(each[2])]
+            troubles = [each for each in troubles if LATE_CONFIRMATION not in each[2]]
             assert troubles == [], f"trouble of {member} in a rest"
 
     def settle(self) -> None:
@@ -177,7 +251,8 @@ class Campaign:
     def check_settled(self) -> None:
         self.read_journals()
         for member, program in self.running.items():
-            assert len(program.journal.find("settled")) == len(CALLERS), f"{member} still publishes"
+            callers = set(CALLERS) if program.is_released else {*CALLERS, INTERRUPTED_CALLER}
+            assert {caller for _, _, caller in program.journal.find("settled")} == callers, f"{member} still publishes"
 
     # --- faults
 
@@ -220,13 +295,13 @@ class Campaign:
         self.start(member)
 
     def restart(self, member: str) -> None:
+        """With each second seed, the member closes while another is paused."""
         program = self.running[member]
         with self.ending(member):
-            program.process.communicate(timeout=WITHIN_S)
-        assert program.process.returncode == 0
-        program.read_journal()
-        program.life.closing_s = program.journal.find("closing")[0][0]
-        program.life.ended_s = program.journal.events[-1][0]
+            program.end_input()
+            if self.seed % 2 == 0:
+                self.pause(self.chance.choice([each for each in HOSTS if each != member]))
+            program.wait_for_close()
         self.start(member)
 
     # --- checks
@@ -235,11 +310,13 @@ class Campaign:
         self.read_journals()
         record = Record(self.programs)
         for host, span in self.faults:
-            record.add_fault([member for member in HOSTS if HOSTS[member] == host], span)
+            record.add_fault([each for each in record.lives if each.host == host], span)
         checks = Checks(record.lives, record.subscriptions, time.monotonic(), CALM_S, BUFFER_BYTES_MAX // 2)
         checks.run()
         check_presence(checks)
         outcomes = Counter(each.outcome for each in check_services(checks))
+        print(f"calls were interrupted: {dict(check_interrupts(checks))}")
+        print(f"closes have not reached: { {each: each.unreached for each in record.lives if each.unreached} }")
         print(f"{checks.replayed_count()} messages were replayed to {len(record.subscriptions)} subscriptions")
         print(f"requests and streams have ended with {dict(outcomes)}")
 
@@ -251,6 +328,7 @@ class Record:
         self.lives = [replace(each.life, published=[], sessions=defaultdict(list), faults=[]) for each in programs]
         self.subscriptions: list[Subscription] = []
         self._messages: dict[tuple[str, str, int], Published] = {}
+        self._interrupted: set[Published] = set()
         for life, program in zip(self.lives, programs, strict=True):
             life.events = program.journal.events
             self._read_publisher(life, program.journal.events)
@@ -258,13 +336,13 @@ class Record:
         for life, program in zip(self.lives, programs, strict=True):
             self._read_sessions(life, program.journal.events)
             self._read_subscriptions(life, program.journal.events)
+        self._drop_unpublished()
         self._find_delays()
 
-    def add_fault(self, members: Sequence[str], span: Span) -> None:
+    def add_fault(self, lives: Sequence[Life], span: Span) -> None:
         """A fault of the relay concerns all."""
-        for life in self.lives:
-            if "hub" in members or life.label.startswith(tuple(members)):
-                life.faults.append(span)
+        for life in self.lives if any(each.is_relay for each in lives) else lives:
+            life.faults.append(span)
 
     def _read_publisher(self, life: Life, events: list[list[Any]]) -> None:
         for time_s, *event in events:
@@ -276,13 +354,23 @@ class Record:
                     life.published.append(message)
                 case ["done", caller, serial]:
                     self._messages[life.label, caller, serial].done_s = time_s
+                case ["given up", caller, serial]:
+                    self._messages[life.label, caller, serial].done_s = time_s
+                    self._interrupted.add(self._messages[life.label, caller, serial])
         life.published.sort(key=lambda each: each.began_s)
+
+    def _drop_unpublished(self) -> None:
+        """An interrupted ``publish`` may not have happened. But if anybody has got its message, that is owed to all."""
+        received = {arrival.message for each in self.subscriptions for arrival in each.arrivals}
+        unpublished = self._interrupted - received
+        for life in self.lives:
+            life.published = [each for each in life.published if each not in unpublished]
 
     def _find_stalls(self, life: Life, events: list[list[Any]]) -> None:
         times_s = sorted(time_s for time_s, kind, *_ in events if kind in ("began", "rested"))
         for from_s, to_s in pairwise(times_s):
             if to_s - from_s > STALL_S:
-                self.add_fault([life.label.rstrip("0123456789")], Span(from_s, to_s))
+                self.add_fault([life], Span(from_s, to_s))
 
     def _find_delays(self) -> None:
         """A busy machine may delay the thread of a node, while its program writes to the journal in time."""
@@ -294,10 +382,10 @@ class Record:
                 is_live = not is_retained and message.began_s > subscription.entered_s
                 if is_live and read_s - message.began_s > DELAY_S:
                     delay = Span(message.began_s, read_s)
-                    if not pair_of(message.life, subscription.life).has_trouble(*delay):
+                    if not pair_of(message.life, subscription.life).has_break(*delay):
                         delays[subscription.life].append(delay)
         for life, spans in delays.items():
-            life.faults += spans
+            life.faults += merged(spans)
 
     def _read_sessions(self, life: Life, events: list[list[Any]]) -> None:
         sessions: dict[str, Session] = {}

@@ -13,7 +13,8 @@ those of broadcast_faults.py. No request may run twice. bus_features.py adds sev
 cancelled requests and watchers to this load.
 
 With each third seed the programs are *quiet*: most of them are Buses of one host, and all rest for minutes before each
-fault, so that they no longer watch each other. In a rest no session may end, and no warning be logged.
+fault, so that they no longer watch each other. In a rest no session may end, and no warning be logged. Their nodes
+stop as those that a Bus has started, also during an outage, and a close that succeeds must have delivered.
 
     python -m tests.simulation.bus.bus_faults SEED          one seed, with its trace
     python -m tests.simulation.bus.bus_faults FIRST END     a range of seeds
@@ -57,6 +58,8 @@ from tests.support.bus.delivery_record import Arrival, Gap, Life, Published, Ses
 from tests.support.bus.quiet_simulation import QuietSimulation, let_clients_use_ipc
 from tests.support.bus.service_load import is_planned
 from tests.support.nodes.slow_links import SlowLinks
+from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
+from zmqcluster.runtime.broadcasts.stopping import BusRules
 from zmqcluster.runtime.lifecycle.phase import phase_of
 from zmqcluster.testing import Simulation
 
@@ -86,6 +89,7 @@ QUIET_LAYOUTS = (  # the nodes that share a host, those that a Bus has started, 
     (ALL, ("a", "b", CLIENT), ("b", CLIENT)),
 )
 SETTLING_MS = 20_000  # by then the last reader has left its block, and the last fault has been reported
+CUT_S = 5
 RESTS_MS = (45_000, 70_000, 150_000)
 
 
@@ -483,7 +487,36 @@ class QuietCampaign(BusCampaign):
                 self.record_fault(name, Span(min(relays_slow_since_s), self.now_s()))
 
     def choose_faults(self) -> list[Callable[[str], None]]:
-        return [partial(self.rest_before, fault) for fault in super().choose_faults()]
+        faults = super().choose_faults()
+        if self.kind == "rough":
+            faults += [self.restart_in_cut] * 3
+        return [partial(self.rest_before, fault) for fault in faults]
+
+    def on_start(self, node: zc.Node) -> None:
+        super().on_start(node)
+        _, of_buses, _ = layout_of(self.cluster.seed)
+        if self.life_of(node).program in of_buses:
+            rules = BusRules(may_be_alone=True, unreached_addresses=list, time_left_s=lambda: 60.0, dial_round_s=0.0)
+            node.scheduler.node_local[BROADCAST_DRIVER].stopping.use_for_bus(rules)
+
+    def restart(self, name: str) -> None:
+        node = self.cluster.node(name)
+        stopping = node.scheduler.node_local[BROADCAST_DRIVER].stopping
+        super().restart(name)
+        if stopping.is_of_bus:
+            self.life_of(node).unreached = stopping.unreached
+
+    def restart_in_cut(self, name: str) -> None:
+        """The cut heals while the close waits, if it does."""
+        cluster = self.cluster
+        absent = self.chance.choice(cluster.names)
+        from_s = self.now_s()
+        cluster.cut([absent], [each for each in cluster.names if each != absent])
+        cluster.loop.call_later(CUT_S, cluster.heal)
+        cluster.run_ms(self.chance.choice((500, 2_500, 4_500)))
+        self.restart(name)
+        self.record_fault(absent, Span(from_s, from_s + CUT_S))
+        cluster.run_ms(CUT_S * 1000)
 
     def rest_before(self, fault: Callable[[str], None], name: str) -> None:
         """The load returns as the fault begins, or some seconds later."""

@@ -1,10 +1,10 @@
 """A member of the Bus's campaign between real processes, for this release and the last one.
 
-    python -m tests.support.bus.campaign_program LABEL SEED blocking|async HISTORY_BYTES NAME HUB
+    python -m tests.support.bus.campaign_program LABEL SEED blocking|async HISTORY_BYTES NAME HUB [interrupts]
 
 Several callers publish from its first instant: threads with a Bus, and tasks with an AsyncBus. Some subscriptions last,
 and others keep changing. Messages have headers, and some subscriptions have several topics or are handlers.
-Beside that runs the load of service_load.py and presence_load.py.
+Beside that runs the load of service_load.py and presence_load.py, and on request that of interrupt_load.py.
 
 It writes all that it sends and gets to the journal LABEL. The end of input stops it. The commands are lines of input:
 
@@ -21,12 +21,14 @@ import random
 import sys
 import threading
 import time
+import traceback
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from math import inf
 from typing import Any
 
 import zmqcluster as zc
+from tests.support.bus.interrupt_load import AsyncInterrupts, BlockingInterrupts
 from tests.support.bus.journal import Journal
 from tests.support.bus.presence_load import Observer
 from tests.support.bus.service_load import Call, PlannedError, Server, calls
@@ -36,7 +38,9 @@ NEWS = "news"  # also shared by a queue; all other topics are retained
 TOPICS = ("prices.gold", "prices.oil", NEWS)
 FRAMES = "frames"  # a few of these are long
 PATTERN = "prices.*"
-CALLERS = ("first", "second", "third")
+CALLERS = ("first", "second")
+INTERRUPTED_CALLER = "third"
+CALLS_SHARE = 0.3  # of its messages are followed by another interrupted call, which costs all programs some time
 LASTING = (("plain", PATTERN, 10), ("plain", FRAMES, 300), ("latest", PATTERN, 10), ("queue", NEWS, 10))
 CHANGING_COUNT = 2
 POLL_S = 0.2
@@ -49,8 +53,9 @@ HELD_S = 1.5  # for so long before its stop, a handler lets its messages wait
 class Member:
     """What the blocking program and the async one share."""
 
-    def __init__(self, label: str, seed: str) -> None:
+    def __init__(self, label: str, seed: str, *, has_interrupts: bool = False) -> None:
         self.label = label
+        self.has_interrupts = has_interrupts
         self.chance = random.Random(f"{label} {seed}")
         self.features = random.Random(f"features {label} {seed}")  # so they take no draw from ``chance``
         self.is_settled = False
@@ -88,8 +93,20 @@ class Member:
             self.note("began", caller, serial, topic, len(padding), retain, headers)  # or it could arrive unrecorded
             yield arguments, self.chance.choice((0, 0.2, 0.4))
 
-    def on_published(self, arguments: dict[str, Any]) -> None:
-        self.note("done", *arguments["value"][1:3])
+    def on_published(self, arguments: dict[str, Any], *, has_returned: bool = True) -> None:
+        self.note("done" if has_returned else "given up", *arguments["value"][1:3])
+
+    @contextmanager
+    def noting_close(self) -> Iterator[None]:
+        """Around the block of a Bus: note the nodes that its close has not reached, or None if it can only log them."""
+        try:
+            yield
+        except zc.NoConnectionError as error:
+            self.note("closed", error.node.split(", "))
+        except KeyboardInterrupt:
+            self.note("closed", None)
+        else:
+            self.note("closed", [])
 
     def lasting_readers(self) -> list[Reader]:
         return [Reader(self, next(self._keys), *each, past_s=0, duration_s=inf) for each in LASTING]
@@ -251,15 +268,30 @@ def run_blocking(member: Member, options: dict[str, Any]) -> None:
                 member.observer.count_blocking(bus)
             time.sleep(pause_s)
 
+    def interrupt() -> None:
+        interrupts = BlockingInterrupts(bus, member.label, member.features, member.note)
+        for arguments, pause_s in member.messages(INTERRUPTED_CALLER):
+            if arguments is not None:
+                member.on_published(arguments, has_returned=interrupts.publish(arguments))
+                if member.features.random() < CALLS_SHARE:
+                    interrupts.call_any()
+            time.sleep(pause_s)
+        while not member.is_stopping:
+            interrupts.note_remains()
+            time.sleep(POLL_S)
+
     with zc.Bus(SCOPE, **options) as bus:
         threads = [threading.Thread(target=publish, args=(each,)) for each in CALLERS]
         threads += [threading.Thread(target=read, args=([each],)) for each in member.lasting_readers()]
         threads += [threading.Thread(target=read, args=(member.changing_readers(),)) for _ in range(CHANGING_COUNT)]
-        threads += [threading.Thread(target=ask, args=(each,)) for each in CALLERS[:2]]
+        threads += [threading.Thread(target=ask, args=(each,)) for each in CALLERS]
         threads += [threading.Thread(target=each) for each in (serve, watch, count)]
+        threads.append(threading.Thread(target=obey_input, args=(member,)))
         for thread in threads:
             thread.start()
-        obey_input(member)
+        if member.has_interrupts:
+            with exiting_at_error():
+                interrupt()
         for thread in threads:
             thread.join()
 
@@ -316,17 +348,42 @@ async def run_async(member: Member, options: dict[str, Any]) -> None:
                 await member.observer.count(bus)
             await asyncio.sleep(pause_s)
 
+    async def interrupt() -> None:
+        interrupts = AsyncInterrupts(bus, member.label, member.features, member.note)
+        for arguments, pause_s in member.messages(INTERRUPTED_CALLER):
+            if arguments is not None:
+                member.on_published(arguments, has_returned=await interrupts.publish(arguments))
+                if member.features.random() < CALLS_SHARE:
+                    await interrupts.call_any()
+            await asyncio.sleep(pause_s)
+        while not member.is_stopping:
+            await interrupts.note_remains()
+            await asyncio.sleep(POLL_S)
+
     async with zc.AsyncBus(SCOPE, **options) as bus:
-        await asyncio.gather(
+        load = asyncio.gather(
             *map(publish, CALLERS),
             *(read([each]) for each in member.lasting_readers()),
             *(read(member.changing_readers()) for _ in range(CHANGING_COUNT)),
-            *map(ask, CALLERS[:2]),
+            *map(ask, CALLERS),
             serve(),
             watch(),
             count(),
+            *([interrupt()] if member.has_interrupts else []),
             asyncio.to_thread(obey_input, member),
         )
+        with exiting_at_error():
+            await load
+
+
+@contextmanager
+def exiting_at_error() -> Iterator[None]:
+    """An error of the load must not pass for one of the close."""
+    try:
+        yield
+    except BaseException:
+        traceback.print_exc()
+        os._exit(1)
 
 
 def exit_at_once(failure: threading.ExceptHookArgs) -> None:
@@ -334,13 +391,13 @@ def exit_at_once(failure: threading.ExceptHookArgs) -> None:
     os._exit(1)
 
 
-def main(label: str, seed: str, style: str, history_bytes: str, name: str, hub: str) -> None:
+def main(label: str, seed: str, style: str, history_bytes: str, name: str, hub: str, *loads: str) -> None:
     threading.excepthook = exit_at_once
     options: dict[str, Any] = {"name": name, "history_bytes": int(history_bytes)}
     if name != hub:
         options["topologies"] = [zc.Static([hub])]
-    member = Member(label, seed)
-    with suppress(zc.NoConnectionError):  # a receiver was not reached: the campaign checks that it knows
+    member = Member(label, seed, has_interrupts="interrupts" in loads)
+    with member.noting_close():
         if style == "blocking":
             run_blocking(member, options)
         else:

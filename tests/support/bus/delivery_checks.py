@@ -16,8 +16,12 @@ of a program is no exception. Each check begins its error with the words on the 
     not current       in the end all have the retained values; with ``latest``, the newest message of each topic
     not the latest    with ``latest``, an outage is followed by one message of each topic
     handled twice, silent loss    one member of a queue gets a message, or some member gets a gap
+    failed close      a close names only programs that a fault has kept away, and waits for those known to live
     overlap           a handler is called for one message at a time
     late call         and no longer once its stop has returned
+
+The end of a publisher is no excuse if its close has *vouched* for the subscriber: that program was known to live, and
+the close has not named it as unreached. A crash, a Bus of 0.6 and the stop of ``zc.run`` vouch for nobody.
 
 A handler is owed the same, although its function raises. Its graceful stop loses nothing that had arrived.
 
@@ -43,6 +47,8 @@ __all__ = ["Checks"]
 RETURN_S = 10.0  # no publisher is reported as unreachable earlier
 REDIAL_S = 3.0  # a client that has not dialled again by then counts as crashed
 READING_S_MAX = 5.0  # from the arrival of a gap until its reader meets it
+CLOSE_WAIT_S_MIN = 8.0  # a close waits for about ten seconds
+RECONNECT_S = 4.0  # from the end of a fault until each program has dialled again
 ROUNDING_S = 0.001
 STARTING_S = 10.0  # for so long, a node keeps its first broadcasts for those that it has yet to meet
 
@@ -81,6 +87,46 @@ class Checks:
         for subscription in of_topics:
             self.check_subscription(subscription)
         self.check_queue(each for each in self.subscriptions if each.option == "queue" and each.has_survived)
+        for life in self.lives:
+            self.check_close(life)
+
+    def is_known_to_live(self, life: Life, publisher: Life) -> bool:
+        """In the publisher's close: by a recent session, the lock of its name, or the word of a connected peer."""
+        if life.open_until_s < publisher.ended_s:
+            return False
+        recent_s = publisher.closing_s - CLOSE_WAIT_S_MIN
+        sessions = publisher.sessions[life]
+        if self.pairs[publisher, life].met_s < inf and any(each.down_s > recent_s for each in sessions):
+            return True
+        if life.host is not None and life.host == publisher.host:
+            return any(each.done_s < publisher.closing_s for each in life.published[:1])
+        relays = [each for each in self.lives if each.is_relay and self.pairs[publisher, each].has_goodbye]
+        span = (publisher.closing_s - self.calm_s, publisher.ended_s + self.calm_s)
+        return any(not self.pairs[life, each].has_break(*span) for each in relays)
+
+    def has_vouched(self, publisher: Life, subscriber: Life) -> bool:
+        is_reached = publisher.unreached is not None and subscriber.name not in publisher.unreached
+        return is_reached and self.is_known_to_live(subscriber, publisher)
+
+    def check_close(self, publisher: Life) -> None:
+        for name in publisher.unreached or ():
+            lives = [each for each in self.lives if each.name == name and each.started_s < publisher.ended_s]
+            is_excused = any(self.may_be_unreached(each, publisher) for each in lives or [publisher])
+            times = f"{publisher.closing_s:.3f} to {publisher.ended_s:.3f} s"
+            assert is_excused, f"failed close: that of {publisher} ({times}) has named {name}"
+
+    def may_be_unreached(self, life: Life, publisher: Life) -> bool:
+        """Return whether a close may name a program: it has stayed away, or has returned too late for a message."""
+        is_neighbour = life is not publisher and life.host is not None and life.host == publisher.host
+        if life.ended_s < publisher.ended_s and not self.pairs[life, publisher].has_goodbye and not is_neighbour:
+            return True
+        is_away = _may_be_away(life, publisher)
+        has_waited = publisher.ended_s - publisher.closing_s >= CLOSE_WAIT_S_MIN
+        if is_away and (has_waited or life is publisher or not self.is_known_to_live(life, publisher)):
+            return True
+        was_absent = self.pairs[publisher, life].has_break(publisher.closing_s, publisher.ended_s)
+        flows = [Flow(self, publisher, each) for each in self.subscriptions if each.life is life]
+        return was_absent and any(each.may_have_lost_in_close() for each in flows)
 
     def replayed_count(self) -> int:
         """Return how many messages have arrived for which their publisher had no session, apart from its start."""
@@ -162,6 +208,12 @@ class Checks:
             for message in Flow(self, life, member).owed_to_queue():
                 is_accounted_for = message in handled or message.began_s <= lagged_s
                 assert is_accounted_for, f"silent loss: the queue of {member} lacks {message}"
+
+
+def _may_be_away(life: Life, publisher: Life) -> bool:
+    """Return whether a fault may still separate them at the publisher's end."""
+    faults = (*life.faults, *publisher.faults)
+    return any(each.overlaps(publisher.ended_s - RECONNECT_S, publisher.ended_s) for each in faults)
 
 
 def _check_counts(subscription: Subscription, flows: Sequence[Flow]) -> None:
@@ -259,6 +311,7 @@ class Flow:
         self.publisher = publisher
         self.subscription = subscription
         self.pair = checks.pairs[publisher, subscription.life]
+        self.is_vouched_for = checks.has_vouched(publisher, subscription.life)
         topics = set(filter(subscription.matches, publisher.topics))
         until_s = min(subscription.left_s, subscription.life.ended_s)
         self.messages = [each for each in publisher.published if each.topic in topics and each.began_s <= until_s]
@@ -320,7 +373,12 @@ class Flow:
 
     def settled_s(self, message: Published) -> float:
         """Return by when a message has arrived, if it ever does."""
-        return self.pair.settled_s(max(message.began_s, self.subscription.entered_s))
+        due_s = max(message.began_s, self.subscription.entered_s)
+        settled_s = self.pair.settled_s(due_s)
+        if settled_s == inf and self.is_vouched_for:
+            subscriber = self.subscription.life
+            return self.checks.pairs[subscriber, subscriber].settled_s(max(due_s, self.publisher.ended_s))
+        return settled_s
 
     # --- excuses
 
@@ -336,7 +394,10 @@ class Flow:
             causes.add("invalid")
         is_unconfirmed = self.may_be_unconfirmed(due_s)
         if message.began_s < subscription.entered_s or is_unconfirmed or self.pair.has_break(due_s, settled_s):
-            if self.publisher.ended_s < settled_s or not self.is_sent_again(message, settled_s):
+            ended_s = self.publisher.ended_s
+            is_awaited = self.is_vouched_for and message.began_s > subscription.entered_s
+            is_abandoned = ended_s < settled_s and not is_awaited
+            if is_abandoned or not self.is_sent_again(message, min(settled_s, ended_s)):
                 causes.add("lost")
         elif self.pair.has_break(due_s - self.pair.calm_s, due_s) and message.is_of_pubsub:
             causes.add("lost")
@@ -394,8 +455,24 @@ class Flow:
         of_past = [each for each in self.messages if self.earliest_s <= each.began_s <= until_s]
         return subscription.past_s > 0 and not all(self.is_sent_again(each, until_s) for each in of_past)
 
+    def may_have_lost_in_close(self) -> bool:
+        """A queue gets no replay, and its publisher cannot know what has arrived before their session ended."""
+        trouble = self.pair.trouble_at(self.publisher.closing_s)
+        since_s = trouble.from_s if trouble else self.publisher.closing_s
+        if self.subscription.option == "queue":
+            return len(self.pair.breaks) > 1 and any(each.done_s >= since_s for each in self.messages)
+        return any(each.done_s >= since_s and self.excuses(each) for each in self.missing)
+
     def has_ended_unseen(self, until_s: float) -> bool:
-        return self.publisher.ended_s <= until_s and not self.pair.has_goodbye
+        return self.publisher.ended_s <= until_s and not (self.pair.has_goodbye or self.is_reached_by_close)
+
+    @cached_property
+    def is_reached_by_close(self) -> bool:
+        """A close does not wait for an absent program that lacks nothing, which therefore misses the goodbye."""
+        publisher = self.publisher
+        subscriber = self.subscription.life
+        has_returned = any(publisher.closing_s < each.to_s < inf for each in self.pair.breaks)
+        return self.is_vouched_for and (has_returned or not _may_be_away(subscriber, publisher))
 
     def has_stayed_away_after_reset(self, gap: Gap) -> bool:
         """A client whose connection is reset, and that cannot dial again in time, looks the same as a killed one."""
@@ -406,9 +483,10 @@ class Flow:
 
     def has_stayed_away(self, gap: Gap) -> bool:
         away_s = RETURN_S if self.publisher.has_pubsub else max(RETURN_S, self.subscription.replay_s)
+        until_s = min(gap.read_s, self.publisher.ended_s) if self.is_reached_by_close else gap.read_s
         for from_s, to_s in self.pair.breaks:
             begin_s = max(from_s, self.subscription.life.started_s)
-            if begin_s + away_s <= min(self.pair.settled_s(to_s), gap.read_s) + self.pair.calm_s:
+            if begin_s + away_s <= min(self.pair.settled_s(to_s), until_s) + self.pair.calm_s:
                 return True
         return False
 
@@ -426,7 +504,8 @@ class Flow:
             message = arrival.message
             if arrival.retained or message.is_of_pubsub:
                 continue
-            age_s = (self.resumed_s(message) or message.done_s) - message.done_s
+            resumed_s = self.resumed_s(message)
+            age_s = 0 if resumed_s is None else resumed_s - message.done_s
             is_of_past = subscription.past_s > 0 and message.began_s < subscription.entered_s
             is_young = is_of_past or age_s <= subscription.replay_s + self.pair.calm_s
             is_in_time = message.done_s >= self.earliest_s or self.is_first_broadcast(message)
@@ -444,6 +523,8 @@ class Flow:
         for session in self.publisher.sessions[self.subscription.life]:
             if message.began_s <= session.down_s:
                 start_ends_s = self.publisher.published[0].done_s + STARTING_S
+                if self.publisher.unreached is not None and self.publisher.closing_s < start_ends_s:
+                    return None  # the start of a Bus lasts through a close that begins in it
                 is_later = session.up_s - self.pair.calm_s > max(message.done_s, start_ends_s)
                 return session.up_s if is_later else None
         return None
@@ -466,7 +547,7 @@ class Flow:
                 gaps[caller].clear()
         if self.subscription.has_survived:
             has_heard = bool(self.arrivals) or (self.pair.met_s < inf and not self.publisher.has_crashed)
-            needs_gap = self.is_end_due() and (has_heard or self.publisher.ended_s == inf)
+            needs_gap = self.is_end_due() and (has_heard or self.is_vouched_for or self.publisher.ended_s == inf)
             for caller, messages in lost.items():
                 for message in messages:
                     self.check_loss(message, gaps[caller], needs_gap=needs_gap)
@@ -550,4 +631,5 @@ class Flow:
     def has_gap_since(self, message: Published) -> bool:
         gaps = [each for each in self.subscription.gaps if each.may_be_of(self.publisher)]
         is_reported = any(each.read_s >= message.began_s for each in gaps)
-        return bool(self.excuses(message)) and (is_reported or self.publisher.ended_s < inf)
+        may_be_silent = self.publisher.ended_s < inf and not self.is_vouched_for
+        return bool(self.excuses(message)) and (is_reported or may_be_silent)

@@ -69,6 +69,10 @@ class Life:
     closing_s: float = inf  # when it began to end gracefully
     ended_s: float = inf
     has_crashed: bool = False
+    host: str | None = None  # if its programs can see each other's locks
+    is_relay: bool = False  # it names its peers to the others
+    may_serve: bool = True
+    unreached: list[str] | None = None  # the nodes that its close has named; None if its end promises nothing
     published: list[Published] = field(default_factory=list)  # by ``began_s``
     sessions: dict[Life, list[Session]] = field(default_factory=lambda: defaultdict(list))
     faults: list[Span] = field(default_factory=list)
@@ -89,6 +93,11 @@ class Life:
     @cached_property
     def topics(self) -> set[str]:
         return {each.topic for each in self.published}
+
+    @cached_property
+    def listened_topics(self) -> list[str]:
+        """One for each listener of a PubSub."""
+        return [event[2] for event in self.events if event[1] == "listening"]
 
     @cached_property
     def _total_bytes(self) -> list[int]:

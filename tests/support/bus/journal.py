@@ -17,6 +17,16 @@ import zmqcluster as zc
 Event = list[Any]
 
 
+def _line(event: tuple[object, ...]) -> bytes:
+    return f"{json.dumps([time.monotonic(), *event])}\n".encode()
+
+
+def note_in(path: str, *event: object) -> None:
+    """Add an event to the journal of another process."""
+    with Path(path).open("ab") as file:
+        file.write(_line(event))
+
+
 class Journal(logging.Handler):
     """Besides the program's own events, it has "up" and "down" for each session, and each "warning"."""
 
@@ -28,7 +38,7 @@ class Journal(logging.Handler):
         logging.getLogger().addHandler(self)
 
     def note(self, *event: object) -> None:
-        os.write(self._descriptor, f"{json.dumps([time.monotonic(), *event])}\n".encode())
+        os.write(self._descriptor, _line(event))
 
     def emit(self, record: logging.LogRecord) -> None:
         self.note("warning", self.format(record))

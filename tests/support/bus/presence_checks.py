@@ -175,5 +175,5 @@ def _bounds(checks: Checks, count: Count, life: Life) -> tuple[int, float]:
     begun = [each for each in matching if each.asked_s <= to_s]
     sure = [each for each in begun if each.entered_s < from_s and each.left_s > to_s]
     possible = [each for each in begun if each.left_s + checks.calm_s > from_s]
-    listeners_count = sum(each[1:] == ["listening", count.topic] for each in life.events)
+    listeners_count = life.listened_topics.count(count.topic)
     return len(sure) + listeners_count, len(possible) + listeners_count

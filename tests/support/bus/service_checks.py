@@ -114,7 +114,7 @@ def _check_items(call: Call) -> None:
 
 def _check_outcome(checks: Checks, call: Call) -> None:
     assert not (call.runs and call.outcome in DID_NOT_RUN), f"ran twice: {call} did run, and may be repeated"
-    servers = [each.server for each in call.runs] or checks.lives
+    servers = [each.server for each in call.runs] or [each for each in checks.lives if each.may_serve]
     if call.outcome in LOST:
         is_excused = any(_may_have_lost(checks, call, each) for each in servers)
     else:

@@ -110,7 +110,7 @@ class Call:
     _read_count = 0
 
     async def make(self, bus: zc.AsyncBus) -> None:
-        with self._noted():
+        with self.noted():
             async with asyncio.timeout(self.patience_s):
                 if self.service != SCAN:
                     self._take(await bus.request(self.service, self.key, *self.arguments, timeout_s=self.timeout_s))
@@ -121,7 +121,7 @@ class Call:
                             break
 
     def make_blocking(self, bus: zc.Bus) -> None:
-        with self._noted():
+        with self.noted():
             if self.service != SCAN:
                 self._take(bus.request(self.service, self.key, *self.arguments, timeout_s=self.timeout_s))
                 return
@@ -139,7 +139,7 @@ class Call:
         return self._read_count != self.wanted_count
 
     @contextmanager
-    def _noted(self) -> Iterator[None]:
+    def noted(self) -> Iterator[None]:
         """Only the first outcome counts. The checks judge each error."""
         self.note("called", self.key, self.service, self.arguments)
         try:
