@@ -81,6 +81,10 @@ def test_client_delivers_its_casts_from_each_kind_of_child(program: Program, sha
     assert (logs, program.total()) == (dict.fromkeys(endings, ""), len(endings) * CASTS_COUNT)
 
 
+def test_child_ends_although_sigterm_has_not_interrupted_its_wait(program: Program) -> None:
+    assert (program.log_of("sleeping_child"), program.total()) == ALL_DELIVERED
+
+
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells a process that it was forked")
 def test_child_that_imports_the_package_after_the_fork(program: Program) -> None:
     child = "import tests.support.durable.exiting_program as p; p.cast_all(); os._exit(0)"

@@ -11,6 +11,7 @@ import atexit
 import logging
 import multiprocessing
 import os
+import signal
 import sys
 import threading
 import time
@@ -101,6 +102,29 @@ def in_pool(method: str) -> None:
         pool.apply(cast_all)
 
 
+def sleep_through_sigterm() -> None:
+    """The signal reaches another thread, once the main thread waits for a lock."""
+
+    def terminate() -> None:
+        with may_terminate:
+            signal.raise_signal(signal.SIGTERM)
+
+    cast_all()
+    never_released = FORK.Semaphore(0)
+    may_terminate = threading.Lock()
+    with may_terminate:
+        threading.Thread(target=terminate).start()
+        sys.setswitchinterval(60)  # this thread keeps the GIL until it waits
+    never_released.acquire()
+
+
+def in_sleeping_child() -> None:
+    child = FORK.Process(target=sleep_through_sigterm, daemon=True)
+    child.start()
+    child.join(30)
+    assert child.exitcode == -signal.SIGTERM
+
+
 def in_executor() -> None:
     with ProcessPoolExecutor(1, multiprocessing.get_context("forkserver")) as pool:
         pool.submit(cast_all).result()
@@ -138,6 +162,7 @@ ENDINGS = {
     "process": in_process,
     "pool": lambda: in_pool("fork"),
     "spawned_pool": lambda: in_pool("spawn"),
+    "sleeping_child": in_sleeping_child,
     "executor": in_executor,
     "thread_of_pool": in_thread_of_pool,
     "serve": lambda: zc.run(serve, name="node@127.0.0.1", topologies=[zc.Local()]),

@@ -78,6 +78,10 @@ def wake_up_descriptor() -> int:
     return descriptor
 
 
+def thread_count() -> int:
+    return len(os.listdir("/proc/self/task"))
+
+
 def umask() -> int:
     mask = os.umask(0o077)
     os.umask(mask)
@@ -138,7 +142,7 @@ def snapshot(loop: asyncio.AbstractEventLoop | None) -> dict[str, object]:
         "interval timer": signal.getitimer(signal.ITIMER_REAL)[1],
         "fork hooks": registrations["fork"],
         "exit hooks": registrations["exit"],
-        "threads": len(os.listdir("/proc/self/task")),
+        "threads": thread_count(),
         "stack size of threads": threading.stack_size(),
         "collector's threshold": gc.get_threshold(),
         "frozen objects": gc.get_freeze_count() > 1_000,
@@ -187,7 +191,8 @@ class Changes:
 
     def report(self) -> None:
         until_s = time.monotonic() + THREAD_END_S
-        while len(os.listdir("/proc/self/task")) != self._before["threads"] and time.monotonic() < until_s:
+        lasting_count = sum(each.name == "zmqcluster-sigterm" for each in threading.enumerate())
+        while thread_count() - lasting_count != self._before["threads"] and time.monotonic() < until_s:
             time.sleep(0.01)
         gc.collect()
         print("\nchanges:", json.dumps([sorted(self._during), sorted(self._differences())]), flush=True)

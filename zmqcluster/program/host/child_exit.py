@@ -7,6 +7,15 @@ Python has a hook for neither, and Celery's children skip those of multiprocessi
 a thread gets a wrapper around ``os._exit``, and a daemonic one a handler for SIGTERM, unless it has one. Both stop the
 node, and then end the process as they would have. No other process is changed.
 Source: coverage.py, whose options ``patch = _exit`` and ``sigterm`` save its data in the same two cases.
+
+Python runs a handler only when the main thread is awake. A signal does not end a wait for a lock if it reaches another
+thread, or arrives between two sleeps of that wait. The end of a pool causes the latter: a worker is woken for the lock
+of the queue, but the parent takes that lock for good, sends SIGTERM once, and waits for the worker.
+
+    SIGTERM ──> Python's wake-up descriptor ──> a thread ──SIGURG──> the main thread
+
+A second SIGTERM would do harm if the first was for a handler of the program, or for a child that has just been forked.
+Source: Go, which interrupts its threads with SIGURG because programs ignore that.
 """
 
 from __future__ import annotations
@@ -16,24 +25,29 @@ import os
 import signal
 import sys
 import threading
+import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
 from typing import Any, NoReturn
 
 from zmqcluster.support.system.processes import process_status
+from zmqcluster.support.system.threads import Thread
 
 __all__ = ["call_at_child_exit"]
 
 log = logging.getLogger("zmqcluster.node")
 
 IMPORTED_BY = os.getpid()
+WAKE_INTERVAL_S = 0.5
+WAKES_COUNT = 10  # each may be missed like the SIGTERM
 NO_HANDLER = (
     "this child of a process pool has started its node outside of its main thread, so casts are lost if the pool is "
     "terminated: call start() in the pool's initializer, or end the pool with close() and join()"
 )
 
 _callbacks: list[Callable[[], None]] = []
+_pipe: list[int] = []  # both ends of our wake-up descriptor
 
 
 def call_at_child_exit(callback: Callable[[], None]) -> None:
@@ -47,6 +61,7 @@ def call_at_child_exit(callback: Callable[[], None]) -> None:
     if is_daemonic and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
         if _is_main_thread():
             signal.signal(signal.SIGTERM, _on_sigterm)
+            _start_waker()
         else:
             log.warning(NO_HANDLER)
 
@@ -98,8 +113,54 @@ def _run_callbacks() -> None:
             stack.callback(callback)
 
 
+def _start_waker() -> None:
+    """In the main thread. It does nothing if the wake-up descriptor or SIGURG is in use."""
+    if _pipe or signal.getsignal(signal.SIGURG) != signal.SIG_DFL:
+        return
+    reading_fd, writing_fd = os.pipe()
+    _pipe.extend((reading_fd, writing_fd))
+    os.set_blocking(writing_fd, False)
+    replaced_fd = signal.set_wakeup_fd(writing_fd, warn_on_full_buffer=False)
+    if replaced_fd >= 0:
+        signal.set_wakeup_fd(replaced_fd, warn_on_full_buffer=False)
+        _close_pipe()
+        return
+    signal.signal(signal.SIGURG, _on_sigurg)
+    arguments = (reading_fd, threading.get_ident())
+    Thread(target=_wake_after_sigterm, args=arguments, name="zmqcluster-sigterm", daemon=True).start()
+
+
+def _wake_after_sigterm(reading_fd: int, main_thread_id: int) -> None:
+    while numbers := os.read(reading_fd, 256):
+        if signal.SIGTERM in numbers:
+            for _ in range(WAKES_COUNT):
+                time.sleep(WAKE_INTERVAL_S)
+                signal.pthread_kill(main_thread_id, signal.SIGURG)
+
+
+def _on_sigurg(*_: object) -> None:
+    """Only a signal that has a handler interrupts a wait."""
+
+
+def _close_pipe() -> None:
+    while _pipe:
+        os.close(_pipe.pop())
+
+
+def _forget_waker() -> None:
+    if not _pipe:
+        return
+    current_fd = signal.set_wakeup_fd(-1)
+    if current_fd not in _pipe:
+        signal.set_wakeup_fd(current_fd, warn_on_full_buffer=False)
+    _close_pipe()
+    if signal.getsignal(signal.SIGURG) is _on_sigurg:
+        signal.signal(signal.SIGURG, signal.SIG_DFL)
+
+
 def _after_fork() -> None:
     _callbacks.clear()
+    _forget_waker()
     if signal.getsignal(signal.SIGTERM) is _on_sigterm:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
