@@ -66,7 +66,7 @@ class Lifetime:
 
     def use_for_json(self) -> None:
         """Before its start: it is the only Bus of a gateway whose peers write bytes in Base64."""
-        self._node_choice.sends_base64 = True
+        self._node_choice.announce_base64()
 
     def attachment(self) -> BusAttachment:
         """Return the open attachment, after its start if necessary."""

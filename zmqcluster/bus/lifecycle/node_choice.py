@@ -46,11 +46,14 @@ class NodeChoice:
     def __init__(self, scope: str, options: BusOptions, *, is_blocking: bool) -> None:
         check_options(options)
         HOST.expect_use()
-        self.sends_base64 = False  # what a new node announces
+        self._sends_base64 = False  # what a new node announces
         self._scope = scope
         self._given = NodeArguments(options)
         self._key = comparable(options)
         self._is_blocking = is_blocking
+
+    def announce_base64(self) -> None:
+        self._sends_base64 = True
 
     def assign_node(self, attachment: BusAttachment, *, has_block: bool, will_block: bool) -> None:
         """Give a starting Bus its node, and begin to open it there. ``has_block`` says that ``with`` has started it.
@@ -96,7 +99,7 @@ class NodeChoice:
             if equal and not equal[-1].is_stopping:
                 run_to_end(equal[-1].add, attachment)
             else:
-                shared = SharedNode(options, self._key, attachment.shutdown_s, loop, sends_base64=self.sends_base64)
+                shared = SharedNode(options, self._key, attachment.shutdown_s, loop, sends_base64=self._sends_base64)
                 run_to_end(shared.start, attachment, equal)
 
     def _choose_loop(self) -> asyncio.AbstractEventLoop | None:
