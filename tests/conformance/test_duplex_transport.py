@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import tempfile
 import time
 from collections.abc import Iterator
@@ -62,6 +63,24 @@ async def test_unread_answers_arrive_before_the_end_of_the_connection(network: T
     time.sleep(0.1)
     await dial.until(DialEvent.DISCONNECTED)
     assert (client.frames, client.sources) == (frames, {b"node"})
+
+
+@on_loop
+async def test_unread_frames_arrive_before_the_end_of_the_answer(
+    network: TransportNetwork, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The last of them may be a goodbye. With one frame in each slow turn, the node is overloaded."""
+    monkeypatch.setattr("zmqcluster.network.transport.zeromq.router_socket.DRAIN_FRAMES_MAX", 1)
+    _, node, dial, _, events = await connect(network)
+    frames = [b"%d" % number for number in range(12)]
+    assert all(map(dial.push, frames))
+    time.sleep(0.5)  # the node's loop is blocked
+    dial.close()
+    async with asyncio.timeout(30):
+        while DialEvent.DISCONNECTED not in events:
+            time.sleep(0.02)
+            await asyncio.sleep(0)
+    assert node.frames == [b"hello", *frames]
 
 
 @on_loop

@@ -68,7 +68,13 @@ class RouterAnswer:
 
     def check(self) -> None:
         """End the dial if its connection is gone."""
-        if not self._is_closed and self._router.is_gone(self._source):
+        if self._is_closed or not self._router.is_gone(self._source):
+            return
+        self._router.catch_up()  # its last frames may be unread, and a goodbye among them
+        self._end()
+
+    def _end(self) -> None:
+        if not self._is_closed:
             self.close()
             self._on_event(DialEvent.DISCONNECTED)
 
