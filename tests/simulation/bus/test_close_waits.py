@@ -19,10 +19,10 @@ class JobWorld(BusWorld):
         super().__init__(cluster)
         self.job = job
 
-    def start_job(self, **options):
+    def start_job(self, time_left_s=60.0, **options):
         self.scheduler = self.cluster.start(self.job).scheduler
         self.stopping = self.scheduler.node_local[BROADCAST_DRIVER].stopping
-        self.stopping.use_for_bus(BusRules(True, list, lambda: 60.0, 0.0))
+        self.stopping.use_for_bus(BusRules(True, list, lambda: time_left_s, 0.0))
         self.open(self.job, **options)
 
     def start_reader(self, name="b", topic="t", **options):
@@ -189,6 +189,44 @@ def test_history_outlasts_a_close_of_more_than_ten_seconds(world):
 
     assert world.close(resume_in_turn, after_s=6) == []
     assert [each.read() for each in readers] == [[1], [1]]
+
+
+@pytest.mark.parametrize("is_new", [False, True], ids=["confirmed", "new"])
+def test_long_close_does_not_begin_to_wait_for_a_late_subscription(world, is_new):
+    readers = [world.start_reader("c", replay_s=30), running_job(world, replay_s=30)]
+    if not is_new:
+        world.start_reader("web")
+    world.cluster.block("c")
+    world.cluster.block("b")
+    world.send(1)
+
+    def subscribe_late():
+        world.cluster.resume("b")
+        world.meet(6)
+        if is_new:
+            world.start("web")
+        subscription = world.buses["web"].subscribe("t", past_s=60)
+        world.cluster.run_on("web", lambda: zc.spawn(subscription.__aenter__))
+        replays = world.scheduler.node_local[BROADCAST_DRIVER].publishing.replays
+        web = world.name_of("web")
+        world.cluster.eventually(lambda: web in replays and replays[web].is_pending, 2_000, step_ms=0.1)
+        world.cluster.block("web")
+        world.cluster.resume("c")
+
+    assert world.close(subscribe_late, after_s=6) == []
+    assert world.took_s < 16
+    assert [each.read() for each in readers] == [[1], [1]]
+
+
+def test_hub_gets_its_goodbye_at_the_deadline_although_a_relayed_program_is_busy(world):
+    reader = world.start_reader()
+    world.start("web")
+    world.start_job(time_left_s=0.0)
+    world.meet()
+    world.send(1)
+    world.cluster.block("web")
+    assert world.close() == []
+    assert world.outcome(reader) == [1]
 
 
 def test_pause_of_the_closing_program_does_not_use_up_its_patience(world):

@@ -7,6 +7,7 @@
     never met     while that lock is held, or a peer names it   always, unless its entry shows no subscription
 
 Meanwhile the node runs as before, so it reconnects and replays. It gives up after ``PATIENCE_S`` without progress.
+Once it has waited that long in all, it takes on no further program, or new subscriptions could prolong it without end.
 The last Bus of the node waits for all scopes. Before that, the last Bus of a scope waits for that scope.
 Invariant: each program that it has waited for has its messages, has ended, or is in the result of ``unreached``.
 """
@@ -56,6 +57,7 @@ class CloseWait:
     is_interrupted: Callable[[], bool]
     began_s: float
     reviewed_s: float
+    waited_s: float = 0.0
     stalled_s: float = 0.0
     has_given_up: bool = False
     of_this_host: set[str] = field(default_factory=set)  # the programs there that it may have yet to meet
@@ -63,6 +65,7 @@ class CloseWait:
     beyond_repair: set[str] = field(default_factory=set)  # those of them whose messages cannot be sent again
     confirmed: set[Link] = field(default_factory=set)  # these have answered its mark, while other scopes may publish
     acked_bytes: dict[str, int] = field(default_factory=dict)  # by awaited program, at the last review
+    remaining: set[str] | None = None  # once it takes on no further program, those that have yet to confirm
 
 
 class BusClose:
@@ -152,15 +155,34 @@ class BusClose:
         acked_bytes |= {link.node: link.connection.acked_bytes for link in self._review_links(wait)}
         now_s = self._publishing.now_s()
         has_progress = any(acked_bytes.get(node, inf) > before for node, before in wait.acked_bytes.items())
+        step_s = min(now_s - wait.reviewed_s, STEP_S_MAX)
+        if wait.acked_bytes:
+            wait.waited_s += step_s
         if has_progress or not wait.acked_bytes:
             wait.stalled_s = 0.0
         else:
-            wait.stalled_s += min(now_s - wait.reviewed_s, STEP_S_MAX)
+            wait.stalled_s += step_s
         wait.acked_bytes = acked_bytes
         wait.reviewed_s = now_s
-        patience_s = STALL_S if wait.is_interrupted() else max(PATIENCE_S, self._timing.setup_ms / 1000)
-        wait.has_given_up = wait.stalled_s >= patience_s
+        patience_s = max(PATIENCE_S, self._timing.setup_ms / 1000)
+        self._review_remaining(wait, patience_s)
+        wait.has_given_up = wait.stalled_s >= (STALL_S if wait.is_interrupted() else patience_s)
         return [] if wait.has_given_up else sorted(acked_bytes)
+
+    def _review_remaining(self, wait: CloseWait, patience_s: float) -> None:
+        if wait.remaining is None and wait.waited_s >= patience_s:
+            hubs = [link for link in self._links.values() if not link.is_client and not link.is_hidden]
+            if all(link.up_s <= wait.reviewed_s - patience_s for link in hubs):  # they have had time to name the others
+                wait.remaining = set(wait.absent)
+        if wait.remaining is not None:
+            wait.remaining = {*wait.acked_bytes, *wait.remaining.difference(self._links)}
+
+    def _is_late(self, node: str, wait: CloseWait) -> bool:
+        """A member of a queue is never too late, because it may have taken over the work of another."""
+        if wait.remaining is None or node in wait.remaining:
+            return False
+        members = self._lost[node].members if node in self._lost else self._queues.members_on(node)
+        return not self._has_work(members, wait.scope)
 
     async def unreached(self, wait: CloseWait) -> set[str]:
         """Return the living programs that may lack a message. Even after the deadline, they get one round trip."""
@@ -175,6 +197,7 @@ class BusClose:
             wait.confirmed = set()
         replays = self._publishing.replays
         links = [link for node, link in self._links.items() if link not in wait.confirmed or replays[node].is_pending]
+        links = [link for link in links if not self._is_late(link.node, wait)]
         unconfirmed = [link for link in links if self._is_unconfirmed(link, wait.scope)]
         for link in unconfirmed:
             if link.is_unconfirmed and link not in self._marked:
@@ -190,7 +213,7 @@ class BusClose:
         """Return the living programs without a session that may lack a message."""
         named = self._named_nodes()
         lost = [node for node in self._lost if node in named or self._may_return(node, wait.began_s)]
-        lost = [node for node in lost if self.has_missed(node, wait.scope)]
+        lost = [node for node in lost if self.has_missed(node, wait.scope) and not self._is_late(node, wait)]
         for node in lost:
             program = self._lost[node]
             if program.was_lacking and self._has_work(program.members, wait.scope):
@@ -199,7 +222,7 @@ class BusClose:
         if self._published_scopes(wait.scope):
             strangers = {*named, *self._named_here, *wait.of_this_host} - self._links.keys() - self._lost.keys()
             living = [node for node in sorted(strangers) if node in named or self._holds_lock(node)]
-            unmet = [node for node in living if self._may_subscribe(node, wait.scope)]
+            unmet = [node for node in living if self._may_subscribe(node, wait.scope) and not self._is_late(node, wait)]
             unmet = [node for node in unmet if not self._connections.is_of_other_cluster(node)]
         self._dial_named(unmet)
         wait.absent.update(lost, unmet)

@@ -199,8 +199,8 @@ class Stopping:
             receivers = self._progressing_nodes()
         else:
             receivers = self._close.review(self._last_wait)
-            if self._last_wait.has_given_up:
-                return []
+            if self._last_wait.has_given_up or self._last_wait.remaining is not None:
+                return receivers
         if receivers or not self._ledger.latest_s:
             return receivers
         return self._nodes_to_join()

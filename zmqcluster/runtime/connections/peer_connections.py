@@ -365,6 +365,8 @@ class PeerConnections:
         stuck = self._with_unsent_messages()
         for name in stuck:
             self.disconnect(name, nodedown_reasons.STOPPED)
+        left_s = max(deadline_s - self._loop.time(), round_trip_s)
+        await self.relay.say_goodbye(left_s / 2)
         with suppress(TimeoutError):
             async with asyncio.timeout_at(max(deadline_s, self._loop.time() + round_trip_s)):
                 await self._say_goodbye(bystanders)
@@ -389,7 +391,6 @@ class PeerConnections:
         return [connection.node for connection in connections if connection and connection.buffered_bytes]
 
     async def _say_goodbye(self, bystanders: Set[str]) -> None:
-        await self.relay.say_goodbye()
         for peer in self.peers.all():
             is_up = peer.name in self.up
             self._driver.handle(peer, LeaveRequested() if is_up else EndRequested(nodedown_reasons.STOPPED))
