@@ -464,7 +464,9 @@ class Flow:
         return any(each.done_s >= since_s and self.excuses(each) for each in self.missing)
 
     def has_ended_unseen(self, until_s: float) -> bool:
-        return self.publisher.ended_s <= until_s and not (self.pair.has_goodbye or self.is_reached_by_close)
+        """A node that never met the publisher may hear of its end from others just before its close returns."""
+        left_s = max(self.publisher.open_until_s, self.publisher.ended_s - self.checks.calm_s)
+        return left_s <= until_s and not (self.pair.has_goodbye or self.is_reached_by_close)
 
     @cached_property
     def is_reached_by_close(self) -> bool:
