@@ -128,7 +128,7 @@ class HistoryByName(JobHistory):
 @pytest.mark.parametrize(
     ("target", "bug", "seed", "problem"),
     [
-        ("api.JobHistory", HistoryByName, 7, "two branches"),
+        ("runner.JobHistory", HistoryByName, 7, "two branches"),
         ("replay.DeliveryOrder._record_cancelled", lambda *_: None, 0, "ran after their end"),
         ("replay.ReplayedTimeouts.expire_for", lambda *_: False, 187, "two branches"),
         ("replay.REACTION_ITERATIONS", 1, 74, "two branches"),
