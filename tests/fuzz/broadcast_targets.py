@@ -278,6 +278,10 @@ def _send_greeting(nodes: Nodes, choices: Choices) -> None:
     _send_notice(nodes, choices, "broadcast.greeting", choices.of(TIMES_MS), scopes, clients, choices.of((False, True)))
 
 
+def _send_client_ended(nodes: Nodes, choices: Choices) -> None:
+    _send_notice(nodes, choices, "broadcast.client_ended", choices.of(NODE_NAMES))
+
+
 def _send_departed(nodes: Nodes, choices: Choices) -> None:
     publisher = (choices.of(NODE_NAMES), choices.of(range(256)), _several(choices, _scope))
     times_ms = (choices.of(TIMES_MS), choices.of(TIMES_MS))
@@ -384,4 +388,5 @@ SENDERS = (
     *(_send_mark, _send_count, _send_member, _send_retaining, _send_retained_wanted, _send_addressed, _send_stamped),
     _send_with_headers,
     _send_inquiry,
+    _send_client_ended,
 )

@@ -3,13 +3,15 @@
 import pytest
 
 import zmqcluster as zc
-from tests.support.bus.broadcast_world import list_only_nodes
+from tests.support.bus.broadcast_world import list_only_nodes, start_with
 from tests.support.bus.bus_world import BusWorld
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.broadcasts.stopping import BusRules
 from zmqcluster.testing import Simulation
 
 KINDS = {"all": {}, "latest": {"latest": True}, "queue": {"queue": "workers"}}
+
+only_listening = pytest.mark.parametrize("world", ["a"], indirect=True)
 
 
 class JobWorld(BusWorld):
@@ -172,6 +174,48 @@ def test_script_names_a_program_that_a_peer_names_and_that_stays_busy(world, nam
     world.start_job()
     world.send(1)
     assert world.close() == [name]
+
+
+def script_that_web_cannot_dial(world):
+    """The hub c has named the client web, which has never published."""
+    world.start_reader("web")
+    world.cluster.cut(["web"], [world.job])
+    world.start_job()
+    world.send(1)
+
+
+@only_listening
+@pytest.mark.parametrize(("end", "limit_s"), [("stop", 0.1), ("crash", 5)])
+def test_script_stops_waiting_for_a_named_client_that_ends(world, caplog, end, limit_s):
+    world.start("b")  # it names the client too
+    reader = world.start_reader("c")
+    script_that_web_cannot_dial(world)
+    assert world.close(lambda: getattr(world.cluster, end)("web")) == []
+    assert world.took_s < limit_s
+    assert reader.read() == [1]
+    assert "may not have reached" not in caplog.text
+
+
+@only_listening
+@pytest.mark.parametrize("paused", ["web", "c"])
+def test_pause_is_not_taken_for_the_end_of_a_named_client(world, paused):
+    world.start("c")
+    script_that_web_cannot_dial(world)
+    world.cluster.stall(paused)
+    assert world.close() == ["web"]
+
+
+@only_listening
+@pytest.mark.parametrize("hub", ["of 0.6", "stopped"])
+def test_script_only_warns_of_a_client_whose_end_no_peer_would_report(world, monkeypatch, caplog, hub):
+    lacking = "ends" if hub == "of 0.6" else None
+    start_with(world, "c", monkeypatch, lambda capabilities: tuple(each for each in capabilities if each != lacking))
+    script_that_web_cannot_dial(world)
+    if hub == "stopped":
+        world.cluster.stop("c")
+    assert world.close() == []
+    assert world.took_s < 3
+    assert f"may not have reached {world.name_of('web')}" in caplog.text
 
 
 def test_history_outlasts_a_close_of_more_than_ten_seconds(world):

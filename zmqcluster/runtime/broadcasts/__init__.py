@@ -16,6 +16,7 @@
     replay/                       sends a Bus's subscriptions what they have missed, from the history
     stopping.py                   what a graceful shutdown waits for, and what it warns of
     bus_close.py                  the programs that the close of a Bus waits for
+    named_clients.py              the clients that are about to dial this node, and who reports their end
     protocol/ledger.py            decides who has missed broadcasts
     protocol/first_broadcasts.py  what a starting node keeps for the peers that it has yet to meet
     protocol/first_sessions.py    which of those a peer gets, and the grace period of mailboxes

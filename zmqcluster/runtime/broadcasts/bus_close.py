@@ -24,6 +24,7 @@ from zmqcluster.network.discovery.local_nodes import LocalNodes
 from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.runtime.broadcasts.addressing import Addressing
 from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.named_clients import NamedClients
 from zmqcluster.runtime.broadcasts.protocol.ledger import LOST_NODES_MAX, RETURN_S, PeerAccount, forget_oldest
 from zmqcluster.runtime.broadcasts.protocol.peer_interest import PeerInterest
 from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTableMember
@@ -81,6 +82,7 @@ class BusClose:
         publishing: Publishing,
         connections: PeerConnections,
         addressing: Addressing,
+        clients: NamedClients,
         timing: Timing,
         local_nodes: Callable[[], LocalNodes | None],
         local_peers: Container[str],
@@ -90,6 +92,7 @@ class BusClose:
         self._ledger = publishing.ledger
         self._connections = connections
         self._addressing = addressing
+        self._clients = clients
         self._queues = addressing.table
         self._timing = timing
         self._local_nodes = local_nodes
@@ -106,13 +109,13 @@ class BusClose:
     def on_named(self, node: str, endpoints: tuple[str, ...]) -> None:
         """A peer has named another to this node, which listens.
 
-        Only clients are told when that one ends. So the name counts only during this node's start.
+        The name counts only during this node's start. A client has no ``endpoints``: see named_clients.py.
         """
         if not self._ledger.first.is_open or node in self._links:
             return
         if self._holds_lock(node):
             self._named_here.add(node)
-        else:
+        elif endpoints:
             self._named[node] = endpoints
             forget_oldest(self._named, LOST_NODES_MAX)
 
@@ -190,6 +193,12 @@ class BusClose:
         unconfirmed = [link.node for link in self._review_links(wait)]
         return {*unconfirmed, *self._review_absent(wait), *wait.beyond_repair.intersection(self._links)}
 
+    def doubtful_clients(self, wait: CloseWait) -> set[str]:
+        """Return the named clients that may lack a message, but may as well have ended."""
+        if not self._ledger.first.is_open or not self._published_scopes(wait.scope):
+            return set()
+        return {node for node, each in self._clients.expected.items() if not each.witnesses} - self._named_here
+
     def _review_links(self, wait: CloseWait) -> list[Link]:
         """Return those that may lack a message. A mark spares the wait for the acknowledgement at the peer's tick."""
         wait.beyond_repair.update(node for node, link in self._links.items() if link.has_loss and node in wait.absent)
@@ -250,11 +259,9 @@ class BusClose:
             return {each.name for each in named if connections.is_wanted(each.name, each.incarnation)}
         if not self._ledger.first.is_open:
             return set()
-        return {node for node in self._named if not self._has_ended(node)}
-
-    def _has_ended(self, named: str) -> bool:
-        is_client = not self._named[named]
-        return self._ledger.has_ended(named) if is_client else self._connections.is_port_closed(named)
+        listeners = {node for node in self._named if not connections.is_port_closed(node)}
+        clients = {node for node, each in self._clients.expected.items() if each.witnesses}
+        return listeners | (clients - self._named_here)
 
     def _may_return(self, node: str, began_s: float) -> bool:
         """Between hosts, a pause or a short cut looks like a loss of power.

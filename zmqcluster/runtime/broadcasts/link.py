@@ -23,7 +23,7 @@ from math import inf
 
 from zmqcluster.core import Delivery, PeerConnection, encode
 from zmqcluster.network.protocol.replication.keys import Key
-from zmqcluster.network.protocol.session.handshake import CLIENT
+from zmqcluster.network.protocol.session.handshake import CLIENT, ENDS
 from zmqcluster.runtime.broadcasts.conflating_link import ConflatingLink
 from zmqcluster.runtime.broadcasts.protocol.ledger import PeerAccount
 from zmqcluster.runtime.broadcasts.protocol.notices import ALL_TOPICS, Dropped, Filter, Notice
@@ -105,6 +105,7 @@ class Link(ConflatingLink):
         self.up_s = up_s
         self.is_hidden = account.peer.is_hidden
         self.is_client = CLIENT in capabilities
+        self.reports_ends = ENDS in capabilities  # it also reads such reports
         self.safe_bytes = min(PUBLISHER_BYTES_MAX, EXCUSED_BYTES_MAX, PACING_BYTES_MAX)
         self.totals = account.sent
         self.gaps: dict[int | None, Unreported] = {}  # by publisher

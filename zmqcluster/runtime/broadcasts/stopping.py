@@ -25,6 +25,7 @@ from zmqcluster.network.protocol.session import nodedown_reasons
 from zmqcluster.network.protocol.session.handshake import CLIENT, QUIET, Neighbour, NodeDescription
 from zmqcluster.runtime.broadcasts.bus_close import BusClose, CloseWait
 from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.named_clients import NamedClients
 from zmqcluster.runtime.broadcasts.protocol.ledger import LOST_NODES_MAX, PeerAccount, forget_oldest
 from zmqcluster.runtime.broadcasts.publishing import Publishing
 from zmqcluster.runtime.connections.peer_connections import PeerConnections
@@ -73,6 +74,7 @@ class Stopping:
         self,
         publishing: Publishing,
         connections: PeerConnections,
+        clients: NamedClients,
         running_scopes: Iterable[str],
         is_searching: Callable[[], bool],
         local_nodes: Callable[[], LocalNodes | None],
@@ -89,11 +91,11 @@ class Stopping:
         self._links = publishing.links
         self._ledger = publishing.ledger
         self._connections = connections
+        self._clients = clients
         self._running_scopes = running_scopes
         self._is_searching = is_searching
         self._is_client = CLIENT in connections.own.capabilities
         self._lost: dict[str, LostLink] = {}  # the oldest first
-        self._expected: dict[str, float] = {}  # the clients that are about to dial this node, and until when
         self._last_running: list[str] = []  # as far as a client knew when it last lost a peer
         self._listened_s = 0  # while the loop was turning, and only during the start
         self._has_met_receiver = False  # among the sessions that have ended
@@ -109,7 +111,6 @@ class Stopping:
 
     def on_up(self, node: str, description: NodeDescription) -> None:
         self._lost.pop(node, None)
-        self._expected.pop(node, None)
         if self._close is not None:
             self._close.on_up(node)
         local_nodes = self._local_nodes()
@@ -123,14 +124,15 @@ class Stopping:
     def on_second_of_start(self) -> None:
         self._listened_s += 1
 
-    def expect(self, clients: Iterable[str], until_s: float) -> None:
+    def expect(self, link: Link, clients: Iterable[str], due_s: float) -> None:
         """A peer has named its clients. This node cannot dial them, but they dial it."""
-        for client in clients:
-            is_new = client not in self._links and not self._connections.has_had_session(client)
-            if is_new and self._close is not None:
+        if not self._ledger.first.is_open:
+            return
+        unmet = [each for each in clients if each not in self._links and not self._connections.has_had_session(each)]
+        self._clients.on_greeting(link, unmet, due_s)
+        if self._close is not None:
+            for client in unmet:
                 self._close.on_named(client, ())
-            if is_new and self._ledger.first.is_open:
-                self._expected.setdefault(client, until_s)
 
     def on_neighbours(self, neighbours: Iterable[Neighbour]) -> None:
         if self._close is not None and not self._is_client:
@@ -184,7 +186,7 @@ class Stopping:
             unreached = sorted(await self._unreached_programs(close, wait))
         finally:
             close.end(wait, has_failed=bool(unreached))
-        self._warn_of(unreached, "has closed a Bus")
+        self._warn_of(sorted({*unreached, *close.doubtful_clients(wait)}), "has closed a Bus")
         return unreached
 
     def begin(self) -> None:
@@ -237,7 +239,7 @@ class Stopping:
         awaited = self._awaited_nodes()
         if not self._ledger.first.is_open:
             return [node for node in awaited if node in self._connections.relay.named_nodes()]
-        awaited += [client for client, until_s in self._expected.items() if self._publishing.now_s() < until_s]
+        awaited += [client for client, each in self._clients.expected.items() if self._publishing.now_s() < each.due_s]
         if awaited:
             return awaited
         # Clients name nobody, and the close of a Bus has its own rule for them as receivers.
@@ -266,6 +268,7 @@ class Stopping:
             link.close_gaps(at_once=True)  # the goodbye must not pass the report
         if self._bus is not None and self._close is not None and self._last_wait is not None:
             missed = await self._leave_as_bus(self._bus, await self._unreached_programs(self._close, self._last_wait))
+            missed = sorted({*missed, *self._close.doubtful_clients(self._last_wait)})
         else:
             missed = await self._leave_as_node()
         self._warn_of(missed, "has stopped")

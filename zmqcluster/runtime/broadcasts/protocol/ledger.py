@@ -371,10 +371,6 @@ class Ledger:
         )
         return effects + self._spread(news)
 
-    def has_ended(self, node: str) -> bool:
-        """Return whether a publisher of this name is known to have ended."""
-        return any(each.node == node and each.is_final for each in self._departures.values())
-
     def _is_known(self, notice: Departed, ended_s: float) -> bool:
         known = self._departures.get((notice.node, notice.incarnation))
         if known is None or not set(notice.scopes).issubset(known.scopes):

@@ -13,8 +13,8 @@ from zmqcluster.support.frozen import frozen
 
 __all__ = [
     "ALL_TOPICS", "ATTENDEES_MAX", "EVERYTHING", "FIRST_USE", "JOINED", "LEAVING", "LEFT", "LISTED", "NOTHING",
-    "Attendance", "Confirmed", "Departed", "Discarding", "Dropped", "Filter", "Greeting", "Handled", "Inquiry",
-    "Interest", "Listening", "Mark", "MarkReached", "Notice", "PlainFilter", "QueueMember", "RetainedWanted",
+    "Attendance", "ClientEnded", "Confirmed", "Departed", "Discarding", "Dropped", "Filter", "Greeting", "Handled",
+    "Inquiry", "Interest", "Listening", "Mark", "MarkReached", "Notice", "PlainFilter", "QueueMember", "RetainedWanted",
     "Retaining", "Total", "is_well_formed",
 ]
 
@@ -93,6 +93,14 @@ class Greeting:
     scopes: tuple[str, ...] | None
     clients: tuple[str, ...]
     is_listening: bool
+
+
+@message(tag="broadcast.client_ended")
+@frozen
+class ClientEnded:
+    """One of the ``clients`` of the sender's Greeting has ended."""
+
+    node: str
 
 
 @message(tag="broadcast.departed")
@@ -219,7 +227,7 @@ class Attendance:
 
 
 Notice = (
-    Listening | Dropped | Total | Greeting | Departed | Interest | Confirmed | Discarding
+    Listening | Dropped | Total | Greeting | ClientEnded | Departed | Interest | Confirmed | Discarding
     | Mark | MarkReached | QueueMember | Handled | Retaining | RetainedWanted | Inquiry | Attendance
 )
 
@@ -227,7 +235,7 @@ Notice = (
 def is_well_formed(notice: object) -> bool:
     """Return whether what a peer has sent is a notice, with fields of the right types."""
     match notice:
-        case Listening() | Total(str(), int(), int()):
+        case Listening() | ClientEnded(str()) | Total(str(), int(), int()):
             return True
         case Dropped(str(), str() | bytes() | None, count):
             return _is_count(count)
