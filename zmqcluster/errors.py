@@ -30,6 +30,7 @@ __all__ = [
     "DatagramRefused",
     "DecodeError",
     "EncodeError",
+    "EnqueueError",
     "EtcdUnavailable",
     "FrameTooLarge",
     "InboxFull",
@@ -806,6 +807,22 @@ class StoreTimeout(ProcessError):
     FIELDS = ("store", "cause")
     store: str
     cause: str
+
+
+class EnqueueError(ClusterError):
+    """The message {0.id!r} {0.outcome}: {0.cause}. It is safe to enqueue it again with this id.
+
+    ``may_be_stored`` is True if a commit has begun, and its answer is missing.
+    """
+
+    FIELDS = ("id", "may_be_stored", "cause")
+    id: str
+    may_be_stored: bool
+    cause: str
+
+    @property
+    def outcome(self) -> str:
+        return "may have been stored" if self.may_be_stored else "was not stored"
 
 
 class StateTooNew(ProcessError):

@@ -14,6 +14,7 @@
     subscriptions/    ``subscribe`` and ``subscribers``
     handlers/         ``on`` and ``watch_programs``
     services/         ``serve``, ``request`` and ``stream``
+    stored_queues/    ``enqueue`` and ``consume``
     failure_log.py    bounds the log of failed handlers and requests
     reruns.py         a cell of a notebook replaces the servers and handlers of its earlier runs
 

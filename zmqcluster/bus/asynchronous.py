@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 from zmqcluster.bus.awaits import Done, MustAwait, mark_async, require_asyncio, require_await, shield_if_cancelled
 from zmqcluster.bus.checks import WantedSubscribers, checked_service, checked_subscribers, checked_topic
 from zmqcluster.bus.endpoint import HISTORY_BYTES
+from zmqcluster.bus.handlers.background_calls import BackgroundCalls
 from zmqcluster.bus.handlers.handler import AsyncHandler
 from zmqcluster.bus.handlers.message_handler import prepare_handler
 from zmqcluster.bus.handlers.program_watch import prepare_watch
@@ -37,6 +38,7 @@ from zmqcluster.bus.subscriptions.subscribers import wait_for_subscribers
 from zmqcluster.bus.subscriptions.subscription import AsyncSubscription
 from zmqcluster.core import TaskWaiter
 from zmqcluster.errors import UsageError
+from zmqcluster.support.constants import ENQUEUE_KEEP_S, ENQUEUE_TIMEOUT_S
 
 __all__ = ["AsyncBus", "AsyncService", "attachment_of"]
 
@@ -215,10 +217,80 @@ class AsyncBus:
     async def _on(
         self, topic: object, function: Callable[[Message[Any]], object], kind: Any, options: SubscriptionOptions
     ) -> AsyncHandler:
-        start = prepare_handler(self.scope, topic, function, kind, options)
+        return await self._start_handler(prepare_handler(self.scope, topic, function, kind, options))
+
+    async def _start_handler(self, start: Callable[..., Coroutine[Any, Any, BackgroundCalls]]) -> AsyncHandler:
         attachment = await self._lifetime.async_attachment()
         starting = partial(start, attachment, asyncio.get_running_loop())
         return await call_for_handle(attachment.portal, starting, AsyncHandler).outcome()
+
+    @mark_async
+    def enqueue(
+        self,
+        topic: str,
+        value: object,
+        headers: Mapping[str, str] | None = None,
+        *,
+        id: str | None = None,
+        keep_s: float = ENQUEUE_KEEP_S,
+        timeout_s: float | None = ENQUEUE_TIMEOUT_S,
+    ) -> Coroutine[Any, Any, str]:
+        """As ``Bus.enqueue``."""
+        from zmqcluster.bus.stored_queues.enqueue import EnqueueCall  # slow to import
+
+        require_await("bus.enqueue(topic, value)")
+        call = EnqueueCall(self._lifetime, topic, value, id, headers, keep_s, timeout_s)
+        return MustAwait(call.outcome(), "bus.enqueue(topic, value)")
+
+    @overload
+    def consume(
+        self,
+        topic: str | Iterable[str],
+        function: Callable[[Message[T]], object],
+        kind: type[T],
+        *,
+        queue: str,
+        ordered: bool = False,
+        concurrency: int = 1,
+        retries: int = 10,
+        timeout_s: float | None = None,
+        past_s: float | None = None,
+    ) -> Coroutine[Any, Any, AsyncHandler]: ...
+    @overload
+    def consume(
+        self,
+        topic: str | Iterable[str],
+        function: Callable[[Message[Any]], object],
+        kind: Any = None,
+        *,
+        queue: str,
+        ordered: bool = False,
+        concurrency: int = 1,
+        retries: int = 10,
+        timeout_s: float | None = None,
+        past_s: float | None = None,
+    ) -> Coroutine[Any, Any, AsyncHandler]: ...
+    @mark_async
+    def consume(
+        self,
+        topic: str | Iterable[str],
+        function: Callable[[Message[Any]], object],
+        kind: Any = None,
+        *,
+        queue: str,
+        ordered: bool = False,
+        concurrency: int = 1,
+        retries: int = 10,
+        timeout_s: float | None = None,
+        past_s: float | None = None,
+    ) -> Coroutine[Any, Any, AsyncHandler]:
+        """As ``Bus.consume``. An async function runs on the caller's event loop."""
+        from zmqcluster.bus.stored_queues.member import prepare_member  # slow to import
+        from zmqcluster.bus.stored_queues.plan import MemberPlan
+
+        require_await("bus.consume(topic, function, queue=...)")
+        plan = MemberPlan(self.scope, topic, function, kind, queue, ordered, concurrency, retries, timeout_s, past_s)
+        return MustAwait(self._start_handler(prepare_member(plan)), "bus.consume(topic, function, queue=...)")
 
     @mark_async
     def serve(
@@ -272,10 +344,7 @@ class AsyncBus:
         return MustAwait(self._watch_programs(function), "bus.watch_programs(function)")
 
     async def _watch_programs(self, function: Callable[[str, bool], object]) -> AsyncHandler:
-        start = prepare_watch(self.scope, function)
-        attachment = await self._lifetime.async_attachment()
-        starting = partial(start, attachment, asyncio.get_running_loop())
-        return await call_for_handle(attachment.portal, starting, AsyncHandler).outcome()
+        return await self._start_handler(prepare_watch(self.scope, function))
 
     @mark_async
     def wait(self) -> Coroutine[Any, Any, None]:

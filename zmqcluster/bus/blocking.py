@@ -33,6 +33,7 @@ from zmqcluster.bus.subscriptions.subscribers import wait_for_subscribers
 from zmqcluster.bus.subscriptions.subscription import Subscription
 from zmqcluster.core import ThreadWaiter
 from zmqcluster.errors import ConfigError, UsageError
+from zmqcluster.support.constants import ENQUEUE_KEEP_S, ENQUEUE_TIMEOUT_S
 from zmqcluster.support.interrupts import GuardedBlock, run_to_end
 
 __all__ = ["Bus", "Service"]
@@ -69,6 +70,7 @@ class Bus(GuardedBlock):
         node: as for ``zc.client``. Without ``node``, it uses the caller's node if there is one. Buses with
             equal arguments share a node. ``name="camera"`` is what tools show. With ``name="camera@10.0.0.5"`` it
             listens, so that other hosts can connect to it. ``health="127.0.0.1:9180"`` serves probes and metrics.
+            ``store="docs.db"``, or the URL of PostgreSQL, keeps the messages of ``enqueue``.
     Raises:
         ConfigError: an argument is malformed.
         UsageError: it is used on its node's event loop, which needs ``AsyncBus``, or after it was closed.
@@ -252,6 +254,96 @@ class Bus(GuardedBlock):
         start = prepare_handler(self.scope, topic, function, kind, options)
         attachment = self._lifetime.attachment()
         return call_for_handle(attachment.portal, partial(start, attachment, None), Handler).result()
+
+    def enqueue(
+        self,
+        topic: str,
+        value: object,
+        headers: Mapping[str, str] | None = None,
+        *,
+        id: str | None = None,
+        keep_s: float = ENQUEUE_KEEP_S,
+        timeout_s: float | None = ENQUEUE_TIMEOUT_S,
+    ) -> str:
+        """Store ``value`` for each stored queue that matches ``topic``, and return its id when it is on disk.
+
+        Subscribers get a copy if they can take it at once. The other arguments are those of ``publish``.
+
+        Args:
+            id: by default a new one. A second message with this id and topic is dropped while the first is kept.
+            keep_s: it is kept so long, and at least for ``timeout_s``. It stays until all its queues have handled it.
+            timeout_s: for so long it retries while the store is unreachable.
+        Raises:
+            ConfigError, EncodeError, FrameTooLarge: nothing was stored.
+            EnqueueError: the store has not confirmed it in time. It is safe to repeat the call with the error's ``id``.
+        """
+        from zmqcluster.bus.stored_queues.enqueue import EnqueueCall  # slow to import
+
+        refuse_await("bus.enqueue(topic, value)")
+        return EnqueueCall(self._lifetime, topic, value, id, headers, keep_s, timeout_s).result()
+
+    @overload
+    def consume(
+        self,
+        topic: str | Iterable[str],
+        function: Callable[[Message[T]], object],
+        kind: type[T],
+        *,
+        queue: str,
+        ordered: bool = False,
+        concurrency: int = 1,
+        retries: int = 10,
+        timeout_s: float | None = None,
+        past_s: float | None = None,
+    ) -> Handler: ...
+    @overload
+    def consume(
+        self,
+        topic: str | Iterable[str],
+        function: Callable[[Message[Any]], object],
+        kind: Any = None,
+        *,
+        queue: str,
+        ordered: bool = False,
+        concurrency: int = 1,
+        retries: int = 10,
+        timeout_s: float | None = None,
+        past_s: float | None = None,
+    ) -> Handler: ...
+    def consume(
+        self,
+        topic: str | Iterable[str],
+        function: Callable[[Message[Any]], object],
+        kind: Any = None,
+        *,
+        queue: str,
+        ordered: bool = False,
+        concurrency: int = 1,
+        retries: int = 10,
+        timeout_s: float | None = None,
+        past_s: float | None = None,
+    ) -> Handler:
+        """Join the stored queue ``queue``, which gives each enqueued message to a free member until one has handled it.
+
+        The function runs as that of ``on`` does. After a fault it may run twice for one ``message.id``.
+
+        Args:
+            ordered: one message is in progress among all members, in the order of ``enqueue``.
+            concurrency: this member runs so many messages at a time.
+            retries: after so many further tries a message is failed, and waits for ``zmqcluster queues``.
+            timeout_s: then an async function is cancelled and retried. The message of a plain function is failed.
+            past_s: a new queue begins with the kept messages that are at most this old; by default with all.
+        Raises:
+            ConfigError: an argument is malformed, or the queue is stored with other topics or another ``ordered``.
+            NoConnectionError: the store was unreachable for 30 s.
+        """
+        from zmqcluster.bus.stored_queues.member import prepare_member  # slow to import
+        from zmqcluster.bus.stored_queues.plan import MemberPlan
+
+        refuse_await("bus.consume(topic, function, queue=...)")
+        plan = MemberPlan(self.scope, topic, function, kind, queue, ordered, concurrency, retries, timeout_s, past_s)
+        attachment = self._lifetime.attachment()
+        return call_for_handle(attachment.portal, partial(prepare_member(plan), attachment, None), Handler).result()
 
     def serve(
         self, name: str, function: Callable[..., object], *, concurrency: int = 1, cancellable: bool = False

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
+from typing import Protocol
 
 from zmqcluster.bus.handlers.handler import Handlers
 from zmqcluster.bus.reruns import Origin, replace_earlier
@@ -22,6 +23,12 @@ from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, SHUTDOWN_S
 __all__ = ["HISTORY_BYTES", "Endpoint"]
 
 HISTORY_BYTES = 8 * 1024 * 1024  # by default, of the recent messages that the Buses of one scope have published
+
+
+class StoreUser(Protocol):
+    """The ``Appender`` of stored_queues/, which is imported only by a program that uses it."""
+
+    async def close(self, limit_s: float) -> None: ...
 
 
 class Endpoint:
@@ -60,6 +67,8 @@ class Endpoint:
         self._on_services_started = on_services_started
         self._are_services_closed = False
         self._are_handlers_closed = False
+        self._stored_queues: StoreUser | None = None
+        self._are_stored_queues_closed = False
         shared.add(self)
 
     def publish_retained(self, message: Delivery) -> None:
@@ -113,6 +122,14 @@ class Endpoint:
         self.has_state = True
         return self.handlers
 
+    def start_stored_queues(self, start: Callable[[], StoreUser]) -> StoreUser:
+        """Return the result of the first ``start``. Raises UsageError once they were closed."""
+        if self._are_stored_queues_closed:
+            raise UsageError(f"the Bus {self.scope!r} is closed")
+        if self._stored_queues is None:
+            self._stored_queues = start()
+        return self._stored_queues
+
     # --- the end
 
     def stop_handlers(self, limit_s: float) -> list[asyncio.Task[None]]:
@@ -130,6 +147,12 @@ class Endpoint:
         self._are_services_closed = True
         if self.services is not None:
             await self.services.close(limit_s)
+
+    async def close_stored_queues(self, limit_s: float) -> None:
+        """Finish the calls of ``enqueue`` that are under way, and refuse later ones."""
+        self._are_stored_queues_closed = True
+        if self._stored_queues is not None:
+            await self._stored_queues.close(limit_s)
 
     def cut_off(self) -> None:
         """During the close: stop waiting for its handlers and servers."""

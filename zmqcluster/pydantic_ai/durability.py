@@ -22,12 +22,12 @@ from pydantic_core import to_jsonable_python
 from zmqcluster.core import THREAD_POOL, current_scheduler
 from zmqcluster.durable.jobs.api import check_tries, sleep, step, step_key, wait
 from zmqcluster.durable.jobs.attempt import HasTerms, PermitTerms, terms_of
-from zmqcluster.durable.jobs.backoff import Backoff
 from zmqcluster.durable.jobs.steps import STEPS
 from zmqcluster.errors import UsageError
 from zmqcluster.pydantic_ai.idle_runs import RUN
 from zmqcluster.pydantic_ai.operation import StepBackend
 from zmqcluster.pydantic_ai.runs import current_runs, unused_name
+from zmqcluster.runtime.backoff import Backoff
 
 __all__ = ["JobDurability"]
 

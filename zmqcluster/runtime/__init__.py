@@ -10,6 +10,7 @@ The compiled core does what each message needs. This folder owns it, and decides
     process.py            the functions of processes: spawn, send, receive, link, monitor, exit
     current_node.py       the functions of the current node
     wall_clock.py         its wall clock, which follows virtual time in tests
+    backoff.py            the delay before the next try of failed work, and ``Retry-After``
 
     connections/          sessions, gossip, failure detection and lost peers, on a transport
     broadcasts/           broadcasts between nodes, and the reports of their losses

@@ -11,6 +11,7 @@
     copies/            copies in the memory of the nodes
     memory.py          a store in memory, for tests
     memory_tables.py   its rows, stored messages and index entries
+    queues/            the stored queues of the Bus, on SQLite and PostgreSQL
 
 What the two SQL stores share:
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+import weakref
+from collections.abc import AsyncIterator, Callable, Sequence
 from itertools import compress
+from typing import TYPE_CHECKING, TypeVar
 
 from zmqcluster.stores.index_store import Hit, IndexedState, IndexRange, Repair
 from zmqcluster.stores.memory_tables import EntryTable, MailTable, RowTable, page_of
@@ -12,7 +14,12 @@ from zmqcluster.stores.row_store import InboxRange, IndexedChange, Letter, Page,
 from zmqcluster.stores.sql_rows import FORGET_STEP, TOMBSTONE_MS
 from zmqcluster.stores.store import Change, Key, Saved
 
+if TYPE_CHECKING:
+    import sqlite3
+
 __all__ = ["MemoryStore"]
+
+T = TypeVar("T")
 
 
 class MemoryStore:
@@ -33,6 +40,7 @@ class MemoryStore:
         self._first_revision = 0  # above that of each removed tombstone, so that no stale instance knows it
         self._delay_s = delay_s
         self._watchers: list[asyncio.Future[None]] = []
+        self._queues: sqlite3.Connection | None = None
 
     async def identity(self) -> str:
         return f"memory {id(self):x}"
@@ -68,6 +76,16 @@ class MemoryStore:
 
     async def close(self) -> None:
         """Do nothing: the object keeps its rows."""
+
+    async def run_on_queues(self, transact: Callable[[sqlite3.Connection], T]) -> T:
+        """Call ``transact`` with the database of stored queues, which is one of SQLite in memory."""
+        if self._queues is None:
+            from zmqcluster.stores.sqlite.queue_database import new_memory_connection  # slow to import
+
+            self._queues = new_memory_connection()
+            weakref.finalize(self, self._queues.close)
+        await asyncio.sleep(self._delay_s)
+        return transact(self._queues)
 
     # --- rows and mail
 

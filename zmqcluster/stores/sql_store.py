@@ -5,9 +5,12 @@ from __future__ import annotations
 import asyncio
 import logging
 from abc import ABC, abstractmethod
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from zmqcluster.errors import ConfigError
+
+if TYPE_CHECKING:
+    from zmqcluster.stores.queues.database import QueueDatabase
 
 __all__ = ["DROPPED", "NO_TABLES", "MayNotMigrate", "NotMigrated", "RowLocked", "Schema", "SqlStore"]
 
@@ -58,6 +61,20 @@ class SqlStore(ABC):
     def restrict_to_reading(self) -> None:
         """Let the store create nothing. Call this before its first use."""
         self.only_reads = True
+
+    @abstractmethod
+    def duplicate(self) -> SqlStore:
+        """Return another object for the same database, which has no connection yet."""
+
+    @abstractmethod
+    def queue_database(self, *, is_synced: bool) -> QueueDatabase:
+        """Return a further connection, for stored queues. Unless it ``is_synced``, its commits wait for no disk."""
+
+    @abstractmethod
+    async def identity(self) -> str: ...
+
+    @abstractmethod
+    async def close(self) -> None: ...
 
     @abstractmethod
     async def schema(self) -> Schema:

@@ -75,3 +75,7 @@ assert ACK_BYTES <= FRAME_BYTES_FLUSH < WINDOW_BYTES_MIN < WINDOW_BYTES_MAX < BU
 assert 2 * BUFFER_BYTES_MAX + MESSAGE_BYTES_MAX < REPLIES_BYTES_MAX  # calls are refused before replies are dropped
 assert ACK_BYTES < WINDOW_BYTES_MIN and BUSY_BYTES < BUFFER_BYTES_MAX
 assert CONTROL_BYTES_MAX < FRAME_BYTES_FLUSH < PAYLOADS_BYTES_FLUSH
+
+# --- stored queues
+ENQUEUE_TIMEOUT_S = 30.0  # by default; a failover of PostgreSQL usually takes less
+ENQUEUE_KEEP_S = 86_400.0

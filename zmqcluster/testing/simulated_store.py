@@ -190,6 +190,9 @@ class SimulatedStore(MemoryStore):
     async def check(self, changes: list[Change]) -> list[bool]:
         return await self._request(partial(super().check, changes))
 
+    async def run_on_queues(self, transact: Callable[[Any], T]) -> T:
+        return await self._request(partial(super().run_on_queues, transact))
+
     async def change_stage(self, old: Stage, new: Stage) -> Stage:
         return await self._request(partial(super().change_stage, old, new))
 

@@ -17,6 +17,7 @@ from typing import Any
 
 from zmqcluster.bus.checks import check_callback
 from zmqcluster.bus.handlers.background_calls import BackgroundCalls, WaitingWork
+from zmqcluster.bus.handlers.callbacks import outlast_end_of_loop
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.message import Message
 from zmqcluster.bus.reruns import origin_of
@@ -112,7 +113,7 @@ class MessageHandler(BackgroundCalls):
         has_more = True
         while has_more:
             reading = asyncio.create_task(read_until_changed(), context=self._callback.task_context())
-            _outlast_end_of_loop(reading)
+            outlast_end_of_loop(reading)
             try:
                 await asyncio.wait([reading])
             except asyncio.CancelledError:
@@ -208,19 +209,6 @@ class MessageHandler(BackgroundCalls):
             self._subscriptions.unsubscribe_nowait(self._backlog, AckState.FAILED)
         if not self._callback.loop.is_closed():
             self._reading.cancel()
-
-
-def _outlast_end_of_loop(task: asyncio.Task[bool]) -> None:
-    """Let it ignore ``asyncio.run``, which cancels all tasks between two runs of the loop, and then waits for them.
-
-    A subclass of Task would bypass the loop's task factory, with which Sentry gives each task its own scope.
-    """
-
-    def cancel(msg: Any = None) -> bool:
-        return task.get_loop().is_running() and type(task).cancel(task, msg)
-
-    task.cancel = cancel  # type: ignore[method-assign]
-    task.add_done_callback(lambda _: delattr(task, "cancel"))  # it is a reference cycle
 
 
 def _variables() -> list[tuple[object, int]]:

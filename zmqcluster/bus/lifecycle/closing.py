@@ -31,6 +31,7 @@ async def finish_work(endpoint: Endpoint, closer: Consumer, failure: Exception |
         await _wait_for(asyncio.gather(*handlers), endpoint, limit_s)
         limit_s = DRAIN_SHARE * deadline.left_s
     await _wait_for(asyncio.gather(endpoint.close_services(limit_s), *drains), endpoint, limit_s)
+    await endpoint.close_stored_queues(DRAIN_SHARE * deadline.left_s)  # last, because all of these may enqueue
 
 
 async def _wait_for(finished: asyncio.Future[Any], endpoint: Endpoint, limit_s: float) -> None:

@@ -92,7 +92,7 @@ class SubscriptionPlan:
         if wants_replay:
             raise ConfigError(
                 "a queue gets no replay, so it takes neither replay_s nor past_s: another member may have handled the "
-                "message. For work that must not be lost, use a durable job"
+                "message. For work that must not be lost, use enqueue and consume"
             )
 
     def _decoder_of(self, kind: Any) -> Decoder:

@@ -32,20 +32,13 @@ from typing import Any, ClassVar
 from zmqcluster.core import current_scheduler, hide_from_collector
 from zmqcluster.durable.alarms.schedule import Schedule, time_of, unix_ms_of
 from zmqcluster.durable.state import tracing
-from zmqcluster.durable.state.agenda import (
-    BACKOFF_MS_MAX,
-    SKEW_MS,
-    Feature,
-    Work,
-    backoff_ms,
-    is_failure,
-    spread_backoff_ms,
-)
+from zmqcluster.durable.state.agenda import SKEW_MS, Feature, Work, is_failure, spread_backoff_ms
 from zmqcluster.durable.state.saved_state import ASLEEP, SavedState, own_state
 from zmqcluster.durable.state.state_format import ALARMS, MARKS, REPEATS, RETRIES, attempts_of, stalled_repeats
 from zmqcluster.errors import CommitTooLarge, ConfigError
 from zmqcluster.exits import Crashed
 from zmqcluster.otp.server.callback_arguments import Alarm
+from zmqcluster.runtime.backoff import BACKOFF_MS_MAX, backoff_ms
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.wall_clock import DELAY_S_MAX, wall_clock
 from zmqcluster.support.constants import STATE_BYTES_MAX

@@ -35,7 +35,6 @@ remains after its end. A *signal* is a value that is sent to a job by name.
     runner.py            what that process runs: loads the job, calls its function, and reports a failure
     steps.py             the life of a step
     tries.py             one try of a step
-    backoff.py           the delay before the next try, and ``Retry-After``
     waits.py             the waits of an attempt, and the suspension of a job that only waits
     replay.py            the saved steps, and the order in which a resumed job gets their results
     fingerprints.py      how a resumed job finds that a step has other arguments, or another callee

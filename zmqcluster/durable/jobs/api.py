@@ -19,7 +19,6 @@ from typing import Any, Concatenate, Generic, NamedTuple, NoReturn, ParamSpec, P
 from zmqcluster.core import CallMethod, new_tuple, running_state
 from zmqcluster.durable.jobs import commands
 from zmqcluster.durable.jobs.attempt import HasTerms, PermitTerms, terms_of
-from zmqcluster.durable.jobs.backoff import Backoff
 from zmqcluster.durable.jobs.cancelled_starts import CUTOFFS
 from zmqcluster.durable.jobs.commands import OWN_METHODS, REFUSED
 from zmqcluster.durable.jobs.handles import BoundJob
@@ -36,6 +35,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.native.annotations import signature
 from zmqcluster.native.codec import decode_stored
 from zmqcluster.otp.gen_server import GenServer
+from zmqcluster.runtime.backoff import Backoff
 from zmqcluster.runtime.process import is_duration
 
 __all__ = [

@@ -58,8 +58,9 @@ from typing import Any, Literal, NamedTuple
 from zmqcluster.core import decode, encode
 from zmqcluster.durable.jobs.row_format import StepRecord, Tries, decode_name, encode_name
 from zmqcluster.durable.jobs.signals import SIGNALS, Signals, awaited_in
-from zmqcluster.durable.state.agenda import backoff_ms, spread_backoff_ms
+from zmqcluster.durable.state.agenda import spread_backoff_ms
 from zmqcluster.durable.state.state_format import JOBS, NEVER_MS, entry_of, split_entries
+from zmqcluster.runtime.backoff import backoff_ms
 
 __all__ = [
     "COUNT", "ENDED", "FAILED", "FAILURES", "INLINE_BYTES_MAX", "INLINE_JOBS_MAX", "JOBS", "NEVER_MS", "WAITERS_MAX",

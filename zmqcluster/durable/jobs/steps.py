@@ -33,7 +33,6 @@ from typing import Any, Literal, NoReturn
 from zmqcluster.core import decode, encode
 from zmqcluster.durable.jobs.attempt import Attempt, AttemptPause, OpenStep, OpenSteps, Permits, held
 from zmqcluster.durable.jobs.awaited_tasks import errors_around, gathering_of, timers_around
-from zmqcluster.durable.jobs.backoff import chosen_delay_ms, retry_after_ms
 from zmqcluster.durable.jobs.cancel_letters import end_if_cancelled
 from zmqcluster.durable.jobs.fingerprints import FurtherFingerprints, fingerprint, has_same_arguments, step_fingerprints
 from zmqcluster.durable.jobs.record import JobRecord, LastError
@@ -45,11 +44,11 @@ from zmqcluster.durable.jobs.timeout_check import TimeoutCheck
 from zmqcluster.durable.jobs.tries import STEP, RunningStep, StepFunction
 from zmqcluster.durable.jobs.waits import AWAKE_S_MAX, AwaitedJob, Waits
 from zmqcluster.durable.state import tracing
-from zmqcluster.durable.state.agenda import backoff_ms
 from zmqcluster.durable.state.state_format import NEVER_MS
 from zmqcluster.errors import ConfigError, DecodeError, ProcessExit, UsageError, find_process_exit
 from zmqcluster.integrations.sentry import WORK_SCOPE, StepScope
 from zmqcluster.native.codec import decode_stored
+from zmqcluster.runtime.backoff import backoff_ms, chosen_delay_ms, retry_after_ms
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 
 __all__ = ["STEPS", "Steps"]

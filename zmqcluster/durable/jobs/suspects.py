@@ -35,7 +35,8 @@ from typing import NamedTuple
 from zmqcluster.durable.jobs.attempt import Attempt
 from zmqcluster.durable.jobs.record import Job, JobRecord, RepeatedLosses, record_of
 from zmqcluster.durable.jobs.release import running_release
-from zmqcluster.durable.state.agenda import BACKOFF_MS_MAX, SKEW_MS, spread_backoff_ms
+from zmqcluster.durable.state.agenda import SKEW_MS, spread_backoff_ms
+from zmqcluster.runtime.backoff import BACKOFF_MS_MAX
 
 __all__ = ["LENDING_LOSSES", "Suspects", "is_killer", "is_suspicious", "mark_attempt", "sleep_ms"]
 

@@ -26,13 +26,13 @@ from typing import Any, NamedTuple
 
 from zmqcluster.core import DEFAULT_TIMEOUT_S, THREAD_POOL, BoundCall, current_scheduler
 from zmqcluster.durable.jobs.attempt import PermitTerms
-from zmqcluster.durable.jobs.backoff import Backoff
 from zmqcluster.durable.jobs.fingerprints import full_fingerprint
 from zmqcluster.durable.once.kept_replies import STEP_KEY
 from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.agenda import spread_backoff_ms
 from zmqcluster.errors import UsageError
 from zmqcluster.integrations.django.detection import ready_django
+from zmqcluster.runtime.backoff import Backoff
 from zmqcluster.runtime.computing import NamedWork
 from zmqcluster.stores.store import Key
 

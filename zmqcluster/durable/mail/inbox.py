@@ -68,15 +68,7 @@ from zmqcluster.durable.commit.pending_rows import LIFE, WriteSet
 from zmqcluster.durable.mail.letter import FORMAT, Body, body_of, letter_id, post_body, short_id, time_of, with_body
 from zmqcluster.durable.once.once import call_once
 from zmqcluster.durable.state import tracing
-from zmqcluster.durable.state.agenda import (
-    BACKOFF_MS_MAX,
-    FullForNow,
-    await_each,
-    backoff_ms,
-    finish_later,
-    misfit,
-    spread_backoff_ms,
-)
+from zmqcluster.durable.state.agenda import FullForNow, await_each, finish_later, misfit, spread_backoff_ms
 from zmqcluster.durable.state.feature import Feature
 from zmqcluster.durable.state.saved_state import ASLEEP, SavedState
 from zmqcluster.durable.state.state_format import FORMER_LIVES, NEVER_MS
@@ -84,6 +76,7 @@ from zmqcluster.durable.state.tracing import Destination, Tracer
 from zmqcluster.errors import CallRefused, DecodeError, NoSuchMethod, Refusal, UsageError
 from zmqcluster.exits import Crashed
 from zmqcluster.otp.server.callback_arguments import Undelivered
+from zmqcluster.runtime.backoff import BACKOFF_MS_MAX, backoff_ms
 from zmqcluster.runtime.process import send
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.row_store import InboxRange, Letter, Page, Stage

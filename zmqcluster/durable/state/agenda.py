@@ -59,10 +59,10 @@ from zmqcluster.exits import Crashed, Killed, Shutdown, Superseded, is_expected
 from zmqcluster.ids import Ref
 from zmqcluster.native.annotations import signature
 from zmqcluster.native.timer_failed import TimerFailed
+from zmqcluster.runtime.backoff import backoff_ms
 from zmqcluster.runtime.process import cancel_timer, send_after
 
 __all__ = [
-    "BACKOFF_MS_MAX",
     "SKEW_MS",
     "Agenda",
     "AgendaDue",
@@ -70,7 +70,6 @@ __all__ = [
     "FullForNow",
     "Work",
     "await_each",
-    "backoff_ms",
     "finish_later",
     "is_failure",
     "is_misfit_error",
@@ -79,7 +78,6 @@ __all__ = [
 ]
 
 FORGOTTEN = Shutdown("forgotten")  # the exit reason in place of Superseded that causes no restart
-BACKOFF_MS_MAX = 300_000
 SKEW_MS = 1_000  # tolerated clock skew: between two hosts, or between the wall clock and the timers' clock
 YIELD_CHECK_MS = 2_000  # how soon an instance that yields notices the end of the partition
 # The errors of queues that empty by themselves. What was refused with one of them has had no effect.
@@ -326,11 +324,6 @@ class Agenda:
 def is_failure(reason: Any) -> bool:
     """Whether the running handler may be the cause of this exit reason."""
     return not (is_expected(reason) or isinstance(reason, Superseded | Killed))
-
-
-def backoff_ms(count: int) -> int:
-    """Return the pause after ``count`` failures: none after the first, which a restart may fix; then 2 s, 4 s, ..."""
-    return 0 if count <= 1 else min(1_000 << min(count - 1, 20), BACKOFF_MS_MAX)
 
 
 def spread_backoff_ms(count: int, work: object) -> int:

@@ -29,7 +29,6 @@ from zmqcluster.core import at_end, current_scheduler, hash64
 from zmqcluster.durable.commit.committer import FirstPage
 from zmqcluster.durable.jobs.pool import node_jobs
 from zmqcluster.durable.mail.inbox import AT_EXIT, CONFIRMED_S, PAGE_LETTERS_MAX, CarriedLetter, Inbox, MailHint
-from zmqcluster.durable.state.agenda import BACKOFF_MS_MAX, backoff_ms
 from zmqcluster.durable.state.peer_requests import ask_hosts
 from zmqcluster.durable.state.state_writer import StateWriter, awake_servers, current_writer
 from zmqcluster.durable.workers.inbox_scan import InboxScan
@@ -37,6 +36,7 @@ from zmqcluster.durable.workers.send_queue import MAYBE_DONE, NOT_DONE, PAUSES_S
 from zmqcluster.durable.workers.starter import WorkerStarter
 from zmqcluster.errors import NoQuorum, Overloaded, StartFailed, UsageError
 from zmqcluster.ids import Pid
+from zmqcluster.runtime.backoff import BACKOFF_MS_MAX, backoff_ms
 from zmqcluster.runtime.current_node import is_connected, node
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import register, send

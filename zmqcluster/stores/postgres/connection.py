@@ -301,4 +301,7 @@ def _is_about_policies(result: PGresult) -> bool:
 
 def _error_of(result: PGresult) -> OSError | Rejected:
     message, sqlstate = _field(result, pq.DiagnosticField.MESSAGE_PRIMARY), _field(result, pq.DiagnosticField.SQLSTATE)
-    return error_for(f"{message}. {row_security.HIDDEN_ROWS}" if _is_about_policies(result) else message, sqlstate)
+    if _is_about_policies(result):
+        message = f"{message}. {row_security.HIDDEN_ROWS}"
+    severity = _field(result, pq.DiagnosticField.SEVERITY_NONLOCALIZED)
+    return error_for(message, sqlstate, ends_session=severity != "ERROR")

@@ -9,7 +9,7 @@ A node tells the two causes of ``Unfinished`` apart with a probe, see durable/co
 
 from __future__ import annotations
 
-__all__ = ["LOCK_TIMEOUT", "Rejected", "Unfinished", "error_for"]
+__all__ = ["LOCK_TIMEOUT", "Rejected", "RolledBack", "Unfinished", "error_for"]
 
 LOCK_TIMEOUT, READ_ONLY = "55P03", "25006"
 # SQLSTATEs and their classes: logins, a full disk, too many connections, I/O, the configuration, a dropped table.
@@ -26,6 +26,10 @@ class Rejected(Exception):
         self.sqlstate = sqlstate
 
 
+class RolledBack(OSError):
+    """An outage in which the server has refused a statement, so the transaction was not committed."""
+
+
 class Unfinished(TimeoutError):
     """The transaction was cancelled, or its answer is lost. It may have been committed."""
 
@@ -34,12 +38,12 @@ class Unfinished(TimeoutError):
         self.sqlstate = sqlstate
 
 
-def error_for(message: str, sqlstate: str) -> OSError | Rejected:
+def error_for(message: str, sqlstate: str, *, ends_session: bool = False) -> OSError | Rejected:
     """Return the exception for an error of the server. One of libpq has no ``sqlstate``."""
     if sqlstate == READ_ONLY:
-        return OSError(f"{message}: is it a standby, or default_transaction_read_only set?")
+        return RolledBack(f"{message}: is it a standby, or default_transaction_read_only set?")
     if sqlstate.startswith(OUTAGES):
-        return OSError(message)
+        return OSError(message) if ends_session else RolledBack(message)
     if not sqlstate or sqlstate.startswith(INTERRUPTIONS):
         return Unfinished(message, sqlstate)
     return Rejected(message, sqlstate)

@@ -52,6 +52,7 @@ HEAD = """\
 -- After an error, such as a lock timeout, run it again."""
 GRANTS = """\
 GRANT SELECT, INSERT, UPDATE, DELETE ON zmqcluster_state, zmqcluster_rows, zmqcluster_mail, zmqcluster_stage TO {0};
+GRANT SELECT, INSERT, UPDATE, DELETE ON zmqcluster_queues, zmqcluster_messages, zmqcluster_tasks TO {0};
 GRANT SELECT, INSERT ON zmqcluster_store TO {0};"""
 
 

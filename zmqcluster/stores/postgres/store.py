@@ -15,7 +15,7 @@ import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from zmqcluster.core import new_pair
 from zmqcluster.errors import ConfigError
@@ -55,6 +55,9 @@ from zmqcluster.stores.sql_rows import (
 from zmqcluster.stores.sql_store import RowLocked, Schema, SqlStore
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack, Saved
 from zmqcluster.support.constants import STATE_BYTES_MAX
+
+if TYPE_CHECKING:
+    from zmqcluster.stores.queues.database import QueueDatabase
 
 __all__ = ["PostgresStore"]
 
@@ -103,8 +106,8 @@ class PostgresStore(PostgresIndexes, SqlStore):
     forget_step = FORGET_STEP
     shares_round_trips = True
 
-    def __init__(self, url: str) -> None:
-        self._url = PostgresUrl(url)
+    def __init__(self, url: str | PostgresUrl) -> None:
+        self._url = url if isinstance(url, PostgresUrl) else PostgresUrl(url)
         new_client = partial(PostgresClient, self._url, lambda: self.only_reads)
         super().__init__(new_client)
         self._migrator = Migrator(self._url)
@@ -114,6 +117,14 @@ class PostgresStore(PostgresIndexes, SqlStore):
 
     def __repr__(self) -> str:
         return f"PostgresStore({str(self._url)!r})"
+
+    def duplicate(self) -> PostgresStore:
+        return PostgresStore(self._url)
+
+    def queue_database(self, *, is_synced: bool) -> QueueDatabase:
+        from zmqcluster.stores.postgres.queue_database import PostgresQueueDatabase  # only stored queues need it
+
+        return PostgresQueueDatabase(self._url, is_synced=is_synced)
 
     @property
     def has_last_commit(self) -> bool:

@@ -26,11 +26,12 @@ from zmqcluster.stores.sqlite.pin import FileId, LogIndex, Pin, beside, file_id,
 from zmqcluster.stores.sqlite.schema import allow_writes, check_tables, create_tables
 from zmqcluster.support.system.files import file_system
 
-__all__ = ["SqliteFile", "check_log", "explained_errors"]
+__all__ = ["IDLE_S", "SqliteFile", "check_log", "explained_errors"]
 
 log = logging.getLogger("zmqcluster.durable")
 
 LOG_BYTES_MAX = 16 * 1024 * 1024  # the size of the write-ahead log that triggers a checkpoint
+IDLE_S = 0.5  # idle time before a checkpoint, which runs at most twice this long after the last commit
 PAGE_BYTES = 4096
 STATEMENTS_MAX = 320  # that stay prepared: about twenty, each in eleven sizes, and the single ones
 TRANSIENT_ERRORS = {sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR}
@@ -78,7 +79,10 @@ def check_log(path: Path, lock: LockFile) -> None:
 class SqliteFile:
     """Opens ``path``, and creates its tables unless it ``only_reads``. Raises ConfigError, OSError, SQLite's errors."""
 
-    def __init__(self, path: Path, *, only_reads: bool = False) -> None:
+    def __init__(
+        self, path: Path, *, only_reads: bool = False, is_synced: bool = True, lock_class: type[LockFile] = LockFile
+    ) -> None:
+        self._synchronous = "FULL" if is_synced else "NORMAL"
         self._path, self._log_path = path, beside(path, "-wal")
         self._prepare_tables = check_tables if only_reads else create_tables
         lock_path = path.with_name(path.name + "-lock")
@@ -88,7 +92,7 @@ class SqliteFile:
         self._log_id: FileId | None = None
         self._noted_salt = 0
         self._status: tuple[int, ...] = ()  # of the file, when it was last found to be the one that is open
-        self._lock = LockFile(lock_path)
+        self._lock = lock_class(lock_path)
         try:
             with self._lock:
                 self._open()
@@ -211,7 +215,7 @@ class SqliteFile:
         )
         try:
             allow_writes(database)
-            database.execute("PRAGMA synchronous=FULL")
+            database.execute(f"PRAGMA synchronous={self._synchronous}")
             database.execute("PRAGMA fullfsync=ON")  # fsync of macOS leaves the data in the cache of the drive
             database.execute("PRAGMA journal_mode=WAL")
             database.execute("PRAGMA wal_autocheckpoint=0")

@@ -21,11 +21,12 @@ from typing import NamedTuple
 from zmqcluster.network.transport.fork_cleanup import close_on_fork, fork_lock
 from zmqcluster.support.system.files import flush_to_disk
 
-__all__ = ["LOCK_S_MAX", "LockFile", "LogBase", "wait_for_lock"]
+__all__ = ["IS_HELD", "LOCK_S_MAX", "LockFile", "LogBase", "wait_for_lock"]
 
 LOCK_S_MAX = 10.0
 PAUSE_S_MIN, PAUSE_S_MAX = 0.0005, 0.005
 NOTE_BYTES_MAX = 100
+IS_HELD = "another process has held the lock of {} for {:g} s: is it stopped?"
 
 
 class LogBase(NamedTuple):
@@ -46,9 +47,7 @@ def wait_for_lock(take: Callable[[], object], name: object) -> None:
             return
         except (BlockingIOError, PermissionError):  # POSIX allows both for a lock that is taken
             if time.monotonic() > end_s:
-                raise TimeoutError(
-                    f"another process has held the lock of {name} for {LOCK_S_MAX:g} s: is it stopped?"
-                ) from None
+                raise TimeoutError(IS_HELD.format(name, LOCK_S_MAX)) from None
         time.sleep(pause_s)
         pause_s = min(2 * pause_s, PAUSE_S_MAX)
 

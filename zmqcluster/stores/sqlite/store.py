@@ -10,7 +10,7 @@ import asyncio
 import sqlite3
 from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.index_store import Hit, IndexedState, IndexRange, Repair
@@ -20,15 +20,17 @@ from zmqcluster.stores.sql_rows import FORGET_STEP, expired_tombstones
 from zmqcluster.stores.sql_store import Schema, SqlStore
 from zmqcluster.stores.sqlite import batches as sqlite_batches
 from zmqcluster.stores.sqlite import index_reads, index_writes, row_reads, row_writes, state_writes
-from zmqcluster.stores.sqlite.file import SqliteFile, explained_errors
+from zmqcluster.stores.sqlite.file import IDLE_S, SqliteFile, explained_errors
 from zmqcluster.stores.sqlite.long_reader import LongReader
 from zmqcluster.stores.sqlite.schema import apply_next, change_stage, check_library, read_schema, read_stage
 from zmqcluster.stores.store import Change, Key, Saved
 from zmqcluster.support.daemon_threads import DaemonThreads
 
+if TYPE_CHECKING:
+    from zmqcluster.stores.queues.database import QueueDatabase
+
 __all__ = ["SqliteStore"]
 
-IDLE_S = 0.5  # idle time before a checkpoint, which runs at most twice this long after the last commit
 PAGE_ROWS = 500  # rows per page of a listing
 SHORT_COUNT = 5_000  # entries that the thread of the commits counts, in less than a millisecond
 
@@ -65,6 +67,14 @@ class SqliteStore(SqlStore):
 
     def __repr__(self) -> str:
         return f"SqliteStore({str(self.path)!r})"
+
+    def duplicate(self) -> SqliteStore:
+        return SqliteStore(self.path)
+
+    def queue_database(self, *, is_synced: bool) -> QueueDatabase:
+        from zmqcluster.stores.sqlite.queue_database import FileQueueDatabase  # only stored queues need it
+
+        return FileQueueDatabase(self.path, is_synced=is_synced)
 
     @property
     def has_last_commit(self) -> bool:

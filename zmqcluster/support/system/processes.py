@@ -7,8 +7,9 @@ from pathlib import Path
 
 from zmqcluster.support.system.clocks import lease_clock_ms
 
-__all__ = ["PID_NAMESPACE", "ProcessStatus", "process_status", "usable_cores_count"]
+__all__ = ["BOOT_ID", "PID_NAMESPACE", "ProcessStatus", "process_status", "usable_cores_count"]
 
+BOOT_ID = Path("/proc/sys/kernel/random/boot_id")  # its text differs between hosts
 PID_NAMESPACE = Path("/proc/self/ns/pid")  # its inode differs between containers
 FORKED_WITHOUT_EXEC = 0x40  # PF_FORKNOEXEC among the flags
 

@@ -14,7 +14,7 @@ from urllib.error import HTTPError
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.durable.jobs.backoff import retry_after_ms
+from zmqcluster.runtime.backoff import retry_after_ms
 from zmqcluster.testing import Simulation
 
 NOW_S = 1_800_000_000

@@ -16,9 +16,9 @@ from typing import NamedTuple
 from zmqcluster.durable.jobs.listing import info_of
 from zmqcluster.durable.jobs.record import records_in
 from zmqcluster.durable.limits.delivery import WorkerPresence, presence_of
-from zmqcluster.durable.state.agenda import BACKOFF_MS_MAX
 from zmqcluster.errors import ClusterError, DecodeError
 from zmqcluster.otp.server.job_info import JobInfo
+from zmqcluster.runtime.backoff import BACKOFF_MS_MAX
 from zmqcluster.stores.store import Key, Store
 from zmqcluster.tools.monitoring.saved_worker import SavedAlarm, saved_alarms
 

@@ -1,6 +1,6 @@
-"""Backoff: the delay between a failed try of a step and its next one.
+"""Backoff: the delay between a failed try and the next one, for the steps of jobs and for stored queues.
 
-The step's ``backoff=`` decides. By default the delay doubles, and lasts at least as long as the error's ``Retry-After``
+A step's ``backoff=`` decides. By default the delay doubles, and lasts at least as long as the error's ``Retry-After``
 (RFC 9110, section 10.2.3) asks for. No HTTP library is imported. Their errors are recognised by attributes:
 
     error.response.headers    httpx, requests, and the SDKs that are built on them
@@ -22,12 +22,18 @@ from typing import Any
 
 from zmqcluster.runtime.wall_clock import DELAY_S_MAX
 
-__all__ = ["RETRY_AFTER_S_MAX", "Backoff", "chosen_delay_ms", "retry_after_ms"]
+__all__ = ["BACKOFF_MS_MAX", "RETRY_AFTER_S_MAX", "Backoff", "backoff_ms", "chosen_delay_ms", "retry_after_ms"]
 
 Backoff = Callable[[Exception, int], float | None]  # gets the error, and the number of the failed try from 1
 
+BACKOFF_MS_MAX = 300_000
 RETRY_AFTER_S_MAX = 3_600.0
 SECONDS = re.compile(r"\s*([0-9]+(?:\.[0-9]+)?)\s*(?:,|$)")  # clients join a repeated header with commas
+
+
+def backoff_ms(count: int) -> int:
+    """Return the pause after ``count`` failures: none after the first, which a restart may fix; then 2 s, 4 s, ..."""
+    return 0 if count <= 1 else min(1_000 << min(count - 1, 20), BACKOFF_MS_MAX)
 
 
 def chosen_delay_ms(backoff: Backoff, error: Exception, number: int) -> int | None:
@@ -44,7 +50,7 @@ def chosen_delay_ms(backoff: Backoff, error: Exception, number: int) -> int | No
     return math.ceil(min(max(delay_s, 0), DELAY_S_MAX) * 1000)
 
 
-def retry_after_ms(error: Exception, now_ms: int, is_unrelated: Callable[[BaseException], bool]) -> int:
+def retry_after_ms(error: BaseException, now_ms: int, is_unrelated: Callable[[BaseException], bool]) -> int:
     """Return the longest delay that the error and its causes ask for; 0 if they ask for none.
 
     Args:

@@ -1,0 +1,18 @@
+"""Stored queues: ``enqueue`` and ``consume``. stores/queues has the tables and the transactions.
+
+    enqueue ── commit ──> the store <── one transaction: finish the last, take the next ── a free member
+        └── wakes, over the node's connections ──> the members
+
+Correctness depends on the store alone. Without a wake-up, a member finds its work at its next poll.
+
+    enqueue.py      the caller of ``enqueue``
+    appender.py     commits the messages of concurrent callers together
+    plan.py         checks the arguments of ``consume``, and stores its queue
+    member.py       runs the turns of one member, and stops it
+    planner.py      decides what each turn does
+    tries.py        calls a member's function
+    failures.py     decides what follows a failed try
+    leases.py       decides when the lease of another member has ended
+    wakeups.py      tells the members on other nodes of new work
+    node_queues.py  what the Buses of one node share
+"""

@@ -1,0 +1,80 @@
+"""``TryFailures``: decides whether a message is retried after a failed try, and logs that at a bounded rate."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import traceback
+
+from zmqcluster.bus.failure_log import FailureLimit
+from zmqcluster.runtime.backoff import backoff_ms, retry_after_ms
+from zmqcluster.runtime.wall_clock import wall_clock
+from zmqcluster.stores.queues.records import FAILED, PAUSED, TaskLease, TaskOutcome
+from zmqcluster.support.own_command import own_command
+from zmqcluster.support.secret_text import masked_text
+
+__all__ = ["TryFailures"]
+
+log = logging.getLogger("zmqcluster.bus")
+
+REPEATS_MAX = 3  # the failures of one kind that are logged in a minute
+ERROR_LENGTH_MAX = 8_000
+RETRIED = "%s: try %d of the message %r has failed, and the next begins in %g s"
+GIVEN_UP = "%s: try %d of the message %r has failed, and was its last. `%s` shows it, and can retry it"
+
+
+class TryFailures:
+    """Those of one member, which the log calls ``subject``. It runs on the node's loop."""
+
+    def __init__(self, subject: str, retries: int) -> None:
+        self._subject = subject
+        self._retries = retries
+        self._clock = wall_clock()
+        self._limit = FailureLimit(subject, REPEATS_MAX, asyncio.get_running_loop())
+
+    def close(self) -> None:
+        self._limit.report_left_out()
+
+    def of_error(self, lease: TaskLease, error: BaseException, *, is_final: bool = False) -> TaskOutcome:
+        trace = "".join(traceback.format_exception(error)).rstrip()
+        masked = masked_text(trace)
+        outcome = TaskOutcome(lease, FAILED, 0, _storable(masked))
+        if lease.failed_count < self._retries and not is_final:
+            asked_ms = retry_after_ms(error, self._clock.unix_ms(), is_unrelated=lambda _: False)
+            outcome = outcome._replace(state=PAUSED, pause_ms=max(backoff_ms(lease.failed_count + 1), asked_ms))
+        self._log(outcome, type(error).__qualname__, error if masked == trace else None)
+        return outcome
+
+    def of_ended_leases(self, leases: list[TaskLease], last_beat: int, cause: str) -> list[TaskOutcome]:
+        """These are all that one holder had. Of several, each gets another try, because it may be innocent."""
+        outcomes = []
+        for lease in leases:
+            outcome = TaskOutcome(lease, FAILED, 0, cause, last_beat)
+            if lease.failed_count < self._retries or len(leases) > 1:
+                pause_ms = backoff_ms(lease.failed_count + 1) if lease.is_suspect else 0
+                outcome = outcome._replace(state=PAUSED, pause_ms=pause_ms)
+            self._log(outcome, "lease", None)
+            outcomes.append(outcome)
+        return outcomes
+
+    def _log(self, outcome: TaskOutcome, kind: str, error: BaseException | None) -> None:
+        """``error`` has no secret, so tools such as Sentry may have it."""
+        if not self._limit.allows((kind, outcome.state)):
+            return
+        arguments: list[object] = [self._subject, outcome.lease.failed_count + 1, outcome.lease.id]
+        if outcome.state == FAILED:
+            level, text = logging.ERROR, GIVEN_UP
+            arguments.append(own_command("queues"))
+        else:
+            level, text = logging.WARNING, RETRIED
+            arguments.append(outcome.pause_ms / 1000)
+        if error is None:
+            text += "\n%s"
+            arguments.append(outcome.error)
+        log.log(level, text, *arguments, exc_info=error)
+
+
+def _storable(text: str) -> str:
+    if len(text) > ERROR_LENGTH_MAX:
+        text = f"{text[: ERROR_LENGTH_MAX // 2]}\n...\n{text[-ERROR_LENGTH_MAX // 2 :]}"
+    return text.replace("\0", "\\x00").encode(errors="backslashreplace").decode()

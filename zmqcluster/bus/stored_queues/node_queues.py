@@ -1,0 +1,82 @@
+"""``NodeQueues``: what the Buses of one node share for their stored queues. It ends with the last that has used it."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+from zmqcluster.bus.stored_queues.wakeups import Wakeups
+from zmqcluster.errors import ConfigError
+from zmqcluster.runtime.current_node import node
+from zmqcluster.stores.queues.retention import delete_step
+from zmqcluster.stores.queues.store import QueueStore
+from zmqcluster.support.node_local import NodeKey
+from zmqcluster.support.node_log import RateLimit
+
+__all__ = ["NodeQueues", "acquire_queues", "retry_pause_s"]
+
+log = logging.getLogger("zmqcluster.bus")
+
+NODE_QUEUES: NodeKey[NodeQueues] = NodeKey("bus.stored_queues")
+RETRY_S_MIN = 0.02
+RETRY_S_MAX = 1.0
+REST_FACTOR = 4  # after each step of the deletion, the store is left to others for so much longer
+NOT_DELETED = "the expired messages of stored queues are not deleted, which is tried again later: %s"
+
+
+def retry_pause_s(failed_count: int) -> float:
+    """Return the pause after so many failed transactions in a row."""
+    return min(RETRY_S_MIN * (1 << min(failed_count - 1, 10)), RETRY_S_MAX)
+
+
+def acquire_queues() -> NodeQueues:
+    """Return those of the current node, until ``release``. Raises ConfigError if its store cannot have queues."""
+    node_local = node().scheduler.node_local
+    if NODE_QUEUES not in node_local:
+        node_local[NODE_QUEUES] = NodeQueues()
+    queues = node_local[NODE_QUEUES]
+    queues.users_count += 1
+    return queues
+
+
+class NodeQueues:
+    """All of it runs on the node's loop."""
+
+    def __init__(self) -> None:
+        self.node = node()
+        self.store = QueueStore(self.node.store)
+        self.wakeups = Wakeups(self.node, self.store)
+        self.users_count = 0
+        self._deleting: asyncio.Task[None] | None = None
+        self._warnings = RateLimit()
+
+    async def open(self, scope: str) -> None:
+        """Idempotent. Raises OSError and ConfigError."""
+        await self.store.open()
+        self.wakeups.add_scope(scope)
+
+    async def release(self) -> None:
+        self.users_count -= 1
+        if self.users_count:
+            return
+        self.node.scheduler.node_local.pop(NODE_QUEUES, None)
+        self.wakeups.close()
+        if self._deleting is not None:
+            self._deleting.cancel()
+        await self.store.close()
+
+    def delete_expired(self) -> None:
+        """Begin to delete the expired messages of all scopes, unless that is under way."""
+        if self._deleting is None or self._deleting.done():
+            self._deleting = asyncio.create_task(self._delete_in_steps())
+
+    async def _delete_in_steps(self) -> None:
+        loop = asyncio.get_running_loop()
+        try:
+            began_s = loop.time()
+            while await delete_step(self.store.synced):
+                await asyncio.sleep(REST_FACTOR * (loop.time() - began_s))
+                began_s = loop.time()
+        except (OSError, ConfigError) as problem:
+            if self._warnings.allows(NOT_DELETED, int(loop.time() * 1000)):
+                log.warning(NOT_DELETED, problem)

@@ -1,0 +1,109 @@
+"""``MemberPlan``: the checked arguments of ``consume``. It stores the queue that they describe."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from functools import lru_cache
+from typing import Any, TypeVar
+
+from zmqcluster.bus.checks import check_callback, check_flag, checked_filters, checked_name, checked_timeout
+from zmqcluster.bus.message import Message
+from zmqcluster.bus.stored_queues.appender import QueueMatcher
+from zmqcluster.bus.stored_queues.enqueue import check_storable, storable_ms
+from zmqcluster.bus.stored_queues.node_queues import NodeQueues, retry_pause_s
+from zmqcluster.bus.values import Decoder
+from zmqcluster.errors import ConfigError, NoConnectionError
+from zmqcluster.stores.queues.definitions import backfill_step, create_queue, waiting_count
+from zmqcluster.stores.queues.records import QueueDefinition
+from zmqcluster.support.constants import ENQUEUE_TIMEOUT_S
+from zmqcluster.support.own_command import own_command
+
+__all__ = ["MemberPlan"]
+
+log = logging.getLogger("zmqcluster.bus")
+
+T = TypeVar("T")
+
+BACKFILLED = "Bus(%r): the new queue %r begins with %d messages that were enqueued earlier"
+
+
+class MemberPlan:
+    """Raises ConfigError for a bad argument."""
+
+    def __init__(
+        self,
+        scope: str,
+        topic: object,
+        function: Callable[[Message[Any]], object],
+        kind: Any,
+        queue: object,
+        ordered: bool,
+        concurrency: int,
+        retries: int,
+        timeout_s: object,
+        past_s: object,
+    ) -> None:
+        topics = sorted(each.text for each in checked_filters(topic))
+        queue = checked_name(queue, "the name of a queue")
+        check_storable(scope, queue, *topics)
+        check_callback(function, "consume", ("message",))
+        check_flag(ordered, "ordered")
+        if type(concurrency) is not int or concurrency < 1:
+            raise ConfigError(f"concurrency is a number of messages, at least 1, not {concurrency!r:.100}")
+        if ordered and concurrency > 1:
+            raise ConfigError("an ordered queue runs one message at a time: leave out ordered or concurrency")
+        if type(retries) is not int or retries < 0:
+            raise ConfigError(f"retries is the number of tries after the first, at least 0, not {retries!r:.100}")
+        self.timeout_s = checked_timeout(timeout_s)
+        if not self.timeout_s:
+            raise ConfigError("timeout_s=0 would fail each message: give some seconds, or None for no limit")
+        self.definition = QueueDefinition(scope, queue, tuple(topics), ordered)
+        self.function = function
+        self.decoder = Decoder(kind)
+        self.concurrency = concurrency
+        self.retries = retries
+        self._past_ms = storable_ms(checked_timeout(past_s, "past_s"))
+
+    async def store_queue(self, queues: NodeQueues) -> None:
+        """Return when the queue exists, and has the earlier messages. Raises ConfigError and NoConnectionError."""
+        wanted = self.definition
+        database = queues.store.synced
+        await _retried(queues, lambda: queues.open(wanted.scope))
+        stored = await _retried(queues, lambda: create_queue(database, wanted, self._past_ms))
+        if stored != wanted:
+            raise ConfigError(_difference(stored, wanted))
+        matcher = QueueMatcher([wanted])
+        matches = lru_cache(1024)(lambda topic: bool(matcher.matching(topic)))
+        is_new = False
+        while await _retried(queues, lambda: backfill_step(database, wanted, matches)):
+            is_new = True
+        if is_new and (count := await _retried(queues, lambda: waiting_count(database, wanted))):
+            log.warning(BACKFILLED, wanted.scope, wanted.name, count)
+
+
+async def _retried(queues: NodeQueues, step: Callable[[], Awaitable[T]]) -> T:
+    cause = f"it has not answered within {ENQUEUE_TIMEOUT_S:g} s"
+    failed_count = 0
+    try:
+        async with asyncio.timeout(ENQUEUE_TIMEOUT_S):
+            while True:
+                try:
+                    return await step()
+                except OSError as problem:
+                    cause = str(problem)
+                failed_count += 1
+                await asyncio.sleep(retry_pause_s(failed_count))
+    except TimeoutError:
+        raise NoConnectionError(repr(queues.store), f"{cause}. No member was started") from None
+
+
+def _difference(stored: QueueDefinition, wanted: QueueDefinition) -> str:
+    change = [f"--topic={topic}" for topic in wanted.topics] + ["--ordered" if wanted.is_ordered else "--no-ordered"]
+    command = own_command("queues", f"--scope={wanted.scope}", f"--queue={wanted.name}", *change)
+    return (
+        f"the queue {stored.name!r} is stored with the topics {list(stored.topics)} and ordered={stored.is_ordered}, "
+        f"not {list(wanted.topics)} and ordered={wanted.is_ordered}. Use another name for a further queue, or change "
+        f"this one for later messages: {command}"
+    )

@@ -1,0 +1,15 @@
+"""The tables of stored queues, and the transactions on them. bus/stored_queues has the programs' side.
+
+    zmqcluster_queues     a row for each queue, with its topics
+    zmqcluster_messages   a row for each message, with its value
+    zmqcluster_tasks      a row for each message that a queue has yet to handle. It is written with the message
+
+    records.py      what is stored, and what a member asks for
+    database.py     the interface of a connection, and the dialect of the statements
+    store.py        ``QueueStore``: migrates the store, and has the connections
+    definitions.py  creates a queue, and gives it the messages that are kept
+    turns.py        the transaction of a member: finish, renew and take
+    retention.py    deletes the messages that have expired
+
+The connections are in stores/sqlite and stores/postgres.
+"""
