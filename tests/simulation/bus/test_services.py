@@ -319,13 +319,13 @@ def test_requests_of_a_frozen_caller_pause_while_its_results_wait(pool):
     async def fetch(number):
         pool.answers[number] = len(await ask(pool.services["b"], number, timeout_s=60))
 
-    pool.serve("a", large, concurrency=1)
+    pool.serve("a", large, concurrency=2)
     for number in range(24):
         pool.cluster.spawn("b", fetch, number)
     pool.cluster.eventually(lambda: pool.runs, 1_000, step_ms=5)
     pool.cluster.block("b")
     pool.cluster.run_ms(500)
-    assert len(pool.runs) == 21  # the first that exceeds 160 MiB
+    assert len(pool.runs) == 20 + 2  # 160 MiB, and the requests that had begun by then
     pool.cluster.resume("b")
     pool.cluster.eventually(lambda: len(pool.answers) == 24, 30_000)
     assert pool.runs.total() == 24
