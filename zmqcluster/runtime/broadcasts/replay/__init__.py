@@ -8,14 +8,15 @@
 
 The publisher also sends its position when it confirms a filter. A subscription that begins in the past asks for one.
 
-    sender.py              the publisher's side of one session
-    recovery.py            the holes with one publisher, and the questions that fill them
-    recoveries.py          the subscriptions of a node, and which gaps they are told of
-    protocol/notices.py    what the two nodes tell each other
-    protocol/selection.py  the part of a history that answers a question
-    protocol/clock.py      the offset of the publisher's clock, by which a hole finds its beginning
-    protocol/turns.py      the order in which holes of different sizes are filled
-    protocol/hole.py       what one subscription lacks of one publisher, and the seam with its live messages
+    sender.py                the publisher's side of one session
+    recovery.py              the holes with one publisher, and the questions that fill them
+    recoveries.py            the subscriptions of a node, and which gaps they are told of
+    protocol/notices.py      what the two nodes tell each other
+    protocol/selection.py    the part of a history that answers a question
+    protocol/clock.py        the offset of the publisher's clock, by which a hole finds its beginning
+    protocol/turns.py        the order in which holes of different sizes are filled
+    protocol/send_window.py  how much is sent at a time, so that live messages wait little
+    protocol/hole.py         what one subscription lacks of one publisher, and the seam with its live messages
 
 The history itself is in native/bus/history.pxi.
 Invariant: a subscription gets each message that a Bus has published during its block once and in order, or a gap.

@@ -40,6 +40,7 @@ from zmqcluster.runtime.broadcasts.replay.protocol.selection import (
     select_items,
     survey_items,
 )
+from zmqcluster.runtime.broadcasts.replay.protocol.send_window import ReplayWindow
 from zmqcluster.support.frozen import mutable
 
 __all__ = ["BUS_SENDER", "STALL_S", "ReplaySender"]
@@ -59,6 +60,7 @@ STALL_S = 1.0  # a node that stops waits this long for each answer
 @mutable
 class Replay:
     wanted: ReplayWanted
+    window: ReplayWindow
     items: Iterator[Item | None] | None = None  # selected at its first step
 
 
@@ -175,7 +177,7 @@ class ReplaySender:
         """A node asks again only after the last part. So a question during a replay is ignored."""
         kind = ReplayKind(wanted.scope, wanted.latest)
         if kind not in self._replays and wanted.scope in self._histories.by_scope:
-            self._replays[kind] = Replay(wanted)
+            self._replays[kind] = Replay(wanted, ReplayWindow())
             self._progress_s = self._now_s()
             self._step_later(0.0, kind)
 
@@ -193,8 +195,7 @@ class ReplaySender:
         if replay.items is None:
             replay.items = self._select(kind, replay.wanted)
             self._tell_time()
-        # Live messages wait behind a window, so it follows that of the connection. A little more lets that grow.
-        parts, is_complete = _next_window(replay.items, self._link.connection.window_bytes + PART_BYTES)
+        parts, is_complete = _next_window(replay.items, replay.window.size_bytes)
         is_survey = replay.wanted.oldest_s == SURVEY
         for part in parts:
             if not is_survey and any(type(content) is int or not content for _, _, _, _, content in part):
@@ -205,9 +206,15 @@ class ReplaySender:
             self._link.notify(Replayed(kind.scope, kind.latest, (), True), BUS_SENDER)
             self._await_question()
         elif parts:
-            self._link.marks.send(partial(self._step_later, 0.0, kind), after=BUS_SENDER)
+            self._link.marks.send(partial(self._end_round, kind, replay.window, self._now_s()), after=BUS_SENDER)
         else:
             self._step_later(0.0, kind)
+
+    def _end_round(self, kind: ReplayKind, window: ReplayWindow, began_s: float) -> None:
+        # What exceeds the window of the connection only waits, but a little more lets that grow.
+        size_bytes_max = min(self._link.connection.window_bytes + PART_BYTES, WINDOW_BYTES)
+        window.on_round(self._now_s() - began_s, size_bytes_max)
+        self._step_later(0.0, kind)
 
     def _select(self, kind: ReplayKind, wanted: ReplayWanted) -> Iterator[Item | None]:
         if wanted.latest:  # one that is held would follow its own replay
