@@ -150,6 +150,20 @@ def test_subscription_loses_nothing_to_evictions_while_it_waits_for_its_turn(pai
     assert not sender._snapshots
 
 
+@pytest.mark.parametrize("new_topic", ["t", "other"])
+def test_subscription_that_begins_in_a_cut_brings_no_replay_of_what_another_has_had(pair, new_topic):
+    """Those messages are too old by now, and a close would take that for a loss."""
+    old = pair.subscribe()
+    pair.publish("had", every_ms=20_000)
+    disconnect(pair)
+    new = pair.subscribe(new_topic)
+    pair.publish("missed")
+    pair.heal()
+    assert old.read() == ["had", "missed"]
+    assert new.read() == (["missed"] if new_topic == "t" else [])
+    assert not publishing_of(pair).links[pair.name_of("b")].has_loss
+
+
 def test_commands_do_not_wait_for_a_survey_of_many_topics(pair):
     async def publish_tiles():
         for number in range(2_000):

@@ -342,7 +342,8 @@ class Recovery:
             self._number = max([self._number, *(hole.until_number or 0 for hole in holes.values())])
             self._end(holes, Hole.close)
         else:
-            self._turns[kind] = deque(plan_turns({each: survey[each.reader] for each in holes}))
+            turns = plan_turns({each: survey[each.reader] for each in holes})
+            self._turns[kind] = deque(part for turn in turns for part in _split_by_beginning(turn, holes))
         self._ask()
         if kind not in self._asked:  # the subscriptions of any further turns have ended
             self._turns.pop(kind, None)
@@ -404,7 +405,19 @@ class Recovery:
 
 
 def _may_delay_each_other(holes: Mapping[ReplayTarget, Hole]) -> bool:
-    return len({each.reader for each in holes}) > 1 and len({(each.filters, each.replay_s) for each in holes}) > 1
+    needs = {(each.filters, each.replay_s, hole.number > 0) for each, hole in holes.items()}
+    return len({each.reader for each in holes}) > 1 and len(needs) > 1
+
+
+def _split_by_beginning(turn: list[ReplayTarget], holes: Mapping[ReplayTarget, Hole]) -> list[list[ReplayTarget]]:
+    """Separate the readers whose holes begin at a time from those that resume after a number.
+
+    A question for both would cover all that the latter have had, and the publisher would take its evictions for a loss.
+    """
+    resuming_readers = {each.reader for each in turn if holes[each].number > 0}
+    new = [each for each in turn if each.reader not in resuming_readers]
+    resuming = [each for each in turn if each.reader in resuming_readers]
+    return [part for part in (new, resuming) if part]
 
 
 def question_for(holes: Mapping[ReplayTarget, Hole], *, is_survey: bool = False) -> ReplayWanted:
