@@ -5,6 +5,10 @@ databases run the same statements. These are written for PostgreSQL, and SQLite,
 
     :name             a parameter: an int, a str, or in ``= ANY(:name)`` a list of ints
     :now_ms           the Unix time by the database's clock, so the clocks of the programs do not matter
+    +number           finds tasks by their message. Before any other column, a plus sign keeps an index from being used
+
+The statistics of a queue often say that it is empty. PostgreSQL then takes any index with a column of the condition,
+even as its last, and reads all of it. So each statement must fit only the index that is meant.
 """
 
 from __future__ import annotations

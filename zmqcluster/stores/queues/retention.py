@@ -19,8 +19,8 @@ STEP_ROWS = 500
 DUE = "FROM zmqcluster_messages WHERE status = 'matched' AND expires_ms <= :now_ms ORDER BY expires_ms"
 HAS_DUE = f"SELECT 1 {DUE} LIMIT 1"
 NEXT_DUE = f"SELECT number, length(value) {DUE} LIMIT {STEP_ROWS}"
-STILL_DUE = "number = ANY(:numbers) AND status NOT IN ('unmatched', 'expired') AND expires_ms <= :now_ms"
-TASKS = "SELECT 1 FROM zmqcluster_tasks t WHERE t.number = zmqcluster_messages.number"
+STILL_DUE = "number = ANY(:numbers) AND status NOT IN ('unmatched', 'expired') AND +expires_ms <= :now_ms"
+TASKS = "SELECT 1 FROM zmqcluster_tasks WHERE +number = zmqcluster_messages.number"
 # With the lock, whoever deletes that task sees the new status in its next statement, which is EXAMINE_AGAIN.
 SET_EXPIRED = f"""
 UPDATE zmqcluster_messages SET status = 'expired' WHERE {STILL_DUE} AND EXISTS ({TASKS} FOR KEY SHARE SKIP LOCKED)

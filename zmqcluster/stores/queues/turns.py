@@ -19,17 +19,17 @@ __all__ = ["MemberTurn", "NextPaused", "PollResult", "TurnResult", "leases_of", 
 ANY_BEAT = 2**62
 PAUSE_MS_MAX = 3_600_000  # a longer one shows that the database's clock was set back
 
-OF_LEASE = "number = :number AND queue = :queue AND holder = :holder AND token = :token"
+OF_LEASE = "+number = :number AND +queue = :queue AND holder = :holder AND token = :token"
 OF_HOLDER = "queue = :queue AND state = 'running' AND holder = :holder"
 IS_READY = "id = :queue AND backfilled >= backfill_end"
 LEASE = "t.number, holder, token, failed_count, is_suspect, id"
-WITH_MESSAGES = "zmqcluster_tasks t JOIN zmqcluster_messages m ON m.number = t.number"
+WITH_MESSAGES = "zmqcluster_tasks t JOIN zmqcluster_messages m ON m.number = t.number + 0"
 
 FINISH = f"DELETE FROM zmqcluster_tasks WHERE {OF_LEASE}"
 FAIL = f"""
 UPDATE zmqcluster_tasks SET state = :state, failed_count = failed_count + 1, is_suspect = :is_suspect, error = :error,
     due_ms = CASE WHEN :pause_ms > 0 THEN :now_ms + :pause_ms ELSE 0 END
-WHERE {OF_LEASE} AND state = 'running' AND beat <= :last_beat
+WHERE {OF_LEASE} AND state NOT IN ('paused', 'failed') AND beat <= :last_beat
 """
 RELEASE = f"""
 UPDATE zmqcluster_tasks SET state = 'paused' WHERE {OF_HOLDER} AND token < :turn AND NOT (number = ANY(:running))
@@ -38,10 +38,9 @@ RENEW = f"UPDATE zmqcluster_tasks SET beat = :turn WHERE {OF_HOLDER} AND beat < 
 END_LONG_PAUSES = f"""
 UPDATE zmqcluster_tasks SET due_ms = 0 WHERE queue = :queue AND state = 'paused' AND due_ms > :now_ms + {PAUSE_MS_MAX}
 """
-# The sum keeps the planners from reading all tasks of the queue.
 TAKE = f"""
 UPDATE zmqcluster_tasks SET state = 'running', due_ms = 0, holder = :holder, token = :turn, beat = :turn
-WHERE queue + 0 = :queue AND number = ANY(ARRAY(
+WHERE +queue = :queue AND +number = ANY(ARRAY(
     SELECT number FROM zmqcluster_tasks
     WHERE queue = :queue AND state = :state AND due_ms <= :now_ms AND is_suspect <= :is_alone
     ORDER BY due_ms, number LIMIT :count FOR NO KEY UPDATE SKIP LOCKED

@@ -38,7 +38,7 @@ def _translated(text: str) -> tuple[str, list[str]]:
     """Return the statement for SQLite, which may be empty, and the names of its lists."""
     if text.startswith(ONLY_FOR_POSTGRES):
         return "", []
-    text = ROW_LOCK.sub("", text).replace("= ANY(ARRAY(", "IN (SELECT * FROM (")
+    text = ROW_LOCK.sub("", text).replace("+number", "number").replace("= ANY(ARRAY(", "IN (SELECT * FROM (")
     return IN_LIST.sub(r"IN (SELECT value FROM json_each(:\1))", text), IN_LIST.findall(text)
 
 
