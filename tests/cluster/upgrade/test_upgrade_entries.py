@@ -11,6 +11,7 @@ import pytest
 
 from tests.support.postgres_server import new_database
 from tests.support.releases import NEW, OLD, needs_release
+from tests.support.stores.either_store import remove_stored_queues
 from zmqcluster.stores.index_store import IndexStore
 from zmqcluster.stores.open_store import open_store
 from zmqcluster.stores.store import Key
@@ -48,6 +49,9 @@ def test_backup_takes_entries_and_catalogs_from_one_dialect_to_the_other(tmp_pat
                 target = await opened(address, stack)
                 await target.save([indexed(at(b"later"), Key(KIND, "omar"))])
                 await target.write_catalog("later", None, FIRST)
+                if python == OLD:
+                    remove_stored_queues(addresses[number])
+                    remove_stored_queues(address)
                 summary = run("backup", f"{number}.db", "--store", addresses[number])
                 assert summary.endswith("has 3 states: 3 donors\n")
                 run("restore", f"{number}.db", "--store", address, "--replace")

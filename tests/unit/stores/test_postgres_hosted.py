@@ -25,7 +25,7 @@ from zmqcluster.stores.row_store import InboxRange, Letter, RowChange, RowWrites
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack
 
 KEY = Key("donors", "aisha")
-TABLES = [f"zmqcluster_{name}" for name in ("state", "store", "rows", "mail", "stage")]
+TABLES = [f"zmqcluster_{name}" for name in ("state", "store", "rows", "mail", "stage", "queues", "messages", "tasks")]
 TRIGGER = """
 CREATE FUNCTION audit() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN {}; RETURN NEW; END $$;
 CREATE TRIGGER audit BEFORE UPDATE ON zmqcluster_state FOR EACH ROW WHEN (NEW.name = 'bad') EXECUTE FUNCTION audit()

@@ -113,7 +113,7 @@ def test_nodes_that_start_together_migrate_a_published_store(url, new_shape, rel
 
 def test_each_table_has_a_key_and_alarms_are_indexed_with_their_names(new_shape: list[Any]) -> None:
     tables = {name for name, identity in new_shape if identity == "d"}
-    assert len(tables) == 5 and all((f"{table}_pkey", "true") in new_shape for table in tables)
+    assert len(tables) == 8 and all((f"{table}_pkey", "true") in new_shape for table in tables)
     assert {("zmqcluster_alarms", column) for column in ("kind", "wake_ms", "name")} <= set(new_shape)
 
 
