@@ -1,0 +1,166 @@
+"""``enqueue``: what is stored, what its caller learns of a fault, and when a message is deleted."""
+
+import asyncio
+
+import pytest
+
+import zmqcluster as zc
+from tests.support.bus.queue_world import fails, takes
+
+
+def test_message_outlives_its_publisher_before_any_member_runs(world):
+    world.enqueue("m", headers={"tenant": "é"})
+    stored_s = world.now_s()
+    world.cluster.crash("a")
+    world.pass_s(3)
+    world.consume("b")
+    world.pass_s(0.1)
+    [message] = [each.message for each in world.tries]
+    assert (message.topic, message.value, message.id, message.headers) == ("t", "m", "m", {"tenant": "é"})
+    assert message.time_s == pytest.approx(stored_s, abs=0.01)
+
+
+def test_concurrent_calls_share_a_commit(world):
+    commits = []
+    world.store.on_change = commits.append
+    ids = world.run("a", lambda: asyncio.gather(*[world.buses["a"].enqueue("t", each) for each in range(100)]))
+    assert world.store.ids() == ids
+    assert 1 <= len(commits) <= 2
+
+
+def test_same_id_and_topic_is_dropped_while_the_first_is_kept(world):
+    world.consume("b", topic=["t", "u"])
+    world.enqueue("m", "m", keep_s=40)
+    world.pass_s(35)
+    world.enqueue("m", name="c")
+    world.enqueue("m", topic="u")
+    world.pass_s(15)
+    world.enqueue("m")
+    world.pass_s(1)
+    assert [each.message.topic for each in world.tries] == ["t", "u", "t"]
+
+
+def test_concurrent_calls_with_one_id_store_and_publish_the_first(world):
+    reader = world.subscribe(name="a")
+    world.consume("b")
+    world.run("a", lambda: asyncio.gather(*[world.buses["a"].enqueue("t", each, id="m") for each in range(3)]))
+    assert reader.read() == [each.message.value for each in world.tries] == [0]
+
+
+def test_retry_after_a_lost_answer_stores_and_publishes_once(world):
+    reader = world.subscribe(name="a")
+    world.consume("b")
+    world.store.lost_answers["a"] = 1
+    world.enqueue("m")
+    assert reader.read() == world.handled() == ["m"]
+
+
+def test_retry_does_not_repeat_a_message_with_a_short_keep_s(world):
+    world.consume("b")
+    world.store.on_change = lambda node: world.store.away.update({node} & {"a"})
+    world.cluster.loop.call_later(25, world.store.away.clear)
+    world.enqueue("m", keep_s=0)
+    world.pass_s(1)
+    assert world.handled() == ["m"]
+
+
+def test_outage_raises_at_timeout_s_and_nothing_is_stored_later(world):
+    world.store.away.add("a")
+    began_s = world.now_s()
+    with pytest.raises(zc.EnqueueError, match="was not stored: the store cannot be reached") as raised:
+        world.enqueue("m", timeout_s=7)
+    assert world.now_s() - began_s == pytest.approx(7, abs=0.1)
+    assert (raised.value.id, raised.value.may_be_stored) == ("m", False)
+    world.store.away.clear()
+    world.enqueue("next")
+    assert world.store.ids() == ["next"]
+
+
+def test_call_that_may_have_stored_is_safe_to_repeat(world):
+    world.store.on_change = world.store.away.add
+    with pytest.raises(zc.EnqueueError, match="may have been stored") as raised:
+        world.run("a", world.buses["a"].enqueue, "t", 1, timeout_s=2)
+    assert raised.value.may_be_stored
+    world.store.away.clear()
+    world.enqueue(raised.value.id)
+    assert world.store.ids() == [raised.value.id]
+
+
+def test_subscribers_see_only_a_new_and_committed_message(world):
+    reader = world.subscribe()
+    world.pass_s(1)
+    world.enqueue("m", "m", headers={"tenant": "x"})
+    world.store.away.add("a")
+    with pytest.raises(zc.EnqueueError):
+        world.enqueue("refused", timeout_s=1)
+    assert reader.read() == ["m"]
+    assert reader.messages[0].headers == {"tenant": "x"}
+
+
+def test_published_message_is_not_stored(world):
+    world.consume("b")
+    world.publish("m")
+    world.pass_s(6)
+    assert world.tries == world.store.ids() == []
+
+
+@pytest.mark.parametrize("fault", ["cut", "block"])
+def test_absent_subscriber_and_member_delay_neither_enqueue_nor_close(world, fault):
+    world.subscribe()
+    world.consume("b")
+    world.meet()
+    {"cut": world.cut, "block": world.cluster.block}[fault]("b")
+    began_s = world.now_s()
+    for _ in range(40):
+        world.run("a", world.buses["a"].enqueue, "t", bytes(500_000))
+    world.run("a", world.buses["a"].close)
+    assert world.now_s() - began_s < 0.5
+
+
+def test_close_finishes_a_call_that_is_under_way(world):
+    async def close_early(bus):
+        call = asyncio.ensure_future(bus.enqueue("t", 1))
+        await asyncio.sleep(0.1)
+        await bus.close()
+        return await call
+
+    world.store.away.add("a")
+    world.cluster.loop.call_later(1, world.store.away.clear)
+    assert [world.run("a", close_early, world.buses["a"])] == world.store.ids()
+    with pytest.raises(zc.UsageError, match="closed"):
+        world.enqueue("late")
+
+
+def test_handled_message_is_kept_for_a_day(world):
+    world.consume("a")
+    world.enqueue("m")
+    world.cluster.loop.advance(86_380)
+    world.pass_s(15)
+    assert world.store.ids() == world.handled() == ["m"]
+    world.pass_s(11)
+    assert world.store.ids() == []
+
+
+def test_expired_message_stays_while_unmatched_waiting_running_or_failed(world):
+    world.consume("c", queue="quick")
+    world.consume("b", fails(after_s=15), retries=0)
+    world.enqueue("unmatched", topic="u", keep_s=1, timeout_s=1)
+    world.enqueue("bad", "running", "waiting", keep_s=1, timeout_s=1)
+    world.pass_s(29)
+    assert world.store.ids() == ["unmatched", "bad", "running", "waiting"]
+    world.consume("c", takes(1), topic="u", queue="late")
+    world.pass_s(25)
+    assert world.store.ids() == ["bad"]
+    assert world.handled() + world.handled("late") == ["running", "waiting", "unmatched"]
+
+
+def test_many_messages_are_backfilled_and_deleted_in_steps(world, monkeypatch):
+    monkeypatch.setattr("zmqcluster.stores.queues.database.STEP_BYTES_MAX", 20)
+    ids = [f"message {number}" for number in range(20)]
+    world.enqueue(*ids, keep_s=2, timeout_s=1)
+    counts = set()
+    world.store.on_change = lambda _: counts.add(len(world.store.ids()))
+    world.consume("b")
+    world.pass_s(7)
+    assert world.handled() == ids
+    assert counts == set(range(0, 21, 2))

@@ -1,0 +1,94 @@
+"""The leases of a stored queue. The proof of a death needs the locks of real processes, so it is not tested here."""
+
+import pytest
+
+from tests.support.bus.queue_world import fails, takes
+
+
+def hold(world, work, successor=None, **options):
+    """Let b run the message "bad", beside the idle member c."""
+    world.consume("b", work, **options)
+    world.enqueue("bad")
+    world.pass_s(0.1)
+    world.consume("c", successor, **options)
+    world.pass_s(0.1)
+
+
+FAULTS = {
+    "none": lambda world: None,
+    "cut of the bus": lambda world: world.cut("b"),
+    "clock of the holder": lambda world: world.cluster.set_clock("b", 100_000),
+    "clock of the observer": lambda world: world.cluster.set_clock("c", 100_000),
+}
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_holder_that_renews_keeps_its_message(world, fault):
+    hold(world, takes(70))
+    FAULTS[fault](world)
+    world.pass_s(71)
+    assert world.begun() == [("b", "bad", 1)]
+    assert world.store.tasks() == {}
+
+
+@pytest.mark.parametrize("fault", ["crash", "stall", "block"])
+def test_lease_ends_after_20_s_without_a_renewal(world, fault):
+    hold(world, takes(100))
+    getattr(world.cluster, fault)("b")
+    world.pass_s(19.5)
+    assert world.handled() == []
+    world.pass_s(6)
+    assert world.begun() == [("b", "bad", 1), ("c", "bad", 2)]
+
+
+@pytest.mark.parametrize("work_s", [10, 80])
+def test_outage_ends_no_lease_even_if_the_holder_returns_last(world, work_s, caplog):
+    hold(world, takes(work_s), retries=0)
+    world.store.away.update("bc")
+    world.pass_s(50)
+    world.store.away.remove("c")
+    world.pass_s(15)
+    world.store.away.remove("b")
+    world.pass_s(10)
+    assert not any(world.store.tasks("failed_count").values())
+    world.pass_s(6)
+    assert world.begun() == [("b", "bad", 1)]
+    assert world.store.tasks() == {}
+    assert "cannot use its store" in caplog.text
+    assert "can use its store again" in caplog.text
+
+
+def test_pause_of_both_members_ends_no_lease(world):
+    hold(world, takes(70))
+    for name in "bc":
+        world.cluster.stall(name)
+    world.pass_s(50)
+    for name in "cb":
+        world.cluster.resume(name)
+        world.pass_s(15)
+    assert world.begun() == [("b", "bad", 1)]
+    assert world.store.tasks() == {}
+
+
+def test_holder_whose_token_is_still_stored_finishes_however_late(world):
+    hold(world, takes(1), retries=0)
+    world.cluster.stall("b")
+    world.pass_s(40)
+    assert world.store.tasks() == {"bad": "failed"}
+    assert world.name_of("b") in world.store.tasks("error")["bad"]
+    world.cluster.resume("b")
+    world.pass_s(1)
+    assert world.store.tasks() == {}
+
+
+@pytest.mark.parametrize("work", [takes(1), fails(after_s=1), takes(1_000)], ids=["returns", "raises", "is returned"])
+def test_store_ignores_the_outcome_of_a_stale_holder(world, work):
+    hold(world, work, takes(1_000), ordered=True)
+    world.enqueue("next")
+    world.cluster.stall("b")
+    world.pass_s(30)
+    world.cluster.resume("b")
+    world.pass_s(6)
+    world.cluster.stop("b")
+    assert world.begun() == [("b", "bad", 1), ("c", "bad", 2)]
+    assert world.store.tasks() == {"bad": "running", "next": "waiting"}
