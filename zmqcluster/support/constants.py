@@ -79,3 +79,4 @@ assert CONTROL_BYTES_MAX < FRAME_BYTES_FLUSH < PAYLOADS_BYTES_FLUSH
 # --- stored queues
 ENQUEUE_TIMEOUT_S = 30.0  # by default; a failover of PostgreSQL usually takes less
 ENQUEUE_KEEP_S = 86_400.0
+QUEUE_COUNT_MAX = 100_000  # the tools count the messages of a stored queue only so far

@@ -10,6 +10,8 @@
     definitions.py  creates a queue, and gives it the messages that are kept
     turns.py        the transaction of a member: finish, renew and take
     retention.py    deletes the messages that have expired
+    summary.py      counts the messages, and reads those with errors
+    repairs.py      retries and drops messages, and changes and deletes queues
 
 The connections are in stores/sqlite and stores/postgres.
 """

@@ -1,0 +1,133 @@
+"""What an operator changes in stored queues, while their programs may be running.
+
+Rule: bulk work goes in short transactions, and may be interrupted and repeated. It passes once over the messages that
+existed at its start, so it ends even while messages keep failing.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import AsyncIterator, Callable, Iterable
+
+from zmqcluster.stores.queues.database import MAINTENANCE, Query, QueueDatabase, Rows, within_step
+from zmqcluster.stores.queues.definitions import change_scope
+from zmqcluster.stores.queues.records import QueueDefinition
+from zmqcluster.stores.queues.summary import TASKS, StoredTask
+
+__all__ = ["change_queue", "delete_queue", "drop_failed", "drop_unmatched", "failed_pages", "retry_failed"]
+
+STEP_ROWS = 500
+
+LAST_NUMBER = "SELECT coalesce(max(number), 0) FROM zmqcluster_messages"
+PAGE = "number > :after AND number <= :end ORDER BY number LIMIT :count"
+OF_QUEUE = """
+SELECT number, (SELECT length(value) FROM zmqcluster_messages m WHERE m.number = t.number)
+FROM zmqcluster_tasks t WHERE queue = :queue
+"""
+FAILED_PAGE = f"{OF_QUEUE} AND state = 'failed' AND due_ms = 0 AND {PAGE}"
+CHOSEN = "number = ANY(:numbers) AND queue + 0 = :queue"  # with the sum, no planner reads all tasks of the queue
+STILL_FAILED = f"{TASKS} AND t.number = ANY(:numbers) AND state = 'failed'"
+RETRY = (
+    f"UPDATE zmqcluster_tasks SET state = 'paused', due_ms = 0, failed_count = 0 WHERE {CHOSEN} AND state = 'failed'"
+)
+DROP = f"DELETE FROM zmqcluster_tasks WHERE {CHOSEN} AND state = 'failed'"
+# It follows each deletion of tasks, or their expired messages would stay for ever: see retention.py.
+EXAMINE_AGAIN = """
+UPDATE zmqcluster_messages SET status = 'matched'
+WHERE number = ANY(:numbers) AND status NOT IN ('unmatched', 'matched')
+"""
+
+SET_TOPICS = "UPDATE zmqcluster_queues SET topics = :topics WHERE id = :queue"
+SET_ORDERED = "UPDATE zmqcluster_queues SET is_ordered = :is_ordered WHERE id = :queue"
+CLOSE = "UPDATE zmqcluster_queues SET topics = '[]', backfilled = backfill_end WHERE id = :queue"
+CLOSED = "FROM zmqcluster_queues WHERE id = :queue AND topics = '[]'"
+REMAINING = f"{OF_QUEUE} AND EXISTS (SELECT 1 {CLOSED}) ORDER BY state, due_ms, number LIMIT :count"
+DELETE_TASKS = f"DELETE FROM zmqcluster_tasks WHERE {CHOSEN} AND EXISTS (SELECT 1 {CLOSED})"
+DELETE_QUEUE = f"DELETE {CLOSED} AND NOT EXISTS (SELECT 1 FROM zmqcluster_tasks WHERE queue = :queue)"
+
+MESSAGE_PAGE = f"SELECT number, scope, topic, status, length(value) FROM zmqcluster_messages WHERE {PAGE}"
+STILL_UNMATCHED = "FROM zmqcluster_messages WHERE number = ANY(:numbers) AND status NOT IN ('matched', 'expired')"
+
+
+async def failed_pages(database: QueueDatabase, queue: QueueDefinition) -> AsyncIterator[list[int]]:
+    """Yield the numbers of the failed messages, each time as many as one transaction may change."""
+    async for page in _pages(database, FAILED_PAGE, queue=queue.id):
+        yield [number for number, _ in page]
+
+
+async def retry_failed(database: QueueDatabase, queue: QueueDefinition, numbers: list[int]) -> list[StoredTask]:
+    """Give those that are failed all their tries again, and return them as they were."""
+    return await _change_failed(database, queue, numbers, RETRY)
+
+
+async def drop_failed(database: QueueDatabase, queue: QueueDefinition, numbers: list[int]) -> list[StoredTask]:
+    """Remove those that are failed from this queue, and return them."""
+    return await _change_failed(database, queue, numbers, DROP, EXAMINE_AGAIN)
+
+
+async def _change_failed(
+    database: QueueDatabase, queue: QueueDefinition, numbers: list[int], *statements: str
+) -> list[StoredTask]:
+    values = {"queue": queue.id, "numbers": numbers}
+    _, rows, *_ = await database.write(MAINTENANCE, (STILL_FAILED, values), *[(text, values) for text in statements])
+    return [StoredTask(*row) for row in sorted(rows)]
+
+
+async def change_queue(
+    database: QueueDatabase, queue: QueueDefinition, topics: Iterable[str] | None, is_ordered: bool | None
+) -> None:
+    """None leaves a setting as it is. The queue keeps the messages that it has."""
+    changes: list[Query] = []
+    if topics is not None:
+        changes.append((SET_TOPICS, {"queue": queue.id, "topics": json.dumps(sorted(topics))}))
+    if is_ordered is not None:
+        changes.append((SET_ORDERED, {"queue": queue.id, "is_ordered": is_ordered}))
+    await change_scope(database, queue.scope, *changes)
+
+
+async def delete_queue(database: QueueDatabase, queue: QueueDefinition) -> int:
+    """Return how many tasks it had. It first loses its topics and its backfill, so that it gets no further ones."""
+    values = {"queue": queue.id, "count": STEP_ROWS}
+    await change_scope(database, queue.scope, MAINTENANCE, (CLOSE, values))
+    deleted_count = 0
+    while True:
+        [rows] = await database.read((REMAINING, values))
+        numbers = [number for number, _ in within_step(rows)]
+        if not numbers:
+            break
+        chosen = {"queue": queue.id, "numbers": numbers}
+        await database.write(MAINTENANCE, (DELETE_TASKS, chosen), (EXAMINE_AGAIN, chosen))
+        deleted_count += len(numbers)
+    await change_scope(database, queue.scope, (DELETE_QUEUE, values))
+    return deleted_count
+
+
+async def drop_unmatched(database: QueueDatabase, scope: str, matches: Callable[[str], bool]) -> int:
+    """Delete the messages that no queue has matched, and return their number. ``matches`` takes a topic."""
+    dropped_count = 0
+    async for page in _pages(database, MESSAGE_PAGE):
+        numbers = [
+            number
+            for number, its_scope, topic, status, _ in page
+            if status == "unmatched" and its_scope == scope and matches(topic)
+        ]
+        if numbers:
+            chosen = {"numbers": numbers}
+            _, dropped, _ = await database.write(
+                MAINTENANCE, (f"SELECT number {STILL_UNMATCHED}", chosen), (f"DELETE {STILL_UNMATCHED}", chosen)
+            )
+            dropped_count += len(dropped)
+    return dropped_count
+
+
+async def _pages(database: QueueDatabase, query: str, **values: int) -> AsyncIterator[Rows]:
+    """Each row of ``query`` begins with the number of a message, and ends with its size."""
+    [[(end,)]] = await database.read((LAST_NUMBER, {}))
+    after = 0
+    while True:
+        [rows] = await database.read((query, values | {"after": after, "end": end, "count": STEP_ROWS}))
+        page = within_step(rows)
+        if not page:
+            return
+        yield page
+        after = page[-1][0]
