@@ -1,0 +1,133 @@
+"""Stored queues in scripts, threads and forked children, and beside other programs."""
+
+import pytest
+
+from tests.support.bus.queue_scripts import DATABASES, await_value, next_line, query
+from tests.support.bus.scripts import output
+from tests.support.releases import OLD, needs_release
+
+pytestmark = pytest.mark.cluster
+
+MEMBER = """
+    bus = zc.Bus("f")
+    bus.consume("work", lambda message: print(message.value), queue="q")
+    bus.enqueue("work", "ready")
+    bus.wait()
+"""
+PRODUCER = """
+    import multiprocessing
+    from concurrent.futures import ThreadPoolExecutor
+    forking = multiprocessing.get_context("fork")
+    bus = zc.Bus("f")
+    def put(number):
+        bus.enqueue("work", number)
+    def put_in_pool(numbers):
+        with forking.Pool(2) as pool:
+            pool.map(put, numbers)
+"""
+PRODUCERS = {
+    "threads": "list(ThreadPoolExecutor(8).map(put, range(20)))",
+    "pool": "put(0); put_in_pool(range(1, 19)); put(19)",
+    "pool in a function": """
+        is_done = threading.Event()
+        def split(message):
+            put_in_pool(range(20))
+            is_done.set()
+        bus.consume("batches", split, queue="splitters")
+        bus.enqueue("batches", 1)
+        is_done.wait()
+    """,
+    "forks during commits": """
+        is_done = threading.Event()
+        def keep_committing():
+            while not is_done.is_set():
+                bus.enqueue("other", 1)
+        bus.enqueue("other", 1)
+        threading.Thread(target=keep_committing).start()
+        put_in_pool(range(10))
+        put_in_pool(range(10, 20))
+        is_done.set()
+    """,
+}
+
+
+@pytest.mark.parametrize("database", DATABASES)
+def test_short_script_wakes_an_idle_member(queues):
+    member = queues.start(MEMBER)
+    for source in ("zc.Bus('f').enqueue('work', 1)", "asyncio.run(zc.AsyncBus('f').enqueue('work', 1))"):
+        assert queues.start(source).communicate() == ("", "")
+        assert next_line(member) == "1"
+
+
+@pytest.mark.parametrize("database", DATABASES)
+@pytest.mark.parametrize("case", PRODUCERS)
+def test_each_message_of_threads_and_children_runs_once(queues, case):
+    member = queues.start(MEMBER)
+    output(queues.start(PRODUCER, PRODUCERS[case]))
+    assert sorted(int(next_line(member)) for _ in range(20)) == list(range(20))
+    await_value(queues.tasks, [])
+
+
+def test_member_warns_once_of_another_store(queues):
+    member = queues.start(MEMBER)
+    for _ in range(2):
+        output(queues.start("os.environ['ZMQCLUSTER_STORE'] += '2'; zc.Bus('f').enqueue('work', 1)"))
+    member.terminate()
+    printed, logged = member.communicate()
+    assert printed == ""
+    assert logged.count("uses another store") == 1
+
+
+@needs_release
+def test_bus_of_the_last_release_gets_the_copy_and_logs_nothing(queues, start):
+    source = """
+        with zc.Bus("f") as bus, bus.subscribe("work") as messages:
+            print("ready")
+            print(messages.get().value, messages.get().value)
+    """
+    old = start(source, python=OLD)
+    queues.start(MEMBER)
+    output(queues.start("zc.Bus('f').enqueue('work', 1)"))
+    assert old.communicate() == ("ready 1\n", "")
+
+
+@pytest.mark.parametrize("database", ["postgres"])
+def test_all_queues_of_a_node_share_two_connections(queues):
+    queues.start("""
+        from concurrent.futures import ThreadPoolExecutor
+        buses = [zc.Bus(scope) for scope in "abc"]
+        for bus in buses:
+            for queue in "xyz":
+                bus.consume("work", lambda message: None, queue=queue, concurrency=4)
+        list(ThreadPoolExecutor(8).map(lambda bus: bus.enqueue("work", 1), buses * 10))
+        print("ready")
+        bus.wait()
+    """)
+    await_value(queues.tasks, [])
+    ours = "datname = current_database() AND application_name = 'zmqcluster'"
+    assert query(queues.store, f"SELECT count(*) FROM pg_stat_activity WHERE {ours}") == [(2,)]
+
+
+def test_busy_queues_do_not_starve_durable_workers_of_their_file(queues):
+    busy = """
+        bus = zc.Bus("f")
+        bus.consume("work", lambda message: None, queue="q")
+        print("ready")
+        while True:
+            bus.enqueue("work", 1)
+    """
+    donors = """
+        class Donor(zc.GenServer, durable="donors"):
+            total: int = 0
+            @zc.call
+            def give(self) -> int:
+                self.total += 1
+                return self.total
+        async def main():
+            await zc.Supervisor.start_link([donors := zc.Workers(Donor)])
+            print(max([await donors["aisha"].give() for _ in range(50)]))
+        zc.run(main, store=STORE)
+    """
+    programs = [queues.start(busy) for _ in range(3)]
+    assert output(queues.start(donors)) == "50"
+    assert [program.poll() for program in programs] == [None] * 3
