@@ -810,7 +810,7 @@ class StoreTimeout(ProcessError):
 
 
 class EnqueueError(ClusterError):
-    """The message {0.id!r} {0.outcome}: {0.cause}. It is safe to enqueue it again with this id.
+    """The message {0.id!r} {0.outcome}: {0.cause} (it is safe to enqueue it again with this id).
 
     ``may_be_stored`` is True if a commit has begun, and its answer is missing.
     """

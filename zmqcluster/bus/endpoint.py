@@ -39,6 +39,7 @@ class Endpoint:
         program: the name by which other programs know it: ``name``, or else that of its node. None for a tool.
         services: None until its first request or server.
         handlers: None until its first handler.
+        stored_queues: None until its first ``enqueue`` or ``consume``.
         stop_s: the time that a server or a handler gets at its ``stop``.
     """
 
@@ -67,7 +68,7 @@ class Endpoint:
         self._on_services_started = on_services_started
         self._are_services_closed = False
         self._are_handlers_closed = False
-        self._stored_queues: StoreUser | None = None
+        self.stored_queues: StoreUser | None = None
         self._are_stored_queues_closed = False
         shared.add(self)
 
@@ -126,9 +127,9 @@ class Endpoint:
         """Return the result of the first ``start``. Raises UsageError once they were closed."""
         if self._are_stored_queues_closed:
             raise UsageError(f"the Bus {self.scope!r} is closed")
-        if self._stored_queues is None:
-            self._stored_queues = start()
-        return self._stored_queues
+        if self.stored_queues is None:
+            self.stored_queues = start()
+        return self.stored_queues
 
     # --- the end
 
@@ -151,8 +152,8 @@ class Endpoint:
     async def close_stored_queues(self, limit_s: float) -> None:
         """Finish the calls of ``enqueue`` that are under way, and refuse later ones."""
         self._are_stored_queues_closed = True
-        if self._stored_queues is not None:
-            await self._stored_queues.close(limit_s)
+        if self.stored_queues is not None:
+            await self.stored_queues.close(limit_s)
 
     def cut_off(self) -> None:
         """During the close: stop waiting for its handlers and servers."""

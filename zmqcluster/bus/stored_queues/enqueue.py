@@ -112,7 +112,10 @@ class EnqueueCall:
     def _submit(self, attachment: BusAttachment, waiter: ThreadWaiter | TaskWaiter) -> None:
         self._pending.wake = waiter.wake
         attachment.portal.call_at_end(self._pending.wake)
-        attachment.portal.call_soon(self._add, attachment)
+        if attachment.endpoint.stored_queues is not None and attachment.portal.is_on_loop():
+            self._add(attachment)
+        else:
+            attachment.portal.call_soon(self._add, attachment)
 
     def _withdraw(self, attachment: BusAttachment) -> None:
         self._pending.is_withdrawn = True

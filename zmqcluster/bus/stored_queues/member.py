@@ -46,7 +46,7 @@ OUTAGE = "%s cannot use its store, and keeps trying. No message is lost: %s"
 RECOVERED = "%s can use its store again"
 NO_QUEUE = "%s gets no messages, because its queue is no longer in the store. A member that starts creates it again"
 NO_LOOP = "%s stops, because its event loop has ended"
-RETURNED = "%s returns %d unfinished messages to its queue, because the time for its stop is over"
+RETURNED = "%s has no more time for its stop, and returns its unfinished messages to its queue: %d"
 UNSAVED = "%s has stopped without reaching its store. The messages that it held run again when their leases have ended"
 
 

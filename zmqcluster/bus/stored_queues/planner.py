@@ -4,6 +4,9 @@ See stores/queues/turns.py for turns and polls. One turn is under way at a time.
 
 Rules: a member takes only what it can begin at once, and a paused task that is due before the waiting ones. A suspect
 runs alone, so while one is due, a member takes nothing until its other messages have ended.
+
+PostgreSQL keeps the index entries of handled tasks until a vacuum. In a long backlog, a member therefore continues
+after its last task. It looks at the start again in each poll and before it rests, for a commit that has ended late.
 """
 
 from __future__ import annotations
@@ -17,6 +20,7 @@ from zmqcluster.stores.queues.turns import MemberTurn, TurnResult
 __all__ = ["TurnPlanner"]
 
 TAKEN_MAX = 100  # in one turn
+BACKLOG_TURNS = 20  # so many in a row that got all they wanted show a long backlog
 CONTESTED_S = 0.5  # the rest after a paused task was due, but not to be had
 
 
@@ -43,6 +47,8 @@ class TurnPlanner:
         self._may_have_paused = True  # since it has last asked
         self._paused_due_s = inf
         self._is_suspect_next = False
+        self._full_turns_count = 0
+        self._last_taken = 0
 
     # --- events
 
@@ -80,6 +86,7 @@ class TurnPlanner:
         is_poll = now_s >= self._poll_s
         if is_poll:
             self._poll_s = inf
+            self._last_taken = 0
             self.on_wake()
         has_failures = any(outcome.state != HANDLED for outcome in self.outcomes)
         # At its start and after a failure, it first learns whether a task has precedence over the waiting ones.
@@ -91,6 +98,7 @@ class TurnPlanner:
         if count and state == WAITING:
             self._may_have_waiting = False
         self._number += 1
+        continues = self._full_turns_count >= BACKLOG_TURNS and state == WAITING and not self._is_ordered
         return MemberTurn(
             self._queue,
             self._holder,
@@ -102,6 +110,7 @@ class TurnPlanner:
             is_alone=not self.running,
             reads_paused=reads_paused,
             running=[lease.number for lease in self.running] if is_poll else None,
+            after=self._last_taken if continues else 0,
         )
 
     def _wanted(self, now_s: float) -> tuple[str, int]:
@@ -124,8 +133,8 @@ class TurnPlanner:
         """Return whether the other members are to be woken, because they may now be able to take something."""
         del self.outcomes[: len(turn.outcomes)]
         self.running.update((message.lease, None) for message in result.taken)
-        if result.taken and len(result.taken) == turn.wanted_count:
-            self._may_have_waiting = True
+        if turn.wanted_count and turn.wanted_state == WAITING:
+            self._note_waiting(turn, result)
         if turn.reads_paused:
             self._note_paused(turn, result, now_s)
         if result.poll is not None:
@@ -137,6 +146,14 @@ class TurnPlanner:
         may_have_released = result.poll is not None and self._paused_due_s <= now_s
         has_taken_suspect = any(message.lease.is_suspect for message in result.taken)
         return has_failures or may_have_released or has_taken_suspect or self.is_stopping
+
+    def _note_waiting(self, turn: MemberTurn, result: TurnResult) -> None:
+        is_full = len(result.taken) == turn.wanted_count
+        self._full_turns_count = self._full_turns_count + 1 if is_full else 0
+        if is_full:
+            self._last_taken = result.taken[-1].lease.number
+        if is_full or turn.after:
+            self._may_have_waiting = True
 
     def _note_paused(self, turn: MemberTurn, result: TurnResult, now_s: float) -> None:
         due_in_ms, is_suspect = result.next_paused or (inf, False)

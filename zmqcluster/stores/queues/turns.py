@@ -32,17 +32,20 @@ UPDATE zmqcluster_tasks SET state = :state, failed_count = failed_count + 1, is_
 WHERE {OF_LEASE} AND state NOT IN ('paused', 'failed') AND beat <= :last_beat
 """
 RELEASE = f"""
-UPDATE zmqcluster_tasks SET state = 'paused' WHERE {OF_HOLDER} AND token < :turn AND NOT (number = ANY(:running))
+UPDATE zmqcluster_tasks SET state = 'paused', due_ms = 0
+WHERE {OF_HOLDER} AND token < :turn AND NOT (number = ANY(:running))
 """
 RENEW = f"UPDATE zmqcluster_tasks SET beat = :turn WHERE {OF_HOLDER} AND beat < :turn"
 END_LONG_PAUSES = f"""
 UPDATE zmqcluster_tasks SET due_ms = 0 WHERE queue = :queue AND state = 'paused' AND due_ms > :now_ms + {PAUSE_MS_MAX}
 """
+# The token is also the ``due_ms`` of a running task, so that TAKEN reads few others of the index.
 TAKE = f"""
-UPDATE zmqcluster_tasks SET state = 'running', due_ms = 0, holder = :holder, token = :turn, beat = :turn
+UPDATE zmqcluster_tasks SET state = 'running', due_ms = :turn, holder = :holder, token = :turn, beat = :turn
 WHERE +queue = :queue AND +number = ANY(ARRAY(
     SELECT number FROM zmqcluster_tasks
-    WHERE queue = :queue AND state = :state AND due_ms <= :now_ms AND is_suspect <= :is_alone
+    WHERE queue = :queue AND state = :state AND (due_ms, number) > (0, :after)
+        AND due_ms <= :now_ms AND is_suspect <= :is_alone
     ORDER BY due_ms, number LIMIT :count FOR NO KEY UPDATE SKIP LOCKED
 )) AND EXISTS (SELECT 1 FROM zmqcluster_queues WHERE {IS_READY} AND is_ordered = :is_ordered)
 """
@@ -50,7 +53,7 @@ TAKE_IN_ORDER = f"""{TAKE} AND NOT EXISTS (
     SELECT 1 FROM zmqcluster_tasks WHERE queue = :queue AND state < 'waiting' AND state <> :state
 )"""
 TAKEN = f"""
-SELECT {LEASE}, topic, publisher, time_ms, headers, value FROM {WITH_MESSAGES} WHERE {OF_HOLDER} AND token = :turn
+SELECT {LEASE}, topic, publisher, time_ms, headers, value FROM {WITH_MESSAGES} WHERE {OF_HOLDER} AND due_ms = :turn
 """
 NEXT_PAUSED = """
 SELECT due_ms - :now_ms, is_suspect FROM zmqcluster_tasks
@@ -73,6 +76,7 @@ class MemberTurn(NamedTuple):
         is_alone: nothing else runs in the member, so it may take a suspect.
         reads_paused: it asks when the next paused task is due.
         running: the numbers of the messages that it runs. None unless this is a poll.
+        after: it takes only messages with a higher number.
     """
 
     queue: int
@@ -85,6 +89,7 @@ class MemberTurn(NamedTuple):
     is_alone: bool = True
     reads_paused: bool = False
     running: list[int] | None = None
+    after: int = 0
 
 
 class NextPaused(NamedTuple):
@@ -122,6 +127,7 @@ def _queries_of(turn: MemberTurn) -> list[Query]:
         wanted = {
             "count": turn.wanted_count,
             "state": turn.wanted_state,
+            "after": turn.after,
             "is_alone": turn.is_alone,
             "is_ordered": turn.is_ordered,
         }

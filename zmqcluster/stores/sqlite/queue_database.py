@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.queues.database import MessageBatch, NotCommitted, Query, Rows
@@ -32,6 +32,7 @@ __all__ = ["FileQueueDatabase", "MemoryQueueDatabase", "new_memory_connection"]
 T = TypeVar("T")
 Work = Callable[[sqlite3.Connection, int], T]  # it gets the Unix time in ms
 
+APPEND_LOCK_S = 1.0  # then it is retried, so that a caller with a short timeout learns the cause
 CLOSE_S_MAX = 1.0  # for the last checkpoint. Without it the commits stay in the log
 
 # SQLite also keeps its locks in memory. A child that was forked during a transaction could never use that file.
@@ -51,6 +52,12 @@ class BlockingLockFile(LockFile):
         self.release()
 
 
+class WaitingTransaction(NamedTuple):
+    work: Work[Any]
+    since_s: float
+    lock_s: float
+
+
 class SqliteQueueDatabase(ABC):
     async def read(self, *queries: Query) -> list[Rows]:
         return await self._run(partial(run_queries, queries), writes=False)
@@ -59,11 +66,11 @@ class SqliteQueueDatabase(ABC):
         return await self._run(partial(run_queries, queries), writes=True)
 
     async def append(self, batch: MessageBatch) -> list[tuple[str, str]] | None:
-        return await self._run(partial(append_messages, batch), writes=True)
+        return await self._run(partial(append_messages, batch), writes=True, lock_s=APPEND_LOCK_S)
 
     @abstractmethod
-    async def _run(self, work: Work[T], *, writes: bool) -> T:
-        """Call ``work`` in a transaction."""
+    async def _run(self, work: Work[T], *, writes: bool, lock_s: float = LOCK_S_MAX) -> T:
+        """Call ``work`` in a transaction, unless the lock is not to be had within ``lock_s``."""
 
 
 class FileQueueDatabase(SqliteQueueDatabase):
@@ -72,18 +79,18 @@ class FileQueueDatabase(SqliteQueueDatabase):
         self._is_synced = is_synced
         self._thread = DaemonThreads(1, "zmqcluster-queues")
         self._file: SqliteFile | None = None
-        self._unclaimed: dict[asyncio.Future[Any], tuple[Work[Any], float]] = {}  # whoever removes one answers it
+        self._unclaimed: dict[asyncio.Future[Any], WaitingTransaction] = {}  # whoever removes one answers it
         self._timer: asyncio.TimerHandle | None = None
         self._has_written = False  # since the file was last complete
         self._is_completing = threading.Event()
         self._is_closed = False
 
-    async def _run(self, work: Work[T], *, writes: bool) -> T:
+    async def _run(self, work: Work[T], *, writes: bool, lock_s: float = LOCK_S_MAX) -> T:
         if self._is_closed:
             raise NotCommitted(f"{self._path} is closed")
         loop = asyncio.get_running_loop()
         answer: asyncio.Future[T] = loop.create_future()
-        self._unclaimed[answer] = (work, loop.time() + LOCK_S_MAX)
+        self._unclaimed[answer] = WaitingTransaction(work, loop.time(), lock_s)
         self._review_later(loop)
         self._thread.start(partial(self._perform, answer, writes))
         try:
@@ -99,9 +106,9 @@ class FileQueueDatabase(SqliteQueueDatabase):
     def _review(self, loop: asyncio.AbstractEventLoop) -> None:
         """Give up on the transactions that have not got the lock in time, and complete the file once it is idle."""
         self._timer = None
-        for answer, (_, until_s) in self._unclaimed.copy().items():
-            if loop.time() > until_s and self._unclaimed.pop(answer, None) is not None:
-                _settle(answer, None, NotCommitted(IS_HELD.format(self._path, LOCK_S_MAX)))
+        for answer, (_, since_s, lock_s) in self._unclaimed.copy().items():
+            if loop.time() >= since_s + lock_s and self._unclaimed.pop(answer, None) is not None:
+                _settle(answer, None, NotCommitted(IS_HELD.format(self._path, lock_s)))
         if self._has_written and not self._is_completing.is_set():
             self._is_completing.set()
             self._thread.start(self._complete)
@@ -146,11 +153,11 @@ class FileQueueDatabase(SqliteQueueDatabase):
             return self._claim_and_call(answer, connection)
 
     def _claim_and_call(self, answer: asyncio.Future[Any], connection: sqlite3.Connection) -> Any:
-        work, _ = self._unclaimed.pop(answer, (None, 0.0))
-        if work is None:
+        claimed = self._unclaimed.pop(answer, None)
+        if claimed is None:
             return None
         changes_count = connection.total_changes
-        result = work(connection, time.time_ns() // 1_000_000)
+        result = claimed.work(connection, time.time_ns() // 1_000_000)
         self._has_written |= connection.total_changes != changes_count
         return result
 
@@ -188,7 +195,7 @@ class MemoryQueueDatabase(SqliteQueueDatabase):
     def __init__(self, run: Callable[[Callable[[sqlite3.Connection], Any]], Awaitable[Any]]) -> None:
         self._run_on_connection = run
 
-    async def _run(self, work: Work[T], *, writes: bool) -> T:
+    async def _run(self, work: Work[T], *, writes: bool, lock_s: float = LOCK_S_MAX) -> T:
         loop = asyncio.get_running_loop()
 
         def transact(connection: sqlite3.Connection) -> T:

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from functools import cache
 
 from zmqcluster.stores.queues.database import VERSION, MessageBatch, Query, Rows
+from zmqcluster.stores.sqlite.statements import write
 
 __all__ = ["append_messages", "run_queries"]
 
@@ -26,11 +27,12 @@ SELECT max(
     (SELECT coalesce(max(backfill_end), 0) FROM zmqcluster_queues)
 )"""
 HEAD = f"SELECT ({VERSION}), ({LAST_NUMBER})"
-INSERT_MESSAGE = """
+INSERT_MESSAGES = """
 INSERT INTO zmqcluster_messages (number, scope, publisher, time_ms, status, id, topic, expires_ms, headers, value)
-VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT (id, topic, scope) DO NOTHING
+VALUES {rows} ON CONFLICT (id, topic, scope) DO NOTHING
 """
-INSERT_TASK = "INSERT INTO zmqcluster_tasks (number, queue) VALUES (?, ?)"
+INSERTED = "SELECT json_group_array(number) FROM zmqcluster_messages WHERE number > ?"
+INSERT_TASKS = "INSERT INTO zmqcluster_tasks (number, queue) VALUES {rows}"
 
 
 @cache
@@ -58,24 +60,18 @@ def append_messages(batch: MessageBatch, connection: sqlite3.Connection, now_ms:
     [(version, last_number)] = connection.execute(HEAD, {"scope": batch.scope})
     if version != batch.version:
         return None
-    new = []
+    values: list[object] = []
     for number, (message_id, topic, keep_ms, headers, value) in enumerate(batch.messages, last_number + 1):
-        queues = batch.queues[topic]
-        status = "matched" if queues else "unmatched"
-        row = (
-            number,
-            batch.scope,
-            batch.publisher,
-            now_ms,
-            status,
-            message_id,
-            topic,
-            now_ms + keep_ms,
-            headers,
-            value,
-        )
-        if connection.execute(INSERT_MESSAGE, row).rowcount:
-            new.append((message_id, topic))
-            for queue in queues:
-                connection.execute(INSERT_TASK, (number, queue))
-    return new
+        status = "matched" if batch.queues[topic] else "unmatched"
+        values += (number, batch.scope, batch.publisher, now_ms, status)
+        values += (message_id, topic, now_ms + keep_ms, headers, bytearray(value))
+    new = dict(enumerate(batch.messages, last_number + 1))
+    if write(connection, INSERT_MESSAGES, "(?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", values) < len(new):
+        [(numbers,)] = connection.execute(INSERTED, (last_number,))
+        new = {number: new[number] for number in json.loads(numbers)}
+    tasks: list[object] = []
+    for number, message in new.items():
+        for queue in batch.queues[message.topic]:
+            tasks += (number, queue)
+    write(connection, INSERT_TASKS, "(?, ?)", tasks)
+    return [(message.id, message.topic) for message in new.values()]
