@@ -96,6 +96,8 @@ def replica_core(name: NodeKey[C]) -> C:
             problem += f"the node has stopped its tree, because {scheduler.node_local[FAILURE]}"
         elif ABANDONED[name] in scheduler.node_local:
             problem += "it has crashed, and was not started again; the log says why"
+        elif node().is_of_bus:
+            problem += "that is the node of a Bus. With cluster = zc.client(...), write await cluster.arun(function)"
         elif node().is_client() and kind == "supervisor":
             problem += "pass its Workers to zc.client. A ClusterSupervisor without Workers needs a node of zc.run"
         elif node().is_client():

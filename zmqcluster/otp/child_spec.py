@@ -26,7 +26,9 @@ from zmqcluster.otp.server.server_classes import resolve_server
 from zmqcluster.runtime.process import Via, is_duration
 from zmqcluster.support.frozen import frozen
 
-__all__ = ["Child", "ChildSpec", "RemoteChildSpec", "Restart", "child_spec", "child_specs", "is_restarted"]
+__all__ = [
+    "Child", "ChildSpec", "HasChildSpec", "RemoteChildSpec", "Restart", "child_spec", "child_specs", "is_restarted",
+]
 
 Restart = Literal["permanent", "transient", "temporary"]
 Kind = Literal["worker", "supervisor"]
@@ -134,11 +136,11 @@ register_stand_in(ChildSpec, RemoteChildSpec)
 
 
 @runtime_checkable
-class _HasChildSpec(Protocol):
+class HasChildSpec(Protocol):
     def child_spec(self) -> ChildSpec: ...
 
 
-Child = ChildSpec | type[GenServer] | tuple[Any, ...] | _HasChildSpec
+Child = ChildSpec | type[GenServer] | tuple[Any, ...] | HasChildSpec
 
 
 def child_spec(child: Child) -> ChildSpec:
@@ -150,7 +152,7 @@ def child_spec(child: Child) -> ChildSpec:
             return _spec_of(child, ())
         case (type() as server, *arguments) if issubclass(server, GenServer):
             return _spec_of(server, tuple(arguments))
-        case _HasChildSpec():
+        case HasChildSpec():
             return child.child_spec()
     raise ConfigError(
         f"{child!r} is not a child: give a ChildSpec, a GenServer class, (class, *arguments), "

@@ -4,7 +4,8 @@
     the node thread               └──> start the node, once ──> function ──┘  ...  graceful shutdown at exit
 
 ``start`` or the first ``run`` starts the node, and after a fork the child starts its own. A web server may therefore
-fork its workers after importing this module.
+fork its workers after importing this module. If an AsyncBus has started a node on a loop of the program, this node
+runs there too, because all nodes share one thread.
 
 The host owns the thread, and stops the node at the program's exit: see host/. Before that, while thread pools still
 accept work, the node gets time to confirm its casts. A ``run`` after the exit, as in a later handler of ``atexit``,
@@ -24,6 +25,7 @@ from concurrent.futures import Future
 from functools import partial
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
+from zmqcluster.core import Scheduler
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.integrations.django.detection import imported_django
 from zmqcluster.integrations.django.private_names import is_django_test
@@ -31,10 +33,10 @@ from zmqcluster.program.event_stream.bodies import AsyncEvents, Events
 from zmqcluster.program.event_stream.response import Response
 from zmqcluster.program.host.futures import SharedFuture, settle
 from zmqcluster.program.host.lease import Lease
-from zmqcluster.program.host.node_host import HOST
+from zmqcluster.program.host.node_host import HOST, SECOND_NODE
 from zmqcluster.program.iteration import Iteration
 from zmqcluster.program.node_arguments import NodeArguments
-from zmqcluster.program.run import running_with
+from zmqcluster.program.run import Tree, running_with
 from zmqcluster.program.settings import complete
 from zmqcluster.program.web_server import is_asgi_view, is_preloading, is_uvicorn
 from zmqcluster.runtime.current_test import BACKGROUNDS, CurrentTest, current_test
@@ -42,8 +44,11 @@ from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.introspection import call_before_pools_close
 from zmqcluster.runtime.lazy_nodes import LAZY_NODES
 from zmqcluster.runtime.lifecycle.first_process import FINISH_S_MAX
+from zmqcluster.runtime.lifecycle.shutdown import DRAINS, has_drained
 from zmqcluster.runtime.node import Node
+from zmqcluster.runtime.node_loop import nodes_on
 from zmqcluster.runtime.node_options import NodeOptions
+from zmqcluster.runtime.workers_node import WORKERS_NODES, enter_node
 from zmqcluster.support.daemon_threads import in_own_thread
 from zmqcluster.support.lazy_imports import uses_durable
 
@@ -54,6 +59,7 @@ T = TypeVar("T")
 
 log = logging.getLogger("zmqcluster.node")
 
+BLOCKS = "{} waits, and would block the node that it is called on: write {} there"
 PRELOADED = (
     "start() runs this node in gunicorn's master, because of --preload, and each worker will start another one: "
     "call it in the hook post_worker_init of gunicorn.conf.py instead"
@@ -66,13 +72,13 @@ class Background:
     It shuts down gracefully when the program or a forked child exits or, as a context manager, at the end of the block.
 
     Args:
-        tree: a Supervisor or Application class that runs on it.
+        tree: what runs on it: a Supervisor or Application class, ``Workers``, or a list of children.
         shutdown_s, node: as for ``zc.run``.
     """
 
     def __init__(
         self,
-        tree: type[Any] | None = None,
+        tree: Tree | None = None,
         *arguments: Any,
         shutdown_s: float | None = None,
         **node: Unpack[NodeOptions],
@@ -91,6 +97,7 @@ class Background:
     def _reset(self) -> None:
         self._lock = threading.RLock()  # a signal handler may stop the node while its thread holds this
         self._lease: Lease | None = None  # from the end of its start
+        self._scheduler: Scheduler | None = None  # while its own node runs
         self._is_of_django_test = False
         self._host_loop: asyncio.AbstractEventLoop | None = None
 
@@ -105,8 +112,8 @@ class Background:
             what ``function`` raises. What the start of the node raises; then the next ``run`` starts it again.
             UsageError: it was called on the node itself, where it would deadlock, or threads are greenlets.
         """
-        call = _bound("run", function, arguments, keywords)
-        loop = self._other_loop("run", "await")
+        call = self._bound_to_node("run", function, arguments, keywords)
+        loop = self._other_loop("run", "await arun(...)")
         try:
             result, end = asyncio.run_coroutine_threadsafe(_called(call), loop).result()
         finally:
@@ -122,7 +129,7 @@ class Background:
     async def arun(self, function: Callable[P, T], /, *arguments: P.args, **keywords: P.kwargs) -> T: ...
     async def arun(self, function: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
         """``run`` for async code on any event loop, such as an async view of Django."""
-        call = _bound("arun", function, arguments, keywords)
+        call = self._bound_to_node("arun", function, arguments, keywords)
         loop = await self._loop_soon()
         try:
             result, end = await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(_called(call), loop))
@@ -140,8 +147,8 @@ class Background:
 
         Closing the generator, as ``break`` does, closes the source. Raises as ``run``, during the iteration.
         """
-        call = _bound("iterate", function, arguments, keywords)
-        iteration = Iteration[T](self._other_loop("iterate", "async for"), call)
+        call = self._bound_to_node("iterate", function, arguments, keywords)
+        iteration = Iteration[T](self._other_loop("iterate", "async for with aiterate(...)"), call)
         try:
             yield from iteration
             iteration.ended.result()
@@ -152,7 +159,7 @@ class Background:
         self, function: Callable[P, AsyncIterable[T]], /, *arguments: P.args, **keywords: P.kwargs
     ) -> AsyncGenerator[T, None]:
         """``iterate`` for async code on any event loop."""
-        call = _bound("aiterate", function, arguments, keywords)
+        call = self._bound_to_node("aiterate", function, arguments, keywords)
         iteration = Iteration[T](await self._loop_soon(), call)
         try:
             while items := await asyncio.wrap_future(iteration.next()):
@@ -171,7 +178,7 @@ class Background:
             UsageError: the server is uvicorn, or runs Django under ASGI, and needs ``aevents``; it is hypercorn, and
                 the source is no log; or the first item has no form in JSON.
         """
-        call = _bound("events", function, arguments, keywords)
+        call = self._bound_to_node("events", function, arguments, keywords)
         # Under ASGI, Django would collect the endless body in a list. On the node of a test, the body ends.
         if is_uvicorn() or (is_asgi_view() and current_test() is None):
             raise UsageError("events needs a WSGI server: under ASGI, await aevents in an async def")
@@ -181,7 +188,7 @@ class Background:
         self, function: Callable[P, AsyncIterable[Any]], /, *arguments: P.args, **keywords: P.kwargs
     ) -> AsyncEvents:
         """``events`` for an async route under ASGI."""
-        call = _bound("aevents", function, arguments, keywords)
+        call = self._bound_to_node("aevents", function, arguments, keywords)
         return await AsyncEvents(Response(await self._loop_soon(), call))._begin()
 
     def start(self) -> None:
@@ -224,9 +231,30 @@ class Background:
     def _running_loop(self) -> asyncio.AbstractEventLoop | None:
         """Return the loop of the node; None if it has to be started, or is being started or stopped."""
         lease = self._lease
-        if lease is None or lease.is_released or lease.ended.done():  # it ends by itself if a process calls sys.exit()
+        scheduler = self._scheduler
+        if lease is None or lease.ended.done():  # it ends by itself if a process calls sys.exit()
+            return self._host_loop
+        if scheduler is None or has_drained(scheduler):  # until then, the work that a stop waits for may need the node
             return self._host_loop
         return lease.loop
+
+    def _running_scheduler(self) -> Scheduler | None:
+        """Return the node for its calls; None leaves that to their context, as in a test."""
+        return self._scheduler
+
+    def _bound_to_node(
+        self, method: str, function: Any, arguments: tuple[Any, ...], keywords: dict[str, Any]
+    ) -> Callable[[], Any]:
+        """The call gets its caller's context variables. In a handler of a Bus, these name the node of that Bus."""
+        call = _bound(method, function, arguments, keywords)
+
+        def call_on_node() -> Any:
+            scheduler = self._running_scheduler()
+            if scheduler is not None and len(nodes_on(scheduler.loop)) > 1:
+                enter_node(scheduler)
+            return call()
+
+        return call_on_node
 
     def _client_kinds(self) -> list[str] | None:
         """Return the kinds of workers that a client lists; None if this is no client."""
@@ -255,12 +283,15 @@ class Background:
         return await in_own_thread("zmqcluster-start", self._loop)
 
     def _other_loop(self, method: str, instead: str) -> asyncio.AbstractEventLoop:
-        loop = self._loop()
+        loop = self._loop_of_test() or self._running_loop() or self._start(method, instead)
         if asyncio._get_running_loop() is loop and self._hosting_test() is None:  # a test runs its loop while it waits
-            raise UsageError(f"{method} waits, and would block the node that it is called on: write {instead} there")
+            raise UsageError(BLOCKS.format(method, instead))
         return loop
 
-    def _start(self) -> asyncio.AbstractEventLoop:
+    def _start(self, method: str = "start", instead: str = "await arun(zc.node)") -> asyncio.AbstractEventLoop:
+        running = asyncio._get_running_loop()
+        if HOST.is_own_thread() or (running is not None and running is HOST.loop_of_program()):
+            raise UsageError(BLOCKS.format(method, instead))
         HOST.prepare_thread()
         with self._lock:
             if (loop := self._running_loop()) is not None:
@@ -270,7 +301,7 @@ class Background:
             started: Future[asyncio.AbstractEventLoop] = SharedFuture()
             shutdown_s = complete({})[1].shutdown_s if self._shutdown_s is None else self._shutdown_s
             lease = Lease(partial(self._run_node, started), shutdown_s, is_of_bus=False)
-            HOST.start(lease)
+            HOST.start(lease, _loop_of_buses())
             lease.ended.add_done_callback(partial(_on_ended, started))
             try:
                 loop = started.result()
@@ -284,10 +315,37 @@ class Background:
             return loop
 
     async def _run_node(self, started: Future[asyncio.AbstractEventLoop], lease: Lease) -> None:
-        async with self._running():
-            started.set_result(asyncio.get_running_loop())
-            await lease.until_released()
-            lease.time.begin()
+        scheduler = None
+        try:
+            async with self._running() as node:
+                scheduler = node.scheduler
+                self._scheduler = scheduler
+                started.set_result(asyncio.get_running_loop())
+                with contextlib.suppress(asyncio.CancelledError):  # the loop ends, and waits for this task
+                    await lease.until_released()
+                lease.time.begin()
+                if (HOST.has_exit_begun or lease.is_cancelled) and scheduler in WORKERS_NODES.values():
+                    _drain_buses_with(scheduler)
+        finally:
+            if self._scheduler is scheduler:  # an abandoned node may end after its successor has started
+                self._scheduler = None
+
+
+def _loop_of_buses() -> asyncio.AbstractEventLoop | None:
+    """Return the loop of the program on which Buses run their nodes. Raises UsageError if it has any other node."""
+    loop = HOST.loop_of_program()
+    if loop is not None and not all(each.is_of_bus for each in nodes_on(loop)):
+        raise UsageError(SECOND_NODE)
+    return loop
+
+
+def _drain_buses_with(scheduler: Scheduler) -> None:
+    """Let the stop of this node begin with the handlers and services of all Buses, as if they were on it."""
+    drains = scheduler.node_local.setdefault(DRAINS, {})
+    for node in nodes_on(scheduler.loop):
+        if node.is_of_bus:
+            for owner, begin in node.scheduler.node_local.get(DRAINS, {}).items():
+                drains[f"{owner} of {node.name}"] = partial(node.scheduler.context.copy().run, begin)
 
 
 async def use_this_node(client: Background) -> None:

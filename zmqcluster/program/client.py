@@ -4,7 +4,7 @@
     client.run(...) without either ───────────────> it runs in a thread of its own, as ``Background``
 
 Its node has the registries of the workers, so calls go straight to them. Other nodes start workers for it: see
-durable/workers/starter.py.
+durable/workers/starter.py. If another node of the program has all its workers, ``run`` uses that one.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from zmqcluster.cluster.groups.handle import Groups
 from zmqcluster.cluster.groups.presence import Presence
 from zmqcluster.cluster.pubsub.handle import PubSub
 from zmqcluster.cluster.registry.handle import ClusterRegistry
+from zmqcluster.core import Scheduler
 from zmqcluster.errors import ConfigError, NoConnectionError, UsageError
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.program.background import Background
@@ -28,8 +29,10 @@ from zmqcluster.runtime.barrier import catch_up
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.current_test import CurrentTest
 from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.runtime.lifecycle.shutdown import has_drained
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_options import NodeOptions
+from zmqcluster.runtime.workers_node import WORKERS_NODES
 from zmqcluster.support.lazy_imports import uses_durable
 
 if TYPE_CHECKING:
@@ -59,6 +62,7 @@ class Client(Background):
 
     def _reset(self) -> None:
         super()._reset()
+        self._node_name = ""  # of its latest own node, from before its start
         self._block: tuple[asyncio.AbstractEventLoop, AsyncExitStack] | None = None  # of ``async with``
         self._unreached: list[str] = []  # the nodes that may have missed a broadcast of the node that stopped last
 
@@ -105,11 +109,14 @@ class Client(Background):
         stack = AsyncExitStack()
         self._block = asyncio.get_running_loop(), stack
         stack.callback(setattr, self, "_block", None)
+        stack.callback(setattr, self, "_scheduler", None)
         try:
-            await stack.enter_async_context(self._running())
+            node = await stack.enter_async_context(self._running())
         except BaseException:
             await stack.aclose()
             raise
+        if self._hosting_test() is None:
+            self._scheduler = node.scheduler
         return self
 
     async def __aexit__(self, error_type: object = None, *_: object) -> None:
@@ -131,7 +138,21 @@ class Client(Background):
             raise NoConnectionError(", ".join(unreached), "the client has ended before its broadcasts were confirmed")
 
     def _running_loop(self) -> asyncio.AbstractEventLoop | None:
-        return block[0] if (block := self._block) else super()._running_loop()
+        loop = block[0] if (block := self._block) else super()._running_loop()
+        if loop is None and (borrowed := self._borrowed_node()) is not None:
+            return borrowed.loop
+        return loop
+
+    def _running_scheduler(self) -> Scheduler | None:
+        return self._scheduler or self._borrowed_node()
+
+    def _borrowed_node(self) -> Scheduler | None:
+        """Return another node of the program that has all its parts, unless it has arguments for a node of its own."""
+        found = {WORKERS_NODES.get(part.names.scope) if _is_workers(part) else None for part in self._parts}
+        scheduler = found.pop() if len(found) == 1 else None
+        if scheduler is None or scheduler.node == self._node_name or self._given.options:
+            return None
+        return scheduler if scheduler.loop.is_running() and not has_drained(scheduler) else None
 
     def _client_kinds(self) -> list[str]:
         return [part.names.scope for part in self._parts if _is_workers(part)]
@@ -146,6 +167,7 @@ class Client(Background):
         options, shutdown_s = client_options(self._given.options)
         node = Node(**options)
         node._become_client()
+        self._node_name = node.name
         return self._joined(node, shutdown_s if self._shutdown_s is None else self._shutdown_s)
 
     @asynccontextmanager

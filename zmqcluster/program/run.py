@@ -12,11 +12,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import sys
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from functools import partial
-from typing import Any, TypeVar, Unpack, overload
+from typing import Any, TypeAlias, TypeVar, Unpack, overload
 
 from zmqcluster.core import current_scheduler, set_label
 from zmqcluster.errors import ConfigError
@@ -24,6 +24,8 @@ from zmqcluster.exits import Shutdown
 from zmqcluster.integrations.django.private_names import is_django_test
 from zmqcluster.network.discovery.local import AnnounceOnly, Local
 from zmqcluster.network.node_identity import NO_NAME
+from zmqcluster.otp.child_spec import Child, HasChildSpec
+from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.program.node_arguments import NodeArguments
 from zmqcluster.program.settings import ProgramSettings, complete
 from zmqcluster.runtime.current_test import current_test
@@ -37,9 +39,25 @@ from zmqcluster.runtime.node_options import NodeOptions
 from zmqcluster.runtime.process import forever
 from zmqcluster.support.lazy_imports import import_all, import_common, uses_durable
 
-__all__ = ["SERVICES", "completed_options", "run", "running", "running_node", "running_with"]
+__all__ = ["SERVICES", "Tree", "completed_options", "is_children", "run", "running", "running_node", "running_with"]
 
 T = TypeVar("T")
+
+Tree: TypeAlias = type[Any] | HasChildSpec | Sequence[Child]
+
+
+def is_children(tree: object) -> bool:
+    """Return whether ``tree`` needs a supervisor: it is a child, such as ``Workers``, or a list of them."""
+    return isinstance(tree, list | tuple) or (not callable(tree) and hasattr(tree, "child_spec"))
+
+
+def _supervised(tree: Any, arguments: tuple[Any, ...]) -> tuple[Any, tuple[Any, ...]]:
+    """Return what to start, and its arguments. Children get a plain supervisor."""
+    if not is_children(tree):
+        return tree, arguments
+    if arguments:
+        raise ConfigError(f"{tree!r} takes no arguments: put several children into one list")
+    return Supervisor, (list(tree) if isinstance(tree, list | tuple) else [tree],)
 
 
 def _import_inspector() -> Callable[[], Coroutine[Any, Any, None]]:
@@ -69,7 +87,7 @@ def run(
 ) -> T: ...
 @overload
 def run(
-    main: type[Any],
+    main: Tree,
     *arguments: Any,
     loop_factory: LoopFactory | None = None,
     shutdown_s: float | None = None,
@@ -79,7 +97,7 @@ def run(
     **node: Unpack[NodeOptions],
 ) -> Any: ...
 def run(
-    main: Main,
+    main: Main | Tree,
     *arguments: Any,
     loop_factory: LoopFactory | None = None,
     shutdown_s: float | None = None,
@@ -91,7 +109,7 @@ def run(
     """Run ``main(*arguments)`` as the first process of a node, and return its result.
 
     Args:
-        main: an async function, or a Supervisor or Application class, which runs until a signal comes.
+        main: an async function; or a tree as for ``running``, which runs until a signal comes.
         loop_factory: makes the event loop; by default uvloop's where that is installed, else asyncio's own.
         shutdown_s: the time that the program has to stop, after SIGTERM, Ctrl-C or the end of ``main``; by default 60.
             Whatever still runs then is killed.
@@ -108,6 +126,7 @@ def run(
     Raises:
         what ``main`` raises; ProgramExited when an exit signal ended it abnormally; ConfigError, NameInUse.
     """
+    first, arguments = _supervised(main, arguments)
     given = NodeArguments(node, health)
     options, program = completed_options(given.options, given.health, shutdown_s)
     # Import now, because later it would block the loop. With a store, ``main`` may still define durable classes.
@@ -116,7 +135,7 @@ def run(
     else:
         import_common()
     return run_in_new_loop(
-        main,
+        first,
         *arguments,
         loop_factory=loop_factory,
         shutdown_s=program.shutdown_s,
@@ -127,7 +146,7 @@ def run(
 
 
 def running(
-    tree: type[Any] | None = None,
+    tree: Tree | None = None,
     *arguments: Any,
     shutdown_s: float | None = None,
     health: str | None = None,
@@ -138,7 +157,8 @@ def running(
     During the block there is a node, which plain asyncio tasks can use: they send, call and spawn.
 
     Args:
-        tree: a Supervisor or Application class. It starts before the block, and shuts down gracefully after it.
+        tree: a Supervisor or Application class, ``Workers``, or a list of children. It starts before the block, and
+            shuts down gracefully after it.
         shutdown_s: the time that the tree and the other processes have to stop after the block.
         health, node: as for ``run``.
     Raises:
@@ -148,14 +168,15 @@ def running(
 
 
 def running_with(
-    given: NodeArguments, tree: type[Any] | None, arguments: tuple[Any, ...], shutdown_s: float | None
+    given: NodeArguments, tree: Tree | None, arguments: tuple[Any, ...], shutdown_s: float | None
 ) -> AbstractAsyncContextManager[Node]:
     """``running`` with arguments that were given earlier."""
+    root, arguments = _supervised(tree, arguments)
     if (test := given.hosting_test()) is not None and test.is_on_loop():
-        _check_tree(tree)
-        return test.running(tree, arguments)
+        _check_tree(root)
+        return test.running(root, arguments)
     options, program = completed_options(given.options, given.health, shutdown_s)
-    block = running_node(Node(**options), tree, arguments, program.shutdown_s)
+    block = running_node(Node(**options), root, arguments, program.shutdown_s)
     return test.serving(block) if (test := current_test()) is not None and test.is_on_loop() else block
 
 
@@ -191,7 +212,10 @@ async def running_node(
 
 def _check_tree(tree: object) -> None:
     if tree is not None and not getattr(tree, "is_supervisor", False):
-        raise ConfigError(f"running takes a Supervisor or Application class, not {tree!r}; spawn others in its block")
+        raise ConfigError(
+            f"running takes a Supervisor or Application class, Workers or a list of children, not {tree!r}; "
+            "spawn others in its block"
+        )
 
 
 async def _run_until_stopped(tree: Any, arguments: tuple[Any, ...], on_start: Callable[[], object]) -> None:

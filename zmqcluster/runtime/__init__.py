@@ -34,6 +34,7 @@ The compiled core does what each message needs. This folder owns it, and decides
 
     lazy_nodes.py         lists the nodes that start at their first use
     current_test.py       the running test, which hosts such nodes
+    workers_node.py       the node with the program's workers, for the functions of a Bus
     extras.py             the error for an extra that is not installed
     introspection.py      reads bytecode, frames, and the private names of the standard library
     log_escaping.py       escapes the arguments of log records

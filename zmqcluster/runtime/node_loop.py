@@ -36,7 +36,8 @@ NO_MAIN_GUARD = (
 )
 SECOND_THREAD = (
     "a node runs in another thread of this process: start this one on the same loop, or in a process of its own. "
-    "An open Bus has such a node: close it first, or use it only after this one has started"
+    "An open zc.Bus has such a node: open it only after this one has started. Or keep the order, and write "
+    "zc.Background in place of zc.run or zc.running, and `await client.arun(...)` without `async with client`"
 )
 NODES = "_zmqcluster_nodes"  # the attribute of a loop with the nodes that run on it
 AFTER_STOP: NodeKey[list[Callable[[], None]]] = NodeKey("runtime.after_stop")  # ``Node.stop`` calls these

@@ -11,11 +11,13 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from zmqcluster.core import Down
+from zmqcluster.core import Down, Scheduler
 from zmqcluster.durable.jobs.pool import NODE_JOBS
 from zmqcluster.errors import ProcessExit, ServerExited
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
+from zmqcluster.runtime.lifecycle.first_process import CLOSED
+from zmqcluster.runtime.lifecycle.shutdown import SHUTDOWN_S
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.process import exit, monitor, receive
 from zmqcluster.stores.memory import MemoryStore
@@ -108,7 +110,22 @@ class Environment:
     def leaks(self) -> list[str]:
         """Return a line for each process, timer and task that the test has started and not ended."""
         self._wait_for_processes()
+        if self.leak_check.leaks() and self._close_shared():  # otherwise a plain fixture may still use them
+            self._wait_for_processes()
         return self.leak_check.leaks()
+
+    def _close_shared(self) -> bool:
+        """Close the resources of ``@shared``, which may own processes and tasks. Return whether there were any."""
+        schedulers = [each.scheduler for each in self._running_nodes() if each.scheduler.node_local.get(CLOSED)]
+        for scheduler in schedulers:
+            keepers = scheduler.node_local[CLOSED]
+            while keepers:
+                self._shut_down(scheduler, keepers.pop())
+        return bool(schedulers)
+
+    def _shut_down(self, scheduler: Scheduler, pid: Pid) -> None:
+        scheduler.context.copy().run(scheduler.exit, pid, pid, Shutdown("the test has ended"))
+        self.loop.run_until(lambda: not scheduler.is_alive(pid), SHUTDOWN_S * 1000, step_ms=20.0)
 
     def _wait_for_processes(self) -> bool:
         """Wait until all processes of the test have ended; return whether they have."""

@@ -124,3 +124,38 @@ async def test_a_cycle_is_an_error_and_no_hang(node: zc.Node, first_count: int) 
 
     errors = await asyncio.gather(*(each() for each in (hen, egg)[:first_count]), return_exceptions=True)
     assert all(isinstance(error, zc.UsageError) and "cycle" in str(error) for error in errors)
+
+
+@zc.shared
+async def bus_in_block() -> AsyncIterator[zc.AsyncBus]:
+    async with zc.AsyncBus("shared") as bus:
+        yield bus
+
+
+@zc.shared
+def bus_without_block() -> zc.AsyncBus:
+    return zc.AsyncBus("shared")
+
+
+@zc.shared
+def blocking_bus() -> zc.Bus:
+    return zc.Bus("shared")
+
+
+async def use_bus(bus: zc.AsyncBus) -> None:
+    await bus.serve("abs", abs)
+    assert await bus.request("abs", -1) == 1
+
+
+@pytest.mark.parametrize("resource", [bus_in_block, bus_without_block], ids=repr)
+async def test_shared_bus_is_no_leak_on_a_node(node: zc.Node, resource: Any) -> None:
+    await use_bus(await resource())
+
+
+@pytest.mark.parametrize("resource", [bus_in_block, bus_without_block], ids=repr)
+async def test_shared_bus_is_no_leak_in_a_cluster(cluster: Simulation, resource: Any) -> None:
+    await use_bus(await resource())
+
+
+async def test_shared_blocking_bus_is_no_leak(node: zc.Node) -> None:
+    assert await asyncio.to_thread((await blocking_bus()).subscribers, "orders") == []

@@ -22,6 +22,7 @@ from typing import Any, NamedTuple
 from zmqcluster.bus.failure_log import FailureLimit
 from zmqcluster.bus.portal import Portal
 from zmqcluster.core import THREAD_POOL, current_scheduler
+from zmqcluster.runtime.workers_node import WORKERS_NODES, enter_workers_node
 from zmqcluster.support.daemon_threads import DaemonThreads, wait_in_virtual_time
 from zmqcluster.support.secret_text import masked_text
 
@@ -113,6 +114,9 @@ class BusCallback:
         began_s = self.clock()
         self.running = Running(began_s, task)
         token = RUNNING_CALL.set(self.running)
+        entered = None
+        if WORKERS_NODES and self.loop is self._scheduler.loop:
+            entered = enter_workers_node(self._scheduler)
         try:
             result = function(*arguments)
             if inspect.isawaitable(result):
@@ -126,6 +130,8 @@ class BusCallback:
         finally:
             self._on_call_ended(began_s)
         RUNNING_CALL.reset(token)  # an exception that is passed on ends the task, and so its variables
+        if entered is not None:
+            entered.var.reset(entered)
 
     def start_on_loop(self, function: Callable[[], object]) -> concurrent.futures.Future[None]:
         """In any thread: start a task for ``await_call``."""

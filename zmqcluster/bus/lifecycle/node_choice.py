@@ -36,7 +36,7 @@ log = logging.getLogger("zmqcluster.bus")
 
 NO_NETWORK = (
     "Bus(%r) uses the node of its caller, which has no name, so it reaches no other program: "
-    "write zc.run(main, name='app@127.0.0.1', topologies=[zc.Local()])"
+    "write zc.run(main, name='app@127.0.0.1', topologies=[zc.Local()]), or give these arguments to zc.Background"
 )
 
 

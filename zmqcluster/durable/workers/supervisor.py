@@ -47,6 +47,7 @@ from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.lifecycle.shutdown import DRAINS
 from zmqcluster.runtime.remote.exported_functions import remote
+from zmqcluster.runtime.workers_node import list_workers_node
 from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["RUNNING", "STAND_INS", "WorkersSupervisor"]
@@ -94,6 +95,7 @@ class WorkersSupervisor(Supervisor):
         self._has_given_up = False  # whether a wait for its casts has failed already
         waker_of(kind).on_workers_started()  # before the first worker starts
         SCHEDULERS[kind] = current_scheduler()
+        list_workers_node(kind)
         node_jobs().drain.open(kind, self._steps_s)
         node_jobs().limit_lingering(kind, starter.max_awake)
         current_scheduler().node_local[DRAINS]["workers"] = _begin_to_vacate  # after that of the jobs

@@ -10,7 +10,8 @@ At the program's exit, the host stops the nodes that still run:
 
     the main thread ends ──> Python joins other threads ──> atexit: stop each Background, then the Buses
 
-The Buses come last, because the processes of a Background may publish while they stop. For a child process, which skips
+The Buses come last, because the processes of a Background may publish while they stop. But a Background with workers
+first lets the handlers and services of the Buses finish, which may call these. For a child process, which skips
 ``atexit``, see child_exit.py. After the exit nothing would stop a node, so whoever starts one then stops it too.
 
 Rule: under ``lock`` nobody logs or waits for the loop. A handler of logging may want it while it holds its own.
@@ -35,15 +36,21 @@ from zmqcluster.program.host.host_thread import HostThread, LoopWatcher, check_t
 from zmqcluster.program.host.lease import Lease
 from zmqcluster.runtime.current_test import BACKGROUNDS
 from zmqcluster.runtime.fairness import wait_until
-from zmqcluster.runtime.node_loop import SECOND_THREAD, loop_of_nodes
+from zmqcluster.runtime.node_loop import loop_of_nodes
 
-__all__ = ["HOST", "NodeHost"]
+__all__ = ["HOST", "SECOND_NODE", "NodeHost"]
+
+SECOND_NODE = (
+    "this process has a node already, and cannot start one in another thread. Give all Workers to the first one, in "
+    "its tree or its zc.client(...): a further client with only those Workers, and no settings, then uses that node"
+)
 
 
 class NodeHost:
     """Knows each lease that has not ended, and where it runs. Any thread may call its methods.
 
     Attributes:
+        has_exit_begun: the program exits, and each Background stops or has stopped.
         is_exiting: the program exits, and the Buses have begun to close.
         has_exited: nothing will stop a node that starts now.
     """
@@ -58,6 +65,7 @@ class NodeHost:
 
     def _reset(self) -> None:
         self.lock = threading.RLock()  # a signal handler may stop a node while its thread holds this
+        self.has_exit_begun = False
         self.is_exiting = False
         self.has_exited = False
         self._inherited += self._leases
@@ -110,7 +118,7 @@ class NodeHost:
         with self.lock:
             has_background = any(not each.is_of_bus for each in self._leases)
             if has_background and not lease.is_of_bus:
-                raise UsageError(SECOND_THREAD)
+                raise UsageError(SECOND_NODE)
             thread = None
             if loop is not None:
                 lease.begin_on(loop)
@@ -210,6 +218,7 @@ class NodeHost:
             self._has_exit_hook = True
 
     def _stop_at_exit(self) -> None:
+        self.has_exit_begun = True
         for lease in list(self._leases):
             if not lease.is_of_bus:
                 self.stop(lease)

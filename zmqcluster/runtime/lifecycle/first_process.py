@@ -37,6 +37,7 @@ from zmqcluster.runtime.node import Node
 from zmqcluster.support.node_local import NodeKey
 
 __all__ = [
+    "CLOSED",
     "FAILURE",
     "ON_OWN_END",
     "Main",

@@ -33,8 +33,8 @@ from zmqcluster.support.node_log import log_fields
 
 __all__ = [
     "DRAINING", "DRAINS", "DRAIN_SHARE", "LAST_CALLS", "REPORT_S", "SHUTDOWN_S", "ShutdownTime", "begin_to_stop",
-    "checked_shutdown_s", "drain", "end_processes", "end_tasks_and_threads", "log_waiting", "send_broadcasts",
-    "stop_program",
+    "checked_shutdown_s", "drain", "end_processes", "end_tasks_and_threads", "has_drained", "log_waiting",
+    "send_broadcasts", "stop_program",
 ]
 
 log = logging.getLogger("zmqcluster.node")
@@ -49,6 +49,7 @@ DRAIN_SHARE = 0.8  # of the limit; the rest is for the processes and their last 
 
 # By owner. Each gets a time limit, and returns a future of the end of its work, which precedes the exit signals.
 DRAINS: NodeKey[dict[str, Callable[[float], asyncio.Future[None]]]] = NodeKey("runtime.drains")
+DRAINED: NodeKey[asyncio.Future[Any]] = NodeKey("runtime.drained")  # the end of all those, from ``stop_program`` on
 # Returns the seconds that are left to each step that drains, by its name for the log.
 DRAINING: NodeKey[Callable[[], dict[str, float]]] = NodeKey("runtime.draining")
 # It exists from when all processes have their exit signal, and is None once they have ended. A process that starts
@@ -144,11 +145,19 @@ def drain(scheduler: Scheduler, time: ShutdownTime) -> asyncio.Future[Any]:
 
 def stop_program(scheduler: Scheduler, time: ShutdownTime, sender: Pid, first: Pid, reason: Shutdown) -> None:
     """Drain, then send the first process an exit signal. It is killed when the time is over."""
-    if (drained := drain(scheduler, time)).done():
+    drained = drain(scheduler, time)
+    scheduler.node_local[DRAINED] = drained
+    if drained.done():
         scheduler.exit(sender, first, reason)
     else:
         drained.add_done_callback(lambda _: scheduler.exit(sender, first, reason))
     scheduler.loop.call_later(time.limit_s, scheduler.exit, first, first, Kill())
+
+
+def has_drained(scheduler: Scheduler) -> bool:
+    """In any thread: return whether ``stop_program`` has come to the exit signal."""
+    drained = scheduler.node_local.get(DRAINED)
+    return drained is not None and drained.done()
 
 
 def _report_later(scheduler: Scheduler, time: ShutdownTime) -> None:

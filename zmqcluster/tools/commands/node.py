@@ -21,7 +21,7 @@ from zmqcluster.network.discovery.local import Local
 from zmqcluster.network.discovery.static import Static
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.program.load import import_by_name, load, search_current_folder
-from zmqcluster.program.run import SERVICES, run
+from zmqcluster.program.run import SERVICES, is_children, run
 from zmqcluster.program.settings import TIMINGS, find_settings
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.node_options import NodeOptions
@@ -112,9 +112,9 @@ def _program(options: Options, children: Sequence[object]) -> tuple[Any, list[An
     for module in options.modules:
         import_by_name(module)
     main: Any = load(options.app) if options.app else [] if children else forever
-    if not children and not _is_children(main):
+    if not children and not is_children(main):
         return main, _arguments_of(main, options)
-    if children and (options.arg or not (_is_children(main) or isinstance(main, type))):
+    if children and (options.arg or not (is_children(main) or isinstance(main, type))):
         raise ConfigError("here --app is Workers, a list of children or a Supervisor class, without --arg")
     if options.arg:
         raise ConfigError(f"--arg is for a class or a function, and {options.app} takes none")
@@ -128,11 +128,6 @@ def _arguments_of(main: Any, options: Options) -> list[Any]:
         return list(typed_arguments(function, owner, options.arg, {}, remark=print_remark)[0])
     except Misfit as misfit:
         raise ConfigError(f"--arg does not fit {options.app}: {misfit}") from None
-
-
-def _is_children(app: object) -> bool:
-    """Whether ``app`` needs a supervisor: it is a child, such as ``Workers``, or a list of them."""
-    return isinstance(app, list | tuple) or (not callable(app) and hasattr(app, "child_spec"))
 
 
 def _run_processes(options: Options, command: Sequence[str]) -> int:

@@ -1,0 +1,137 @@
+"""A Bus and durable workers in one real program, in each arrangement of their nodes."""
+
+from textwrap import dedent, indent
+
+import pytest
+
+from tests.support.bus.scripts import output, scripts
+
+pytestmark = pytest.mark.cluster
+
+HEAD = """
+os.environ["ZMQCLUSTER_STORE"] = os.environ["HOME"] + "/store.db"
+from tests.support.bus.with_workers import *
+background = zc.Background(meters, **NODE)
+"""
+
+
+def in_main(body, run="asyncio.run(main())"):
+    return f"async def main():\n{indent(dedent(body), '    ')}\n{run}"
+
+
+def in_node(body):
+    return in_main(f"await zc.Supervisor.start_link([meters])\n{body}", "zc.run(main, **NODE)")
+
+
+WITH_HUB = {
+    "Bus, client": "with client, zc.Bus('f') as bus: check(bus)",
+    "client, Bus": "client.start(); check(zc.Bus('f'))",
+    "client, named Bus": "client.start(); check(zc.Bus('f', name='own'))",
+    "AsyncBus, client": in_main("async with zc.AsyncBus('f') as bus: await acheck(bus)"),
+    "client, AsyncBus": in_main("client.start()\nasync with zc.AsyncBus('f') as bus: await acheck(bus, client, False)"),
+    "AsyncBus, block of client": in_main("async with zc.AsyncBus('f') as bus, client: await acheck(bus)"),
+    "block of client, AsyncBus": in_main("async with client, zc.AsyncBus('f') as bus: await acheck(bus)"),
+    "block of client, Bus": in_main("async with client: await asyncio.to_thread(check, zc.Bus('f'))"),
+    "run, AsyncBus, block of client": in_main(
+        "async with zc.AsyncBus('f') as bus, client: await acheck(bus, client, False)", "zc.run(main, **NODE)"
+    ),
+}
+ALONE = {
+    "Bus, Background": "with background, zc.Bus('f') as bus: check(bus, background)",
+    "Background, Bus": "background.start(); check(zc.Bus('f'), background)",
+    "Background, named Bus, client": "background.start(); check(zc.Bus('f', name='own'))",
+    "AsyncBus, Background": in_main("async with zc.AsyncBus('f') as bus: await acheck(bus, background)"),
+    "Background, AsyncBus": in_main(
+        "background.start()\nasync with zc.AsyncBus('f') as bus: await acheck(bus, background, False)"
+    ),
+    "AsyncBus, running": in_main("async with zc.AsyncBus('f') as bus, zc.running(meters, **NODE): await acheck(bus)"),
+    "running, AsyncBus": in_main("async with zc.running([meters], **NODE), zc.AsyncBus('f') as bus: await acheck(bus)"),
+    "run, AsyncBus": in_node("async with zc.AsyncBus('f') as bus: await acheck(bus)"),
+    "run, named AsyncBus": in_node("async with zc.AsyncBus('f', name='own') as bus: await acheck(bus)"),
+    "run, Bus": in_node("await asyncio.to_thread(check, zc.Bus('f'))"),
+}
+
+
+@pytest.fixture(scope="module")
+def start_with_hub(tmp_path_factory):
+    with scripts(tmp_path_factory.mktemp("hub")) as start:
+        start(HEAD + 'signal.alarm(600); print("ready"); zc.run(meters, name="hub@127.0.0.1", topologies=[zc.Local()])')
+        yield start
+
+
+@pytest.mark.parametrize("order", WITH_HUB)
+def test_bus_and_workers_of_another_program_use_each_other(start_with_hub, order):
+    assert output(start_with_hub(HEAD + WITH_HUB[order])) == "[7, 7, 7]"
+
+
+@pytest.mark.parametrize("order", ALONE)
+def test_bus_and_workers_of_one_program_use_each_other(start, order):
+    assert output(start(HEAD + ALONE[order])) == "[7, 7, 7]"
+
+
+FINISHING = """
+from zmqcluster.runtime.lifecycle.first_process import is_stopping
+has_begun = threading.Event()
+async def get_during_stop():
+    has_begun.set()
+    while not is_stopping():
+        await asyncio.sleep(0.01)
+    return await get()
+def handle(_):
+    print(cluster.run(get_during_stop), cluster.run(get), cluster.run(zc.node) is node)
+bus = zc.Bus("f")
+bus.on("n", handle)
+node = cluster.run(zc.node)
+bus.publish("n", 1)
+has_begun.wait()
+"""
+STOPS = {
+    "exit, Bus first": FINISHING,
+    "exit, Bus last": f"cluster.start(){FINISHING}",
+    "stop, Bus last": f"cluster.start(){FINISHING}cluster.stop()",
+}
+
+
+@pytest.mark.parametrize("stop", STOPS)
+def test_finishing_handler_can_use_a_client(start_with_hub, stop):
+    assert output(start_with_hub(f"{HEAD}cluster = client\n{STOPS[stop]}")) == "7 7 True"
+
+
+@pytest.mark.parametrize("stop", STOPS)
+def test_finishing_handler_can_use_a_background(start, stop):
+    assert output(start(f"{HEAD}cluster = background\n{STOPS[stop]}")) == "7 7 True"
+
+
+def test_finishing_handler_can_call_a_worker_at_the_end_of_its_loop(start):
+    source = """
+        from zmqcluster.runtime.lifecycle.first_process import is_stopping
+        has_begun = asyncio.Event()
+        async def handle(_):
+            has_begun.set()
+            while not is_stopping():
+                await asyncio.sleep(0.01)
+            print(await background.arun(get))
+        bus = zc.AsyncBus("f")
+        await bus.on("n", handle)
+        await background.arun(zc.node)
+        await bus.publish("n", 1)
+        await has_begun.wait()
+    """
+    assert output(start(HEAD + in_main(source))) == "7"
+
+
+SERVE = "bus = zc.Bus('f'); bus.serve('s', main); bus.request('s')"
+REFUSED = {  # each advice is a row of the tables above
+    "run in an async service": (in_main("client.run(get)", SERVE), "write await arun"),
+    "direct call before the start": (in_main("await get()", SERVE), "write await cluster.arun"),
+    "start on the loop": (in_main("async with zc.AsyncBus('f'): client.start()"), "write await arun"),
+    "Bus, run": ("with zc.Bus('f'): zc.run(meters)", "zc.Background in place of zc.run"),
+    "Bus, block of client": (in_main("with zc.Bus('f'):\n async with client: pass"), "without `async with client`"),
+    "run without workers, client": (in_main("await client.arun(get)", "zc.run(main)"), "Give all Workers to the first"),
+}
+
+
+@pytest.mark.parametrize("case", REFUSED)
+def test_impossible_arrangement_is_refused_with_advice(start, case):
+    source, advice = REFUSED[case]
+    assert advice in start(HEAD + source).communicate()[1]
