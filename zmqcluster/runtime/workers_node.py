@@ -38,8 +38,8 @@ def enter_node(scheduler: Scheduler) -> Token[Scheduler]:
 
 
 def enter_workers_node(own: Scheduler) -> Token[Scheduler] | None:
-    """On the loop of ``own``: if a Bus has started that node, enter the one that has workers, if there is just one."""
-    found = {each for each in WORKERS_NODES.values() if each.loop is own.loop}
+    """If a Bus has started the node ``own``, enter the node of its loop that has workers, if there is just one."""
+    found = {each for each in list(WORKERS_NODES.values()) if each.loop is own.loop}
     if len(found) == 1 and own.owner.is_of_bus:
         return enter_node(found.pop())
     return None

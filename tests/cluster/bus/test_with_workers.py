@@ -59,6 +59,7 @@ def start_with_hub(tmp_path_factory):
         yield start
 
 
+@pytest.mark.always
 @pytest.mark.parametrize("order", WITH_HUB)
 def test_bus_and_workers_of_another_program_use_each_other(start_with_hub, order):
     assert output(start_with_hub(HEAD + WITH_HUB[order])) == "[7, 7, 7]"
@@ -87,6 +88,9 @@ has_begun.wait()
 """
 STOPS = {
     "exit, Bus first": FINISHING,
+    "exit, service": FINISHING.replace("bus.on(", "bus.serve(").replace(
+        'bus.publish("n", 1)', 'threading.Thread(target=bus.request, args=("n", 1), daemon=True).start()'
+    ),
     "exit, Bus last": f"cluster.start(){FINISHING}",
     "stop, Bus last": f"cluster.start(){FINISHING}cluster.stop()",
 }

@@ -35,6 +35,7 @@ class Meter(zc.GenServer, durable="meters"):
 
     @zc.job
     async def survey(meter) -> list[int]:
+        assert await zc.step("run", lambda: client.run(get)) == await zc.step("arun", client.arun, get) == 7
         return [await ask(), await zc.step("async", ask), await zc.step("thread", ask_in_thread)]
 
 
@@ -92,6 +93,9 @@ def check(bus, cluster=client):
             assert list(items) == [7]
         bus.on(handler.__name__, handler)
         bus.publish(handler.__name__, None)
+        assert results.get(timeout=20) == 7
+        bus.consume(f"stored.{handler.__name__}", handler, queue=handler.__name__)
+        bus.enqueue(f"stored.{handler.__name__}", None)
         assert results.get(timeout=20) == 7
     print(cluster.run(survey))
 

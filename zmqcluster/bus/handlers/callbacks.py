@@ -115,7 +115,7 @@ class BusCallback:
         self.running = Running(began_s, task)
         token = RUNNING_CALL.set(self.running)
         entered = None
-        if WORKERS_NODES and self.loop is self._scheduler.loop:
+        if WORKERS_NODES and self.loop is self._scheduler.loop:  # that node may be newer than this task
             entered = enter_workers_node(self._scheduler)
         try:
             result = function(*arguments)
@@ -139,7 +139,12 @@ class BusCallback:
 
     def task_context(self) -> Context:
         """Return the variables for a task on ``loop``. The node's are only for its own loop and threads."""
-        return self._context.copy() if self.loop is self._scheduler.loop else Context()
+        if self.loop is not self._scheduler.loop:
+            return Context()
+        context = self._context.copy()
+        if WORKERS_NODES:
+            context.run(enter_workers_node, self._scheduler)
+        return context
 
     def _on_call_ended(self, began_s: float) -> None:
         self.running = None
