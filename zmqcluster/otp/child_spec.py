@@ -27,7 +27,14 @@ from zmqcluster.runtime.process import Via, is_duration
 from zmqcluster.support.frozen import frozen
 
 __all__ = [
-    "Child", "ChildSpec", "HasChildSpec", "RemoteChildSpec", "Restart", "child_spec", "child_specs", "is_restarted",
+    "Child",
+    "ChildSpec",
+    "HasChildSpec",
+    "RemoteChildSpec",
+    "Restart",
+    "child_spec",
+    "child_specs",
+    "is_restarted",
 ]
 
 Restart = Literal["permanent", "transient", "temporary"]

@@ -32,9 +32,22 @@ from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.node_log import log_fields
 
 __all__ = [
-    "DRAINING", "DRAINS", "DRAIN_SHARE", "LAST_CALLS", "REPORT_S", "SHUTDOWN_S", "ShutdownTime", "begin_to_stop",
-    "checked_shutdown_s", "drain", "end_processes", "end_tasks_and_threads", "has_drained", "log_waiting",
-    "send_broadcasts", "stop_program",
+    "DRAINING",
+    "DRAINS",
+    "DRAIN_SHARE",
+    "LAST_CALLS",
+    "REPORT_S",
+    "SHUTDOWN_S",
+    "ShutdownTime",
+    "begin_to_stop",
+    "checked_shutdown_s",
+    "drain",
+    "end_processes",
+    "end_tasks_and_threads",
+    "has_drained",
+    "log_waiting",
+    "send_broadcasts",
+    "stop_program",
 ]
 
 log = logging.getLogger("zmqcluster.node")
