@@ -68,6 +68,49 @@ def test_each_message_of_threads_and_children_runs_once(queues, case):
     await_value(queues.tasks, [])
 
 
+@pytest.mark.always
+def test_child_loses_nothing_after_its_parent_has_closed_the_file(queues):
+    """That close deletes the index of the log, which an inherited connection would still have mapped."""
+    source = """
+        is_reopened = forking.Event()
+        def put_later():
+            is_reopened.wait()
+            zc.Bus("f").enqueue("work", 1, id="child")
+        child = forking.Process(target=put_later)
+        with bus:
+            bus.enqueue("work", 1, id="first")
+            child.start()
+        with bus:
+            bus.enqueue("work", 1, id="second")
+            is_reopened.set()
+            child.join()
+            bus.enqueue("work", 1, id="last")
+    """
+    output(queues.start(PRODUCER, source))
+    assert queues.ids() == ["first", "second", "child", "last"]
+
+
+def test_child_that_is_forked_during_a_commit_of_the_store_can_enqueue(queues):
+    source = """
+        from zmqcluster.stores.sqlite import SqliteStore
+        has_begun, is_forking = threading.Event(), threading.Event()
+        os.register_at_fork(before=is_forking.set)
+        def write_slowly(connection):
+            has_begun.set()
+            is_forking.wait()
+            time.sleep(0.1)
+        async def main():
+            store = SqliteStore(STORE)
+            await store._run(store._write, write_slowly)
+            await store.close()
+        threading.Thread(target=asyncio.run, args=[main()]).start()
+        has_begun.wait()
+        put_in_pool([1])
+    """
+    output(queues.start(PRODUCER, source))
+    assert len(queues.ids()) == 1
+
+
 def test_member_warns_once_of_another_store(queues):
     member = queues.start(MEMBER)
     for _ in range(2):

@@ -18,6 +18,7 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from weakref import WeakSet
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.sqlite.lock import LOCK_S_MAX, LockFile, LogBase
@@ -26,7 +27,7 @@ from zmqcluster.stores.sqlite.pin import FileId, LogIndex, Pin, beside, file_id,
 from zmqcluster.stores.sqlite.schema import allow_writes, check_tables, create_tables
 from zmqcluster.support.system.files import file_system
 
-__all__ = ["IDLE_S", "SqliteFile", "check_log", "explained_errors"]
+__all__ = ["IDLE_S", "SqliteFile", "check_log", "disconnect_all", "explained_errors"]
 
 log = logging.getLogger("zmqcluster.durable")
 
@@ -51,6 +52,16 @@ NETWORK_FILE_SYSTEMS = {
     *("nfs", "nfs4", "cifs", "smb3", "smbfs", "afs", "ceph", "lustre", "gpfs", "beegfs", "gfs2", "ocfs2"),
     *("fuse.sshfs", "fuse.glusterfs", "fuse.ceph", "fuse.s3fs"),
 }
+
+_connected: WeakSet[SqliteFile] = WeakSet()
+
+
+def disconnect_all() -> None:
+    """Close the connections of this process, while no thread uses one: see forks.py."""
+    for file in list(_connected):
+        file._close_long_reader()
+        file._disconnect()
+        file._is_suspended = True
 
 
 @contextmanager
@@ -88,6 +99,7 @@ class SqliteFile:
         lock_path = path.with_name(path.name + "-lock")
         check_place(path, lock_path)
         self._is_open = False
+        self._is_suspended = False  # by a fork, until the next request
         self._long_reader: LongReader | None = None
         self._log_id: FileId | None = None
         self._noted_salt = 0
@@ -106,6 +118,10 @@ class SqliteFile:
             with self._lock:
                 self._examine()
         return self._database
+
+    def ready_reader(self) -> sqlite3.Connection | None:
+        """Return the connection for a query, or None where ``reader`` would wait for the lock."""
+        return self._database if self._is_as_before() else None
 
     def long_reader(self) -> LongReader:
         """Return the connection for one long query, after the last one has ended."""
@@ -158,9 +174,9 @@ class SqliteFile:
     def close(self) -> None:
         self._close_long_reader()
         try:
-            with suppress(OSError, sqlite3.DatabaseError):  # then the log stays, for whoever has or opens the file
+            with suppress(OSError, ConfigError, sqlite3.DatabaseError):  # then the log stays, for the next connection
                 self._lock.take()
-                if self._is_open:
+                if self._is_open or self._is_suspended:
                     self._examine()
                     self._checkpoint("TRUNCATE")
                     self._pin.release()
@@ -226,6 +242,8 @@ class SqliteFile:
             database.close()
             raise
         self._database, self._is_open = database, True
+        self._is_suspended = False
+        _connected.add(self)
         self._file_id, self._log_id = file_id(self._path), file_id(self._log_path)
         self._status = ()
         try:
@@ -238,6 +256,7 @@ class SqliteFile:
         """While the pin is held, SQLite neither copies the log to the file nor deletes it."""
         if self._is_open:
             self._is_open = False
+            _connected.discard(self)
             self._database.close()
             self._pin.close()
 

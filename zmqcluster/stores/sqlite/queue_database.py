@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import fcntl
-import os
 import sqlite3
 import threading
 import time
@@ -22,6 +21,7 @@ from typing import Any, NamedTuple, TypeVar
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.queues.database import MessageBatch, NotCommitted, Query, Rows
 from zmqcluster.stores.sqlite.file import IDLE_S, SqliteFile, explained_errors
+from zmqcluster.stores.sqlite.forks import NO_FORK
 from zmqcluster.stores.sqlite.lock import IS_HELD, LOCK_S_MAX, LockFile
 from zmqcluster.stores.sqlite.queue_statements import append_messages, run_queries
 from zmqcluster.stores.sqlite.schema import create_tables
@@ -34,10 +34,6 @@ Work = Callable[[sqlite3.Connection, int], T]  # it gets the Unix time in ms
 
 APPEND_LOCK_S = 1.0  # then it is retried, so that a caller with a short timeout learns the cause
 CLOSE_S_MAX = 1.0  # for the last checkpoint. Without it the commits stay in the log
-
-# SQLite also keeps its locks in memory. A child that was forked during a transaction could never use that file.
-NO_FORK = threading.Lock()
-os.register_at_fork(before=NO_FORK.acquire, after_in_parent=NO_FORK.release, after_in_child=NO_FORK.release)
 
 
 class BlockingLockFile(LockFile):
@@ -145,11 +141,11 @@ class FileQueueDatabase(SqliteQueueDatabase):
     def _transact(self, answer: asyncio.Future[Any], writes: bool) -> Any:
         if self._file is None:
             self._file = SqliteFile(self._path, only_reads=True, is_synced=self._is_synced, lock_class=BlockingLockFile)
-        if writes:
-            with self._file.transaction() as connection:
-                return self._claim_and_call(answer, connection)
-        connection = self._file.reader()
-        with NO_FORK:
+        if not writes:
+            with NO_FORK:
+                if (reader := self._file.ready_reader()) is not None:
+                    return self._claim_and_call(answer, reader)
+        with self._file.transaction() as connection:
             return self._claim_and_call(answer, connection)
 
     def _claim_and_call(self, answer: asyncio.Future[Any], connection: sqlite3.Connection) -> Any:

@@ -21,6 +21,7 @@ from zmqcluster.stores.sql_store import Schema, SqlStore
 from zmqcluster.stores.sqlite import batches as sqlite_batches
 from zmqcluster.stores.sqlite import index_reads, index_writes, row_reads, row_writes, state_writes
 from zmqcluster.stores.sqlite.file import IDLE_S, SqliteFile, explained_errors
+from zmqcluster.stores.sqlite.forks import StoreThreadLocks
 from zmqcluster.stores.sqlite.long_reader import LongReader
 from zmqcluster.stores.sqlite.schema import apply_next, change_stage, check_library, read_schema, read_stage
 from zmqcluster.stores.store import Change, Key, Saved
@@ -60,6 +61,7 @@ class SqliteStore(SqlStore):
         self.path = Path(path).absolute()
         self._thread = DaemonThreads(1, "zmqcluster-sqlite")  # a commit waits for the disk
         self._long_thread = DaemonThreads(1, "zmqcluster-sqlite-reader")  # it starts with the first long query
+        self._locks = StoreThreadLocks()
         self._file: SqliteFile | None = None
         self._last_commit = LastCommit()
         self._idle_timer: asyncio.TimerHandle | None = None
@@ -242,10 +244,12 @@ class SqliteStore(SqlStore):
 
         def read() -> T:
             self._check_open()
-            return self._thread.submit(self._long_reader).result().read(query, *arguments)
+            self._locks.register()
+            with self._locks.long_query, explained_errors(self.path, was_usable=self._file is not None):
+                return self._thread.submit(self._guarded, self._long_reader).result().read(query, *arguments)
 
         self._complete_later()
-        return await asyncio.get_running_loop().run_in_executor(self._long_thread, self._guarded, read)
+        return await asyncio.get_running_loop().run_in_executor(self._long_thread, read)
 
     def _check_open(self) -> None:
         if self._is_closed:
@@ -266,7 +270,8 @@ class SqliteStore(SqlStore):
     # --- in the thread
 
     def _guarded(self, function: Callable[..., T], *arguments: Any) -> T:
-        with explained_errors(self.path, was_usable=self._file is not None):
+        self._locks.register()
+        with self._locks.request, explained_errors(self.path, was_usable=self._file is not None):
             return function(*arguments)
 
     def _open(self) -> SqliteFile:
