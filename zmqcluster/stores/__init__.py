@@ -21,5 +21,6 @@ What the two SQL stores share:
     sql_rows.py        the rows of states, and the tombstones of deleted ones
     last_commit.py     detects a database that has gone back in time
     backup_rows.py     the rows of a backup
+    backup_queues.py   its stored queues
     mail_insert.py     inserts a stored message through the program's own connection to PostgreSQL
 """

@@ -2,7 +2,7 @@
 
 A restore is one more change of every row, by a writer of its own. Revisions therefore never go back, and every running
 server is refused as a stale instance, even on nodes of earlier releases. States that the backup lacks are deleted.
-The rows of Logs and Tables, and the mail, are replaced in the same transaction.
+The rows of Logs and Tables, the mail and the stored queues are replaced in the same transaction.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 from uuid import uuid4
 
 from zmqcluster.errors import ConfigError
+from zmqcluster.stores.backup_queues import QueueItem
 from zmqcluster.stores.row_store import Letter, Stage
 from zmqcluster.stores.sql_rows import FORGET_STEP, FORGOTTEN_MS, REVISION_BITS, now_ms
 
@@ -31,7 +32,7 @@ class LifeRow(NamedTuple):
     value: bytes
 
 
-BackupItem = Stage | BackupRow | LifeRow | Letter  # a backup has one stage, then the others in this order
+BackupItem = Stage | BackupRow | LifeRow | Letter | QueueItem  # a backup has one stage, then the others in this order
 
 ROWS: Final = "SELECT kind, name, revision, version, state, wake_ms FROM zmqcluster_state WHERE state IS NOT NULL"
 SUMMARY: Final = """
@@ -56,13 +57,24 @@ class Restore:
     forgotten_ms: int
 
     @classmethod
-    def after(cls, store: object, summary: tuple[int, int], *, may_replace: bool, letters_count: int = 0) -> Restore:
-        """Plan the restore into a store with this answer to SUMMARY. Raises ConfigError if it would destroy states."""
+    def after(
+        cls,
+        store: object,
+        summary: tuple[int, int],
+        *,
+        may_replace: bool,
+        letters_count: int = 0,
+        messages_count: int = 0,
+    ) -> Restore:
+        """Plan the restore into a store with this answer to SUMMARY. Raises ConfigError if it would destroy data."""
         revision_max, states_count = summary
-        if (states_count or letters_count) and not may_replace:
-            found = (
-                f"the states of {states_count} server(s)" if states_count else f"{letters_count} undelivered message(s)"
-            )
+        counts = {
+            "the states of {} server(s)": states_count,
+            "{} undelivered message(s)": letters_count,
+            "{} message(s) of stored queues": messages_count,
+        }
+        found = " and ".join(text.format(count) for text, count in counts.items() if count)
+        if found and not may_replace:
             raise ConfigError(
                 f"{store} has {found}, which a restore would replace or delete. Nothing "
                 "was changed: back it up, then add --replace"

@@ -170,6 +170,25 @@ _GRANT_QUEUES = """DECLARE given record; BEGIN
     END LOOP;
 END"""
 
+# A role may have those rights although row level security hides the states from it, as on Supabase. So the new tables
+# get the same policies. A condition cannot be copied to other columns, so each is false unless it is simply true.
+_PROTECT_QUEUES = """DECLARE target text; given record; BEGIN
+    FOR target IN SELECT unnest(ARRAY['zmqcluster_queues', 'zmqcluster_messages', 'zmqcluster_tasks'])
+    FROM pg_class WHERE oid = 'zmqcluster_state'::regclass AND relrowsecurity LOOP
+        EXECUTE format('ALTER TABLE %I ENABLE ROW LEVEL SECURITY', target);
+        FOR given IN SELECT * FROM pg_policies WHERE schemaname = current_schema() AND tablename = 'zmqcluster_state'
+            AND policyname NOT IN (SELECT polname FROM pg_policy WHERE polrelid = target::regclass)
+        LOOP
+            EXECUTE format(
+                'CREATE POLICY %I ON %I AS %s FOR %s TO %s %s %s',
+                given.policyname, target, given.permissive, given.cmd,
+                (SELECT string_agg(quote_ident(name), ', ') FROM unnest(given.roles) AS name),
+                'USING (' || (given.qual = 'true') || ')', 'WITH CHECK (' || (given.with_check = 'true') || ')'
+            );
+        END LOOP;
+    END LOOP;
+END"""
+
 
 def _queue_tables(text: str, blob: str, serial: str, of_messages: str, task_key: str, of_tasks: str) -> tuple[str, ...]:
     """Return the statements, given a dialect's types and options. stores/queues explains the columns."""
@@ -389,6 +408,7 @@ WHERE life = 0""",
             # Of expressions, so that each statement fits only one index: see stores/queues/database.py.
             "CREATE UNIQUE INDEX IF NOT EXISTS zmqcluster_task_numbers ON zmqcluster_tasks ((+number), (+queue))",
             _GRANT_QUEUES,
+            _PROTECT_QUEUES,
         ),
     ),
 )

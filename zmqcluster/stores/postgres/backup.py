@@ -5,15 +5,29 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from itertools import groupby, islice
+from itertools import groupby
 from typing import Any, Final
 
 import psycopg
 
 from zmqcluster.errors import ConfigError
+from zmqcluster.stores.backup_queues import (
+    MESSAGES,
+    MESSAGES_COUNT,
+    QUEUE_TABLES,
+    QUEUES,
+    TASKS,
+    BackupMessage,
+    BackupQueue,
+    BackupTask,
+    QueueItem,
+    has_queue_tables,
+    not_migrated,
+)
 from zmqcluster.stores.backup_rows import ROWS, SUMMARY, BackupItem, LifeRow, Restore, restored_stage
 from zmqcluster.stores.migrations import MIGRATIONS
 from zmqcluster.stores.postgres import leftover_mail, migration_sql, row_security
+from zmqcluster.stores.postgres.queue_restore import LOCK_QUEUES, QueueRestore
 from zmqcluster.stores.postgres.schema import ADVICE, LOCK, STAGE
 from zmqcluster.stores.postgres.statement_parts import (
     FULL_NAME,
@@ -33,6 +47,7 @@ from zmqcluster.stores.store import Key
 __all__ = ["read_rows", "restore_rows"]
 
 PAGE_ROWS = 100  # rows held in memory at once
+PAGE_BYTES = 8 * 2**20  # of the values of messages, apart from the last one
 FORGET: Final = (
     "UPDATE zmqcluster_state SET writer = %s, revision = %s, state = NULL, wake_ms = %s WHERE state IS NOT NULL"
 )
@@ -53,9 +68,12 @@ AS letter(kind, name, {LETTER})
 """)
 LIFE_ROWS: Final = f"SELECT kind, {FULL_NAME}, life, collection, key, value FROM zmqcluster_rows"
 LETTERS: Final = f"SELECT kind, {FULL_NAME}, {LETTER} FROM zmqcluster_mail"
+SMALL_VALUE: Final = f"CASE WHEN length(value) <= {PAGE_BYTES // PAGE_ROWS} THEN value END"
+LARGE_VALUE: Final = "SELECT value FROM zmqcluster_messages WHERE number = %s"
 TABLES: Final = """
 SELECT name FROM unnest(ARRAY[
-    'zmqcluster_state', 'zmqcluster_store', 'zmqcluster_rows', 'zmqcluster_mail', 'zmqcluster_stage'
+    'zmqcluster_state', 'zmqcluster_store', 'zmqcluster_rows', 'zmqcluster_mail', 'zmqcluster_stage',
+    'zmqcluster_queues', 'zmqcluster_messages', 'zmqcluster_tasks'
 ]) AS name WHERE to_regclass(name) IS NOT NULL
 """
 # Those of a role are meant for its short transactions. Each has the oldest supported major that knows it.
@@ -71,7 +89,7 @@ Connection = psycopg.Connection[Any]
 
 
 def read_rows(conninfo: str) -> Generator[BackupItem, None, None]:
-    """Return the stage, states, rows and mail as of one commit. Nodes are not blocked. Raises ConfigError, OSError."""
+    """Return all that the store has, as of one commit. Nodes are not blocked. Raises ConfigError, OSError."""
     url = PostgresUrl(conninfo)
     with _transaction(url, "READ COMMITTED") as connection:
         tables = [name for (name,) in connection.execute(TABLES)]
@@ -85,11 +103,16 @@ def read_rows(conninfo: str) -> Generator[BackupItem, None, None]:
         if stage is Stage.NO_ROWS and (max(formats, default=1) > 1 or "zmqcluster_mail" in tables):
             raise ConfigError(f"{url} lacks the table zmqcluster_rows, so a backup would be incomplete. {ADVICE}")
         connection.execute(leftover_mail.CHECK.encode())
+        has_queues = _has_queues(connection, url)
         yield stage
         yield from _all(connection, ROWS)
         if stage is not Stage.NO_ROWS:
             yield from map(LifeRow._make, _all(connection, LIFE_ROWS))
             yield from (letter_of(Key(kind, name), rest) for kind, name, *rest in _all(connection, LETTERS))
+        if has_queues:
+            yield from _messages(connection)
+            yield from map(BackupTask._make, _all(connection, TASKS))
+            yield from map(BackupQueue._make, _all(connection, QUEUES))
 
 
 def restore_rows(conninfo: str, rows: Iterable[BackupItem], *, may_replace: bool) -> None:
@@ -102,20 +125,46 @@ def restore_rows(conninfo: str, rows: Iterable[BackupItem], *, may_replace: bool
         connection.execute("LOCK TABLE zmqcluster_state IN EXCLUSIVE MODE")  # writers of rows and mail need it too
         if connection.execute("SHOW synchronous_commit").fetchone() == ("off",):
             connection.execute("SET LOCAL synchronous_commit = on")
-        stage, letters_count = _stage(connection), 0
-        if stage is not Stage.NO_ROWS:
-            ((letters_count,),) = connection.execute("SELECT count(*) FROM zmqcluster_mail")
-        (summary,) = connection.execute(SUMMARY)
-        restore = Restore.after(url, summary, may_replace=may_replace, letters_count=letters_count)
-        connection.execute(FORGET, (restore.writer, restore.revision, restore.forgotten_ms))
-        if stage is not Stage.NO_ROWS:
-            connection.execute("DELETE FROM zmqcluster_rows")
-            connection.execute("DELETE FROM zmqcluster_mail")
-        for _, alike in groupby(rows, type):
-            while page := list(islice(alike, PAGE_ROWS)):
-                if stage is Stage.NO_ROWS and (page[0] is Stage.UPGRADED or isinstance(page[0], LifeRow | Letter)):
-                    raise ConfigError(f"{url} lacks the tables for rows and mail. Nothing was changed. {ADVICE}")
+        stage = _stage(connection)
+        has_queues = _has_queues(connection, url)
+        restore = _empty(connection, url, stage, has_queues=has_queues, may_replace=may_replace)
+        queues = QueueRestore(connection)
+        for page in _pages(rows):
+            if stage is Stage.NO_ROWS and (page[0] is Stage.UPGRADED or isinstance(page[0], LifeRow | Letter)):
+                raise ConfigError(f"{url} lacks the tables for rows and mail. Nothing was changed. {ADVICE}")
+            if not isinstance(page[0], QueueItem):
                 _put(connection, page, restore, stage)
+            elif has_queues:
+                queues.put(page)
+            else:
+                raise not_migrated(url)
+
+
+def _empty(connection: Connection, url: PostgresUrl, stage: Stage, *, has_queues: bool, may_replace: bool) -> Restore:
+    """Delete what the store has, and return the plan for its new states. Raises as ``Restore.after``."""
+    tables: list[str] = []
+    letters_count = 0
+    messages_count = 0
+    if stage is not Stage.NO_ROWS:
+        tables += ["zmqcluster_rows", "zmqcluster_mail"]
+        ((letters_count,),) = connection.execute("SELECT count(*) FROM zmqcluster_mail")
+    if has_queues:
+        tables += QUEUE_TABLES
+        connection.execute(LOCK_QUEUES)
+        ((messages_count,),) = connection.execute(MESSAGES_COUNT)
+    (summary,) = connection.execute(SUMMARY)
+    restore = Restore.after(
+        url, summary, may_replace=may_replace, letters_count=letters_count, messages_count=messages_count
+    )
+    connection.execute(FORGET, (restore.writer, restore.revision, restore.forgotten_ms))
+    for table in tables:
+        connection.execute(f"DELETE FROM {table}".encode())
+    return restore
+
+
+def _has_queues(connection: Connection, url: PostgresUrl) -> bool:
+    ((count,),) = connection.execute(migration_sql.APPLIED_COUNT.encode())
+    return has_queue_tables(url, [name for (name,) in connection.execute(TABLES)], count)
 
 
 def _stage(connection: Connection) -> Stage:
@@ -132,6 +181,32 @@ def _all(connection: Connection, query: str) -> Iterator[Any]:
     with connection.cursor("backup", binary=True) as cursor:
         cursor.itersize = PAGE_ROWS
         yield from cursor.execute(query.encode())
+
+
+def _messages(connection: Connection) -> Iterator[BackupMessage]:
+    """Large values are read one at a time, because a page of them might not fit into memory."""
+    for number, *columns, small_value in _all(connection, MESSAGES.format(value=SMALL_VALUE)):
+        value = small_value
+        if value is None:
+            ((value,),) = connection.execute(LARGE_VALUE, (number,), binary=True)
+        yield BackupMessage._make((number, *columns, value))
+
+
+def _pages(items: Iterable[BackupItem]) -> Iterator[list[Any]]:
+    """Return the items in short lists, each of one type."""
+    for _, alike in groupby(items, type):
+        page: list[BackupItem] = []
+        size_bytes = 0
+        for item in alike:
+            page.append(item)
+            if isinstance(item, BackupMessage):
+                size_bytes += len(item.value)
+            if len(page) == PAGE_ROWS or size_bytes >= PAGE_BYTES:
+                yield page
+                page = []
+                size_bytes = 0
+        if page:
+            yield page
 
 
 def _put(connection: Connection, page: list[Any], restore: Restore, present: Stage) -> None:

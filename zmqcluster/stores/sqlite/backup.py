@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import secrets
 import sqlite3
 import tempfile
 from collections.abc import Generator, Iterable, Iterator
@@ -12,7 +13,21 @@ from pathlib import Path
 from typing import Any
 
 from zmqcluster.errors import ConfigError
+from zmqcluster.stores.backup_queues import (
+    MESSAGES,
+    MESSAGES_COUNT,
+    QUEUE_TABLES,
+    QUEUES,
+    TASKS,
+    BackupMessage,
+    BackupQueue,
+    BackupTask,
+    QueueItem,
+    has_queue_tables,
+    not_migrated,
+)
 from zmqcluster.stores.backup_rows import ROWS, SUMMARY, BackupItem, LifeRow, Restore, restored_stage
+from zmqcluster.stores.migrations import WITH_QUEUES
 from zmqcluster.stores.row_store import Letter, Stage
 from zmqcluster.stores.sqlite.file import SqliteFile, check_log, explained_errors
 from zmqcluster.stores.sqlite.lock import LockFile
@@ -25,6 +40,7 @@ from zmqcluster.stores.sqlite.schema import (
     create_tables,
     read_schema,
     read_stage,
+    read_tables,
 )
 from zmqcluster.stores.store import Key
 from zmqcluster.support.system.files import flush_to_disk
@@ -39,6 +55,11 @@ PUT = """
 INSERT INTO zmqcluster_state (kind, name, revision, version, state, wake_ms, writer) VALUES (?, ?, ?, ?, ?, ?, ?)
 ON CONFLICT (kind, name) DO UPDATE SET revision = excluded.revision, version = excluded.version,
     state = excluded.state, wake_ms = excluded.wake_ms, writer = excluded.writer
+"""
+# A backup without stored queues does not count their migration, so that release 0.6 can restore it.
+UNCOUNT_QUEUES = f"""
+UPDATE zmqcluster_store SET migrations = {WITH_QUEUES - 1} WHERE migrations = {WITH_QUEUES}
+    AND NOT EXISTS (SELECT * FROM zmqcluster_messages) AND NOT EXISTS (SELECT * FROM zmqcluster_queues)
 """
 
 
@@ -65,7 +86,12 @@ def read_rows(path: Path) -> Generator[BackupItem, None, None]:
             pages = database.execute("PRAGMA page_size").fetchone()[0]
             if verdict != "ok" or path.stat().st_size % pages:
                 raise ConfigError(f"{path} is damaged or incomplete: {'it ends early' if verdict == 'ok' else verdict}")
+            has_queues = _has_queues(database, path)
             yield from _items_of(database)
+            if has_queues:
+                yield from starmap(BackupMessage, database.execute(MESSAGES.format(value="value")))
+                yield from starmap(BackupTask, database.execute(TASKS))
+                yield from starmap(BackupQueue, database.execute(QUEUES))
     except sqlite3.DatabaseError as error:
         raise ConfigError(f"{path} is damaged or incomplete, or cannot be read: {error}") from error
 
@@ -82,8 +108,9 @@ def write_backup(path: Path, rows: Iterable[BackupItem]) -> None:
             create_tables(database, path)
             with database:
                 database.execute("BEGIN")
-                if _put_items(database, rows, None, "backup") is not Stage.UPGRADED:
+                if _put_items(database, path, rows, None, "backup") is not Stage.UPGRADED:
                     database.execute("UPDATE zmqcluster_store SET format = 1")  # so that the older release opens it
+                database.execute(UNCOUNT_QUEUES)
         os.rename(name, path)
     finally:
         Path(name).unlink(missing_ok=True)
@@ -95,20 +122,31 @@ def write_backup(path: Path, rows: Iterable[BackupItem]) -> None:
 
 
 def restore_rows(path: Path, rows: Iterable[BackupItem], *, may_replace: bool) -> None:
-    """Replace all states, rows and mail of a store in one transaction. Raises ConfigError, OSError."""
+    """Replace all states, rows, mail and stored queues of a store in one transaction. Raises ConfigError, OSError."""
     with explained_errors(path), closing(SqliteFile(path)) as file, file.transaction() as database:
         database.execute("PRAGMA temp_store=FILE")  # the undo journal of FORGET is as large as the states
         read_schema(database).check_known(path)
         summary = database.execute(SUMMARY).fetchone()
         (letters_count,) = database.execute("SELECT count(*) FROM zmqcluster_mail").fetchone()
-        restore = Restore.after(path, summary, may_replace=may_replace, letters_count=letters_count)
+        has_queues = _has_queues(database, path)
+        messages_count = database.execute(MESSAGES_COUNT).fetchone()[0] if has_queues else 0
+        restore = Restore.after(
+            path, summary, may_replace=may_replace, letters_count=letters_count, messages_count=messages_count
+        )
         database.execute(FORGET, (restore.writer, restore.revision, restore.forgotten_ms))
         database.execute("DELETE FROM zmqcluster_rows")
         database.execute("DELETE FROM zmqcluster_mail")
+        if has_queues:
+            for table in QUEUE_TABLES:
+                database.execute(f"DELETE FROM {table}")
         present = read_stage(database)
-        stage = restored_stage(present, _put_items(database, rows, restore.revision, restore.writer))
+        stage = restored_stage(present, _put_items(database, path, rows, restore.revision, restore.writer))
         if stage is not present:
             change_stage(database, present, stage)
+
+
+def _has_queues(database: sqlite3.Connection, path: Path) -> bool:
+    return has_queue_tables(path, read_tables(database), read_schema(database).applied_count)
 
 
 def _items_of(database: sqlite3.Connection) -> Iterator[BackupItem]:
@@ -120,7 +158,9 @@ def _items_of(database: sqlite3.Connection) -> Iterator[BackupItem]:
             yield Letter(Key(kind, name), letter_id, Key(sender_kind, sender_name), due_ms, body)
 
 
-def _put_items(database: sqlite3.Connection, items: Iterable[Any], revision: int | None, writer: str) -> Stage:
+def _put_items(
+    database: sqlite3.Connection, path: Path, items: Iterable[Any], revision: int | None, writer: str
+) -> Stage:
     """Insert the items of a backup, and return its stage. Without a ``revision``, the states keep theirs."""
     stage = Stage.NEW
     for item_type, alike in groupby(items, type):
@@ -131,8 +171,22 @@ def _put_items(database: sqlite3.Connection, items: Iterable[Any], revision: int
         elif item_type is Letter:
             letters = ((*to, letter_id, *sender, *rest) for to, letter_id, sender, *rest in alike)
             database.executemany(PUT_LETTERS.format(rows="(?, ?, ?, ?, ?, ?, ?)"), letters)
+        elif issubclass(item_type, QueueItem) and not _has_queues(database, path):
+            raise not_migrated(path)
+        elif item_type is BackupMessage:
+            database.executemany(_insert("zmqcluster_messages", *BackupMessage._fields), alike)
+        elif item_type is BackupTask:
+            database.executemany(_insert("zmqcluster_tasks", *BackupTask._fields), alike)
+        elif item_type is BackupQueue:
+            version = secrets.randbits(63)
+            queues = [(*queue, version) for queue in alike]
+            database.executemany(_insert("zmqcluster_queues", *BackupQueue._fields, "version"), queues)
         else:
             database.executemany(
                 PUT, ((kind, name, revision or own, *rest, writer) for kind, name, own, *rest in alike)
             )
     return stage
+
+
+def _insert(table: str, *columns: str) -> str:
+    return f"INSERT INTO {table} ({', '.join(columns)}) VALUES ({', '.join('?' for _ in columns)})"

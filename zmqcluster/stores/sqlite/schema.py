@@ -21,6 +21,7 @@ __all__ = [
     "create_tables",
     "read_schema",
     "read_stage",
+    "read_tables",
 ]
 
 OLDEST_VERSION = (3, 24, 0)  # which has INSERT ... ON CONFLICT DO UPDATE
@@ -69,7 +70,7 @@ def create_tables(database: sqlite3.Connection, path: Path) -> None:
         database.execute("BEGIN IMMEDIATE")
         check_format(path, _store_row(database).get("format", 0))
         _check_not_dropped(database, path)
-        last = BASE if "zmqcluster_state" in _tables(database) else len(MIGRATIONS)
+        last = BASE if "zmqcluster_state" in read_tables(database) else len(MIGRATIONS)
         for number in range(read_schema(database).applied_count + 1, last + 1):
             _apply(database, number)
 
@@ -95,7 +96,7 @@ def apply_next(database: sqlite3.Connection) -> None:
 
 
 def read_schema(database: sqlite3.Connection) -> Schema:
-    tables, row = _tables(database), _store_row(database)
+    tables, row = read_tables(database), _store_row(database)
     if not {"zmqcluster_state", "zmqcluster_store"} <= tables:
         count = 0
     elif not (row and tables >= ROW_TABLES):
@@ -107,7 +108,7 @@ def read_schema(database: sqlite3.Connection) -> Schema:
 
 
 def read_stage(database: sqlite3.Connection) -> Stage:
-    if "zmqcluster_stage" not in _tables(database):
+    if "zmqcluster_stage" not in read_tables(database):
         return Stage.NO_ROWS
     found, is_new = database.execute(STAGE).fetchone()
     return Stage.UPGRADED if found >= FORMAT else Stage.NEW if is_new else Stage.SHARED
@@ -131,13 +132,13 @@ def _apply(database: sqlite3.Connection, number: int) -> None:
         database.execute("UPDATE zmqcluster_store SET migrations = ?", (number,))
 
 
-def _tables(database: sqlite3.Connection) -> set[str]:
+def read_tables(database: sqlite3.Connection) -> set[str]:
     return {name for (name,) in database.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
 
 
 def _store_row(database: sqlite3.Connection) -> dict[str, int]:
     """Return the values of ``zmqcluster_store`` by column; none if it is missing or empty."""
-    if "zmqcluster_store" not in _tables(database):
+    if "zmqcluster_store" not in read_tables(database):
         return {}
     cursor = database.execute("SELECT * FROM zmqcluster_store")
     names = [column[0] for column in cursor.description]

@@ -1,4 +1,4 @@
-"""``backup`` and ``restore``: all states of a store, with their rows, replies and mail, also while nodes run.
+"""``backup`` and ``restore``: all states, rows, replies, mail and stored queues of a store, also while nodes run.
 
 $ python -m zmqcluster backup monday.db --store state.db
 $ python -m zmqcluster restore monday.db --store postgresql://app@db/shop
@@ -22,6 +22,7 @@ from zmqcluster.durable.indexes.catalog import Catalog
 from zmqcluster.durable.state.state_writer import CHECK_S
 from zmqcluster.errors import ConfigError
 from zmqcluster.program.settings import find_settings
+from zmqcluster.stores.backup_queues import BackupMessage, BackupQueue, BackupTask
 from zmqcluster.stores.backup_rows import BackupItem, LifeRow
 from zmqcluster.stores.open_store import COPIES, open_store
 from zmqcluster.stores.row_store import Letter
@@ -48,7 +49,7 @@ def _configure_backup(options: argparse.ArgumentParser) -> None:
 def _configure_restore(options: argparse.ArgumentParser) -> None:
     options.add_argument("file", help="a backup, or a SQLite store")
     options.add_argument("--store", help="as in zc.run(main, store=...); default: from the settings")
-    options.add_argument("--replace", action="store_true", help="overwrite the states in the store")
+    options.add_argument("--replace", action="store_true", help="overwrite the states and stored queues in the store")
 
 
 def _back_up(options: Options) -> None:
@@ -144,11 +145,11 @@ def _check_backup(file: Path) -> None:
 
 
 class BackupContents:
-    """Counts what passes: the states of servers by kind, the rows of their Logs and Tables, and the messages."""
+    """Counts what passes: the states of servers by kind, the rows of their Logs and Tables, mail and queues."""
 
     def __init__(self) -> None:
         self._states: Counter[str] = Counter()
-        self._others = {"row": 0, "message": 0}
+        self._others = {"row": 0, "message": 0, "stored queue": 0, "enqueued message": 0}
 
     def count(self, items: Iterable[BackupItem]) -> Iterator[BackupItem]:
         for item in items:
@@ -156,7 +157,11 @@ class BackupContents:
                 self._others["row"] += item.life > 0 and not is_internal(item.collection)
             elif isinstance(item, Letter):
                 self._others["message"] += 1
-            elif isinstance(item, tuple) and not is_internal(item[0]):
+            elif isinstance(item, BackupQueue):
+                self._others["stored queue"] += 1
+            elif isinstance(item, BackupMessage):
+                self._others["enqueued message"] += 1
+            elif isinstance(item, tuple) and not isinstance(item, BackupTask) and not is_internal(item[0]):
                 self._states[item[0]] += 1
             yield item
 
