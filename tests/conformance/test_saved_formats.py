@@ -185,3 +185,35 @@ def test_store_and_export_of_format_2_open_whole(
     assert mail("--return", "all")
     run_real(main, store=store)
     assert [each["status"] for each in mail()] == ["parked"]
+
+
+@pytest.mark.parametrize("is_restored", [False, True], ids=["in place", "restored"])
+def test_stored_queues_open_whole(is_restored: bool, tmp_path: Path) -> None:
+    """The id of each message is its state in the queue "workers". The queue "audit" has handled none."""
+
+    async def consume(topic: str, queue: str, count: int, *, ordered: bool = False) -> list[zc.Message[object]]:
+        handled: asyncio.Queue[zc.Message[object]] = asyncio.Queue()
+        async with zc.AsyncBus("docs") as bus, asyncio.timeout(60):
+            await bus.consume(topic, handled.put, queue=queue, ordered=ordered)
+            return [await handled.get() for _ in range(count)]
+
+    async def main() -> None:
+        audit = await consume("documents.*", "audit", 4, ordered=True)
+        assert [(each.id, each.topic, each.value, each.headers) for each in audit] == [
+            (name, "documents.new", {"price": Decimal(number)}, {"tenant": "é"})
+            for number, name in enumerate(["handled", "failed", "running", "waiting"])
+        ]
+        free = ["running", "waiting"] if is_restored else ["waiting"]  # a restore ends the lease
+        assert [each.id for each in await consume("documents.*", "workers", len(free))] == free
+        assert [each.value for each in await consume("invoices.*", "new", 1)] == [b"\0"]
+
+    frozen = str(tmp_path / "frozen.db")
+    store = str(tmp_path / "restored.db") if is_restored else frozen
+    with closing(sqlite3.connect(frozen)) as database:
+        database.executescript((FROZEN / "format_2_queues.sql").read_text("utf-8"))
+    if is_restored:
+        assert command(["restore", frozen, "--store", store]) == 0
+    run_real(main, store=store)
+    with closing(sqlite3.connect(store)) as database:
+        failed = database.execute("SELECT failed_count, error FROM zmqcluster_tasks WHERE state = 'failed'").fetchall()
+    assert failed == [(1, "ValueError: no paper")]

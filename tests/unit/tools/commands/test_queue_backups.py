@@ -92,6 +92,7 @@ def tasks_of(store: str, queue: QueueDefinition) -> list[Any]:
 RESTORED = [("y", "failed", 1, "no paper", ""), ("x", "paused", 0, "", ""), ("w", "waiting", 0, "", "")]
 
 
+@pytest.mark.always
 def test_queues_move_to_postgres_and_back_with_the_usual_grants(capsys: pytest.CaptureFixture[str]) -> None:
     async def continue_on(store: str) -> None:
         await enqueue(store, "v")

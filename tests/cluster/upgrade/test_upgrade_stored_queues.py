@@ -1,0 +1,84 @@
+"""The first ``enqueue`` migrates a store, also beside the durable workers of the last release."""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, nullcontext
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pytest
+
+from tests.support.postgres_server import new_database, pgbouncer
+from tests.support.readme import ROOT
+from tests.support.releases import NEW, OLD, needs_release
+from tests.support.stores.either_store import execute, remove_stored_queues
+from zmqcluster.__main__ import main as command
+
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
+
+PROGRAM = ROOT / "tests/support/upgrade/queues_program.py"
+PROGRAMS_COUNT = 3
+
+
+@pytest.fixture(params=["sqlite", "postgres", "pgbouncer"])
+def store(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
+    monkeypatch.chdir(tmp_path)
+    direct = "docs.db" if request.param == "sqlite" else new_database()
+    through = pgbouncer if request.param == "pgbouncer" else nullcontext
+    with TemporaryDirectory(dir="/tmp") as run_dir, through(direct) as address:
+        monkeypatch.setenv("ZMQCLUSTER_RUN_DIR", run_dir)
+        yield address
+
+
+@contextmanager
+def programs(python: str, action: str, store: str, count: int = 1) -> Iterator[list[str]]:
+    """They are ready in the block, and get their line at its end. The list then has the words that they print."""
+    arguments = [python, "-I", PROGRAM, action, store]
+    with ExitStack() as stack:
+        processes = []
+        for _ in range(count):
+            process = subprocess.Popen(arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+            processes.append(stack.enter_context(process))
+            stack.callback(process.kill)
+        assert [process.stdout.readline() for process in processes] == ["ready\n"] * count
+        words: list[str] = []
+        yield words
+        for process in processes:
+            print(file=process.stdin, flush=True)
+        for process in processes:
+            words += process.stdout.read().split()
+            assert process.wait() == 0
+
+
+def enqueue_together(store: str) -> None:
+    with programs(NEW, "enqueue", store, PROGRAMS_COUNT):
+        pass
+    counts = [execute(store, f"SELECT count(*) FROM zmqcluster_{each}")[0][0] for each in ("messages", "tasks")]
+    assert counts == [PROGRAMS_COUNT, 0]
+
+
+def old_command(*words: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run([OLD, "-m", "zmqcluster", *words], capture_output=True, text=True, check=False)
+
+
+def test_programs_that_start_together_create_one_store(store: str) -> None:
+    enqueue_together(store)
+    assert execute(store, "SELECT count(*) FROM zmqcluster_store") == [(1,)]
+
+
+@needs_release
+def test_workers_of_the_last_release_outlast_the_migration_and_a_rollback(store: str) -> None:
+    with programs(OLD, "donate", store) as before:
+        assert old_command("backup", "by_old.db", "--store", store).returncode == 0
+        assert command(["backup", "by_new.db", "--store", store]) == 0
+        assert execute(store, "SELECT migrations FROM zmqcluster_store") == [(6,)]
+        enqueue_together(store)
+    with programs(OLD, "donate", store) as after:
+        for words in (["backup", "refused.db"], ["restore", "by_old.db", "--replace"]):
+            assert "use the later release" in old_command(*words, "--store", store).stderr
+    assert int(after[0]) == int(before[-1]) + 1
+    assert command(["restore", "by_old.db", "--replace", "--store", store]) == 0
+    remove_stored_queues(store)
+    assert "restored 1 state" in old_command("restore", "by_new.db", "--replace", "--store", store).stdout
