@@ -71,7 +71,8 @@ SELECT number, scope, topic, id, publisher, time_ms, expires_ms, status, headers
 FROM zmqcluster_messages ORDER BY number
 """
 TASKS: Final = """
-SELECT number, queue, CASE state WHEN 'running' THEN 'paused' ELSE state END, due_ms, failed_count, is_suspect, error
+SELECT number, queue, CASE state WHEN 'running' THEN 'paused' ELSE state END,
+    CASE state WHEN 'running' THEN 0 ELSE due_ms END, failed_count, is_suspect, error
 FROM zmqcluster_tasks JOIN zmqcluster_messages USING (number)
 """
 QUEUES: Final = f"SELECT {', '.join(BackupQueue._fields)} FROM zmqcluster_queues"

@@ -85,7 +85,7 @@ CREATE TABLE zmqcluster_tasks (
 INSERT INTO "zmqcluster_tasks" VALUES(1,7676933510614011728,'waiting',0,0,0,0,0,'','');
 INSERT INTO "zmqcluster_tasks" VALUES(2,755974191046702177,'failed',0,1,0,4,4,'worker@h 460508797267978 4780e725769e16e6 75cdb4a5b491','ValueError: no paper');
 INSERT INTO "zmqcluster_tasks" VALUES(2,7676933510614011728,'waiting',0,0,0,0,0,'','');
-INSERT INTO "zmqcluster_tasks" VALUES(3,755974191046702177,'running',0,0,0,7,7,'worker@h 460508797267978 4780e725769e16e6 75cdb4a5b491','');
+INSERT INTO "zmqcluster_tasks" VALUES(3,755974191046702177,'running',7,0,0,7,7,'worker@h 460508797267978 4780e725769e16e6 75cdb4a5b491','');
 INSERT INTO "zmqcluster_tasks" VALUES(3,7676933510614011728,'waiting',0,0,0,0,0,'','');
 INSERT INTO "zmqcluster_tasks" VALUES(4,755974191046702177,'waiting',0,0,0,0,0,'','');
 INSERT INTO "zmqcluster_tasks" VALUES(4,7676933510614011728,'waiting',0,0,0,0,0,'','');

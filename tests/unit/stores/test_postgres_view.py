@@ -12,6 +12,7 @@ import psycopg
 import pytest
 
 from tests.support.postgres_server import new_database, new_role, sql
+from tests.support.stores.either_store import remove_stored_queues
 from tests.support.stores.released_schema import OF_0_2
 from tests.unit.stores.test_postgres_indexes import change, save
 from tests.unit.stores.test_postgres_migrations import program, psql
@@ -70,4 +71,5 @@ def test_view_in_another_schema_survives_dumps() -> None:
         psql(url, subprocess.check_output(dump, text=True))
         assert sql(url, "SELECT count(columns) FROM actors.zmqcluster_index") == [(2,)]
         sql(inside, "DROP FUNCTION IF EXISTS zmqcluster_index_rows, zmqcluster_upgraded CASCADE")
+        remove_stored_queues(inside)
         psql(url, older)

@@ -18,7 +18,7 @@ from zmqcluster.stores.backup_queues import BackupMessage, BackupQueue, BackupTa
 
 __all__ = ["LOCK_QUEUES", "QueueRestore"]
 
-# Whatever changes a message first waits for the table of tasks. A lock on the messages as well would deadlock, because
+# Each append, turn and backfill waits for the table of tasks. A lock on the messages as well would deadlock, because
 # an append and the turn of a member lock these two tables in opposite orders.
 LOCK_QUEUES: Final = "LOCK TABLE zmqcluster_tasks, zmqcluster_queues IN EXCLUSIVE MODE"
 PUT_MESSAGES: Final = """

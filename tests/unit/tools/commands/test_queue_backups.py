@@ -129,6 +129,7 @@ def test_a_restore_voids_leases_and_cached_definitions(store: str) -> None:
 
     asyncio.run(main())
     assert tasks_of(store, WORKERS) == RESTORED
+    assert execute(store, "SELECT max(due_ms) FROM zmqcluster_tasks") == [(0,)]
 
 
 def test_a_first_append_waits_for_a_restore_and_sees_its_queues() -> None:
