@@ -130,6 +130,28 @@ groups:
         annotations:
           summary: "{{ $labels.kind }} has jobs, messages or alarms that are overdue"
           runbook_url: docs/reference/metrics.md#zmqclusterworkoverdue
+      - alert: ZmqclusterQueueMessagesFailed
+        expr: max by (scope, queue) (max_over_time(zmqcluster_queue_messages{status="failed"}[2m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "the stored queue {{ $labels.queue }} in {{ $labels.scope }} has {{ $value }} failed messages"
+          runbook_url: docs/reference/metrics.md#zmqclusterqueuemessagesfailed
+      - alert: ZmqclusterQueueWithoutMember
+        expr: |
+          max by (scope, queue) (max_over_time(zmqcluster_queue_messages{status!="failed"}[2m])) > 0
+          unless on (scope, queue) zmqcluster_queue_members
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "no program consumes the stored queue {{ $labels.queue }} in {{ $labels.scope }}"
+          runbook_url: docs/reference/metrics.md#zmqclusterqueuewithoutmember
+      - alert: ZmqclusterQueueMessagesUnmatched
+        expr: max by (job) (max_over_time(zmqcluster_queue_unmatched_messages[2m])) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "no stored queue has matched {{ $value }} enqueued messages"
+          runbook_url: docs/reference/metrics.md#zmqclusterqueuemessagesunmatched
       - alert: ZmqclusterWorkUnknown
         expr: zmqcluster_work_count_late_seconds > 300
         labels: {severity: warning}

@@ -41,6 +41,7 @@ Commands that send and receive:
 
 Commands for a store:
 
+    queues.py             lists and repairs stored queues
     states.py             lists, exports and imports saved states
     state_export.py       writes an export
     state_import.py       saves one

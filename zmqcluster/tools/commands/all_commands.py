@@ -25,6 +25,7 @@ from zmqcluster.tools.commands.mail import MAIL
 from zmqcluster.tools.commands.node import NODE
 from zmqcluster.tools.commands.ping import PING
 from zmqcluster.tools.commands.pub import PUB
+from zmqcluster.tools.commands.queues import QUEUES
 from zmqcluster.tools.commands.request import REQUEST
 from zmqcluster.tools.commands.spawn import SPAWN
 from zmqcluster.tools.commands.states import STATES
@@ -46,6 +47,7 @@ COMMANDS: Mapping[str, Command] = {
     "top": TOP,
     "topics": TOPICS,
     "tap": TAP,
+    "queues": QUEUES,
     "states": STATES,
     "find": FIND,
     "indexes": INDEXES,

@@ -77,6 +77,7 @@ def _of_scope(summary: Summary, scope: str) -> Summary:
     if scope not in summary.scopes and not summary.silent:
         raise ConfigError(f"no program uses the scope {scope!r}; the scopes are {list(summary.scopes)}")
     nodes = summary.scopes.get(scope, [])
+    queues = [each for each in summary.stored_queues.rows if each.queue.scope == scope]
     return replace(
         summary,
         scopes={scope: nodes},
@@ -86,6 +87,7 @@ def _of_scope(summary: Summary, scope: str) -> Summary:
         services=[each for each in summary.services if each.scope == scope],
         hangs=[each for each in summary.hangs if each.scope == scope],
         links=[each for each in summary.links if each.sender in nodes or each.receiver in nodes],
+        stored_queues=replace(summary.stored_queues, rows=queues),
     )
 
 
@@ -144,7 +146,9 @@ class Tables:
             publishers = f"{self._names(row.gone[:1])} (gone)"
         elif row.is_retained:
             publishers += " (retained)"
-        return row.scope, row.name, *_rates(row), count(row.count), publishers, self._names(row.subscribers)
+        receivers = [self._summary.programs[node] for node in row.subscribers]
+        receivers += [f"{name} (stored queue)" for name in row.stored_queues]
+        return row.scope, row.name, *_rates(row), count(row.count), publishers, listed(receivers or ["-"], NAMES_MAX)
 
     def _subscription(self, row: SubscriptionRow) -> Sequence[str]:
         now = row.now

@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
+from zmqcluster.support.constants import QUEUE_COUNT_MAX
 from zmqcluster.support.shown_text import printable
 from zmqcluster.tools.dashboard.view import (
     SAMPLES_MAX,
@@ -19,14 +20,16 @@ from zmqcluster.tools.dashboard.view import (
     FlowRow,
     Sentence,
     ServiceLine,
+    StoredQueueLine,
     SubscriptionLine,
     TopicTrend,
 )
-from zmqcluster.tools.monitoring.text_table import listed, short_duration
+from zmqcluster.tools.monitoring.text_table import capped_count, duration, listed, short_duration
 from zmqcluster.tools.monitoring.traffic.findings import Finding, findings
 from zmqcluster.tools.monitoring.traffic.hangs import LONG
 from zmqcluster.tools.monitoring.traffic.rows import Flow, Summary
 from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
+from zmqcluster.tools.monitoring.traffic.stored_queues import StoredQueueRow
 from zmqcluster.tools.monitoring.traffic.summary import summarize
 
 __all__ = ["BusHistory"]
@@ -67,6 +70,7 @@ class BusHistory:
     def add(self, snapshot: Snapshot) -> None:
         scopes = [scope for report in snapshot.reports.values() for scope in report.scopes]
         rows = sum(len(each.published) + len(each.received) + len(each.subscribed) for each in scopes)
+        rows += sum(len(each.counts.queues) for each in snapshot.queues.values() if each.counts is not None)
         self._skips_left = min(rows // ROWS_PER_POLL, SKIPS_MAX)
         self._summary = summarize(next(iter(self._snapshots), None), snapshot)
         self._snapshots.append(snapshot)
@@ -91,6 +95,7 @@ class BusHistory:
         drawn = _drawn(flows)
         services = service_lines(self._summary)
         gaps = gap_lines(self._summary)
+        queues = self._summary.stored_queues.rows
         return BusView(
             flows=[replace(each, scope=printable(each.scope), name=printable(each.name)) for each in drawn],
             flows_left_out=len(flows) - sum(1 + each.others for each in drawn),
@@ -100,6 +105,8 @@ class BusHistory:
             services_count=len(services),
             gaps=gaps[:LINES_SHOWN],
             gaps_count=len(gaps),
+            stored_queues=[_queue_line(each) for each in queues[:LINES_SHOWN]],
+            stored_queues_count=len(queues),
             is_partial=bool(self._summary.partial_scopes),
             has_timeouts=any(each.is_problem and each.kind in ("hung_service", "timeouts") for each in self._findings),
             problems=[_sentence(each) for each in self._findings if _is_problem(each)],
@@ -146,7 +153,8 @@ def _flows(summary: Summary) -> Iterator[FlowRow]:
     heard = {(each.node, each.scope, topic) for each in outside_queues for topic in each.topics}
     for topic in summary.topics:
         senders = _rates(topic.publishers, topic.sent_per_s)
-        receivers = _rates(topic.subscribers, topic.received_per_s)
+        members = [node for nodes in topic.stored_queues.values() for node in nodes]
+        receivers = _rates([*topic.subscribers, *members], topic.received_per_s)
         for node, per_s in senders.items():
             if (node, topic.scope, topic.name) in heard:  # its own messages, which it does not count as received
                 receivers[node] += per_s
@@ -194,6 +202,19 @@ def _joined(flows: Iterable[FlowRow]) -> list[FlowRow]:
         if first is not flow:
             first.add(flow)
     return list(firsts.values())
+
+
+def _queue_line(row: StoredQueueRow) -> StoredQueueLine:
+    queue = row.queue
+    return StoredQueueLine(
+        printable(queue.scope),
+        printable(queue.name),
+        programs=len(row.members),
+        waiting=capped_count(queue.waiting, QUEUE_COUNT_MAX),
+        running=capped_count(queue.running, QUEUE_COUNT_MAX),
+        failed=capped_count(queue.failed, QUEUE_COUNT_MAX),
+        oldest=duration(queue.oldest_s),
+    )
 
 
 def service_lines(summary: Summary) -> list[ServiceLine]:

@@ -10,7 +10,7 @@ from zmqcluster.tools.web.edge import Edge
 
 __all__ = [
     "NAMES_MAX", "SAMPLES_MAX", "BusView", "CallRow", "EventRow", "FlowRow", "KindRow", "NodeRow", "QueueRow",
-    "Sentence", "ServiceLine", "StoreRow", "SubscriptionLine", "TopicTrend", "View", "WorkRow",
+    "Sentence", "ServiceLine", "StoreRow", "StoredQueueLine", "SubscriptionLine", "TopicTrend", "View", "WorkRow",
 ]
 
 NAMES_MAX = 4  # a longer list of names is abbreviated
@@ -221,6 +221,19 @@ class SubscriptionLine:
 
 
 @dataclass(frozen=True, slots=True)
+class StoredQueueLine:
+    """A stored queue in its table, with its counts as text. ``programs`` is the number of those with a member."""
+
+    scope: str
+    name: str
+    programs: int
+    waiting: str
+    running: str
+    failed: str
+    oldest: str
+
+
+@dataclass(frozen=True, slots=True)
 class BusView:
     """The traffic of Buses and PubSubs.
 
@@ -239,6 +252,8 @@ class BusView:
     services_count: int = 0
     gaps: list[SubscriptionLine] = field(default_factory=list)
     gaps_count: int = 0
+    stored_queues: list[StoredQueueLine] = field(default_factory=list)
+    stored_queues_count: int = 0
     is_partial: bool = False
     has_timeouts: bool = False
     problems: list[Sentence] = field(default_factory=list)

@@ -12,7 +12,6 @@ import contextlib
 import logging
 import time
 from collections.abc import AsyncGenerator, Sequence
-from typing import Any
 
 from zmqcluster.errors import ClusterError
 from zmqcluster.network.discovery.node_entries import list_entries
@@ -26,7 +25,7 @@ from zmqcluster.tools.monitoring import inspect
 from zmqcluster.tools.monitoring.inspect import NodeReport
 from zmqcluster.tools.monitoring.peer_endpoints import endpoints_of
 from zmqcluster.tools.monitoring.traffic.blocked_loop import explain_silence
-from zmqcluster.tools.monitoring.traffic.collect import traffic_at
+from zmqcluster.tools.monitoring.traffic.collect import add_queues, store_at, traffic_at
 from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
 
 __all__ = ["ANSWER_S_MAX", "ClusterWatch"]
@@ -125,7 +124,7 @@ class ClusterWatch:
         is_traffic_due = self._history.bus.is_due()
         # In this order a report does not count the other requests as queued at the inspector.
         stores, _, reports, _ = await asyncio.gather(
-            asyncio.gather(*map(self._store, names)),
+            asyncio.gather(*(store_at(name, ANSWER_S_MAX) for name in names)),
             asyncio.gather(*(self._add_traffic(name, traffic) for name in names if is_traffic_due)),
             asyncio.gather(*map(self._report, names)),
             self._connect_to_others(),
@@ -134,6 +133,7 @@ class ClusterWatch:
         states = {name: self.node.state(name) for name in names}
         self._history.add(time.time_ns() // 1_000_000, dict(zip(names, reports, strict=True)), states, clients)
         if is_traffic_due:
+            await add_queues(traffic, dict(zip(names, stores, strict=True)), ANSWER_S_MAX)
             self._add_blocked_loops(traffic)
             self._history.add_traffic(traffic)
         else:
@@ -167,12 +167,6 @@ class ClusterWatch:
     async def _connect(self, name: str, known_to: str | None) -> None:
         endpoints = await endpoints_of(name, known_to, ANSWER_S_MAX)
         await self.node.connect(name, timeout_s=ANSWER_S_MAX, endpoints=endpoints)
-
-    async def _store(self, name: str) -> dict[str, Any]:
-        try:
-            return await inspect.ask_about_workers(name, ("store",), ANSWER_S_MAX)
-        except ClusterError:
-            return {}
 
     async def _add_traffic(self, name: str, traffic: Snapshot) -> None:
         try:

@@ -6,6 +6,7 @@
     recent_events.py         what has changed lately
     child_search.py          finds children of cluster supervisors by their ids
     traffic/                 the topics and services of Buses and PubSubs
+    queue_readings.py        counts the stored queues
 
     worker_requests.py       the inspector's answers about workers
     worker_counts.py         counts the workers of each kind

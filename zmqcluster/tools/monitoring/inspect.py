@@ -449,6 +449,9 @@ class Inspector(SystemServer):
             case ("arguments", tuple(about)):
                 spawn(_reply_with_arguments, about, caller)
                 return NoReply()
+            case ("stored queues", float(wait_s)):
+                spawn(_reply_about_queues, wait_s, caller)
+                return NoReply()
             case ("traffic",):  # from a tool of 0.6 that was not connected when it asked
                 from zmqcluster.tools.monitoring.traffic.node_counts import node_traffic  # slow to import
 
@@ -472,8 +475,17 @@ async def _reply_about_workers(request: tuple[Any, ...], caller: Call) -> None:
 
         fields = await answer(request)
     if request == ("store",):
+        from zmqcluster.tools.monitoring.queue_readings import may_have_queues  # slow to import
+
+        fields["counts_queues"] = may_have_queues(own_node())
         fields["surveys_any"] = hasattr(own_node().store, "letters")  # it can count the work of any kind
     reply(caller, fields)
+
+
+async def _reply_about_queues(wait_s: float, caller: Call) -> None:
+    from zmqcluster.tools.monitoring.queue_readings import queue_readings  # slow to import
+
+    reply(caller, await queue_readings(own_node()).report(wait_s))
 
 
 async def _reply_with_arguments(request: tuple[Any, ...], caller: Call) -> None:

@@ -45,9 +45,11 @@ from zmqcluster.tools.monitoring.open_work.saved_limit import SavedLimit
 from zmqcluster.tools.monitoring.open_work.survey import COUNTED, Survey
 from zmqcluster.tools.monitoring.open_work.surveys import Surveys, hosted_kinds, kind_lists_of, surveys_of
 from zmqcluster.tools.monitoring.open_work.waiting_mail import DELAYED, HELD, OVERDUE, QUEUED
+from zmqcluster.tools.monitoring.queue_readings import may_have_queues, members_of, queue_readings
 from zmqcluster.tools.monitoring.traffic import series
 from zmqcluster.tools.monitoring.traffic.loop_reads import read_safely
 from zmqcluster.tools.monitoring.traffic.node_counts import ScopeCounts
+from zmqcluster.tools.monitoring.traffic.stored_queues import CountedQueue, StoreCounts
 from zmqcluster.tools.monitoring.worker_counts import KindCounts, kind_counts
 
 __all__ = ["METRICS", "Histogram", "Metric", "Sample"]
@@ -210,6 +212,42 @@ def _request_durations(node: Node) -> Iterable[Sample]:
     return [Sample(labels, Histogram(REQUEST_DURATIONS_S, *each)) for labels, each in durations.items()]
 
 
+# --- stored queues
+
+
+def _store_counts(node: Node) -> StoreCounts | None:
+    if not may_have_queues(node):
+        return None
+    readings = queue_readings(node)
+    readings.refresh_soon()
+    return readings.last
+
+
+def _stored_queues(node: Node) -> tuple[CountedQueue, ...]:
+    counts = _store_counts(node)
+    return () if counts is None else counts.queues
+
+
+def _queue_messages(node: Node) -> Iterator[Sample]:
+    for queue in _stored_queues(node):
+        for status in ("waiting", "running", "failed"):
+            yield Sample((queue.scope, queue.name, status), getattr(queue, status))
+
+
+def _queue_ages(node: Node) -> Iterable[Sample]:
+    return [Sample((each.scope, each.name), each.oldest_s or 0.0) for each in _stored_queues(node)]
+
+
+def _queue_members(node: Node) -> Iterable[Sample]:
+    members = read_safely(node, lambda: members_of(node)) or Counter()
+    return [Sample(*each) for each in members.items()]
+
+
+def _unmatched_messages(node: Node) -> Iterable[Sample]:
+    counts = _store_counts(node)
+    return [] if counts is None else [Sample((), counts.unmatched)]
+
+
 # --- supervisors
 
 
@@ -332,7 +370,8 @@ def _overdue_work(node: Node) -> Iterable[Sample]:
 
 
 def _count_late_s(node: Node) -> float:
-    return max([kind_lists_of(node.scheduler).late_s, *(each.late_s for each in _surveys_by_kind(node))])
+    queues_s = queue_readings(node).late_s if may_have_queues(node) else 0.0
+    return max([queues_s, kind_lists_of(node.scheduler).late_s, *(each.late_s for each in _surveys_by_kind(node))])
 
 
 def _job_events(node: Node) -> Iterable[Sample]:
@@ -552,6 +591,34 @@ METRICS: tuple[Metric, ...] = (
         ("function", "name"),
         "Servers and handlers of a Bus in which a call hangs.",
         series.hung_functions,
+    ),
+    Metric(
+        "zmqcluster_queue_messages",
+        "gauge",
+        ("scope", "queue", "status"),
+        "Waiting, running and failed messages of a stored queue. All nodes report the same: take the max.",
+        _queue_messages,
+    ),
+    Metric(
+        "zmqcluster_queue_oldest_seconds",
+        "gauge",
+        ("scope", "queue"),
+        "Age of the oldest message that waits or runs. All nodes report the same: take the max.",
+        _queue_ages,
+    ),
+    Metric(
+        "zmqcluster_queue_members",
+        "gauge",
+        ("scope", "queue"),
+        "Members of a stored queue on this node.",
+        _queue_members,
+    ),
+    Metric(
+        "zmqcluster_queue_unmatched_messages",
+        "gauge",
+        (),
+        "Enqueued messages that no stored queue has matched. All nodes report the same: take the max.",
+        _unmatched_messages,
     ),
     Metric("zmqcluster_calls_total", "counter", ("method", "outcome"), "Calls made by processes of this node.", _calls),
     Metric(

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from zmqcluster.support.shown_text import printable
 
-__all__ = ["columns", "count", "duration", "listed", "short_duration", "size"]
+__all__ = ["capped_count", "columns", "count", "duration", "listed", "short_duration", "size"]
 
 
 def columns(header: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]:
@@ -19,6 +19,11 @@ def columns(header: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]:
 def count(number: int | None) -> str:
     """Return ``1,234``; an empty string for None."""
     return "" if number is None else f"{number:,}"
+
+
+def capped_count(number: int, number_max: int) -> str:
+    """As ``count``, and ``1,000+`` if the counting has stopped at ``number_max``."""
+    return f"{number:,}+" if number >= number_max else count(number)
 
 
 def duration(seconds_total: float | None) -> str:

@@ -340,6 +340,9 @@ def test_work_that_cannot_start_raises_an_alert_and_work_that_waits_does_not(tmp
         *(alert_case(each, briefly, 5, None) for each in (letters("held"), letters("overdue"), overdue)),
         *(alert_case(letters(status), "1000x30", 10, None) for status in ("queued", "delayed")),
         alert_case('zmqcluster_jobs{kind="hooks", status="suspended"}', "1000x30", 10, None),
+        alert_case('zmqcluster_queue_messages{queue="q", status="failed"}', "1x30", 1, "QueueMessagesFailed"),
+        alert_case('zmqcluster_queue_messages{queue="q", status="waiting"}', with_a_restart, 6, "QueueWithoutMember"),
+        alert_case("zmqcluster_queue_unmatched_messages", "1x60", 16, "QueueMessagesUnmatched"),
         alert_case("zmqcluster_work_count_late_seconds", "0+30x30", 6, "WorkUnknown"),
         alert_case("zmqcluster_node_info", "1 1 stale", 7, "NoNode"),
     ]

@@ -1,4 +1,4 @@
-// The part of the page about Buses and PubSubs: the picture, the busiest topics, the services, the gaps, and the findings.
+// The part of the page about Buses and PubSubs: the picture, the busiest topics, the services, the stored queues, the gaps, and the findings.
 
 import { byId, element } from "./shared/element.js"
 import { showNode } from "./details.js"
@@ -9,8 +9,8 @@ import { table, trend } from "./table.js"
 const FINDINGS_SHOWN = 4 // the others are collapsed
 
 export function showBus({ bus, names, sentences }) {
-  byId("bus").hidden = !bus.flows.length
-  const hasScopes = new Set([...bus.flows, ...bus.topics].map(each => each.scope)).size > 1
+  byId("bus").hidden = !bus.flows.length && !bus.stored_queues.length
+  const hasScopes = new Set([...bus.flows, ...bus.topics, ...bus.stored_queues].map(each => each.scope)).size > 1
   drawFlows(byId("flows"), bus.flows, { hasScopes, nameOf: node => names[node] ?? node, onProgram: showNode })
   const atLeast = bus.is_partial ? "at least " : ""
   byId("flows-left-out").textContent = bus.flows_left_out ? `${atLeast}${bus.flows_left_out.toLocaleString("en")} more not drawn` : bus.is_partial ? "only the busiest topics" : ""
@@ -22,6 +22,9 @@ export function showBus({ bus, names, sentences }) {
   ]), "Nothing was published.")
   showTable("services", bus.services_count, ["service", "#mean", "-p99", "#running", "-waiting", "-failed", "#timeouts"], bus.services.map(each => [
     named(each), each.mean || "–", each.p99 || "–", marked(each.running ?? "–", each.is_hung), each.backlog, each.failed, marked(each.timeouts),
+  ]))
+  showTable("stored-queues", bus.stored_queues_count, ["queue", "#programs", "#waiting", "-running", "#failed", "-oldest"], bus.stored_queues.map(each => [
+    named(each), marked(each.programs, !each.programs), each.waiting, each.running, marked(each.failed, each.failed !== "0"), each.oldest || "–",
   ]))
   showTable("gaps", bus.gaps_count, ["subscription", "program", "#lost", "-gaps", "#the last"], bus.gaps.map(each => [
     named(each), names[each.node] ?? each.node, lost(each), each.gaps_count, `${duration(each.age_s * 1000)} ago, ${each.cause}`,

@@ -13,6 +13,7 @@ collect.py        asks all nodes and clients of a cluster for them, without subs
 blocked_loop.py   explains why a program of this host does not answer
 snapshot.py       their answers
 summary.py        turns two snapshots into the topics, subscriptions, services and links of rows.py
+stored_queues.py  what nodes report of stored queues, and its sum
 program_names.py  the short names of nodes
 findings.py       names the likely mistakes in a summary
 checks/           finds each kind of them

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
+from typing import Any
 
 from zmqcluster.errors import CallTimeout, ClusterError, ConnectionFailed, NoConnectionError, NoProcessError
 from zmqcluster.ids import other_spelling
@@ -17,9 +18,10 @@ from zmqcluster.tools.monitoring.traffic.details import Details
 from zmqcluster.tools.monitoring.traffic.report import HAS_LEFT, NO_INSPECTOR, NodeTraffic
 from zmqcluster.tools.monitoring.traffic.rows import Summary
 from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
+from zmqcluster.tools.monitoring.traffic.stored_queues import QueueReport
 from zmqcluster.tools.monitoring.traffic.summary import summarize
 
-__all__ = ["INTERVAL_S", "TIMEOUT_S", "collect", "measure", "traffic_at"]
+__all__ = ["INTERVAL_S", "TIMEOUT_S", "add_queues", "collect", "measure", "store_at", "traffic_at"]
 
 INTERVAL_S = 1.0
 TIMEOUT_S = 3.0
@@ -29,6 +31,29 @@ async def traffic_at(name: str, timeout_s: float = TIMEOUT_S) -> tuple[NodeTraff
     """Return the report of one node, and its details. Raises as a call."""
     report, scopes = await call((inspect.NAME, name), ("detailed traffic",), timeout_s=timeout_s)
     return report, {each.scope: each for each in scopes}
+
+
+async def store_at(name: str, timeout_s: float) -> dict[str, Any]:
+    """Return what a node says of its store; nothing if it does not answer."""
+    try:
+        return await inspect.ask_about_workers(name, ("store",), timeout_s)
+    except ClusterError:
+        return {}
+
+
+async def add_queues(snapshot: Snapshot, stores: dict[str, dict[str, Any]], timeout_s: float) -> None:
+    """Ask the nodes whose answer to ``store_at`` offers stored queues. Those of 0.6 do not know the request."""
+
+    async def ask(name: str) -> None:
+        request = ("stored queues", timeout_s / 2)
+        try:
+            snapshot.queues[name] = await call((inspect.NAME, name), request, timeout_s=timeout_s)
+        except NoConnectionError:
+            pass  # it has just ended, and its members with it
+        except ClusterError as error:
+            snapshot.queues[name] = QueueReport(None, 0.0, str(error), "", ())
+
+    await asyncio.gather(*(ask(name) for name, store in stores.items() if store.get("counts_queues")))
 
 
 async def collect(seeds: Iterable[str], timeout_s: float = TIMEOUT_S) -> Snapshot:
@@ -65,6 +90,8 @@ async def measure(seeds: Iterable[str], interval_s: float = INTERVAL_S, timeout_
         if name not in own_node().nodes("connected"):
             after.silent[name] = HAS_LEFT
     await _add_unreached(after, timeout_s)
+    stores = await asyncio.gather(*(store_at(name, timeout_s) for name in after.reports))
+    await add_queues(after, dict(zip(after.reports, stores, strict=True)), timeout_s)
     return summarize(before, after)
 
 

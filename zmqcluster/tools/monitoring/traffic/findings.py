@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from zmqcluster.tools.monitoring.traffic.checks import functions, links, names, publishers, subscribers
+from zmqcluster.tools.monitoring.traffic.checks import functions, links, names, publishers, queues, subscribers
 from zmqcluster.tools.monitoring.traffic.checks.finding import FINDINGS_MAX, Finding
 from zmqcluster.tools.monitoring.traffic.rows import Summary
 
@@ -16,6 +16,10 @@ __all__ = ["Finding", "findings"]
 
 CHECKS = (
     links.unreached_nodes,
+    queues.uncounted_queues,
+    queues.failed_messages,
+    queues.backlogs_without_members,
+    queues.unmatched_messages,
     functions.hung_functions,
     links.full_links,
     subscribers.wrong_types,

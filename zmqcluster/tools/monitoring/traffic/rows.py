@@ -11,6 +11,7 @@ from math import inf
 
 from zmqcluster.tools.monitoring.traffic.details import Gaps, Hang, Silence
 from zmqcluster.tools.monitoring.traffic.report import Subscribed
+from zmqcluster.tools.monitoring.traffic.stored_queues import QueueOverview
 
 __all__ = ["FilterRow", "Flow", "HangRow", "LinkRow", "ServiceRow", "SubscriptionRow", "Summary", "TopicRow"]
 
@@ -43,6 +44,7 @@ class TopicRow(SharedFlow):
         gone_span_s: the longest time from the first to the last message of one of these.
         successor: a running program with the name of the latest, whose traffic has all begun after that one's end.
         silences: by publisher, those that have published it steadily, and have stopped.
+        stored_queues: those that match it, each with the nodes of its members.
     """
 
     publishers: list[str] = field(default_factory=list)
@@ -53,6 +55,7 @@ class TopicRow(SharedFlow):
     gone_span_s: float = 0.0
     successor: str | None = None
     silences: dict[str, Silence] = field(default_factory=dict)
+    stored_queues: dict[str, list[str]] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
@@ -168,3 +171,4 @@ class Summary:
     peers: dict[str, list[str]]
     silent: dict[str, str]
     unreached: dict[str, str] = field(default_factory=dict)
+    stored_queues: QueueOverview = field(default_factory=QueueOverview)

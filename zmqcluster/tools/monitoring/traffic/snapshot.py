@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 from zmqcluster.tools.monitoring.traffic.details import Details
 from zmqcluster.tools.monitoring.traffic.report import NodeTraffic
+from zmqcluster.tools.monitoring.traffic.stored_queues import QueueReport
 
 __all__ = ["Snapshot"]
 
@@ -18,3 +19,4 @@ class Snapshot:
     silent: dict[str, str]
     details: dict[str, Details] = field(default_factory=dict)
     unreached: dict[str, str] = field(default_factory=dict)
+    queues: dict[str, QueueReport] = field(default_factory=dict)

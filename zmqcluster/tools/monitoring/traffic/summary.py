@@ -26,6 +26,7 @@ from zmqcluster.tools.monitoring.traffic.rows import (
     TopicRow,
 )
 from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
+from zmqcluster.tools.monitoring.traffic.stored_queues import StoredQueueRow, queue_overview
 
 __all__ = ["summarize"]
 
@@ -258,6 +259,8 @@ class Rows:
             if topic.gone:
                 topic.successor = self._successor(topic)
         _match(topics, self._subscriptions)
+        stored_queues = queue_overview(self._snapshot.queues)
+        _match_stored_queues(topics, stored_queues.rows)
         for scope_and_name, service in self._services.items():
             service.mean_s, service.p99_s = self._durations[scope_and_name].mean_and_p99_s()
         for link in self._links.values():
@@ -276,6 +279,7 @@ class Rows:
             self._peers,
             dict(sorted(self._snapshot.silent.items())),
             dict(sorted(self._snapshot.unreached.items())),
+            stored_queues,
         )
 
     def _programs(self) -> dict[str, str]:
@@ -293,6 +297,18 @@ def _add_details(row: SubscriptionRow, details: SubscriptionDetails, failed_befo
     row.failed = details.failed
     if details.failed is not None and failed_before is not None:
         row.newly_failed = details.failed - failed_before
+
+
+def _match_stored_queues(topics: list[TopicRow], rows: list[StoredQueueRow]) -> None:
+    patterns = PatternIndex()
+    queues: dict[tuple[str, str], dict[str, list[str]]] = defaultdict(dict)  # by scope and pattern
+    for row in rows:
+        for pattern in row.queue.topics:
+            patterns.add(pattern)
+            queues[row.queue.scope, pattern][row.queue.name] = row.members
+    for topic in topics:
+        for pattern in patterns.matching(topic.name):
+            topic.stored_queues.update(queues[topic.scope, pattern])
 
 
 def _match(topics: list[TopicRow], subscriptions: list[SubscriptionRow]) -> None:

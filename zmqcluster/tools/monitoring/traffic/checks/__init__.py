@@ -5,6 +5,7 @@
     publishers.py   those that are gone or silent
     subscribers.py  those that are slow or late, do not read, have had gaps, or get wrong types
     functions.py    served functions and handlers that are missing, hang, fail or time out
+    queues.py       stored messages that have failed, or have no member or no queue
     names.py        topics and subscriptions that do not meet
     similarity.py   whether one name may be a slip for another
 """

@@ -38,6 +38,10 @@ Kind = Literal[
     "late_subscriber",
     "no_publisher",
     "no_subscriber",
+    "failed_messages",
+    "no_member",
+    "unmatched_messages",
+    "uncounted_queues",
 ]
 
 

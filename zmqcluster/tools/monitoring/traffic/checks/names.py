@@ -35,7 +35,7 @@ def unheard_topics(summary: Summary) -> Iterator[Finding]:
 def _is_unheard(summary: Summary, topic: TopicRow) -> bool:
     if topic.scope in summary.partial_scopes and any(topic.received_per_s.values()):
         return False  # its subscription may be one of those that are not listed
-    return bool(topic.publishers) and not topic.subscribers and not topic.is_retained
+    return bool(topic.publishers) and not (topic.subscribers or topic.stored_queues or topic.is_retained)
 
 
 def _meant_subscription(summary: Summary, unheard: TopicRow) -> SubscriptionRow | None:

@@ -1,0 +1,108 @@
+"""Stored queues in ``topics`` and Prometheus."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import zmqcluster as zc
+from tests.support.postgres_server import new_database
+from zmqcluster.stores.memory import MemoryStore
+from zmqcluster.stores.queues import summary
+from zmqcluster.testing import Simulation
+from zmqcluster.tools.commands.topics import Tables
+from zmqcluster.tools.monitoring import inspect
+from zmqcluster.tools.monitoring.prometheus import exposition
+from zmqcluster.tools.monitoring.queue_readings import may_have_queues, queue_readings
+from zmqcluster.tools.monitoring.traffic.collect import measure
+from zmqcluster.tools.monitoring.traffic.findings import findings
+from zmqcluster.tools.monitoring.traffic.rows import Summary
+
+
+async def refuse(message: zc.Message[str]) -> None:
+    raise ValueError(f"cannot read\n{message.value}")
+
+
+async def work() -> None:
+    await inspect.serve()
+    async with zc.AsyncBus("docs") as bus:
+        await bus.consume("new.*", refuse, queue="workers", retries=0, ordered=True)
+        await zc.forever()
+
+
+async def enqueue() -> None:
+    await inspect.serve()
+    async with zc.AsyncBus("docs") as bus:
+        for topic in ("new.pdf", "new.pdf", "new.pdf", "old"):
+            await bus.enqueue(topic, "private")
+        await zc.forever()
+
+
+@pytest.fixture
+def cluster() -> Iterator[Simulation]:
+    with Simulation(seed=1, nodes=2, store=MemoryStore()) as simulation:
+        simulation.start("a", work)
+        simulation.start("b", enqueue)
+        simulation.run_ms(8_000)
+        yield simulation
+
+
+def measured(cluster: Simulation) -> Summary:
+    return cluster.run_on("b", lambda: measure([cluster.full_name("b")]))
+
+
+def problems(cluster: Simulation) -> dict[str, str]:
+    return {each.kind: each.text for each in findings(measured(cluster)) if each.is_problem}
+
+
+def test_findings_outlast_the_members_and_show_no_value(cluster: Simulation) -> None:
+    assert list(problems(cluster)) == ["failed_messages", "unmatched_messages"]
+    cluster.crash("a")
+    cluster.run_ms(30_000)
+    found = problems(cluster)
+    assert "1 message (ValueError). It is ordered" in found["failed_messages"]
+    assert "It has 2 messages" in found["no_member"]
+    assert "1 message, such as 'old' in 'docs'" in found["unmatched_messages"]
+
+
+def test_a_topic_that_a_stored_queue_matches_is_heard(cluster: Simulation) -> None:
+    traffic = measured(cluster)
+    assert [each.name for each in findings(traffic) if each.kind == "no_subscriber"] == ["old"]
+    assert any(line.endswith("workers (stored queue)") for line in Tables(traffic).lines())
+
+
+def test_prometheus_shares_the_cached_count_and_an_outage_is_reported(
+    cluster: Simulation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def fail(_: object) -> None:
+        raise OSError("the disk is gone")
+
+    def scraped() -> str:
+        return exposition(cluster.node("a"), "")[1].decode()
+
+    measured(cluster)
+    monkeypatch.setattr(summary, "all_queues", fail)
+    assert 'zmqcluster_queue_messages{queue="workers",scope="docs",status="waiting"} 2.0' in scraped()
+    assert 'zmqcluster_queue_members{queue="workers",scope="docs"} 1.0' in scraped()
+    assert "zmqcluster_queue_unmatched_messages 1.0" in scraped()
+    assert "uncounted_queues" not in problems(cluster)
+    cluster.run_ms(10_000)
+    assert "the disk is gone" in problems(cluster)["uncounted_queues"]
+    cluster.run_ms(1_000)
+    assert "zmqcluster_queue_messages{" not in scraped() and "count_late_seconds 0.0" not in scraped()
+
+
+@pytest.mark.parametrize("database", ["sqlite", "postgres"])
+def test_a_bus_that_has_not_enqueued_yet_counts_too(database: str, tmp_path: Path) -> None:
+    async def main() -> None:
+        async with zc.AsyncBus("docs") as bus:
+            await bus.enqueue("old", 1)
+        assert not may_have_queues(zc.node())
+        async with zc.AsyncBus("docs"):
+            assert may_have_queues(zc.node())
+            report = await queue_readings(zc.node()).report(60.0)
+            assert report.counts is not None and report.counts.unmatched == 1
+
+    zc.run(main, store=new_database() if database == "postgres" else tmp_path / "docs.db")

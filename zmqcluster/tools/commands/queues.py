@@ -1,0 +1,264 @@
+"""``queues``: list the stored queues of ``enqueue`` and ``consume``, repair their messages, and change or delete one.
+
+$ python -m zmqcluster queues --store docs.db
+SCOPE  QUEUE    WAITING  RUNNING  FAILED  OLDEST  ORDERED  TOPICS
+docs   workers  12       3        1       0m 04s  no       documents.*
+
+It uses only the store, which it neither creates nor migrates. Members find a change at their next poll.
+"""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Awaitable, Callable
+from datetime import UTC, datetime
+from functools import partial
+from typing import Any
+
+from zmqcluster.bus.checks import checked_filters
+from zmqcluster.errors import ConfigError, DecodeError, UsageError
+from zmqcluster.runtime.broadcasts.protocol.patterns import matches
+from zmqcluster.stores.open_store import COPIES
+from zmqcluster.stores.queues import repairs, summary
+from zmqcluster.stores.queues.database import QueueDatabase
+from zmqcluster.stores.queues.records import FAILED, PAUSED, QueueDefinition
+from zmqcluster.stores.queues.store import QueueStore
+from zmqcluster.stores.queues.summary import StoredTask
+from zmqcluster.stores.store import Store
+from zmqcluster.support.constants import QUEUE_COUNT_MAX
+from zmqcluster.tools.commands.chosen_store import run_with_store, store_name
+from zmqcluster.tools.commands.command import DONE, Command, Options, print_remark, print_text, to_json, utf_8_text
+from zmqcluster.tools.monitoring.masking import masked
+from zmqcluster.tools.monitoring.readable_state import readable_value, shown
+from zmqcluster.tools.monitoring.shown_values import sendable, written
+from zmqcluster.tools.monitoring.text_table import capped_count, columns, duration, listed
+
+__all__ = ["QUEUES"]
+
+ALL = "all"
+ERRORS_OF_EACH_MAX = 5  # in the list of all queues
+ERRORS_OF_ONE_MAX = 1_000
+NAMES_MAX = 10
+HEADER = ("SCOPE", "QUEUE", "WAITING", "RUNNING", "FAILED", "OLDEST", "ORDERED", "TOPICS")
+
+
+def _configure(options: argparse.ArgumentParser) -> None:
+    add_text = partial(options.add_argument, type=utf_8_text)
+    add_text("--scope", help="the name of a Bus; default: all")
+    add_text("--queue", help="the name of a stored queue; default: all")
+    options.add_argument("--json", action="store_true", help="print a line of JSON for each queue or message")
+    add_text("--show", metavar="ID", help="print a message with its value and its last traceback")
+    add_text("--retry", metavar="ID", help=f"give a failed message its tries again; '{ALL}' is each one of --queue")
+    add_text("--drop", metavar="ID", help=f"remove a failed message from its queue; '{ALL}' is each one of --queue")
+    add_text("--drop-unmatched", metavar="PATTERN", help="delete these messages of --scope if no queue has them")
+    add_text("--topic", action="append", help="replace the topics of --queue, for later messages; may be repeated")
+    options.add_argument("--ordered", action=argparse.BooleanOptionalAction, help="change this setting of --queue")
+    options.add_argument("--delete", action="store_const", const=True, help="delete --queue with its messages")
+    options.add_argument("--store", help="as in zc.Bus(..., store=...); default: from the settings")
+    options.set_defaults(node=None)
+
+
+def _perform(options: Options) -> int:
+    given = [name for name in ACTIONS if getattr(options, name) is not None]
+    if len({ACTIONS[name] for name in given}) > 1:
+        raise ConfigError(f"{listed(['--' + name.replace('_', '-') for name in given])} need separate commands")
+    if store_name(options) in (None, COPIES):
+        raise ConfigError("which store? write --store docs.db or --store postgresql://..., or set ZMQCLUSTER_STORE")
+    action = ACTIONS[given[0]] if given else _list
+
+    async def with_store(store: Store, _: Options) -> int:
+        queues = QueueStore(store)
+        try:
+            if not await queues.open(may_migrate=False):
+                raise ConfigError(f"{store!r} has no stored queues: no program has used enqueue or consume with it")
+            await action(queues.synced, options)
+        finally:
+            await queues.close()
+        return DONE
+
+    return run_with_store(with_store, options, only_reads=True)
+
+
+# --- selecting
+
+
+async def _selected(database: QueueDatabase, options: Options) -> list[QueueDefinition]:
+    queues = await summary.all_queues(database)
+    found = [each for each in queues if options.scope in (None, each.scope) and options.queue in (None, each.name)]
+    if not found and options.queue is not None:
+        raise ConfigError(f"there is no such queue. The store has {_names(queues)}")
+    return found
+
+
+async def _named_queue(database: QueueDatabase, options: Options) -> QueueDefinition:
+    queues = await _selected(database, options)
+    if options.queue is None or len(queues) > 1:
+        raise ConfigError(f"which queue? write --scope and --queue. The store has {_names(queues)}")
+    return queues[0]
+
+
+async def _with_id(database: QueueDatabase, options: Options, wanted: str) -> list[tuple[QueueDefinition, StoredTask]]:
+    queues = await _selected(database, options)
+    found = [(queue, task) for queue in queues for task in await summary.tasks_with_id(database, queue, wanted)]
+    if not found:
+        raise UsageError(f"no message has the id {wanted!r}; it may have been handled")
+    return found
+
+
+def _names(queues: list[QueueDefinition]) -> str:
+    return listed([f"{each.name!r} in {each.scope!r}" for each in queues] or ["none"], NAMES_MAX)
+
+
+# --- reading
+
+
+async def _list(database: QueueDatabase, options: Options) -> None:
+    rows = []
+    error_lines = []
+    errors_max = ERRORS_OF_EACH_MAX if options.queue is None else ERRORS_OF_ONE_MAX
+    for queue in await _selected(database, options):
+        counts = await summary.count_queue(database, queue)
+        tasks = await summary.tasks_with_errors(database, queue, errors_max)
+        if options.json:
+            fields = {"scope": queue.scope, "queue": queue.name, "topics": queue.topics, "ordered": queue.is_ordered}
+            print(to_json({**fields, **counts._asdict(), "errors": [_fields(queue, task) for task in tasks]}))
+        rows.append(_row(queue, counts))
+        if tasks:
+            error_lines += ["", f"The first errors of {_names([queue])}:", *(f"  {_line(task)}" for task in tasks)]
+    if not rows:
+        print_remark("no such queue is stored")
+    elif not options.json:
+        print_text(*columns(HEADER, rows), *error_lines)
+    if options.queue is None:
+        _print_unmatched(await summary.count_unmatched(database), options)
+    if error_lines:
+        print_remark("--show ID prints a traceback; --retry ID and --drop ID resolve a failed message")
+
+
+def _row(queue: QueueDefinition, counts: summary.QueueCounts) -> list[str]:
+    numbers = [capped_count(each, QUEUE_COUNT_MAX) for each in (counts.waiting, counts.running, counts.failed)]
+    ordered = "yes" if queue.is_ordered else "no"
+    topics = " ".join(queue.topics) or "(none: --delete has not finished)"
+    return [queue.scope, queue.name, *numbers, duration(counts.oldest_s) or "-", ordered, topics]
+
+
+def _print_unmatched(unmatched: summary.UnmatchedMessages, options: Options) -> None:
+    if not unmatched.total:
+        return
+    if options.json:
+        print(to_json({"unmatched": unmatched.total, "topics": unmatched.topics}))
+        return
+    total = capped_count(unmatched.total, QUEUE_COUNT_MAX)
+    examples = [f"  {topic!r} in {scope!r}" for scope, topic in unmatched.topics]
+    print_text("", f"No queue has matched {total} message(s) of this store, such as:", *examples)
+    print_remark("they are kept for a new queue; --scope SCOPE --drop-unmatched PATTERN deletes them")
+
+
+async def _show(database: QueueDatabase, options: Options) -> None:
+    for queue, task in await _with_id(database, options, options.show):
+        content = await summary.read_content(database, task)
+        if content is None:
+            raise UsageError(f"the message {task.id!r} has just been handled")
+        headers, encoded = content
+        try:
+            value = shown(masked(readable_value(encoded)))
+        except DecodeError as error:
+            value = f"(cannot be read: {error})"
+        fields = _fields(queue, task) | {"headers": masked(headers), "value": value}
+        if options.json:
+            print(to_json(fields))
+        else:
+            traceback = [f"  {line}" for line in fields.pop("error").split("\n")]
+            print_text(*(f"{name}: {sendable(written(each))}" for name, each in fields.items()), *traceback)
+
+
+def _fields(queue: QueueDefinition, task: StoredTask) -> dict[str, Any]:
+    return {
+        "scope": queue.scope,
+        "queue": queue.name,
+        "id": task.id,
+        "topic": task.topic,
+        "status": _status(task),
+        "tries": task.failed_count,
+        "publisher": task.publisher,
+        "enqueued": datetime.fromtimestamp(task.time_ms / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
+        "error": task.error,
+    }
+
+
+def _status(task: StoredTask) -> str:
+    return "retrying" if task.state == PAUSED else task.state
+
+
+def _line(task: StoredTask) -> str:
+    return f"{task.id}  {_status(task):8}  {task.topic}  tries: {task.failed_count}  {task.error_line:.200}"
+
+
+# --- changing
+
+
+async def _resolve(database: QueueDatabase, options: Options, *, drops: bool) -> None:
+    """Print each message that is changed, so that a dropped one is on record."""
+    wanted = options.drop if drops else options.retry
+    repair = repairs.drop_failed if drops else repairs.retry_failed
+
+    async def apply(queue: QueueDefinition, numbers: list[int]) -> int:
+        tasks = await repair(database, queue, numbers)
+        for task in tasks:
+            if options.json:
+                print(to_json(_fields(queue, task)))
+            else:
+                print_text(_line(task))
+        return len(tasks)
+
+    if wanted == ALL:
+        queue = await _named_queue(database, options)
+        done_count = sum([await apply(queue, numbers) async for numbers in repairs.failed_pages(database, queue)])
+    else:
+        done_count = await apply(*await _failed_with_id(database, options, wanted))
+    print_remark(f"{done_count} message(s) {'dropped' if drops else 'retried'}")
+
+
+async def _failed_with_id(database: QueueDatabase, options: Options, wanted: str) -> tuple[QueueDefinition, list[int]]:
+    numbers: dict[QueueDefinition, list[int]] = {}
+    for queue, task in await _with_id(database, options, wanted):
+        if task.state == FAILED:
+            numbers.setdefault(queue, []).append(task.number)
+    if not numbers:
+        raise UsageError(f"the message {wanted!r} is not failed, so it is delivered or retried anyway")
+    if len(numbers) > 1:
+        raise ConfigError(f"which queue? write --scope and --queue. It has failed in {_names(list(numbers))}")
+    return numbers.popitem()
+
+
+async def _drop_unmatched(database: QueueDatabase, options: Options) -> None:
+    if options.scope is None or options.queue is not None:
+        raise ConfigError("--drop-unmatched needs --scope, and takes no --queue")
+    [pattern] = checked_filters(options.drop_unmatched)
+    dropped_count = await repairs.drop_unmatched(database, options.scope, partial(matches, pattern.text))
+    print_remark(f"{dropped_count} message(s) dropped")
+
+
+async def _change(database: QueueDatabase, options: Options) -> None:
+    topics = None if options.topic is None else [each.text for each in checked_filters(options.topic)]
+    await repairs.change_queue(database, await _named_queue(database, options), topics, options.ordered)
+    await _list(database, options)
+
+
+async def _delete(database: QueueDatabase, options: Options) -> None:
+    queue = await _named_queue(database, options)
+    deleted_count = await repairs.delete_queue(database, queue)
+    print_remark(f"the queue {_names([queue])} was deleted with {deleted_count} message(s)")
+
+
+ACTIONS: dict[str, Callable[[QueueDatabase, Options], Awaitable[None]]] = {
+    "show": _show,
+    "retry": partial(_resolve, drops=False),
+    "drop": partial(_resolve, drops=True),
+    "drop_unmatched": _drop_unmatched,
+    "topic": _change,
+    "ordered": _change,
+    "delete": _delete,
+}
+
+QUEUES = Command("list, change or delete stored queues; retry or drop failed messages", _configure, _perform)

@@ -1,0 +1,140 @@
+"""``QueueReadings``: a node's last count of the stored queues in its store, for the dashboard and Prometheus.
+
+There is no timer: a reader asks for the next count, so a node that nobody watches reads and imports nothing. Any node
+with a Bus and a SQL store counts, also before its first ``enqueue``, because all members may be down.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from contextlib import suppress
+from math import inf
+from typing import TYPE_CHECKING, Any
+
+from zmqcluster.runtime.broadcasts.addressing import ADDRESSING
+from zmqcluster.runtime.node import Node
+from zmqcluster.support.node_local import NodeKey
+from zmqcluster.support.secret_text import masked_text
+from zmqcluster.tools.monitoring.traffic.node_counts import ROWS_MAX, brief, scopes_of
+from zmqcluster.tools.monitoring.traffic.stored_queues import CountedQueue, QueueReport, StoreCounts
+
+if TYPE_CHECKING:
+    from zmqcluster.stores.queues.store import QueueStore
+
+__all__ = ["QueueReadings", "may_have_queues", "members_of", "queue_readings"]
+
+CACHED_S = 10.0
+LATE_S = 10.0  # a count that takes longer is reported as a problem
+
+READINGS: NodeKey[QueueReadings] = NodeKey("monitoring.queue_readings")
+NODE_QUEUES: NodeKey[Any] = NodeKey("bus.stored_queues")  # the NodeQueues of bus/, which lies in a higher layer
+
+
+def may_have_queues(node: Node) -> bool:
+    """Any thread may call it, and the next function."""
+    node_local = node.scheduler.node_local
+    has_bus = ADDRESSING in node_local and bool(node_local[ADDRESSING].addressees)
+    return NODE_QUEUES in node_local or (has_bus and hasattr(node.store, "queue_database"))
+
+
+def queue_readings(node: Node) -> QueueReadings:
+    return node.scheduler.node_local.setdefault(READINGS, QueueReadings(node))
+
+
+def members_of(node: Node) -> Counter[tuple[str, str]]:
+    """Return the number of this node's members, by scope and queue."""
+    handlers = [each for scope in scopes_of(node, ROWS_MAX) for each in scope.background_calls()]
+    return Counter((each.definition.scope, each.definition.name) for each in handlers if hasattr(each, "definition"))
+
+
+class QueueReadings:
+    """``last`` is None before the first count, and after one has failed."""
+
+    def __init__(self, node: Node) -> None:
+        self.last: StoreCounts | None = None
+        self._node = node
+        self._loop = node.scheduler.loop
+        self._problem = ""
+        self._ended_s = -inf
+        self._wanted_s = inf  # the beginning of the first count since the last one that has succeeded
+        self._is_idle = asyncio.Event()
+        self._is_idle.set()
+
+    @property
+    def late_s(self) -> float:
+        """For how long the next count has been running or failing."""
+        return max(0.0, self._loop.time() - self._wanted_s)
+
+    def refresh_soon(self) -> None:
+        """Begin the next count if it is due. Any thread may call it."""
+        with suppress(RuntimeError):  # the loop has just been closed
+            self._loop.call_soon_threadsafe(self._start)
+
+    async def report(self, wait_s: float) -> QueueReport:
+        """Wait so long for a count that is due."""
+        self._start()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(wait_s):
+                await self._is_idle.wait()
+        age_s = self._loop.time() - self._ended_s
+        counts = self.last if age_s <= CACHED_S + LATE_S else None
+        problem = self._problem or ("the store does not answer" if self.late_s > LATE_S else "")
+        shared = self._shared_store()
+        return QueueReport(counts, age_s, problem, shared.identity if shared else "", tuple(members_of(self._node)))
+
+    def _shared_store(self) -> QueueStore | None:
+        queues = self._node.scheduler.node_local.get(NODE_QUEUES)
+        return None if queues is None else queues.store
+
+    def _start(self) -> None:
+        now_s = self._loop.time()
+        if self._is_idle.is_set() and now_s >= self._ended_s + CACHED_S and not self._node.scheduler.has_left:
+            self._is_idle.clear()
+            self._wanted_s = min(self._wanted_s, now_s)
+            self._node.scheduler.spawn(self._refresh())
+
+    async def _refresh(self) -> None:
+        try:
+            self.last = await self._read()
+        except Exception as error:
+            self.last = None
+            self._problem = brief(masked_text(f"{type(error).__name__}: {error}"))
+        else:
+            self._problem = ""
+            self._wanted_s = inf
+        finally:
+            self._ended_s = self._loop.time()
+            self._is_idle.set()
+
+    async def _read(self) -> StoreCounts:
+        from zmqcluster.stores.queues.store import QueueStore  # slow to import
+
+        store = self._shared_store() or QueueStore(self._node.store)
+        try:
+            return await _count(store, shows_values=self._node.inspect_values)
+        finally:
+            if store is not self._shared_store():  # also if its last Bus has closed meanwhile
+                await store.close()
+
+
+async def _count(store: QueueStore, *, shows_values: bool) -> StoreCounts:
+    from zmqcluster.stores.queues import summary
+
+    if not await store.open(may_migrate=False):
+        return StoreCounts("", (), 0, ())
+    queues = []
+    for queue in await summary.all_queues(store.synced):
+        counts = await summary.count_queue(store.synced, queue)
+        failed = await summary.tasks_with_errors(store.synced, queue, 1) if counts.failed else []
+        line = failed[0].error_line if failed else ""
+        error = brief(line) if shows_values else _class_of(line)
+        queues.append(CountedQueue(*queue, *counts, error))
+    unmatched = await summary.count_unmatched(store.synced)
+    return StoreCounts(store.identity, tuple(queues), unmatched.total, tuple(unmatched.topics))
+
+
+def _class_of(error_line: str) -> str:
+    """The text of an exception may quote a value."""
+    name = error_line.partition(":")[0].rpartition(".")[2]
+    return brief(name) if name.isidentifier() else ""

@@ -1,0 +1,62 @@
+"""Messages of stored queues that no program will handle unless somebody acts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from zmqcluster.support.constants import QUEUE_COUNT_MAX
+from zmqcluster.support.own_command import own_command
+from zmqcluster.tools.monitoring.text_table import capped_count, duration, listed
+from zmqcluster.tools.monitoring.traffic.checks.finding import NAMES_MAX, Finding, caveat
+from zmqcluster.tools.monitoring.traffic.rows import Summary
+
+__all__ = ["backlogs_without_members", "failed_messages", "uncounted_queues", "unmatched_messages"]
+
+
+def failed_messages(summary: Summary) -> Iterator[Finding]:
+    for row in summary.stored_queues.rows:
+        queue = row.queue
+        if not queue.failed:
+            continue
+        text = f"the stored queue {queue.name!r} in {queue.scope!r} has given up on {_messages(queue.failed)}"
+        if queue.error:
+            text += f" ({queue.error})"
+        if queue.is_ordered:
+            text += ". It is ordered, so it has stopped"
+        text += f". `{own_command('queues')}` shows, retries and drops failed messages"
+        nodes = tuple(row.members)
+        yield Finding("failed_messages", text, is_problem=True, scope=queue.scope, name=queue.name, nodes=nodes)
+
+
+def backlogs_without_members(summary: Summary) -> Iterator[Finding]:
+    for row in summary.stored_queues.rows:
+        queue = row.queue
+        backlog = queue.waiting + queue.running  # a member that was killed leaves its messages running
+        if backlog and not row.members:
+            text = (
+                f"no program consumes the stored queue {queue.name!r} in {queue.scope!r}{caveat(summary, queue.scope)}"
+                f". It has {_messages(backlog)}, and the oldest has waited for {duration(queue.oldest_s)}"
+            )
+            yield Finding("no_member", text, is_problem=True, scope=queue.scope, name=queue.name, nodes=())
+
+
+def unmatched_messages(summary: Summary) -> Iterator[Finding]:
+    overview = summary.stored_queues
+    examples = [f"{topic!r} in {scope!r}" for scope, topic in overview.unmatched_topics]
+    if examples:
+        text = (
+            f"no stored queue has matched {_messages(overview.unmatched)}, such as {listed(examples[:NAMES_MAX])}. "
+            "Is the topic mistyped, or has its consumer never run?"
+        )
+        yield Finding("unmatched_messages", text, is_problem=True, nodes=())
+
+
+def uncounted_queues(summary: Summary) -> Iterator[Finding]:
+    for node, problem in summary.stored_queues.uncounted.items():
+        state = f"cannot count the stored queues: {problem}" if problem else "is still counting the stored queues"
+        text = f"{summary.programs.get(node, node)} {state}"
+        yield Finding("uncounted_queues", text, is_problem=bool(problem), nodes=(node,))
+
+
+def _messages(count: int) -> str:
+    return "1 message" if count == 1 else f"{capped_count(count, QUEUE_COUNT_MAX)} messages"

@@ -1,0 +1,93 @@
+"""What nodes report of stored queues, and the sum of these reports. No I/O and no clock.
+
+Each node counts all queues of its store, so the newest count of a store is taken. Members are not stored: each node
+names its own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from zmqcluster.core import message
+from zmqcluster.support.frozen import frozen
+
+__all__ = ["CountedQueue", "QueueOverview", "QueueReport", "StoreCounts", "StoredQueueRow", "queue_overview"]
+
+
+@message(tag="traffic.counted_queue")
+@frozen
+class CountedQueue:
+    """``oldest_s`` is the age of the oldest message that waits or runs. ``error`` is of the first failed one."""
+
+    scope: str
+    name: str
+    topics: tuple[str, ...]
+    is_ordered: bool
+    waiting: int
+    running: int
+    failed: int
+    oldest_s: float | None
+    error: str
+
+
+@message(tag="traffic.store_counts")
+@frozen
+class StoreCounts:
+    """``store`` is its identity. ``unmatched_topics`` are examples, each after its scope."""
+
+    store: str
+    queues: tuple[CountedQueue, ...]
+    unmatched: int
+    unmatched_topics: tuple[tuple[str, str], ...]
+
+
+@message(tag="traffic.queue_report")
+@frozen
+class QueueReport:
+    """One node. ``counts`` are ``age_s`` old, or missing. ``members`` has scopes and queues of ``store``."""
+
+    counts: StoreCounts | None
+    age_s: float
+    problem: str
+    store: str
+    members: tuple[tuple[str, str], ...]
+
+
+@dataclass(frozen=True, slots=True)
+class StoredQueueRow:
+    """``members`` are the nodes that have any."""
+
+    queue: CountedQueue
+    members: list[str]
+
+
+@dataclass(frozen=True, slots=True)
+class QueueOverview:
+    """The stored queues of a cluster. ``uncounted`` has the problem of each such node, or "" while it is counting."""
+
+    rows: list[StoredQueueRow] = field(default_factory=list)
+    unmatched: int = 0
+    unmatched_topics: list[tuple[str, str]] = field(default_factory=list)
+    uncounted: dict[str, str] = field(default_factory=dict)
+
+
+def queue_overview(reports: Mapping[str, QueueReport]) -> QueueOverview:
+    """``reports`` are by node. Queues with failed messages come first, and then those without a member."""
+    members: dict[tuple[str, str, str], list[str]] = {}
+    for node, report in sorted(reports.items()):
+        for scope, name in report.members:
+            members.setdefault((report.store, scope, name), []).append(node)
+    oldest_first = sorted(reports.values(), key=lambda each: -each.age_s)
+    stores = {each.counts.store: each.counts for each in oldest_first if each.counts is not None}
+    rows = [
+        StoredQueueRow(queue, members.get((store, queue.scope, queue.name), []))
+        for store, counts in sorted(stores.items())
+        for queue in counts.queues
+    ]
+    return QueueOverview(
+        sorted(rows, key=lambda each: (not each.queue.failed, bool(each.members))),
+        sum(each.unmatched for each in stores.values()),
+        sorted(topic for each in stores.values() for topic in each.unmatched_topics),
+        {node: each.problem for node, each in sorted(reports.items()) if each.counts is None},
+    )
