@@ -73,7 +73,7 @@ class MemberPlan:
         await _retried(queues, lambda: queues.open(wanted.scope))
         stored = await _retried(queues, lambda: create_queue(database, wanted, self._past_ms))
         if stored != wanted:
-            raise ConfigError(_difference(stored, wanted))
+            raise ConfigError(_difference(stored, wanted, queues.store.command_options()))
         matcher = QueueMatcher([wanted])
         matches = lru_cache(1024)(lambda topic: bool(matcher.matching(topic)))
         is_new = False
@@ -99,9 +99,9 @@ async def _retried(queues: NodeQueues, step: Callable[[], Awaitable[T]]) -> T:
         raise NoConnectionError(repr(queues.store), f"{cause}. No member was started") from None
 
 
-def _difference(stored: QueueDefinition, wanted: QueueDefinition) -> str:
+def _difference(stored: QueueDefinition, wanted: QueueDefinition, store_options: list[str]) -> str:
     change = [f"--topic={topic}" for topic in wanted.topics] + ["--ordered" if wanted.is_ordered else "--no-ordered"]
-    command = own_command("queues", f"--scope={wanted.scope}", f"--queue={wanted.name}", *change)
+    command = own_command("queues", *store_options, f"--scope={wanted.scope}", f"--queue={wanted.name}", *change)
     return (
         f"the queue {stored.name!r} is stored with the topics {list(stored.topics)} and ordered={stored.is_ordered}, "
         f"not {list(wanted.topics)} and ordered={wanted.is_ordered}. Use another name for a further queue, or change "

@@ -25,12 +25,11 @@ SELECT number, (SELECT length(value) FROM zmqcluster_messages m WHERE m.number =
 FROM zmqcluster_tasks t WHERE queue = :queue
 """
 FAILED_PAGE = f"{OF_QUEUE} AND state = 'failed' AND due_ms = 0 AND {PAGE}"
-CHOSEN = "number = ANY(:numbers) AND queue + 0 = :queue"  # with the sum, no planner reads all tasks of the queue
-STILL_FAILED = f"{TASKS} AND t.number = ANY(:numbers) AND state = 'failed'"
-RETRY = (
-    f"UPDATE zmqcluster_tasks SET state = 'paused', due_ms = 0, failed_count = 0 WHERE {CHOSEN} AND state = 'failed'"
-)
-DROP = f"DELETE FROM zmqcluster_tasks WHERE {CHOSEN} AND state = 'failed'"
+CHOSEN = "+number = ANY(:numbers) AND +queue = :queue"
+IS_FAILED = "state NOT IN ('paused', 'running', 'waiting')"  # which fits no index
+STILL_FAILED = TASKS.format(numbers=":numbers") + f"WHERE {IS_FAILED}"
+RETRY = f"UPDATE zmqcluster_tasks SET state = 'paused', due_ms = 0, failed_count = 0 WHERE {CHOSEN} AND {IS_FAILED}"
+DROP = f"DELETE FROM zmqcluster_tasks WHERE {CHOSEN} AND {IS_FAILED}"
 # It follows each deletion of tasks, or their expired messages would stay for ever: see retention.py.
 EXAMINE_AGAIN = """
 UPDATE zmqcluster_messages SET status = 'matched'

@@ -54,6 +54,10 @@ class QueueStore:
     def __repr__(self) -> str:
         return repr(self._store)
 
+    def command_options(self) -> list[str]:
+        """Return the words that name it to a command. A URL may have a password, so it is left to the settings."""
+        return [f"--store={self._store.path}"] if isinstance(self._store, SqliteStore) else []
+
     async def open(self, *, may_migrate: bool = True) -> bool:
         """Return whether the store has the tables. Idempotent. Raises OSError and ConfigError."""
         async with self._opening:

@@ -40,13 +40,13 @@ FROM (SELECT count(*) AS total, min(number) AS oldest FROM ({FIRST}) AS tasks) A
 UNMATCHED = "FROM zmqcluster_messages WHERE status = 'unmatched' ORDER BY expires_ms LIMIT :count"
 UNMATCHED_COUNT = f"SELECT count(*) FROM (SELECT 1 {UNMATCHED}) AS messages"
 UNMATCHED_TOPICS = f"SELECT DISTINCT scope, topic FROM (SELECT scope, topic {UNMATCHED}) AS messages"
-# The sum keeps the planners from reading all tasks of the queue.
 TASKS = """
 SELECT t.number, id, topic, publisher, time_ms, state, failed_count, error
-FROM zmqcluster_tasks t JOIN zmqcluster_messages m ON m.number = t.number WHERE queue + 0 = :queue
+FROM (SELECT * FROM zmqcluster_tasks WHERE +number = ANY({numbers}) AND +queue = :queue) AS t
+JOIN zmqcluster_messages m ON m.number = t.number + 0
 """
-WITH_ERRORS = f"{TASKS} AND t.number = ANY(ARRAY({FIRST})) AND error <> ''"
-WITH_ID = f"{TASKS} AND t.number = ANY(ARRAY(SELECT number FROM zmqcluster_messages WHERE id = :id))"
+WITH_ERRORS = TASKS.format(numbers=f"ARRAY({FIRST})") + "WHERE error <> ''"
+WITH_ID = TASKS.format(numbers="ARRAY(SELECT number FROM zmqcluster_messages WHERE id = :id)")
 CONTENT = "SELECT headers, value FROM zmqcluster_messages WHERE number = :number"
 
 

@@ -105,6 +105,7 @@ def operator(
     return made
 
 
+@pytest.mark.always
 def test_counts_and_errors_are_shown_as_text(operator: Operator, monkeypatch: pytest.MonkeyPatch) -> None:
     assert operator.counts() == {"audit": (0, 0, 1), "workers": (2, 1, 3)}
     assert [each["oldest_s"] is None for each in operator.lines()] == [True, False]
@@ -182,9 +183,10 @@ def test_the_command_in_the_refusal_of_a_member_works(operator: Operator, monkey
                 return str(refusal)
         return ""
 
-    monkeypatch.setenv("ZMQCLUSTER_STORE", operator.store)
-    assert main(shlex.split(zc.run(consume).partition(" zmqcluster ")[2])) == 0
-    assert zc.run(consume) == ""
+    if "://" in operator.store:
+        monkeypatch.setenv("ZMQCLUSTER_STORE", operator.store)
+    assert main(shlex.split(zc.run(consume, store=operator.store).partition(" zmqcluster ")[2])) == 0
+    assert zc.run(consume, store=operator.store) == ""
     [audit] = operator.lines("--queue audit --no-ordered")
     assert (audit["topics"], audit["ordered"], audit["failed"]) == (["-it's", "old.>"], False, 1)
 
