@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from zmqcluster.stores.queues.database import MAINTENANCE, Query, QueueDatabase, Rows, within_step
 from zmqcluster.stores.queues.definitions import change_scope
 from zmqcluster.stores.queues.records import QueueDefinition
-from zmqcluster.stores.queues.summary import TASKS, StoredTask
+from zmqcluster.stores.queues.summary import TASKS, QueuedTask
 
 __all__ = ["change_queue", "delete_queue", "drop_failed", "drop_unmatched", "failed_pages", "retry_failed"]
 
@@ -54,22 +54,22 @@ async def failed_pages(database: QueueDatabase, queue: QueueDefinition) -> Async
         yield [number for number, _ in page]
 
 
-async def retry_failed(database: QueueDatabase, queue: QueueDefinition, numbers: list[int]) -> list[StoredTask]:
+async def retry_failed(database: QueueDatabase, queue: QueueDefinition, numbers: list[int]) -> list[QueuedTask]:
     """Give those that are failed all their tries again, and return them as they were."""
     return await _change_failed(database, queue, numbers, RETRY)
 
 
-async def drop_failed(database: QueueDatabase, queue: QueueDefinition, numbers: list[int]) -> list[StoredTask]:
+async def drop_failed(database: QueueDatabase, queue: QueueDefinition, numbers: list[int]) -> list[QueuedTask]:
     """Remove those that are failed from this queue, and return them."""
     return await _change_failed(database, queue, numbers, DROP, EXAMINE_AGAIN)
 
 
 async def _change_failed(
     database: QueueDatabase, queue: QueueDefinition, numbers: list[int], *statements: str
-) -> list[StoredTask]:
+) -> list[QueuedTask]:
     values = {"queue": queue.id, "numbers": numbers}
     _, rows, *_ = await database.write(MAINTENANCE, (STILL_FAILED, values), *[(text, values) for text in statements])
-    return [StoredTask(*row) for row in sorted(rows)]
+    return [QueuedTask(*row) for row in sorted(rows)]
 
 
 async def change_queue(

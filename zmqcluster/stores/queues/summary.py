@@ -16,7 +16,7 @@ from zmqcluster.support.constants import QUEUE_COUNT_MAX
 __all__ = [
     "TASKS",
     "QueueCounts",
-    "StoredTask",
+    "QueuedTask",
     "UnmatchedMessages",
     "all_queues",
     "count_queue",
@@ -66,7 +66,7 @@ class UnmatchedMessages(NamedTuple):
     topics: list[tuple[str, str]]
 
 
-class StoredTask(NamedTuple):
+class QueuedTask(NamedTuple):
     """A message in one queue. ``error`` is that of its last failed try, usually a traceback."""
 
     number: int
@@ -111,20 +111,20 @@ async def count_unmatched(database: QueueDatabase) -> UnmatchedMessages:
     return UnmatchedMessages(total, sorted(topics)[:TOPICS_MAX])
 
 
-async def tasks_with_errors(database: QueueDatabase, queue: QueueDefinition, count_max: int) -> list[StoredTask]:
+async def tasks_with_errors(database: QueueDatabase, queue: QueueDefinition, count_max: int) -> list[QueuedTask]:
     """Return the first failed tasks, and after them those that are being retried."""
     values = {"queue": queue.id, "count": count_max}
     answers = await database.read(*[(WITH_ERRORS, values | {"state": state}) for state in (FAILED, PAUSED, RUNNING)])
-    return [StoredTask(*row) for rows in answers for row in sorted(rows)][:count_max]
+    return [QueuedTask(*row) for rows in answers for row in sorted(rows)][:count_max]
 
 
-async def tasks_with_id(database: QueueDatabase, queue: QueueDefinition, message_id: str) -> list[StoredTask]:
+async def tasks_with_id(database: QueueDatabase, queue: QueueDefinition, message_id: str) -> list[QueuedTask]:
     """There are several if messages of different topics have that id."""
     [rows] = await database.read((WITH_ID, {"queue": queue.id, "id": message_id}))
-    return [StoredTask(*row) for row in sorted(rows)]
+    return [QueuedTask(*row) for row in sorted(rows)]
 
 
-async def read_content(database: QueueDatabase, task: StoredTask) -> tuple[dict[str, str], bytes] | None:
+async def read_content(database: QueueDatabase, task: QueuedTask) -> tuple[dict[str, str], bytes] | None:
     """Return the headers and the encoded value; None if the message has been deleted."""
     [rows] = await database.read((CONTENT, {"number": task.number}))
     return next(((json.loads(headers or "{}"), value) for headers, value in rows), None)

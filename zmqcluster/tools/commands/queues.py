@@ -23,7 +23,7 @@ from zmqcluster.stores.queues import repairs, summary
 from zmqcluster.stores.queues.database import QueueDatabase
 from zmqcluster.stores.queues.records import FAILED, PAUSED, QueueDefinition
 from zmqcluster.stores.queues.store import QueueStore
-from zmqcluster.stores.queues.summary import StoredTask
+from zmqcluster.stores.queues.summary import QueuedTask
 from zmqcluster.stores.store import Store
 from zmqcluster.support.constants import QUEUE_COUNT_MAX
 from zmqcluster.tools.commands.chosen_store import run_with_store, store_name
@@ -97,7 +97,7 @@ async def _named_queue(database: QueueDatabase, options: Options) -> QueueDefini
     return queues[0]
 
 
-async def _with_id(database: QueueDatabase, options: Options, wanted: str) -> list[tuple[QueueDefinition, StoredTask]]:
+async def _with_id(database: QueueDatabase, options: Options, wanted: str) -> list[tuple[QueueDefinition, QueuedTask]]:
     queues = await _selected(database, options)
     found = [(queue, task) for queue in queues for task in await summary.tasks_with_id(database, queue, wanted)]
     if not found:
@@ -172,7 +172,7 @@ async def _show(database: QueueDatabase, options: Options) -> None:
             print_text(*(f"{name}: {sendable(written(each))}" for name, each in fields.items()), *traceback)
 
 
-def _fields(queue: QueueDefinition, task: StoredTask) -> dict[str, Any]:
+def _fields(queue: QueueDefinition, task: QueuedTask) -> dict[str, Any]:
     return {
         "scope": queue.scope,
         "queue": queue.name,
@@ -186,11 +186,11 @@ def _fields(queue: QueueDefinition, task: StoredTask) -> dict[str, Any]:
     }
 
 
-def _status(task: StoredTask) -> str:
+def _status(task: QueuedTask) -> str:
     return "retrying" if task.state == PAUSED else task.state
 
 
-def _line(task: StoredTask) -> str:
+def _line(task: QueuedTask) -> str:
     return f"{task.id}  {_status(task):8}  {task.topic}  tries: {task.failed_count}  {task.error_line:.200}"
 
 
