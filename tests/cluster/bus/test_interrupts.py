@@ -10,13 +10,22 @@ pytestmark = pytest.mark.cluster
 
 SEEDS_COUNT = 20  # each takes every twentieth moment, so together they take all
 PROGRAM = "from tests.support.bus.interrupted_program import *\n"
+WITHOUT_UVLOOP = "sys.modules['uvloop'] = None\n"  # asyncio's own loop is Python, and so has more moments
 
 
 @pytest.mark.parametrize("seed", range(SEEDS_COUNT))
 def test_interrupt_at_any_moment_leaves_nothing_open(start, seed):
     start(PROGRAM + 'run_peer()  # prints "ready"')
-    loop = "sys.modules['uvloop'] = None\n"  # asyncio's own loop is Python, and so has more moments
-    counts = output(start(f"{loop}{PROGRAM}check_open_bus({seed}, {SEEDS_COUNT})"))
+    counts = output(start(f"{WITHOUT_UVLOOP}{PROGRAM}check_open_bus({seed}, {SEEDS_COUNT})"))
+    print("interrupts:", counts)
+    assert min(map(int, counts.split())) > 2
+
+
+@pytest.mark.parametrize("seed", range(SEEDS_COUNT))
+def test_interrupted_enqueue_or_consume_leaves_nothing_open(start, tmp_path, seed):
+    start(PROGRAM + 'run_peer()  # prints "ready"')
+    store = str(tmp_path / "queues.db")
+    counts = output(start(f"{WITHOUT_UVLOOP}{PROGRAM}check_stored_queues({seed}, {SEEDS_COUNT}, {store!r})"))
     print("interrupts:", counts)
     assert min(map(int, counts.split())) > 2
 

@@ -27,7 +27,7 @@ THROUGH_AN_OUTAGE = """
     put("before")
     await_test()
     put("first", timeout_s=2)  # it may be under way when the outage is noticed
-    put("during", timeout_s=OUTAGE_S)
+    put("during", timeout_s=2)
     put("after")
     bus.wait()
 """
@@ -86,7 +86,7 @@ def test_file_that_cannot_grow(queues):
 
 
 def test_stopped_process_that_holds_the_lock(queues):
-    program = queues.start(PUT, "OUTAGE_S = 12", THROUGH_AN_OUTAGE)
+    program = queues.start(PUT, THROUGH_AN_OUTAGE)
     assert next_line(program) == "before"
     holder = queues.start("""
         import fcntl
@@ -109,7 +109,7 @@ def test_postgres_that_is_down(queues):
     with closing(Server()) as server:
         server.start("-c fsync=off")
         queues.store = server.url
-        program = queues.start(PUT, "OUTAGE_S = 1", THROUGH_AN_OUTAGE)
+        program = queues.start(PUT, THROUGH_AN_OUTAGE)
         assert next_line(program) == "before"
         server.crash()
         program.send_signal(signal.SIGUSR1)

@@ -96,6 +96,15 @@ def serve(bus):
     handles["serve"].stop()
 
 
+def enqueue(bus):
+    bus.enqueue("documents", 1)
+
+
+def consume(bus):
+    handles["consume"] = bus.consume("documents", lambda document: None, queue="readers")
+    handles["consume"].stop()
+
+
 def watch_programs(bus):
     handles["watch"] = bus.watch_programs(lambda name, is_running: None)
     handles["watch"].stop()
@@ -178,6 +187,20 @@ def check_open_bus(first, step):
         read_state()
         clean = read_state()  # only once: a later reading might catch the end of the use before it
         print(*(check_moments(partial(use, bus), read_state, clean, first, step) for use in USES))
+
+
+def check_stored_queues(first, step, store):
+    """Their first use starts what stays until the close."""
+
+    def read_state():
+        appender = bus._lifetime.current.endpoint.start_stored_queues(None)
+        return state_of_both(bus), len(appender._pending), len(appender.queues.wakeups._members)
+
+    with zc.Bus("plant", store=store) as bus:
+        consume(bus)
+        read_state()
+        clean = read_state()
+        print(*(check_moments(partial(use, bus), read_state, clean, first, step) for use in (enqueue, consume)))
 
 
 def check_start_and_stop(first, step):

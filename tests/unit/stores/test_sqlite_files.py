@@ -296,7 +296,7 @@ def test_a_file_of_an_earlier_release_is_migrated_under_its_open_connection(path
         assert old.execute("SELECT count(rowid) FROM zmqcluster_state").fetchone() == (2,)
         assert old.execute("SELECT id, format FROM zmqcluster_store").fetchall() == [("old", 2)]
         assert old.execute("SELECT count(*) FROM own").fetchone() == (2,)
-        names = {name for (name,) in old.execute("SELECT name FROM sqlite_master WHERE sql LIKE '%_state%'")}
+        names = {name for (name,) in old.execute("SELECT name FROM sqlite_master WHERE sql GLOB '*_state*'")}
         assert names == {"zmqcluster_state", "zmqcluster_alarms", "zmqcluster_upgraded", "own", "w"}
 
 
