@@ -245,3 +245,30 @@ def test_each_of_many_workers_on_one_core_has_delivered_when_it_has_closed(start
     """)
     output(pool)
     assert output(subscriber) == str(list(range(32)))
+
+
+def test_each_bus_of_a_scope_that_has_published_names_a_suspended_subscriber(start):
+    start_suspended(start, SUBSCRIBER.format(""))
+    script = start("""
+    buses = {name: zc.Bus("f", shutdown_s=0.3).__enter__() for name in ["idle", "first", "second", "last"]}
+    for name in ["first", "second", "last"]:
+        buses[name].publish("n", 1)
+    for name, bus in buses.items():
+        try:
+            bus.__exit__(None, None, None)
+        except zc.NoConnectionError:
+            print(name)
+    """)
+    assert script.communicate()[0].split() == ["first", "second", "last"]
+
+
+@pytest.mark.parametrize("python", RELEASES)
+def test_script_that_only_enqueues_closes_quietly_beside_a_suspended_subscriber(start, tmp_path, python):
+    healthy = start(SUBSCRIBER.format(""), python=python)
+    start_suspended(start, SUBSCRIBER.format(""))
+    script = start(f"""
+    with zc.Bus("f", store="sqlite:///{tmp_path}/queues.db") as bus:
+        bus.enqueue("n", 1)
+    """)
+    assert [line for line in script.communicate()[1].splitlines() if "a new, empty store" not in line] == []
+    assert output(healthy) == "1"

@@ -1,12 +1,17 @@
 """Whom the close of a Bus waits for between hosts, for how long, and whom it then reports."""
 
+import asyncio
+
 import pytest
 
 import zmqcluster as zc
 from tests.support.bus.broadcast_world import list_only_nodes, start_with
 from tests.support.bus.bus_world import BusWorld
+from zmqcluster.cluster.pubsub.topics import Topics
+from zmqcluster.core import Delivery, encode
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.broadcasts.stopping import BusRules
+from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.testing import Simulation
 
 KINDS = {"all": {}, "latest": {"latest": True}, "queue": {"queue": "workers"}}
@@ -296,3 +301,92 @@ def test_receiver_that_was_lost_long_ago_is_named_without_a_wait(world):
     world.send(1)
     assert world.close() == ["b"]
     assert world.took_s < 0.05
+
+
+# --- messages that are best effort, as the copies of ``enqueue``
+
+
+def offer(world, *values, topic="t"):
+    async def offer_all():
+        (topics,) = [each for each in world.scheduler.routes.values() if isinstance(each, Topics)]
+        for value in values:
+            topics.publish_best_effort(Delivery(topic, encode(value)))
+
+    world.run(world.job, lambda: asyncio.create_task(offer_all()))  # a process would have its own queue in a link
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_healthy_subscriber_gets_the_offer_of_a_short_script(world, kind):
+    reader = world.start_reader(**KINDS[kind])
+    world.start_job()
+    offer(world, 1)
+    assert world.close() == []
+    assert world.outcome(reader) == [1]
+
+
+@pytest.mark.parametrize("promised", [None, "other", "t"])
+@pytest.mark.parametrize("stalled_s", [0, 4])
+@pytest.mark.parametrize("kind", KINDS)
+def test_close_waits_only_for_promised_messages(world, kind, stalled_s, promised):
+    running_job(world, **KINDS[kind])
+    world.begin_fault("stall")
+    world.meet(stalled_s)
+    offer(world, 1)
+    if promised:
+        world.publish(2, name=world.job, topic=promised)
+    offer(world, 3)
+    assert world.close() == (["b"] if promised == "t" else [])
+    assert world.took_s < {None: 0.6, "other": 1.5, "t": 12}[promised]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_close_does_not_wait_for_a_subscriber_that_lacks_only_offers(world, kind):
+    running_job(world, **KINDS[kind])
+    world.publish(1, name=world.job)
+    offer(world, 2)
+    world.cluster.run_ms(20)
+    world.begin_fault("stall")
+    offer(world, 3)
+    assert world.close() == []
+
+
+@only_listening
+@pytest.mark.parametrize("kind", ["all", "queue"])
+def test_offers_leave_room_in_a_link_and_the_rest_is_a_gap(world, kind):
+    reader = running_job(world, **KINDS[kind])
+    end_fault = world.begin_fault("block")
+    offer(world, *[bytes(2**20)] * 40)
+    began_s = world.cluster.loop.time()
+    world.publish("promised")
+    assert world.cluster.loop.time() - began_s < 0.01
+    end_fault()
+    assert [each for each in reader.read() if each == "promised"] == ["promised"]
+    assert reader.gaps
+    assert len(reader.messages) < 20
+
+
+# --- a Bus that is not the last of its scope
+
+
+def test_concurrent_closes_are_quick_while_another_bus_keeps_publishing(world):
+    running_job(world)
+
+    async def keep_publishing():
+        while True:
+            await world.buses[world.job].publish("t", 0)
+            await asyncio.sleep(0.0005)
+
+    async def wait_for(awaited):
+        await wait_until(lambda: not awaited(), 1)
+
+    async def close_many():
+        publishing = asyncio.create_task(keep_publishing())
+        await asyncio.sleep(0.002)
+        (scope,) = world.scheduler.publisher.promised_s
+        closes = [world.stopping.close_scope(scope, 0, lambda: False, wait_for) for _ in range(50)]
+        try:
+            return await asyncio.wait_for(asyncio.gather(*closes), 0.05)
+        finally:
+            publishing.cancel()
+
+    assert world.run(world.job, close_many) == [[]] * 50

@@ -103,9 +103,16 @@ class SharedNode:
 
     async def deliver(self, attachment: BusAttachment, deadline: ShutdownTime) -> list[str]:
         """Wait for the subscribers of a Bus, and name who was not reached. For the last, the node's stop does that."""
-        if self._joined is None or self._attachments == [attachment]:
+        if self._joined is None:
             return []
         driver = self._joined.node_local[BROADCAST_DRIVER]
+        scope = attachment.endpoint.topics.scope
+        outbox = attachment.outbox
+        if not outbox.has_published and not driver.stopping.has_handed_over(scope, outbox.opened_s):
+            return []
+        if self._stop_if_last(attachment):
+            driver.stopping.await_at_stop(scope)
+            return []
 
         async def wait_for(awaited: Callable[[], list[str]]) -> None:
             await deadline.wait_until(
@@ -114,8 +121,15 @@ class SharedNode:
                 deadline.limit_s,
             )
 
-        scope = attachment.endpoint.topics.scope
-        return await driver.stopping.close_scope(scope, lambda: attachment.is_interrupted, wait_for)
+        return await driver.stopping.close_scope(scope, outbox.opened_s, lambda: attachment.is_interrupted, wait_for)
+
+    def _stop_if_last(self, attachment: BusAttachment) -> bool:
+        """Return whether it is the only Bus. Then it stays so, because a new one starts another node."""
+        with HOST.lock:
+            is_last = self._attachments == [attachment]
+            if is_last:
+                self._lease.release()
+        return is_last
 
     def release(self, attachment: BusAttachment, left_s: float, on_released: Callable[[list[str]], None]) -> None:
         """On the loop: a Bus has ended. After the last, stop within ``left_s``, and name who was not reached."""
@@ -133,11 +147,7 @@ class SharedNode:
 
     def abandon(self, attachment: BusAttachment) -> None:
         """An attachment has given up on the blocked loop. If it is the only one, the exit need not wait once more."""
-        with HOST.lock:
-            is_last = self._attachments == [attachment]
-            if is_last:
-                self._lease.release()
-        if is_last:
+        if self._stop_if_last(attachment):
             HOST.abandon(self._lease)
 
     async def _run(self, lease: Lease) -> None:

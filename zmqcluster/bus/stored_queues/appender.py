@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice
 
@@ -16,7 +15,7 @@ from zmqcluster.bus.handlers.callbacks import outlast_end_of_loop
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.stored_queues.node_queues import acquire_queues, retry_pause_s
 from zmqcluster.core import Delivery
-from zmqcluster.errors import ConfigError, FrameTooLarge, LinkBusy
+from zmqcluster.errors import ConfigError
 from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.stores.queues.database import MessageBatch, NotCommitted
@@ -185,8 +184,7 @@ class Appender:
             has_lost_answer = pending.open_commits_count > 1
             if key in new or has_lost_answer:
                 new.discard(key)
-                with suppress(LinkBusy, FrameTooLarge):  # the copy is best effort
-                    self._topics.publish(pending.copy)
+                self._topics.publish_best_effort(pending.copy)
             pending.is_stored = True
             self.discard(pending)
             pending.wake()

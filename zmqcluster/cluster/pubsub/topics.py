@@ -17,10 +17,12 @@ from typing import Any
 
 from zmqcluster.cluster.pubsub.subscriber_index import SubscriberIndex
 from zmqcluster.cluster.pubsub.subscription import check_topic, text_of
-from zmqcluster.core import Gap, Route, Scheduler, Sink, Tallies
-from zmqcluster.errors import DecodeError
+from zmqcluster.core import Delivery, Gap, Route, Scheduler, Sink, Tallies
+from zmqcluster.errors import DecodeError, FrameTooLarge, LinkBusy
 from zmqcluster.network.protocol.replication.keys import Key
 from zmqcluster.runtime.broadcasts.addressing import Addressing, addressing_of
+from zmqcluster.runtime.broadcasts.offer import Offer
+from zmqcluster.runtime.broadcasts.promises import TopicTimes
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter, PlainFilter
 from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex, matches
 from zmqcluster.runtime.broadcasts.protocol.topic_index import LazyTopicIndex
@@ -143,7 +145,7 @@ class Topics(ScopeRoutes):
             if self.driver is not None:
                 latest_s: dict[str | None, float] = {topic: route.published_s for topic, route in self.cache.items()}
                 latest_s[None] = max([self._uncached_s, *self._members_s.values()])
-                self.driver.publishing.keep_topics(self.scope, latest_s)
+                self.driver.publishing.keep_topics(self.scope, latest_s, self.promised_topics())
             self.clear_cache()  # the sessions hold some of its routes
 
     def _update_extent(self) -> None:
@@ -161,6 +163,20 @@ class Topics(ScopeRoutes):
         """Wait until the peers know of a subscription, or else that the scope runs here."""
         if self.driver is not None:
             await self.driver.interest.take_effect(self.scope, *filters)
+
+    def publish_best_effort(self, message: Delivery) -> None:
+        """Publish a message for which nobody waits, not even a close. Where it has no room, it is a gap."""
+        if self.driver is None:
+            self.publish(message)
+            return
+        self.driver.publishing.offering_scopes.add(self.scope)
+        offer = Offer(self.addressing, self.scope, message)
+        try:
+            self.offer(message, offer.narrow)
+        except (FrameTooLarge, LinkBusy):
+            self._report_dropped(message.topic, 1)
+        else:
+            offer.on_sent()
 
     # --- subscriptions
 
@@ -294,6 +310,11 @@ class Topics(ScopeRoutes):
 
     def report_unsent(self, topic: str | None, count: int) -> None:
         """This node has dropped messages before their broadcast. Tell their subscribers and queues on all nodes."""
+        if self.driver is not None:
+            self.driver.publishing.promised_s[self.scope] = self.now_s()
+        self._report_dropped(topic, count)
+
+    def _report_dropped(self, topic: str | None, count: int) -> None:
         self._uncached_s = self.now_s()  # for the subscribers and members that this node has yet to learn of
         self.report_gap(topic, Gap(count, "slow", self._scheduler.node))
         if self.driver is not None:
@@ -326,6 +347,13 @@ class Topics(ScopeRoutes):
                 latest_s[topic] = max(time_s, latest_s.get(topic, -inf))
         latest_s[None] = self._uncached_s
         return latest_s
+
+    def promised_topics(self) -> TopicTimes:
+        assert self.driver is not None
+        promised_s: dict[str | None, float] = {topic: route.promised_s for topic, route in self.cache.items()}
+        uncached_s = max([self._uncached_s, *self._members_s.values()])
+        promised_s[None] = min(uncached_s, self.driver.publishing.promised_s.get(self.scope, -inf))
+        return promised_s
 
     def _latest_s(self) -> float:
         if self.driver is None:

@@ -61,8 +61,10 @@ cdef class BaseOutbox:
     cdef bint is_waking
     cdef bint has_first_waited          # for a busy link
     cdef bint is_retired
+    cdef readonly bint has_published    # it was given a message
 
     cdef bint is_open                   # the fields below are set by ``open``
+    cdef readonly double opened_s
     cdef Scheduler scheduler
     cdef Routes routes
     cdef object is_loop_running
@@ -92,6 +94,7 @@ cdef class BaseOutbox:
         self.routes = routes
         self.has_own_thread = has_own_thread
         self.scheduler = routes.scheduler
+        self.opened_s = clock_s(self.scheduler)
         self.is_loop_running = self.scheduler.loop.is_running
         self.context = PyContext_Copy(self.scheduler.context)
         self.turns = Turns(self.scheduler.loop)
@@ -123,6 +126,7 @@ cdef class BaseOutbox:
             is_in_gap = len(self.dropped) > 0
             is_full = self.items.used > 0 and exceeds(self, step, self.reserve_count_max, self.reserve_bytes_max)
             if self.refusal is None and (is_in_gap or is_full):
+                self.has_published = True
                 count_unsent(self.dropped, message.topic)
                 if is_in_gap:
                     return
@@ -275,7 +279,7 @@ cdef bint route_at_once(BaseOutbox outbox, Delivery message, double now_s, bint 
         return False
     cdef unchecked_publish route = <unchecked_publish>(publish_and_send if is_last else publish_message)
     PyContext_Enter(outbox.context)
-    outbox.is_in_context = True
+    outbox.is_in_context = outbox.has_published = True
     cdef bint is_routed = route(outbox.routes, message, now_s) == 0
     outbox.is_in_context = False
     PyContext_Exit(outbox.context)
@@ -313,6 +317,8 @@ cdef bint append_item(BaseOutbox outbox, object item) except -1:
             return False
         ring_push(&outbox.items, item)
         outbox.size_bytes += bytes_of_item(item)
+        if type(item) is Delivery or (<Step>item).message is not None:
+            outbox.has_published = True
         is_scheduled = outbox.is_scheduled
     finally:
         outbox.lock.release()

@@ -7,7 +7,30 @@
 
 cdef int publish_message(Routes routes, Delivery message, double now_s) except -1:
     """Raises FrameTooLarge or LinkBusy, and then nobody gets it."""
-    cdef Route route = fresh_route(routes, message.topic)
+    return publish_on_route(routes, fresh_route(routes, message.topic), message, now_s)
+
+
+cdef int offer_on_route(Routes routes, Delivery message, object narrow) except -1:
+    """Publish with best effort. The message gets a route of its own, from which ``narrow`` may remove receivers."""
+    cdef Route shared = fresh_route(routes, message.topic)
+    cdef Route route = Route(shared.key)
+    route.is_best_effort = True
+    route.head = head_of(routes.scope, shared)
+    route.published = shared.published
+    route.receivers = shared.receivers
+    route.sinks = shared.sinks
+    route.links = shared.links
+    route.latest_links = shared.latest_links
+    route.queues = shared.queues
+    route.must_encode = True
+    narrow(route)
+    shared.published_s = clock_s(routes.scheduler)
+    publish_on_route(routes, route, message, shared.published_s)
+    shared.published = route.published
+    return 0
+
+
+cdef inline int publish_on_route(Routes routes, Route route, Delivery message, double now_s) except -1:
     cdef Publisher publisher = routes.scheduler.publisher
     cdef bint is_heard_here = len(route.receivers) > 0
     if route.queues:

@@ -64,6 +64,7 @@ cdef class Publisher:
     cdef Buffer spare                   # kept for the next broadcast
     cdef public int64_t links_version   # changes when the links of all routes become stale
     cdef public LatestTimes latest_s    # of the latest broadcast to the whole cluster
+    cdef readonly LatestTimes promised_s    # the same, without those that are best effort
     cdef readonly Histories histories
     cdef public bint has_visible_peer
     cdef public double published_s
@@ -76,6 +77,7 @@ cdef class Publisher:
         self.scheduler = scheduler
         self.histories = histories
         self.latest_s = LatestTimes()
+        self.promised_s = LatestTimes()
         self.refused = {}
         self.published_s = self.heard_here_s = float("-inf")
         scheduler.publisher = self
@@ -119,6 +121,10 @@ cdef int note_published(Publisher publisher, Routes routes, Route route, size_t 
     count_published(routes, route, size_bytes, publisher.published_s)
     route.published_s = publisher.published_s
     publisher.latest_s.note(routes.scope, publisher.published_s)
+    if route.is_best_effort:
+        return 0
+    route.promised_s = publisher.published_s
+    publisher.promised_s.note(routes.scope, publisher.published_s)
     if not is_heard_here and not publisher.has_visible_peer:
         publisher.has_published_alone = True
     return 0

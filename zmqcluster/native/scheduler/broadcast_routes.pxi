@@ -26,12 +26,14 @@ cdef class Route:
     cdef tuple receivers                # None while they are stale
     cdef readonly tuple sinks           # stale with the receivers
     cdef readonly tuple latest_links    # stale with the links
-    cdef dict queues                    # by name, their members
+    cdef readonly dict queues           # by name, their members
     cdef int64_t queues_version         # they are stale unless this is the ``version`` of the table of members
     cdef readonly tuple links
     cdef int64_t links_version          # they are stale unless this is the ``links_version`` of the Publisher
     cdef bint must_encode               # a message that cannot be encoded is an error of its publisher
     cdef readonly double published_s    # when this node last broadcast to the key
+    cdef readonly double promised_s     # the same, without the messages of ``offer``
+    cdef bint is_best_effort            # it serves one message of ``offer``
     cdef Tally published
     cdef Tally received                 # from the latest publisher
 
@@ -39,7 +41,7 @@ cdef class Route:
         self.key = key
         self.links = self.latest_links = self.sinks = ()
         self.links_version = self.queues_version = STALE_LINKS
-        self.published_s = -INFINITY
+        self.published_s = self.promised_s = -INFINITY
 
     def set_links(self, tuple links not None, *, bint must_encode, int64_t version=STALE_LINKS,
                   tuple latest_links not None=()):
@@ -47,6 +49,9 @@ cdef class Route:
         self.links = tuple([<BroadcastLink?>link for link in links])
         self.must_encode = must_encode
         self.links_version = version
+
+    def set_queues(self, dict queues not None):
+        self.queues = queues
 
     def invalidate(self):
         self.receivers = None
@@ -96,6 +101,12 @@ cdef class Routes:
         if self.history is None:
             raise TypeError("the scope has no history")
         publish_message(self, message, clock_s(self.scheduler))
+
+    def offer(self, Delivery message not None, narrow):
+        """``publish``, but no close waits for it. ``narrow(route)`` may first remove links and queues."""
+        if self.history is None:
+            raise TypeError("the scope has no history")
+        offer_on_route(self, message, narrow)
 
     def deliver(self, key, message, skipped=None):
         """Send to the receivers of ``key`` on this node, except ``skipped``."""

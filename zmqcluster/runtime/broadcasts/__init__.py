@@ -16,6 +16,8 @@
     replay/                       sends a Bus's subscriptions what they have missed, from the history
     stopping.py                   what a graceful shutdown waits for, and what it warns of
     bus_close.py                  the programs that the close of a Bus waits for
+    promises.py                   the broadcasts that it waits for, as against those that are best effort
+    offer.py                      sends a message that is best effort
     named_clients.py              the clients that are about to dial this node, and who reports their end
     protocol/ledger.py            decides who has missed broadcasts
     protocol/first_broadcasts.py  what a starting node keeps for the peers that it has yet to meet

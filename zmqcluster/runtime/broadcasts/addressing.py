@@ -271,7 +271,9 @@ class Addressing(BaseAddressing):
             self._losses.on_unreported_gap(scope, queue, self._now_s())
             return False
         self.check_room(members)
-        self._use_scope(scope)
+        if self._publishing is not None:
+            self._publishing.use_scope(scope)
+            self._publishing.handed_over_s[scope] = self._now_s()
         self.assign(scope, members, Delivery(message.topic, message.payload), running_sender())
         return True
 

@@ -8,7 +8,8 @@
 
 Meanwhile the node runs as before, so it reconnects and replays. It gives up after ``PATIENCE_S`` without progress.
 Once it has waited that long in all, it takes on no further program, or new subscriptions could prolong it without end.
-The last Bus of the node waits for all scopes. Before that, the last Bus of a scope waits for that scope.
+The last Bus of the node waits for all scopes. Any other waits for what its scope has published while it was open.
+Only promised messages count: see promises.py.
 Invariant: each program that it has waited for has its messages, has ended, or is in the result of ``unreached``.
 """
 
@@ -25,6 +26,7 @@ from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.runtime.broadcasts.addressing import Addressing
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.named_clients import NamedClients
+from zmqcluster.runtime.broadcasts.promises import Owed
 from zmqcluster.runtime.broadcasts.protocol.ledger import LOST_NODES_MAX, RETURN_S, PeerAccount, forget_oldest
 from zmqcluster.runtime.broadcasts.protocol.peer_interest import PeerInterest
 from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTableMember
@@ -55,6 +57,7 @@ class CloseWait:
     """One close, for the messages of ``scope``. With None it is for all scopes, and the node stops afterwards."""
 
     scope: str | None
+    owed: Owed
     is_interrupted: Callable[[], bool]
     began_s: float
     reviewed_s: float
@@ -64,7 +67,8 @@ class CloseWait:
     of_this_host: set[str] = field(default_factory=set)  # the programs there that it may have yet to meet
     absent: set[str] = field(default_factory=set)  # all that it has waited for without a session
     beyond_repair: set[str] = field(default_factory=set)  # those of them whose messages cannot be sent again
-    confirmed: set[Link] = field(default_factory=set)  # these have answered its mark, while other scopes may publish
+    marked: set[Link] = field(default_factory=set)  # these have yet to answer its mark
+    confirmed: set[Link] = field(default_factory=set)  # these have answered it, while other Buses may publish
     acked_bytes: dict[str, int] = field(default_factory=dict)  # by awaited program, at the last review
     remaining: set[str] | None = None  # once it takes on no further program, those that have yet to confirm
 
@@ -100,7 +104,7 @@ class BusClose:
         self._lost: dict[str, LostProgram] = {}  # the oldest first
         self._named: dict[str, tuple[str, ...]] = {}  # see ``on_named``
         self._named_here: set[str] = set()  # the same, for the programs of this host
-        self._marked: set[Link] = set()  # these have yet to answer a mark that follows the last message
+        self._waits: set[CloseWait] = set()
         self._failed_s: dict[str, float] = {}  # by scope, the start of the last close that has reported a program
         self._dialled_s = -inf
 
@@ -127,30 +131,44 @@ class BusClose:
         """Call this while the link still has its replays and its members of queues."""
         members = self._queues.members_on(link.node)
         is_of_this_host = link.node in self._local_peers
-        was_lacking = self._is_unconfirmed(link, None)
+        is_pending = self._is_pending(link) or any(link in wait.marked for wait in self._waits)
+        was_lacking = is_pending and self._is_owed(link, self._owed(self._ledger.latest_s))
         self._lost[link.node] = LostProgram(link.account, link.interest, members, was_lacking, is_of_this_host)
         forget_oldest(self._lost, LOST_NODES_MAX)
 
     # --- waiting
 
-    def begin(self, scope: str | None, is_interrupted: Callable[[], bool]) -> CloseWait:
+    def begin(self, scope: str | None, is_interrupted: Callable[[], bool], since_s: float = -inf) -> CloseWait:
         now_s = self._publishing.now_s()
-        wait = CloseWait(scope, is_interrupted, began_s=now_s, reviewed_s=now_s)
+        owed = self._owed(self._unreported_scopes() if scope is None else [scope], since_s)
+        wait = CloseWait(scope, owed, is_interrupted, began_s=now_s, reviewed_s=now_s)
         local_nodes = self._local_nodes()
-        if local_nodes is not None and (scopes := self._published_scopes(scope)):
+        if local_nodes is not None and (scopes := _published_scopes(owed)):
             if scope is None:
                 local_nodes.begin_close(scopes)
             dialled = [*self._connections.awaited_nodes(), *self._connections.problems]  # also by other topologies
             running = {*local_nodes.sought_nodes(skipped=self._links), *filter(self._holds_lock, dialled)}
             wait.of_this_host = {node for node in running if local_nodes.may_subscribe(node, scopes)}
         self._publishing.closes.add(wait)
+        self._waits.add(wait)
         return wait
 
+    def _owed(self, scopes: Iterable[str], since_s: float = -inf) -> Owed:
+        return {scope: self._publishing.promised_topics(scope, since_s) for scope in scopes}
+
+    def _unreported_scopes(self) -> list[str]:
+        promised_s = self._publishing.promised_s
+        return [each for each in self._ledger.latest_s if promised_s.get(each, -inf) >= self._failed_s.get(each, -inf)]
+
+    def forget_failure(self, scope: str) -> None:
+        self._failed_s.pop(scope, None)
+
     def end(self, wait: CloseWait, *, has_failed: bool) -> None:
-        """The node goes on. No later close waits again for the messages whose failure was reported."""
+        """The node goes on. Its stop does not wait again for the messages whose failure was reported."""
         self._publishing.closes.discard(wait)
+        self._waits.discard(wait)
         if has_failed and wait.scope is not None:
-            self._failed_s[wait.scope] = wait.began_s
+            self._failed_s[wait.scope] = max(wait.began_s, self._failed_s.get(wait.scope, -inf))
 
     def review(self, wait: CloseWait) -> list[str]:
         """Ask for acknowledgements, and return the programs to wait for: none, once the patience is used up."""
@@ -185,7 +203,7 @@ class BusClose:
         if wait.remaining is None or node in wait.remaining:
             return False
         members = self._lost[node].members if node in self._lost else self._queues.members_on(node)
-        return not self._has_work(members, wait.scope)
+        return not self._has_work(members, wait.owed)
 
     async def unreached(self, wait: CloseWait) -> set[str]:
         """Return the living programs that may lack a message. Even after the deadline, they get one round trip."""
@@ -195,7 +213,7 @@ class BusClose:
 
     def doubtful_clients(self, wait: CloseWait) -> set[str]:
         """Return the named clients that may lack a message, but may as well have ended."""
-        if not self._ledger.first.is_open or not self._published_scopes(wait.scope):
+        if not self._ledger.first.is_open or not _published_scopes(wait.owed):
             return set()
         return {node for node, each in self._clients.expected.items() if not each.witnesses} - self._named_here
 
@@ -207,31 +225,32 @@ class BusClose:
         replays = self._publishing.replays
         links = [link for node, link in self._links.items() if link not in wait.confirmed or replays[node].is_pending]
         links = [link for link in links if not self._is_late(link.node, wait)]
-        unconfirmed = [link for link in links if self._is_unconfirmed(link, wait.scope)]
+        links = [link for link in links if link in wait.marked or self._is_pending(link)]
+        unconfirmed = [link for link in links if self._is_owed(link, wait.owed)]
         for link in unconfirmed:
-            if link.is_unconfirmed and link not in self._marked:
-                self._marked.add(link)
-                link.marks.send(partial(self._on_mark_reached, link, wait.confirmed), after=BUS_SENDER)
+            if link.may_lack_promised and link not in wait.marked:
+                wait.marked.add(link)
+                link.marks.send(partial(self._on_mark_reached, link, wait, wait.confirmed), after=BUS_SENDER)
         return unconfirmed
 
-    def _on_mark_reached(self, link: Link, confirmed: set[Link]) -> None:
-        self._marked.discard(link)
+    def _on_mark_reached(self, link: Link, wait: CloseWait, confirmed: set[Link]) -> None:
+        wait.marked.discard(link)
         confirmed.add(link)
 
     def _review_absent(self, wait: CloseWait) -> list[str]:
         """Return the living programs without a session that may lack a message."""
         named = self._named_nodes()
         lost = [node for node in self._lost if node in named or self._may_return(node, wait.began_s)]
-        lost = [node for node in lost if self.has_missed(node, wait.scope) and not self._is_late(node, wait)]
+        lost = [node for node in lost if self.has_missed(node, wait.owed) and not self._is_late(node, wait)]
         for node in lost:
             program = self._lost[node]
-            if program.was_lacking and self._has_work(program.members, wait.scope):
+            if program.was_lacking and self._has_work(program.members, wait.owed):
                 wait.beyond_repair.add(node)  # a queue gets no replay
         unmet = []
-        if self._published_scopes(wait.scope):
+        if _published_scopes(wait.owed):
             strangers = {*named, *self._named_here, *wait.of_this_host} - self._links.keys() - self._lost.keys()
             living = [node for node in sorted(strangers) if node in named or self._holds_lock(node)]
-            unmet = [node for node in living if self._may_subscribe(node, wait.scope) and not self._is_late(node, wait)]
+            unmet = [node for node in living if self._may_subscribe(node, wait.owed) and not self._is_late(node, wait)]
             unmet = [node for node in unmet if not self._connections.is_of_other_cluster(node)]
         self._dial_named(unmet)
         wait.absent.update(lost, unmet)
@@ -274,55 +293,59 @@ class BusClose:
         account = lost.account
         return account.has_greeted and not account.has_died and account.lost_s > began_s - PATIENCE_S
 
-    # --- who may lack a message of the scope ``closed``, or with None of any
+    # --- who may lack a message
 
-    def has_missed(self, node: str, closed: str | None) -> bool:
+    def has_missed(self, node: str, owed: Owed) -> bool:
         """Return whether a program is lost, and may lack a message."""
         lost = self._lost.get(node)
         if lost is None or lost.account.peer.is_hidden:
             return False
         if lost.was_lacking:
-            is_lacking = self._is_receiver(lost.interest, lost.members, closed)
+            is_lacking = self._is_receiver(lost.interest, lost.members, owed)
         else:
             sole_members = [each for each in lost.members if not self._queues.is_covered(each.notice)]
-            is_lacking = self._wants_any(lost.interest, sole_members, closed, since_s=lost.account.lost_s)
-        return is_lacking and self._may_subscribe(node, closed)
+            is_lacking = _wants_any(lost.interest, sole_members, owed, since_s=lost.account.lost_s)
+        return is_lacking and self._may_subscribe(node, owed)
 
-    def _is_unconfirmed(self, link: Link, closed: str | None) -> bool:
-        is_pending = link.is_unconfirmed or link in self._marked or self._publishing.replays[link.node].is_pending
-        if link.is_hidden or not is_pending:
+    def _is_pending(self, link: Link) -> bool:
+        return link.may_lack_promised or self._publishing.replays[link.node].is_pending
+
+    def _is_owed(self, link: Link, owed: Owed) -> bool:
+        if link.is_hidden:
             return False
         if not link.account.has_greeted:  # it seems to want everything, but its entry may know better
             is_ending = link.node in self._local_peers and not self._holds_lock(link.node)
-            if is_ending or not self._may_subscribe(link.node, closed):
+            if is_ending or not self._may_subscribe(link.node, owed):
                 return False
-        return self._is_receiver(link.interest, self._queues.members_on(link.node), closed)
+        return self._is_receiver(link.interest, self._queues.members_on(link.node), owed)
 
-    def _is_receiver(self, interest: PeerInterest, members: list[QueueTableMember], closed: str | None) -> bool:
+    def _is_receiver(self, interest: PeerInterest, members: list[QueueTableMember], owed: Owed) -> bool:
         """Return whether a program wants any of the messages that this node has published, or has handed over."""
-        started_s = self._ledger.started_s
-        return self._has_work(members, closed) or self._wants_any(interest, members, closed, since_s=started_s)
+        return self._has_work(members, owed) or _wants_any(interest, members, owed)
 
-    def _has_work(self, members: list[QueueTableMember], closed: str | None) -> bool:
-        return any(each.has_unfinished_work and self._is_awaited(each.notice.scope, closed) for each in members)
+    def _has_work(self, members: list[QueueTableMember], owed: Owed) -> bool:
+        busy = [each for each in members if each.has_unfinished_work and each.notice.scope in owed]
+        return not all(self._has_only_offers(each, owed) for each in busy)
 
-    def _wants_any(
-        self, interest: PeerInterest, members: list[QueueTableMember], closed: str | None, *, since_s: float
-    ) -> bool:
-        for scope in self._published_scopes(closed):
-            of_scope = [each for each in members if each.notice.scope == scope]
-            for topic in self._publishing.topics_since(scope, since_s):
-                if interest.may_want(scope, topic) or any(topic is None or each.matches(topic) for each in of_scope):
-                    return True
-        return False
+    def _has_only_offers(self, member: QueueTableMember, owed: Owed) -> bool:
+        scope = member.notice.scope
+        if scope not in self._publishing.offering_scopes or scope in self._publishing.handed_over_s:
+            return False
+        return not any(topic is None or member.matches(topic) for topic in owed[scope])
 
-    def _may_subscribe(self, node: str, closed: str | None) -> bool:
+    def _may_subscribe(self, node: str, owed: Owed) -> bool:
         local_nodes = self._local_nodes()
-        return local_nodes is None or local_nodes.may_subscribe(node, self._published_scopes(closed))
+        return local_nodes is None or local_nodes.may_subscribe(node, _published_scopes(owed))
 
-    def _published_scopes(self, closed: str | None) -> list[str]:
-        latest_s = self._ledger.latest_s.copy()
-        return [scope for scope, time_s in latest_s.items() if time_s > -inf and self._is_awaited(scope, closed)]
 
-    def _is_awaited(self, scope: str, closed: str | None) -> bool:
-        return closed in (None, scope) and self._ledger.latest_s.get(scope, -inf) >= self._failed_s.get(scope, -inf)
+def _wants_any(interest: PeerInterest, members: list[QueueTableMember], owed: Owed, *, since_s: float = -inf) -> bool:
+    for scope, promised_s in owed.items():
+        of_scope = [each for each in members if each.notice.scope == scope]
+        for topic in (topic for topic, time_s in promised_s.items() if time_s >= since_s):
+            if interest.may_want(scope, topic) or any(topic is None or each.matches(topic) for each in of_scope):
+                return True
+    return False
+
+
+def _published_scopes(owed: Owed) -> list[str]:
+    return [scope for scope, promised_s in owed.items() if promised_s]

@@ -129,6 +129,7 @@ class BroadcastDriver:
     def publish_to(self, node: str, scope: str, key: str, message: Any) -> None:
         """Send a broadcast to the receivers on one other node. If that is not connected, it is kept or reported."""
         self.publishing.use_scope(scope)
+        self.publishing.promised_s.setdefault(scope, -inf)  # see ``has_only_offered``
         self.publishing.note_unnumbered(scope)
         route = Route(key)
         link = self._links.get(node)

@@ -10,6 +10,7 @@ its session, each part of which has its own file:
 
     interest      what the peer wants                              protocol/peer_interest.py
     marks         tells when the peer has read what was sent       marks.py
+    promises      whether it lacks more than offered messages      promises.py
     pace          what a review needs to know of the peer          ``LinkPace``
     retained      asks the peer for its retained values            retained_questions.py
     conflation    holds broadcasts if it wants only the latest     conflating_link.py, the base class
@@ -25,6 +26,7 @@ from zmqcluster.core import Delivery, PeerConnection, encode
 from zmqcluster.network.protocol.replication.keys import Key
 from zmqcluster.network.protocol.session.handshake import CLIENT, ENDS
 from zmqcluster.runtime.broadcasts.conflating_link import ConflatingLink
+from zmqcluster.runtime.broadcasts.promises import LinkPromises
 from zmqcluster.runtime.broadcasts.protocol.ledger import PeerAccount
 from zmqcluster.runtime.broadcasts.protocol.notices import ALL_TOPICS, Dropped, Filter, Notice
 from zmqcluster.runtime.broadcasts.protocol.pacing import ConnectionSample
@@ -38,6 +40,7 @@ __all__ = ["Link"]
 PUBLISHER_BYTES_MAX = BUFFER_BYTES_MAX  # of one publisher; all plain tasks together are one
 EXCUSED_BYTES_MAX = BUFFER_BYTES_MAX * 3 // 2  # of all publishers, for a node that paces none
 PACING_BYTES_MAX = BUFFER_BYTES_MAX + MESSAGE_BYTES_MAX  # for a node that does: many may pause after a long message
+OFFERED_BYTES_MAX = BUFFER_BYTES_MAX // 4  # with more waiting, an offered message is dropped
 GAP_KEYS_MAX = 1_000  # topics or groups that one gap counts; the broadcasts to further ones are counted by scope
 ALL_PUBLISHERS = None
 
@@ -112,6 +115,7 @@ class Link(ConflatingLink):
         self.has_loss = False  # the node was told that messages from before this session cannot be sent again
         self.interest = PeerInterest()
         self.pace = LinkPace(connection, is_hidden=self.is_hidden)
+        self.promises = LinkPromises(self.marks)
         self.retained = RetainedQuestions(connection, self.marks)
         self.skipped_directly_s: dict[str, float] = {}  # by scope, the latest direct broadcast that it did not want
         self._unwanted = Filters()  # withdrawn while the link was behind, so their broadcasts may still wait
@@ -161,6 +165,30 @@ class Link(ConflatingLink):
             self.send_unless_full(scope, None, head, value, publisher)
         else:
             self.send(head, value, publisher)
+
+    # --- offered messages
+
+    @property
+    def total_count(self) -> int:
+        return sum(self.totals.copy().values())
+
+    @property
+    def may_lack_promised(self) -> bool:
+        return self.is_unconfirmed and not self.promises.are_confirmed(self.total_count)
+
+    def has_room_for_offer(self, size_bytes: int) -> bool:
+        if not self.is_behind:
+            return True
+        return not self.may_drop() and self.connection.broadcast_bytes + size_bytes <= OFFERED_BYTES_MAX
+
+    def confirm_promises(self, publisher: int) -> None:
+        """Call this before an offer."""
+        if self.gaps or self.conflation.is_window_full:  # some are counted, but not sent yet
+            return
+        if self.is_unconfirmed:
+            self.promises.ask(self.total_count, publisher)
+        else:
+            self.promises.on_acknowledged(self.total_count)
 
     # --- gaps
 

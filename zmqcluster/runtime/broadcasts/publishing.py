@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from math import inf
 
 from zmqcluster.core import Histories, Publisher, Route, Scheduler, encode, running_sender
@@ -21,6 +21,7 @@ from zmqcluster.errors import LinkBusy
 from zmqcluster.network.protocol.replication.keys import Key
 from zmqcluster.runtime.broadcasts.greeting import release_if_heard
 from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.promises import TopicTimes
 from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import BYTES_MAX, SCOPE_BYTES_MAX, FirstBroadcasts
 from zmqcluster.runtime.broadcasts.protocol.ledger import Ledger
 from zmqcluster.runtime.broadcasts.protocol.notices import Dropped, Filter
@@ -37,13 +38,18 @@ log = logging.getLogger("zmqcluster.node")
 
 RECENT_S = 60.0  # a node is a receiver if a broadcast had a subscriber there within this time before the latest one
 KEPT_AFTER_CLOSE_S = 10.0  # a history, after the last Bus of its scope
-CLOSED_TOPICS_MAX = 1_000  # a closed scope with more counts as if it had published to every topic
+CLOSED_TOPICS_MAX = 1_000  # a scope with more counts as if it had published to every topic
 
 
 def new_histories(scheduler: Scheduler) -> Histories:
     if scheduler.virtual:
         return Histories(int(scheduler.loop.time() * 1e9), SCOPE_BYTES_MAX, BYTES_MAX, is_virtual=True)
     return Histories(time.time_ns(), SCOPE_BYTES_MAX, BYTES_MAX, suspended_s=host_suspended_s)
+
+
+def _bounded_since(latest_s: TopicTimes, since_s: float) -> TopicTimes:
+    recent_s = {topic: time_s for topic, time_s in latest_s.items() if time_s >= since_s and time_s > -inf}
+    return recent_s if len(recent_s) <= CLOSED_TOPICS_MAX else {None: max(recent_s.values())}
 
 
 class Publishing(Publisher):
@@ -57,11 +63,14 @@ class Publishing(Publisher):
         self.replays: dict[str, ReplaySender] = {}  # one for each link
         self.pacing = Pacing()
         self.closes: set[object] = set()  # while a Bus waits for its subscribers, no history expires
+        self.offering_scopes: set[str] = set()  # see promises.py
+        self.handed_over_s: dict[str, float] = {}  # by scope, when a member of a queue last did so
         self._scheduler = scheduler
         self._unkept_errors: dict[str, str] = {}  # by scope, why a first broadcast could not be encoded
         self._review_timer: asyncio.TimerHandle | None = None
         self._history_timers: dict[str, asyncio.TimerHandle] = {}  # by scope without a Bus
-        self._closed_topics: dict[str, dict[str | None, float]] = {}  # of those scopes: see ``keep_topics``
+        self._closed_topics: dict[str, TopicTimes] = {}  # of those scopes: see ``keep_topics``
+        self._closed_promises: dict[str, TopicTimes] = {}
         self._reviewed_s = 0.0
         self._warnings = RateLimit()
 
@@ -113,6 +122,7 @@ class Publishing(Publisher):
     def keep_history(self, scope: str, bytes_max: int | None) -> None:
         """Set the bound of a history. With None its last Bus has closed, but a node may still ask for a replay."""
         self._closed_topics.pop(scope, None)
+        self._closed_promises.pop(scope, None)
         if scope in self._history_timers:
             self._history_timers.pop(scope).cancel()
         if bytes_max is None:
@@ -139,15 +149,22 @@ class Publishing(Publisher):
 
     # --- the topics that this node has published to. None stands for any
 
-    def keep_topics(self, scope: str, latest_s: Mapping[str | None, float]) -> None:
+    def keep_topics(self, scope: str, latest_s: TopicTimes, promised_s: TopicTimes) -> None:
         """The routes of a scope end. Keep the time of each topic's latest broadcast for as long as the history."""
-        published_s = {topic: time_s for topic, time_s in latest_s.items() if time_s > -inf}
-        self._closed_topics.pop(scope, None)
-        if scope in self._history_timers and len(published_s) <= CLOSED_TOPICS_MAX:
-            self._closed_topics[scope] = published_s
+        if scope in self._history_timers:
+            self._closed_topics[scope] = _bounded_since(latest_s, -inf)
+            self._closed_promises[scope] = _bounded_since(promised_s, -inf)
 
-    def topics_since(self, scope: str, since_s: float) -> list[str | None]:
-        return [topic for topic, time_s in self._latest_by_topic(scope).items() if time_s >= since_s]
+    def promised_topics(self, scope: str, since_s: float = -inf) -> TopicTimes:
+        routes = self._scheduler.routes.get(scope)
+        promised_s = self._closed_promises.get(scope) if routes is None else routes.promised_topics()
+        if promised_s is None:
+            promised_s = {None: self.promised_s.get(scope, -inf)}
+        return _bounded_since(promised_s, since_s)
+
+    @property
+    def has_only_offered(self) -> bool:
+        return bool(self.offering_scopes) and not self.promised_s and not self.handed_over_s
 
     def latest_of_closed_s(self, scope: str, wanted: Filter) -> float:
         """Return when this node last broadcast to a filter of a scope without routes. It is never too early."""
@@ -158,7 +175,7 @@ class Publishing(Publisher):
         ]
         return max(times_s, default=-inf)
 
-    def _latest_by_topic(self, scope: str) -> Mapping[str | None, float]:
+    def _latest_by_topic(self, scope: str) -> TopicTimes:
         if scope in self._closed_topics and scope not in self._scheduler.routes:
             return self._closed_topics[scope]
         return {None: self.latest_s.get(scope, -inf)}

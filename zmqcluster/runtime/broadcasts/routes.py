@@ -13,6 +13,7 @@ from typing import Any
 
 from zmqcluster.core import Gap, Route, Routes, Scheduler
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
+from zmqcluster.runtime.broadcasts.promises import TopicTimes
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.broadcasts.publishing import Publishing
 from zmqcluster.runtime.subscribers import Subscribers
@@ -56,6 +57,10 @@ class ScopeRoutes(Routes):
     def latest_broadcasts(self, wanted: Filter) -> dict[str | None, float]:
         """Return when this node last broadcast to each topic of a filter. None stands for any of them."""
         return {}
+
+    def promised_topics(self) -> TopicTimes | None:
+        """Return when this node last promised a broadcast to each topic, if that is known."""
+        return None
 
     def report_skipped(self, wanted: Filter | None, gap: Gap, spared: Container[object]) -> None:
         """Send ``Lagged`` to the subscribers of a filter, or to all: a publisher did not know of them in time."""

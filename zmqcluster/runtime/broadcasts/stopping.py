@@ -9,7 +9,7 @@ one round of connection attempts, in which each of them tries once. It stays bey
 nobody knows how many there are.
 
 Which receivers a node of Buses waits for is decided by bus_close.py. Any other node waits only for those that are
-connected and make progress.
+connected and make progress. A node that has only offered messages waits at most ``OFFERS_S``, and reports nobody.
 """
 
 from __future__ import annotations
@@ -37,6 +37,7 @@ __all__ = ["ANY_NODE", "BusRules", "Stopping"]
 log = logging.getLogger("zmqcluster.node")
 
 ANY_NODE = "any node"  # in place of names that are not known
+OFFERS_S = 0.25  # for a healthy subscriber that is still connecting, or reading a burst
 
 
 class BusRules(NamedTuple):
@@ -84,6 +85,7 @@ class Stopping:
         self._bus: BusRules | None = None
         self._close: BusClose | None = None
         self._last_wait: CloseWait | None = None
+        self._began_s = inf
         self._new_close = new_close
         self._local_nodes = local_nodes
         self._of_this_host: set[str] = set()  # the connected nodes that have an entry
@@ -168,6 +170,7 @@ class Stopping:
     async def close_scope(
         self,
         scope: str,
+        opened_s: float,
         is_interrupted: Callable[[], bool],
         wait_for: Callable[[Callable[[], list[str]]], Awaitable[None]],
     ) -> list[str]:
@@ -176,10 +179,10 @@ class Stopping:
         ``wait_for`` waits until its argument names no program, or the Bus's time is over.
         """
         close = self._close
-        if close is None or scope in self._running_scopes or scope not in self._ledger.latest_s:
+        if close is None:
             return []
         self._send_held()
-        wait = close.begin(scope, is_interrupted)
+        wait = close.begin(scope, is_interrupted, opened_s)
         unreached = []
         try:
             await wait_for(lambda: close.review(wait))
@@ -189,14 +192,27 @@ class Stopping:
         self._warn_of(sorted({*unreached, *close.doubtful_clients(wait)}), "has closed a Bus")
         return unreached
 
+    def has_handed_over(self, scope: str, since_s: float) -> bool:
+        """Return whether a scope has ended, and a member of its queues has passed messages on since ``since_s``."""
+        return scope not in self._running_scopes and self._publishing.handed_over_s.get(scope, -inf) >= since_s
+
+    def await_at_stop(self, scope: str) -> None:
+        """The last Bus has published. It must learn of a failure even if another Bus has reported that."""
+        if self._close is not None:
+            self._close.forget_failure(scope)
+
     def begin(self) -> None:
         """The program has made its last broadcast. Idempotent."""
+        self._began_s = min(self._began_s, self._publishing.now_s())
         if self._bus is not None and self._close is not None and self._last_wait is None:
             self._last_wait = self._close.begin(None, self._bus.is_interrupted)
         self._send_held()
 
     def unsent_nodes(self) -> list[str]:
         """Return the nodes to wait for: those that may lack broadcasts, and those that are being connected."""
+        if self._publishing.has_only_offered:
+            is_over = self._publishing.now_s() >= self._began_s + OFFERS_S
+            return [] if is_over else self._progressing_nodes() or self._nodes_to_join()
         if self._close is None or self._last_wait is None:
             receivers = self._progressing_nodes()
         else:
@@ -266,6 +282,9 @@ class Stopping:
         self._publishing.stop_reviews()
         for link in list(self._links.values()):
             link.close_gaps(at_once=True)  # the goodbye must not pass the report
+        if self._publishing.has_only_offered:
+            await self._leave_after_offers()
+            return
         if self._bus is not None and self._close is not None and self._last_wait is not None:
             missed = await self._leave_as_bus(self._bus, await self._unreached_programs(self._close, self._last_wait))
             missed = sorted({*missed, *self._close.doubtful_clients(self._last_wait)})
@@ -280,6 +299,12 @@ class Stopping:
             text = "%s %s, and its broadcasts may not have reached %s"
             log.warning(text, name, event, ", ".join(missed), extra=fields)
 
+    async def _leave_after_offers(self) -> None:
+        if self._bus is None:
+            await self._connections.leave()
+        else:
+            await self._connections.leave(self._bus.time_left_s(), bystanders=set(self._links))
+
     async def _leave_as_node(self) -> list[str]:
         out_of_reach = self._out_of_reach_of_client() if self._is_client else self._out_of_reach_of_node()
         unanswered = await self._connections.leave()
@@ -290,14 +315,14 @@ class Stopping:
     async def _unreached_programs(self, close: BusClose, wait: CloseWait) -> set[str]:
         living = await close.unreached(wait)
         lost = filter(self._is_lost_receiver, self._lost)
-        return living | {node for node in lost if close.has_missed(node, wait.scope)}
+        return living | {node for node in lost if close.has_missed(node, wait.owed)}
 
     async def _leave_as_bus(self, bus: BusRules, unreached: set[str]) -> list[str]:
         """Return the nodes for the log, which may be more than ``unreached``."""
         if self._publishing.has_published_alone and not bus.may_be_alone:
             unreached.update(self._sought_nodes() or ([ANY_NODE] if self._is_client and not unreached else []))
         listed = []
-        if self._publishing.published_s > self._publishing.heard_here_s:
+        if self._latest_s() > self._publishing.heard_here_s:
             listed = bus.unreached_addresses()
             if bus.dial_round_s > 0 and not (listed or unreached or self._has_met_any_receiver()):
                 listed = [ANY_NODE]
@@ -377,7 +402,7 @@ class Stopping:
         return [node for node in concerned if not self._has_died(node)]
 
     def _latest_s(self) -> float:
-        return max(self._ledger.latest_s.copy().values(), default=-inf)
+        return max(self._publishing.promised_s.copy().values(), default=-inf)
 
 
 def _has_named_its_peers(link: Link) -> bool:
