@@ -1,0 +1,163 @@
+"""The checkers of queue_faults.py. They read the calls of ``enqueue``, the tries, and the tables after each commit.
+
+A node is *absent* while it is killed, or paused or cut from the store for so long that it may lose its leases. Only
+that excuses a second run, and only of what that node was doing.
+"""
+
+from collections import defaultdict
+from dataclasses import dataclass
+from itertools import pairwise
+from math import inf
+from typing import NamedTuple
+
+from tests.support.bus.bus_world import SCOPE
+from zmqcluster.stores.queues.records import queue_id
+
+WORKERS = "workers"
+AUDIT = "audit"  # it is ordered
+LATE = "late"  # it is created during the faults
+QUEUES = {queue_id(SCOPE, name): name for name in (WORKERS, AUDIT, LATE)}
+ALL_TASKS = """
+SELECT queue, id, state, due_ms, is_suspect FROM zmqcluster_tasks LEFT JOIN zmqcluster_messages USING (number)
+"""
+SAVING_S = 3  # an outcome may take so long to reach a store that loses requests
+WOKEN_S_MAX = 0.9
+POLLED_S_MAX = 7
+
+
+@dataclass
+class Call:
+    """One message, and what its functions do with it."""
+
+    node: str
+    began_s: float
+    keep_s: float
+    work_s: float
+    failures_count: int
+    is_poison: bool
+    ended_s: float = inf
+    is_confirmed: bool = False
+    may_be_stored: bool = True
+
+
+class Task(NamedTuple):
+    queue: str
+    id: str
+    state: str
+    due_ms: int
+    is_suspect: int
+
+
+class QueueChecks:
+    def __init__(self, world):
+        self.world = world
+        self.calls = {}  # by id
+        self.created_s = {}  # by queue
+        self.absences = defaultdict(list)  # by node, each with its start and end
+        self.tasks = []
+        self._kept = set()
+        self._stored_s = {}
+        self._waiting_s = {}  # by task and free member, since when
+        self._problems = []
+        world.store.on_change = self._on_commit
+
+    def _on_commit(self, node):
+        """A node would take an exception for an outage, so ``check_moment`` raises it."""
+        now_s = self.world.now_s()
+        tasks = [Task(QUEUES[queue], *rest) for queue, *rest in self.world.store.select(ALL_TASKS)]
+        ended = _leases(self.tasks) - _leases(tasks)
+        self.tasks = tasks
+        kept = set(self.world.store.ids())
+        for each in kept - self._kept:
+            self._stored_s[each] = now_s
+        for each in sorted(self._kept - kept):
+            is_due = now_s + 0.001 >= self._stored_s[each] + self.calls[each].keep_s
+            if not is_due or any(task.id is None for task in self.tasks):
+                self._problems.append(f"deleted early: {each} at {now_s:.3f}")
+        self._kept = kept
+        for each in self.world.tries if ended else ():
+            is_robbed = each.ended_s == inf and each.node != node and (each.queue, each.message.id) in ended
+            if is_robbed and not self._has_fault(each):
+                self._problems.append(f"a healthy holder has lost its lease: {each} at {now_s:.3f}")
+
+    def check_moment(self, members, has_wakeups):
+        """``members`` has the concurrency of those that can reach the store, by node and queue."""
+        assert not self._problems, self._problems[0]
+        now_s = self.world.now_s()
+        running = [(each.node, each.queue) for each in self.world.tries if each.ended_s == inf]
+        waiting = []
+        for (node, queue), concurrency in members.items():
+            count = running.count((node, queue))
+            assert count <= concurrency, f"too many at a time: {queue} on {node}"
+            tasks = [each for each in self.tasks if each.queue == queue]
+            # A suspect runs alone. After an absence, a node may still run one that has left the store.
+            may_have_suspect = self.absences[node] or any(each.is_suspect for each in tasks)
+            if count < (1 if may_have_suspect else concurrency):
+                waiting += [(task, node, has_wakeups) for task in _available(tasks, now_s)[:1]]
+        self._waiting_s = {each: self._waiting_s.get(each, now_s) for each in waiting}
+        limit_s = WOKEN_S_MAX if has_wakeups else POLLED_S_MAX
+        for (task, node, _), since_s in self._waiting_s.items():
+            assert now_s - since_s <= limit_s, f"waits beside a free member: {task}, {node}, since {since_s:.3f}"
+
+    def check_end(self):
+        tries = defaultdict(list)
+        for each in self.world.tries:
+            tries[each.queue, each.message.id].append(each)
+        for message_id, call in self.calls.items():
+            assert call.may_be_stored or message_id not in self._stored_s, f"stored after all: {message_id}"
+            for queue in self.created_s:
+                self._check_delivery(queue, message_id, tries[queue, message_id])
+                self._check_repeats(call, tries[queue, message_id])
+        self._check_order()
+        for each in self._kept - {task.id for task in self.tasks}:
+            assert self._stored_s[each] + self.calls[each].keep_s > self.world.now_s(), f"not deleted: {each}"
+
+    def _check_delivery(self, queue, message_id, tries):
+        call = self.calls[message_id]
+        states = [each.state for each in self.tasks if (each.queue, each.id) == (queue, message_id)]
+        is_owed = call.is_confirmed and call.began_s + call.keep_s > self.created_s[queue] + SAVING_S
+        if call.is_poison and queue == WORKERS:
+            assert states == ["failed"] or not is_owed, f"lost: the poison {message_id} is {states}"
+        elif states == ["failed"]:
+            has_fault = sum(map(self._has_fault, tries)) > 1
+            assert has_fault, f"failed without cause: {message_id} in {queue}"
+        else:
+            assert not states, f"unfinished: {message_id} is {states} in {queue}"
+            assert any(each.has_returned for each in tries) or not is_owed, f"lost: {message_id} in {queue}"
+
+    def _check_repeats(self, call, tries):
+        if call.ended_s - call.began_s > call.keep_s and self._has_fault(call):
+            return  # its retry may have come after the deletion
+        for earlier, later in pairwise(each for each in tries if not self._has_fault(each)):
+            assert not earlier.has_returned and earlier.ended_s <= later.began_s, f"runs twice: {earlier}, {later}"
+        if tries and not any(self.absences.values()):
+            numbers = sorted({each.message.tries for each in tries})
+            assert numbers == list(range(1, call.failures_count + 2)), f"a try was lost: {numbers} of {tries[0]}"
+
+    def _check_order(self):
+        tries = [each for each in self.world.tries if each.queue == AUDIT]
+        for earlier, later in pairwise(each for each in tries if not self._has_fault(each)):
+            assert earlier.ended_s <= later.began_s, f"out of order: {later} runs beside {earlier}"
+        handled_s = {}
+        for each in tries:
+            if each.has_returned:
+                handled_s[each.message.id] = min(each.ended_s, handled_s.get(each.message.id, inf))
+        for each in tries:
+            for other, call in self.calls.items():
+                if call.is_confirmed and call.ended_s < self.calls[each.message.id].began_s:
+                    assert handled_s[other] <= each.began_s, f"out of order: {each} has passed {other}"
+
+    def _has_fault(self, work):
+        """``work`` is a try or a call."""
+        absences = self.absences[work.node]
+        return any(from_s <= work.ended_s + SAVING_S and work.began_s <= to_s + 0.1 for from_s, to_s in absences)
+
+
+def _leases(tasks):
+    return {(each.queue, each.id) for each in tasks if each.state == "running"}
+
+
+def _available(tasks, now_s):
+    """Return those of one queue that a free member can take."""
+    blocking = [each for each in tasks if each.queue == AUDIT and each.state != "waiting"]
+    return [each for each in blocking or tasks if each.state in ("waiting", "paused") and each.due_ms <= now_s * 1000]

@@ -1,0 +1,230 @@
+"""Campaign of stored queues: each node enqueues, and is a member of all queues. queue_checks.py has the checkers.
+
+The seed draws the load, and one of three kinds of run:
+
+    calm      graceful restarts, cuts of the Bus and wrong clocks: nothing runs twice, and no try is lost
+    outages   also outages of the store, brief pauses, lost answers and late commits, with the same promise
+    rough     also kills, pauses and cuts from the store beyond the lease, and a message that kills its program
+
+    python -m tests.simulation.bus.stored_queues.queue_faults SEED          one seed, with its trace
+    python -m tests.simulation.bus.stored_queues.queue_faults FIRST END     a range of seeds
+"""
+
+import asyncio
+import random
+from contextlib import suppress
+from contextvars import Context
+from functools import partial
+from math import inf
+
+import zmqcluster as zc
+from tests.simulation.bus.stored_queues.queue_checks import AUDIT, LATE, SAVING_S, WORKERS, Call, QueueChecks
+from tests.simulation.durable.campaigns import run_command
+from tests.support.bus.bus_world import SCOPE
+from tests.support.bus.queue_world import ObservedStore, QueueWorld
+from zmqcluster.testing import Simulation
+
+NODES = ("a", "b", "c")
+KINDS = ("rough", "outages", "rough", "calm")
+FAULTS_COUNT = 6
+STEP_S = 0.5
+SHORT_KEEP_S = 8
+LONG_KEEP_S = 86_400
+RECOVERY_S = 12  # after a fault, the nodes have met again and have polled
+DRAIN_S_MAX = 900
+
+
+class QueueCampaign:
+    def __init__(self, cluster, seed):
+        self.cluster = cluster
+        self.store = cluster.store
+        self.world = QueueWorld(cluster)
+        self.checks = QueueChecks(self.world)
+        self.now_s = cluster.loop.time
+        self.chance = random.Random(f"queues {seed}")
+        self.kind = KINDS[seed % len(KINDS)]
+        self.publishers_count = self.chance.choice((1, 1, 2))  # on each node
+        self.poison_number = self.chance.randrange(120) if self.kind == "rough" else None
+        self.members = {}  # their concurrency, by node and queue
+        self.has_load = True
+        self.has_late_queue = asyncio.Event()
+        self.disturbed_until_s = 2.0
+
+    # --- the programs
+
+    async def program(self, name):
+        bus = zc.AsyncBus(SCOPE)
+        with suppress(zc.UsageError):  # its node stops
+            await self.join(bus, name, WORKERS, self.chance.choice((1, 3, 6)), retries=4)
+            await self.join(bus, name, AUDIT, 1, ordered=True)
+            for _ in range(self.publishers_count):
+                zc.spawn_link(self.keep_enqueuing, bus, name)
+            await self.has_late_queue.wait()
+            await self.join(bus, name, LATE, 2)
+        await zc.forever()
+
+    async def join(self, bus, name, queue, concurrency, **options):
+        function = self.world.recorded(name, queue, partial(self.work, name, queue))
+        while (name, queue) not in self.members:
+            with suppress(zc.NoConnectionError):
+                await bus.consume("t.*", function, queue=queue, concurrency=concurrency, **options)
+                self.members[name, queue] = concurrency
+        self.checks.created_s.setdefault(queue, self.now_s())
+
+    async def work(self, name, queue, message):
+        call = self.checks.calls[message.id]
+        if call.is_poison and queue == WORKERS:
+            self.cluster.loop.call_soon(self.kill, name, context=Context())
+            await asyncio.Event().wait()
+        await asyncio.sleep(call.work_s if queue == WORKERS else call.work_s / 20)
+        if message.tries <= call.failures_count:
+            raise ValueError("a planned failure")
+
+    async def keep_enqueuing(self, bus, name):
+        choice = self.chance.choice
+        with suppress(zc.UsageError):  # its node stops
+            while self.has_load:
+                number = len(self.checks.calls)
+                call = Call(
+                    name,
+                    self.now_s(),
+                    keep_s=choice((SHORT_KEEP_S, LONG_KEEP_S)),
+                    work_s=choice((0, 0, 0, 0, 0.1, 0.1, 1, 1, 4, 35)),
+                    failures_count=choice((0, 0, 0, 1, 1, 2)),
+                    is_poison=number == self.poison_number,
+                )
+                self.checks.calls[f"m{number}"] = call
+                await self.enqueue(bus, f"m{number}", call)
+                await asyncio.sleep(choice((0, 1, 10, 25)))
+
+    async def enqueue(self, bus, message_id, call):
+        """After an error, repeat the call if the message is kept for long enough."""
+        errors = []
+        while not call.is_confirmed and len(errors) < (3 if call.keep_s == LONG_KEEP_S else 1):
+            timeout_s = self.chance.choice((self.store.latency_s, 1, 5, 5))
+            try:
+                await bus.enqueue(f"t.{call.node}", message_id, id=message_id, keep_s=call.keep_s, timeout_s=timeout_s)
+                call.is_confirmed = True
+            except zc.EnqueueError as error:
+                errors.append(error)
+        call.may_be_stored = call.is_confirmed or any(each.may_be_stored for each in errors)
+        call.ended_s = self.now_s()
+
+    # --- the faults
+
+    def restart(self, name):
+        self.store.loss_share = 0  # what a late turn takes after the stop would cost a try
+        self.pass_s(2)
+        self.disturb(30)
+        self.cluster.stop(name, wait=False)
+        while name in self.cluster.running and name not in self.cluster.responsive:
+            self.pass_s(STEP_S)
+
+    def cut_bus(self, name):
+        self.cluster.cut([name], [each for each in NODES if each != name], one_way=self.chance.random() < 0.3)
+        self.pass_s(self.disturb(self.chance.choice((3, 30))))
+        self.cluster.heal()
+
+    def set_clock(self, name):
+        self.cluster.set_clock(name, self.chance.choice((0, 60, 10 * LONG_KEEP_S)))
+
+    def lose_requests(self, _):
+        """It lasts during the next faults."""
+        self.store.loss_share = self.chance.choice((0.03, 0.15))
+
+    def stop_store(self, _):
+        self.store.away.update(NODES)
+        self.pass_s(self.chance.choice((2, 35)))
+        for name in self.chance.sample(NODES, len(NODES)):
+            self.store.away.remove(name)
+            self.pass_s(self.disturb(self.chance.choice((0, 5))))
+
+    def cut_store(self, name):
+        self.store.away.add(name)
+        self.pass_s(self.draw_absence_s(name))
+        self.store.away.remove(name)
+
+    def pause(self, name):
+        self.chance.choice((self.cluster.stall, self.cluster.block))(name)
+        self.pass_s(self.draw_absence_s(name))
+        self.cluster.resume(name)
+
+    def kill(self, name):
+        if name in self.cluster.running:
+            self.cluster.crash(name)
+            self.checks.absences[name].append((self.now_s(), self.now_s()))
+            self.disturb(0)
+
+    def draw_absence_s(self, name):
+        if self.kind != "rough":
+            return self.disturb(self.chance.choice((2, 10)))
+        seconds = self.chance.choice((18, 22, 26, 40))
+        self.checks.absences[name].append((self.now_s(), self.now_s() + seconds))
+        return self.disturb(seconds)
+
+    def disturb(self, seconds):
+        """Wake-ups may be lost for so long. Return ``seconds``."""
+        self.disturbed_until_s = max(self.disturbed_until_s, self.now_s() + seconds + RECOVERY_S)
+        return seconds
+
+    # --- the run
+
+    def pass_s(self, seconds):
+        for _ in range(round(seconds / STEP_S)):
+            self.world.pass_s(STEP_S)
+            for name in NODES:
+                if name not in self.cluster.running:
+                    self.start(name)
+            if self.store.loss_share:
+                self.disturb(0)
+            healthy = set(self.cluster.responsive) - self.store.away
+            members = {key: concurrency for key, concurrency in self.members.items() if key[0] in healthy}
+            self.checks.check_moment(members, has_wakeups=self.now_s() > self.disturbed_until_s)
+
+    def start(self, name):
+        self.members = {key: concurrency for key, concurrency in self.members.items() if key[0] != name}
+        for each in self.world.tries:
+            if each.node == name:
+                each.ended_s = min(each.ended_s, self.now_s())
+        self.cluster.start(name, partial(self.program, name))
+
+    def run(self):
+        faults = [self.restart, self.cut_bus, self.set_clock]
+        if self.kind != "calm":
+            faults += [self.lose_requests, self.lose_requests, self.stop_store, self.cut_store, self.pause]
+        if self.kind == "rough":
+            faults += [self.kill, self.kill, self.pause]
+        self.cluster.loop.call_later(self.chance.uniform(5, 40), self.has_late_queue.set)
+        for _ in range(FAULTS_COUNT):
+            self.pass_s(SAVING_S + self.chance.choice((1, 3, 15)))
+            fault = self.chance.choice(faults)
+            holders = [each.node for each in self.world.tries if each.ended_s == inf]
+            name = self.chance.choice([*NODES, *holders * 5])
+            self.cluster.trace.add(name, fault.__name__)
+            fault(name)
+        self.drain()
+        assert len(self.members) == 3 * len(NODES) and self.world.handled(AUDIT), "a program has ended"
+        self.checks.check_end()
+
+    def drain(self):
+        self.has_load = False
+        self.store.loss_share = 0
+        self.pass_s(20)
+        until_s = self.now_s() + DRAIN_S_MAX
+        while any(each.state != "failed" for each in self.checks.tasks) and self.now_s() < until_s:
+            self.pass_s(STEP_S)
+        self.pass_s(SHORT_KEEP_S)
+
+
+def run_seed(seed, *, prints=False):
+    store = ObservedStore(seed, latency_s=random.Random(seed).choice((0.002, 0.02)))
+    with Simulation(seed, NODES, timing=zc.Timing.lan(), store=store) as cluster:
+        try:
+            QueueCampaign(cluster, seed).run()
+        finally:
+            if prints:
+                print(cluster.trace.tail(10_000))
+
+
+if __name__ == "__main__":
+    run_command(run_seed)
