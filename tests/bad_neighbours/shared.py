@@ -404,6 +404,41 @@ class BusCombined(BusRetained):
                 pass
 
 
+class StoredQueue(Shared):
+    """Each node is the only member of a stored queue. No report excuses a loss."""
+
+    waits_for_neighbours = False
+    is_ordered = False
+
+    async def produce(self, number):
+        if number == 0:
+            self.bus = zc.AsyncBus("bus")
+        await self.bus.enqueue("items", (number, PADDING))
+
+    async def work(self, message):
+        self.see(message.value[0])
+
+    async def observe(self):
+        async with zc.AsyncBus("bus") as own:
+            await own.consume("items", self.work, queue=short(zc.node().name), ordered=self.is_ordered)
+            await zc.forever()
+
+
+class StoredQueueWithCopies(StoredQueue):
+    """The queues are ordered, and each node also subscribes, so the copies fill the link to the neighbour."""
+
+    is_ordered = True
+
+    async def observe(self):
+        zc.spawn_link(super().observe)
+        async with zc.AsyncBus("bus") as own, own.subscribe("items") as messages:
+            async for _ in messages:
+                pass
+
+    def is_complete(self, node, count):
+        return list(self.seen[node]) == list(range(count))
+
+
 class Replicated(Shared):
     """Entries come and go. A node that was behind must end up with those that are left."""
 
@@ -503,6 +538,8 @@ ROWS = [
     BusQueue,
     BusAttendance,
     BusCombined,
+    StoredQueue,
+    StoredQueueWithCopies,
     Presence,
     Registry,
     StrongRegistry,

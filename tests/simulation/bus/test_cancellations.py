@@ -13,6 +13,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.bus.bus_world import SCOPE, BusWorld
 from tests.support.bus.leftovers import endless, open_things
+from tests.support.bus.queue_world import ObservedStore
 from zmqcluster.testing import Simulation
 
 ROUNDS_COUNT = 20
@@ -57,6 +58,20 @@ async def watch_programs(bus):
     await (await bus.watch_programs(echo)).stop()
 
 
+async def enqueue(bus):
+    await bus.enqueue("documents", 1)
+
+
+async def consume(bus):
+    await (await bus.consume("documents", echo, queue="workers")).stop()
+
+
+async def block_with_stored_queues(_):
+    async with zc.AsyncBus(SCOPE) as other:
+        await other.enqueue("documents", 1)
+        await other.consume("documents", echo, queue="workers")
+
+
 async def wait(bus):
     with suppress(TimeoutError):
         async with asyncio.timeout(0.002):
@@ -71,6 +86,7 @@ async def block(_):
 
 USES = [publish, request, subscribers, subscribe, stream, on, serve, watch_programs, wait, block]
 USES += [partial(subscribe, queue="packers"), partial(on, queue="packers")]
+USES += [enqueue, consume, block_with_stored_queues]
 
 
 @types.coroutine
@@ -131,7 +147,8 @@ def test_cancellation_at_any_moment_leaves_nothing_open(seed, caplog):
 
     chance = random.Random(seed)
     cancelled = Counter()
-    with Simulation(seed, ["a", "b"], timing=zc.Timing.lan()) as cluster:
+    store = ObservedStore(seed, latency_s=0.001)
+    with Simulation(seed, ["a", "b"], timing=zc.Timing.lan(), store=store) as cluster:
         world = BusWorld(cluster)
         bus = world.start("a")
         peer = world.start("b")
@@ -139,18 +156,22 @@ def test_cancellation_at_any_moment_leaves_nothing_open(seed, caplog):
         world.run("b", peer.serve, "endless", endless)
         world.meet()
         world.run("a", request, bus)
+        world.run("a", enqueue, bus)
         clean = state_of_both()
         for use in USES:
             for _ in range(ROUNDS_COUNT):
                 cancelled[use] += world.run("a", cancel_once, partial(use, bus), chance)
             assert state_of_both() == clean, use
+            assert "running" not in store.tasks(queue="workers").values()
             world.run("a", use, bus)
     print("cancellations:", cancelled.total())
     assert all(cancelled.values())
     assert [record.getMessage() for record in caplog.records if record.levelname == "ERROR"] == []
 
 
-@pytest.mark.parametrize("use", [publish, request, subscribe, stream, on, serve, zc.AsyncBus.wait, block])
+@pytest.mark.parametrize(
+    "use", [publish, request, subscribe, stream, on, serve, enqueue, consume, zc.AsyncBus.wait, block]
+)
 def test_use_without_asyncio_says_what_to_use_under_trio(use):
     """Trio drives a coroutine in the same way."""
     with pytest.raises(zc.UsageError, match=r"Under Trio, use zc\.Bus in a thread"):

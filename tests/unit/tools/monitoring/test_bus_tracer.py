@@ -323,3 +323,24 @@ def test_record_of_the_log_has_no_span_whose_export_could_log_the_next(node):
     finally:
         zc.trace_calls(enabled=False)
     assert recording.paths() == []
+
+
+# --- stored queues
+
+
+@styles
+def test_trace_continues_through_the_store_into_each_try(world, traces, style):
+    def pack(message):
+        with traces.span(f"try {message.tries}"):
+            assert message.tries == 2
+
+    def errors():
+        spans = traces.exporter.get_finished_spans()
+        return [each.attributes.get("error.type") for each in spans if each.kind is SpanKind.CONSUMER]
+
+    in_span(world, traces, "order", lambda: world.buses["a"].enqueue("orders", 1))
+    world.run("b", world.buses["b"].consume, "orders", style(pack), queue="packers")
+    world.cluster.eventually(lambda: len(errors()) == 2, 30_000)
+
+    assert errors() == ["AssertionError", None]
+    assert traces.paths() == [f"order > publish orders > process orders > try {number}" for number in (1, 2)]
