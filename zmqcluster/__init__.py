@@ -6,6 +6,7 @@ Send messages between programs:
 
 - `zc.Bus` and `zc.AsyncBus` publish, subscribe, request and serve, from any program.
 - `zc.Message` is what a subscription yields: a `topic` and a `value`.
+- `bus.enqueue` stores work that must not be lost, and `bus.consume` gives it to the next free program.
 
 Run nodes:
 

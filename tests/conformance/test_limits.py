@@ -45,6 +45,9 @@ def figures() -> dict[str, list[float]]:
             of("bus.services.member.WAITING_BYTES_MAX") / MIB,
         ],
         "requests of a server of": [round(100 * of("runtime.lifecycle.shutdown.DRAIN_SHARE"))],
+        "the value of an enqueued": [of("support.constants.MESSAGE_BYTES_MAX") / MIB],
+        "waiting and failed messages": [],
+        "the stored error of a try": [of("bus.stored_queues.failures.ERROR_LENGTH_MAX")],
         "unread items of a": [
             of("otp.streams.source.BUFFERED_ITEMS_MAX"),
             of("otp.streams.source.BUFFERED_BYTES_MAX") / KIB,

@@ -97,7 +97,7 @@ class Node:
             the steps between the two: see docs/operation/security.md.
         allow: the networks whose machines may connect, such as ``["10.0.0.0/8"]``; by default all.
         spawn_allow: modules whose public functions other nodes may run here, besides those decorated with ``remote``.
-        store: where durable servers persist their state: the path of a SQLite file, ``postgresql://...``, ``"copies"``
+        store: for durable servers and stored queues: the path of a SQLite file, ``postgresql://...``, ``"copies"``
             for the memory of the nodes themselves, or a store object. Use the same on all nodes: see
             docs/workers/stores.md.
         inspect_values: the dashboard may show the values of workers and the texts of their errors, without secrets.

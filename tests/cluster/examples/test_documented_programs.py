@@ -89,6 +89,17 @@ def test_picture_of_the_readme_can_be_taken_again(tmp_path: Path) -> None:
     assert picture.read_bytes().startswith(b"\x89PNG")
 
 
+def test_member_of_a_stored_queue_gets_what_an_ended_script_has_submitted(tmp_path: Path) -> None:
+    submit, work = tmp_path / "submit.py", tmp_path / "work.py"
+    saved("bus/stored-queues.md", submit, work)
+    with terminal(submit) as script:
+        assert script.wait() == 0
+    with terminal(work) as member:
+        assert member.stdout is not None
+        assert member.stdout.readline() == "processed invoice.pdf\n"
+        assert member.stdout.readline() == "processed contract.pdf\n"
+
+
 def test_greeter_and_greet_programs(tmp_path: Path) -> None:
     greeter, greet = tmp_path / "greeter.py", tmp_path / "greet.py"
     saved("operation/nodes.md", greeter, greet)
