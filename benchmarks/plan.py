@@ -293,6 +293,18 @@ MEASURES += [  # from the commit of a user's transaction to the handler
 
 STORES = {"sqlite": "", "postgres": "initdb"}  # with what each needs
 
+SYNCED_BROKERS = ("jetstream", "redis")
+BROKERS = (*SYNCED_BROKERS, "jetstream_default", "redis_default")
+QUEUE_RATES = ("enqueue", "drain", "enqueue_100")
+QUEUE_GOALS = {  # of stored queues, over the better of SYNCED_BROKERS
+    "sqlite": {"enqueue": 1.3, "drain": 1.3, "wake_us": 1.5, "enqueue_100": 2},
+    "postgres": {"enqueue": 0.7, "drain": 1, "wake_us": 2.5, "enqueue_100": 1.5},
+}
+
+for store, needs in STORES.items():
+    names = tuple(f"queues.{store}_{figure}" for figure in QUEUE_GOALS[store])
+    MEASURES += [Measure(f"queues.{store}", RATE, "messages/s", BROKERS, names, needs, fresh=True, row_s=200.0)]
+
 MEASURES += [  # such a change writes no entry, so one store is enough
     Measure("index.unmoved_sqlite", TIME, "x", ("goal",)),
 ]
@@ -450,6 +462,12 @@ GOALS: dict[Pair, float] = {
     **{(f"bus.{name}_cpu_us", peer): goal for name, goal in CPU_GOALS.items() for peer in BROKERLESS},
     **{(f"bus.{name}_rate", peer): goal for name, goal in FLOOD_GOALS.items() for peer in BROKERLESS},
     **{(f"bus.{name}_rate", peer): goal for name, goal in REQUEST_GOALS.items() for peer in WITH_REQUESTS},
+    **{
+        (f"queues.{store}_{figure}", peer): goal
+        for store, goals in QUEUE_GOALS.items()
+        for figure, goal in goals.items()
+        for peer in SYNCED_BROKERS
+    },
     ("bus.tcp_bursts_cpu_us", "pyzmq"): 0.6,
     ("bus.tcp_frames_cpu_us", "pyzmq"): 1.1,
     ("bus.request_p50_us", "nats"): 0.7,

@@ -37,7 +37,7 @@ from benchmarks.figures import QUOTED, rounded, shown_baseline, write_pages
 from benchmarks.harness import beam, releases
 from benchmarks.harness.contender_process import ContenderError, ContenderProcess
 from benchmarks.harness.former_names import FormerContender, has_former_names, present_row
-from benchmarks.plan import FLOORS, GOALS, GROUPS, HEADLINES, MEASURES, Measure, Pair, holds
+from benchmarks.plan import BROKERS, FLOORS, GOALS, GROUPS, HEADLINES, MEASURES, Measure, Pair, holds
 from tests.support.postgres_server import postgres_program
 
 OURS = "zmqcluster"
@@ -49,7 +49,7 @@ CONFIRMING_ROW_S = 20.0
 CONFIRMING_ROUNDS_COUNT = 15
 ANSWER_S_MAX = 60.0
 # For slow answers
-TIMEOUT_FACTORS = {"bus": 5, "collector": 5, "index": 5, "jobs": 5, "limits": 10, "routing": 3, "tasks": 3}
+TIMEOUT_FACTORS = {"bus": 5, "collector": 5, "index": 5, "jobs": 5, "limits": 10, "queues": 5, "routing": 3, "tasks": 3}
 OUTPUT = Path(__file__).parent / "latest.json"
 PACKAGES = ("pyzmq", "msgpack", "uvloop", "msgspec", "pydantic", "nats-py", "redis", "hiredis", "eclipse-zenoh")
 CASTY_PYTHON = Path(__file__).parents[1] / ".venv-casty/bin/python"  # it needs Python 3.12
@@ -77,6 +77,8 @@ MODULES = {
     ("bus", "released"): "benchmarks.bus.bus_released",
     **{("bus", name): f"benchmarks.bus.bus_{name}" for name in ("zenoh", "pyzmq", "nats")},
     ("bus", "no_bus"): "benchmarks.bus.no_bus",
+    ("queues", OURS): "benchmarks.queues.queues_ours",
+    **{("queues", name): f"benchmarks.queues.queues_{name}" for name in BROKERS},
     ("routing", OURS): "benchmarks.routing.routing_ours",
     ("gateway", OURS): "benchmarks.gateway.gateway_ours",
     ("gateway", "pyzmq"): "benchmarks.gateway.gateway_pyzmq",
@@ -149,6 +151,7 @@ PEERS = {  # optional baselines: the interpreter of each, and a file that is the
     "procrastinate": (QUEUES_PYTHON, QUEUES_PYTHON.with_name("procrastinate")),
     "nats": (Path(sys.executable), Path(sys.executable).with_name("nats-server")),
 }
+PEERS |= dict.fromkeys(("jetstream", "jetstream_default"), PEERS["nats"])
 NEEDS: dict[str, tuple[Callable[[str], object], str]] = {  # of some rows: what finds it, and how to get it
     "initdb": (postgres_program, "on Debian: apt-get install postgresql"),
     "uvloop": (importlib.util.find_spec, "pip install uvloop"),
@@ -167,6 +170,7 @@ SYSTEM_PEERS: dict[str, tuple[Callable[[], object], str]] = {  # likewise, of ba
         "on Debian: apt-get install erlang-ssl openssl",
     ),
 }
+SYSTEM_PEERS["redis_default"] = SYSTEM_PEERS["redis"]
 Row = dict[str, Any]
 Rounds = dict[str, dict[str, list[float]]]  # contender -> figure -> one value per round
 

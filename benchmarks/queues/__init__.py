@@ -1,0 +1,1 @@
+"""Stored queues, beside JetStream and Redis Streams."""
