@@ -21,7 +21,6 @@ from zmqcluster.core import Delivery, Gap, Route, Scheduler, Sink, Tallies
 from zmqcluster.errors import DecodeError, FrameTooLarge, LinkBusy
 from zmqcluster.network.protocol.replication.keys import Key
 from zmqcluster.runtime.broadcasts.addressing import Addressing, addressing_of
-from zmqcluster.runtime.broadcasts.offer import Offer
 from zmqcluster.runtime.broadcasts.promises import TopicTimes
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter, PlainFilter
 from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex, matches
@@ -166,6 +165,8 @@ class Topics(ScopeRoutes):
 
     def publish_best_effort(self, message: Delivery) -> None:
         """Publish a message for which nobody waits, not even a close. Where it has no room, it is a gap."""
+        from zmqcluster.runtime.broadcasts.offer import Offer  # most programs never need it
+
         if self.driver is None:
             self.publish(message)
             return
