@@ -93,8 +93,13 @@ class QueueModel:
                 task = queue.tasks[lease.number]
                 if task.token < turn.number and lease.number not in turn.running:
                     task.state = "paused"
-                else:
-                    task.beat = max(task.beat, turn.number)
+                task.beat = max(task.beat, turn.number)
+            for number, task in queue.tasks.items():
+                has_ended = task.state == "paused" and task.is_suspect and task.beat < turn.number
+                if has_ended and task.holder == turn.holder and number in turn.running:
+                    task.state = "running"
+                    task.beat = turn.number
+                    task.due = AT_ONCE
         for task in self._available(queue, turn)[: turn.wanted_count]:
             task.state = "running"
             task.holder = turn.holder

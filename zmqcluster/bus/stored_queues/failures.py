@@ -36,7 +36,11 @@ class TryFailures:
         self._limit.report_left_out()
 
     def of_error(self, lease: TaskLease, error: BaseException, *, is_final: bool = False) -> TaskOutcome:
-        trace = "".join(traceback.format_exception(error)).rstrip()
+        try:
+            trace = "".join(traceback.format_exception(error)).rstrip()
+        except Exception:  # its ``__getattr__`` raises something other than AttributeError
+            plain = RuntimeError(f"the function has raised {type(error).__qualname__}, which cannot be shown")
+            return self.of_error(lease, plain.with_traceback(error.__traceback__), is_final=is_final)
         masked = masked_text(trace)
         outcome = TaskOutcome(lease, FAILED, 0, _storable(masked))
         if lease.failed_count < self._retries and not is_final:

@@ -37,7 +37,7 @@ __all__ = ["prepare_member"]
 log = logging.getLogger("zmqcluster.bus")
 
 LOCK_RELEASE_S = 0.2  # a process that dies may close its sockets before its locks
-LAST_TURN_S_MAX = 2.0  # of the time for a stop
+LAST_TURN_S_MAX = 3.0  # of the time for a stop
 DIED = "%s has ended while it was running this message"
 SILENT = (
     f"%s has not renewed its lease for {LEASE_S:g} s: it was killed, paused or cut off, or its event loop was blocked"
@@ -190,6 +190,7 @@ class StoredQueueMember(BackgroundCalls):
     async def _on_poll(self, poll: PollResult) -> None:
         if self._callback.loop.is_closed() and any(not each.is_in_thread for each in self._tries):
             self._on_loop_ended()
+            self.cut_off()
             self._return_unfinished()
         if self._planner.is_stopping:
             return
@@ -243,7 +244,7 @@ class StoredQueueMember(BackgroundCalls):
             timer.cancel()
         if error is None:
             self._planner.on_outcome(TaskOutcome(attempt.lease, HANDLED))
-        elif attempt.lease not in self._planner.running:  # it has failed by its timeout, or was returned
+        elif self._is_cut_off or attempt.lease not in self._planner.running:  # the latter has failed by its timeout
             self._planner.release(attempt.lease)
         else:
             if attempt.is_cancelled and isinstance(error, asyncio.CancelledError):
@@ -269,26 +270,28 @@ class StoredQueueMember(BackgroundCalls):
             await wait_until(
                 lambda: self._is_cut_off or not (planner.running or planner.outcomes), limit_s - last_turn_s
             )
+            self.cut_off()
+            await wait_until(lambda: all(each.is_in_thread for each in self._tries), last_turn_s / 2)  # they clean up
             self._return_unfinished()
-            await asyncio.wait([self._turns], timeout=last_turn_s)
+            await asyncio.wait([self._turns], timeout=last_turn_s / 2)
         finally:
             if not self._loop.is_closed() and self._turns.cancel():
                 self._warn(UNSAVED)
 
     def cut_off(self) -> None:
         self._is_cut_off = True
-        self._return_unfinished()
-
-    def _return_unfinished(self) -> None:
         self.stop_calling()
         if self._planner.running:
             self._warn(RETURNED, len(self._planner.running))
         for attempt, timer in self._tries.items():
-            if attempt.lease in self._planner.running:
-                self._planner.release(attempt.lease)
+            if not attempt.is_cancelled:
                 attempt.cancel()
             if timer is not None:
                 timer.cancel()
+
+    def _return_unfinished(self) -> None:
+        for lease in list(self._planner.running):
+            self._planner.release(lease)
         self._changed.set()
 
     def _on_loop_ended(self) -> None:

@@ -3,7 +3,8 @@
 See stores/queues/turns.py for turns and polls. One turn is under way at a time.
 
 Rules: a member takes only what it can begin at once, and a paused task that is due before the waiting ones. A suspect
-runs alone, so while one is due, a member takes nothing until its other messages have ended.
+runs alone, so while one is due, a member takes nothing until its other messages have ended. If those outlast its
+patience, it ignores suspects until they end, and then tries again with twice the patience.
 
 PostgreSQL keeps the index entries of handled tasks until a vacuum. In a long backlog, a member therefore continues
 after its last task. It looks at the start again in each poll and before it rests, for a commit that has ended late.
@@ -21,6 +22,7 @@ __all__ = ["TurnPlanner"]
 
 TAKEN_MAX = 100  # in one turn
 BACKLOG_TURNS = 20  # so many in a row that got all they wanted show a long backlog
+PATIENCE_S = 10.0
 CONTESTED_S = 0.5  # the rest after a paused task was due, but not to be had
 
 
@@ -47,6 +49,9 @@ class TurnPlanner:
         self._may_have_paused = True  # since it has last asked
         self._paused_due_s = inf
         self._is_suspect_next = False
+        self._patience_s = PATIENCE_S
+        self._patient_until_s = inf
+        self._long_running: set[TaskLease] = set()  # these have outlasted its patience
         self._full_turns_count = 0
         self._last_taken = 0
 
@@ -88,6 +93,7 @@ class TurnPlanner:
             self._poll_s = inf
             self._last_taken = 0
             self.on_wake()
+        self._review_suspect(now_s)
         has_failures = any(outcome.state != HANDLED for outcome in self.outcomes)
         # At its start and after a failure, it first learns whether a task has precedence over the waiting ones.
         state, count = (WAITING, 0) if has_failures or not self._number else self._wanted(now_s)
@@ -111,7 +117,26 @@ class TurnPlanner:
             reads_paused=reads_paused,
             running=[lease.number for lease in self.running] if is_poll else None,
             after=self._last_taken if continues else 0,
+            sees_suspects=not self._long_running,
         )
+
+    def _review_suspect(self, now_s: float) -> None:
+        if self._long_running:
+            if self.running.keys().isdisjoint(self._long_running):
+                self._long_running = set()
+                self._paused_due_s = now_s  # presumably it still waits, and the next turn tells
+                self._is_suspect_next = True
+        elif not (self._is_suspect_next and self._paused_due_s <= now_s and self.running):
+            self._patience_s = PATIENCE_S
+            self._patient_until_s = inf
+        elif now_s < self._patient_until_s:
+            self._patient_until_s = min(self._patient_until_s, now_s + self._patience_s)
+        else:
+            self._long_running = set(self.running)
+            self._patience_s *= 2
+            self._patient_until_s = inf
+            self._paused_due_s = inf
+            self.on_wake()
 
     def _wanted(self, now_s: float) -> tuple[str, int]:
         if now_s >= self._paused_due_s:

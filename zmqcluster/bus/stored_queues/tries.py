@@ -106,7 +106,7 @@ class MessageTry:
         if result is not None and inspect.isawaitable(result):
             self._on_its_loop(self._create_task, lambda: result)
         else:
-            self._member.on_ended(self, error)
+            self._member.on_ended(self, _error_of_result(result) if error is None else error)
 
     # --- a task
 
@@ -135,14 +135,22 @@ class MessageTry:
 
     async def _await(self, call: Callable[[], Any]) -> BaseException | None:
         try:
-            await call()
+            result = await call()
+            while inspect.iscoroutine(result):  # a decorator has passed it on, so the work is still to be done
+                result = await result
         except (GeneratorExit, KeyboardInterrupt):
             raise
         except BaseException as error:
             return error
-        return None
+        return _error_of_result(result)
 
     def _on_task_done(self, task: asyncio.Task[BaseException | None]) -> None:
         self._task = None
         error = asyncio.CancelledError() if task.cancelled() else task.exception() or task.result()
         self._member.portal.call_soon(self._member.on_ended, self, error)
+
+
+def _error_of_result(result: object) -> TypeError | None:
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        return TypeError("the function has returned a generator, whose body has not run: remove its `yield`")
+    return None

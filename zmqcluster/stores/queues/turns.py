@@ -32,10 +32,16 @@ UPDATE zmqcluster_tasks SET state = :state, failed_count = failed_count + 1, is_
 WHERE {OF_LEASE} AND state NOT IN ('paused', 'failed') AND beat <= :last_beat
 """
 RELEASE = f"""
-UPDATE zmqcluster_tasks SET state = 'paused', due_ms = 0
+UPDATE zmqcluster_tasks SET state = 'paused', due_ms = 0, beat = :turn
 WHERE {OF_HOLDER} AND token < :turn AND NOT (number = ANY(:running))
 """
 RENEW = f"UPDATE zmqcluster_tasks SET beat = :turn WHERE {OF_HOLDER} AND beat < :turn"
+# Another member has ended these leases, but nobody has taken their tasks yet.
+RESUME = """
+UPDATE zmqcluster_tasks SET state = 'running', due_ms = token, beat = :turn
+WHERE +number = ANY(:running) AND +queue = :queue AND holder = :holder AND beat < :turn AND is_suspect = 1
+    AND state NOT IN ('running', 'failed')
+"""
 END_LONG_PAUSES = f"""
 UPDATE zmqcluster_tasks SET due_ms = 0 WHERE queue = :queue AND state = 'paused' AND due_ms > :now_ms + {PAUSE_MS_MAX}
 """
@@ -57,7 +63,7 @@ SELECT {LEASE}, topic, publisher, time_ms, headers, value FROM {WITH_MESSAGES} W
 """
 NEXT_PAUSED = """
 SELECT due_ms - :now_ms, is_suspect FROM zmqcluster_tasks
-WHERE queue = :queue AND state = 'paused' ORDER BY due_ms, number LIMIT 1
+WHERE queue = :queue AND state = 'paused' AND is_suspect <= :sees_suspects ORDER BY due_ms, number LIMIT 1
 """
 BEATS = """
 SELECT holder, max(beat) FROM zmqcluster_tasks
@@ -74,7 +80,7 @@ class MemberTurn(NamedTuple):
         number: it rises with each turn of that member.
         wanted_count, wanted_state: it takes up to so many tasks, which are WAITING or PAUSED.
         is_alone: nothing else runs in the member, so it may take a suspect.
-        reads_paused: it asks when the next paused task is due.
+        reads_paused: it asks when the next paused task is due. Suspects count only if it ``sees_suspects``.
         running: the numbers of the messages that it runs. None unless this is a poll.
         after: it takes only messages with a higher number.
     """
@@ -90,6 +96,7 @@ class MemberTurn(NamedTuple):
     reads_paused: bool = False
     running: list[int] | None = None
     after: int = 0
+    sees_suspects: bool = True
 
 
 class NextPaused(NamedTuple):
@@ -121,7 +128,7 @@ def _queries_of(turn: MemberTurn) -> list[Query]:
     for outcome in sorted(turn.outcomes, key=lambda each: each.lease.number):  # one order of locks avoids deadlocks
         queries += _queries_of_outcome(turn.queue, outcome)
     if turn.running is not None:
-        queries.append((RELEASE, member | {"running": turn.running}))
+        queries += [(text, member | {"running": turn.running}) for text in (RELEASE, RESUME)]
         queries += [(text, member) for text in (RENEW, END_LONG_PAUSES, BEATS, ORDERING, HAS_DUE)]
     if turn.wanted_count:
         wanted = {
@@ -133,7 +140,7 @@ def _queries_of(turn: MemberTurn) -> list[Query]:
         }
         queries += [(TAKE_IN_ORDER if turn.is_ordered else TAKE, member | wanted), (TAKEN, member)]
     if turn.reads_paused:
-        queries.append((NEXT_PAUSED, member))
+        queries.append((NEXT_PAUSED, member | {"sees_suspects": turn.sees_suspects}))
     return queries
 
 

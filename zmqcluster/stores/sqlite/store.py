@@ -246,7 +246,8 @@ class SqliteStore(SqlStore):
             self._check_open()
             self._locks.register()
             with self._locks.long_query, explained_errors(self.path, was_usable=self._file is not None):
-                return self._thread.submit(self._guarded, self._long_reader).result().read(query, *arguments)
+                reader: LongReader = self._thread.submit(self._guarded, self._long_reader).result()
+                return reader.read(query, *arguments)
 
         self._complete_later()
         return await asyncio.get_running_loop().run_in_executor(self._long_thread, read)
