@@ -25,7 +25,6 @@ from zmqcluster.integrations.django.private_names import is_django_test
 from zmqcluster.network.discovery.local import AnnounceOnly, Local
 from zmqcluster.network.node_identity import NO_NAME
 from zmqcluster.otp.child_spec import Child, HasChildSpec
-from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.program.node_arguments import NodeArguments
 from zmqcluster.program.settings import ProgramSettings, complete
 from zmqcluster.runtime.current_test import current_test
@@ -57,6 +56,8 @@ def _supervised(tree: Any, arguments: tuple[Any, ...]) -> tuple[Any, tuple[Any, 
         return tree, arguments
     if arguments:
         raise ConfigError(f"{tree!r} takes no arguments: put several children into one list")
+    from zmqcluster.otp.supervisor import Supervisor  # a script with only a Bus is spared this import
+
     return Supervisor, (list(tree) if isinstance(tree, list | tuple) else [tree],)
 
 
