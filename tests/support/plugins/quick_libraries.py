@@ -29,7 +29,7 @@ EXTRA = "quick-test"
 # library without naming it in an import says so with ``pytest.importorskip``.
 OTHER_LIBRARIES = (
     "aiohttp|alembic|asgiref|browser|cronsim|django|etcd|fastapi|flask|google|kubernetes|mypy|opentelemetry|pandas|"
-    "postgres|prometheus|psycopg|pyarrow|pydantic_ai|redis|sentry|sqlalchemy|textual"
+    "postgres|prometheus|psycopg|pyarrow|pydantic_ai|redis|sentry|sqlalchemy|textual|channels|socketio|websocket"
 )
 IMPORTS_OTHER = re.compile(rf"^ *(from|import) [\w.]*({OTHER_LIBRARIES})", re.MULTILINE)
 SKIPS_WITHOUT_OTHER = re.compile(r'importorskip\((?!"(numpy|starlette|uvloop)\b)')

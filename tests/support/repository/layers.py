@@ -46,7 +46,7 @@ ROWS = [
     ["monitoring", "testing", "web"],
     ["program"],
     ["bus"],
-    ["dashboard", "gateway"],
+    ["dashboard", "gateway", "adapters"],
     ["__init__"],
     ["demo", "lab", "chaos"],
     ["commands"],

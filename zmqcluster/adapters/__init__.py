@@ -1,0 +1,5 @@
+"""Adapters with which other frameworks use the Bus in place of Redis, through its public methods alone.
+
+Each needs the extra of its name.
+
+"""
