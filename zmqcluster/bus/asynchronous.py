@@ -38,6 +38,7 @@ from zmqcluster.bus.subscriptions.subscribers import wait_for_subscribers
 from zmqcluster.bus.subscriptions.subscription import AsyncSubscription
 from zmqcluster.core import TaskWaiter
 from zmqcluster.errors import UsageError
+from zmqcluster.network.transport.fork_cleanup import fork_lock
 from zmqcluster.support.constants import ENQUEUE_KEEP_S, ENQUEUE_TIMEOUT_S
 
 __all__ = ["AsyncBus", "AsyncService", "attachment_of"]
@@ -236,7 +237,8 @@ class AsyncBus:
         timeout_s: float | None = ENQUEUE_TIMEOUT_S,
     ) -> Coroutine[Any, Any, str]:
         """As ``Bus.enqueue``."""
-        from zmqcluster.bus.stored_queues.enqueue import EnqueueCall  # slow to import
+        with fork_lock:  # a child would wait forever for an import that is half done
+            from zmqcluster.bus.stored_queues.enqueue import EnqueueCall  # slow to import
 
         require_await("bus.enqueue(topic, value)")
         call = EnqueueCall(self._lifetime, topic, value, id, headers, keep_s, timeout_s)
@@ -285,8 +287,9 @@ class AsyncBus:
         past_s: float | None = None,
     ) -> Coroutine[Any, Any, AsyncHandler]:
         """As ``Bus.consume``. An async function runs on the caller's event loop."""
-        from zmqcluster.bus.stored_queues.member import prepare_member  # slow to import
-        from zmqcluster.bus.stored_queues.plan import MemberPlan
+        with fork_lock:  # a child would wait forever for an import that is half done
+            from zmqcluster.bus.stored_queues.member import prepare_member  # slow to import
+            from zmqcluster.bus.stored_queues.plan import MemberPlan
 
         require_await("bus.consume(topic, function, queue=...)")
         plan = MemberPlan(self.scope, topic, function, kind, queue, ordered, concurrency, retries, timeout_s, past_s)

@@ -33,6 +33,7 @@ from zmqcluster.bus.subscriptions.subscribers import wait_for_subscribers
 from zmqcluster.bus.subscriptions.subscription import Subscription
 from zmqcluster.core import ThreadWaiter
 from zmqcluster.errors import ConfigError, UsageError
+from zmqcluster.network.transport.fork_cleanup import fork_lock
 from zmqcluster.support.constants import ENQUEUE_KEEP_S, ENQUEUE_TIMEOUT_S
 from zmqcluster.support.interrupts import GuardedBlock, run_to_end
 
@@ -277,7 +278,8 @@ class Bus(GuardedBlock):
             ConfigError, EncodeError, FrameTooLarge: nothing was stored.
             EnqueueError: the store has not confirmed it in time. It is safe to repeat the call with the error's ``id``.
         """
-        from zmqcluster.bus.stored_queues.enqueue import EnqueueCall  # slow to import
+        with fork_lock:  # a child would wait forever for an import that is half done
+            from zmqcluster.bus.stored_queues.enqueue import EnqueueCall  # slow to import
 
         refuse_await("bus.enqueue(topic, value)")
         return EnqueueCall(self._lifetime, topic, value, id, headers, keep_s, timeout_s).result()
@@ -337,8 +339,9 @@ class Bus(GuardedBlock):
             ConfigError: an argument is malformed, or the queue is stored with other topics or another ``ordered``.
             NoConnectionError: the store was unreachable for 30 s.
         """
-        from zmqcluster.bus.stored_queues.member import prepare_member  # slow to import
-        from zmqcluster.bus.stored_queues.plan import MemberPlan
+        with fork_lock:  # a child would wait forever for an import that is half done
+            from zmqcluster.bus.stored_queues.member import prepare_member  # slow to import
+            from zmqcluster.bus.stored_queues.plan import MemberPlan
 
         refuse_await("bus.consume(topic, function, queue=...)")
         plan = MemberPlan(self.scope, topic, function, kind, queue, ordered, concurrency, retries, timeout_s, past_s)

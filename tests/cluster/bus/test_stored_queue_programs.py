@@ -111,6 +111,28 @@ def test_child_that_is_forked_during_a_commit_of_the_store_can_enqueue(queues):
     assert len(queues.ids()) == 1
 
 
+@pytest.mark.parametrize("database", DATABASES)
+def test_child_that_is_forked_during_the_first_import_can_enqueue(queues):
+    source = """
+        has_begun, is_forking = threading.Event(), threading.Event()
+        def import_slowly(event, arguments):
+            if event == "import" and arguments[0] == "zmqcluster.bus.stored_queues.appender":
+                has_begun.set()
+                is_forking.wait()
+                time.sleep(0.1)
+        bus.publish("state", "on")
+        os.register_at_fork(before=is_forking.set, after_in_child=lambda: signal.alarm(30))
+        sys.addaudithook(import_slowly)
+        threading.Thread(target=put, args=[0]).start()
+        has_begun.wait()
+        child = forking.Process(target=put, args=[1])
+        child.start()
+        child.join()
+    """
+    output(queues.start(PRODUCER, source))
+    assert len(queues.ids()) == 2
+
+
 def test_member_warns_once_of_another_store(queues):
     member = queues.start(MEMBER)
     for _ in range(2):

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from zmqcluster.core import new_pair
 from zmqcluster.errors import ConfigError
+from zmqcluster.network.transport.fork_cleanup import fork_lock
 from zmqcluster.stores.last_commit import LastCommit
 from zmqcluster.stores.mail_insert import MailLocation
 from zmqcluster.stores.migrations import MIGRATIONS
@@ -122,7 +123,8 @@ class PostgresStore(PostgresIndexes, SqlStore):
         return PostgresStore(self._url)
 
     def queue_database(self, *, is_synced: bool) -> QueueDatabase:
-        from zmqcluster.stores.postgres.queue_database import PostgresQueueDatabase  # only stored queues need it
+        with fork_lock:  # a child would wait forever for an import that is half done
+            from zmqcluster.stores.postgres.queue_database import PostgresQueueDatabase  # only stored queues need it
 
         return PostgresQueueDatabase(self._url, is_synced=is_synced)
 

@@ -54,5 +54,5 @@ def _after_fork() -> None:
         _forking.held.close()
 
 
-# The latest hook runs first. So this one precedes those of pin.py and fork_cleanup.py, whose locks a request may need.
+# The latest hook runs first. So this one precedes that of fork_cleanup.py, whose lock a request may need.
 os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_after_fork)

@@ -16,10 +16,10 @@ import errno
 import fcntl
 import os
 import struct
-import threading
 from pathlib import Path
 from typing import NamedTuple
 
+from zmqcluster.network.transport.fork_cleanup import fork_lock
 from zmqcluster.stores.sqlite.lock import wait_for_lock
 from zmqcluster.support.system.files import HAS_LASTING_LOCKS, flush_to_disk, set_lasting_lock
 
@@ -32,7 +32,6 @@ INDEX_HEADER = struct.Struct("=16xI12xQ88xI")  # mxFrame, the salt, nBackfillAtt
 FileId = tuple[int, int]
 
 _unused: dict[int, tuple[FileId, Path]] = {}  # by descriptor: its file, and the log of the database
-_unused_lock = threading.Lock()
 
 
 class LogIndex(NamedTuple):
@@ -122,7 +121,7 @@ def _index_in(descriptor: int) -> LogIndex:
 
 def _borrow(path: Path) -> int:
     wanted = file_id(path)
-    with _unused_lock:
+    with fork_lock:
         for descriptor, (found, _) in _unused.items():
             if found == wanted:
                 del _unused[descriptor]
@@ -131,7 +130,7 @@ def _borrow(path: Path) -> int:
 
 
 def _give_back(database: Path, *descriptors: int) -> None:
-    with _unused_lock:
+    with fork_lock:
         for descriptor in descriptors:
             found = os.fstat(descriptor)
             _unused[descriptor] = (found.st_dev, found.st_ino), beside(database, "-wal")
@@ -145,7 +144,6 @@ def _close_inherited() -> None:
     """A forked process has no POSIX locks to lose, and must not share these descriptors with its parent."""
     while _unused:
         os.close(_unused.popitem()[0])
-    _unused_lock.release()
 
 
-os.register_at_fork(before=_unused_lock.acquire, after_in_parent=_unused_lock.release, after_in_child=_close_inherited)
+os.register_at_fork(after_in_child=_close_inherited)
