@@ -129,7 +129,7 @@ def test_shutdown_s_returns_a_message_without_counting_a_try(queues):
         begin(bus := zc.Bus("f", shutdown_s=4))
     """
     program = queues.start(FUNCTIONS, source)
-    assert "returns 1 unfinished" in program.communicate()[1]
+    assert "returns its unfinished messages" in program.communicate()[1]
     assert program.returncode == 0
     assert queues.tasks() == [("first", "paused", 0), ("second", "waiting", 0)]
 
