@@ -16,6 +16,7 @@ from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.stored_queues.node_queues import acquire_queues, retry_pause_s
 from zmqcluster.core import Delivery
 from zmqcluster.errors import ConfigError
+from zmqcluster.runtime.broadcasts import offer  # noqa: F401  the copies need it, and a fork waits only for this import
 from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.stores.queues.database import MessageBatch, NotCommitted
