@@ -7,6 +7,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.bus.queue_world import fails, takes
+from tests.support.nodes.slow_links import SlowLinks
 
 
 def test_each_matching_queue_gives_a_message_to_one_member_at_once(world):
@@ -157,3 +158,14 @@ def test_function_can_stop_its_member_or_close_its_bus(world, closes):
     world.pass_s(2)
     assert world.handled() == ["1"]
     assert world.store.tasks() == {"2": "waiting"}
+
+
+def test_bus_carries_no_payload_to_members(world, monkeypatch):
+    for name in "bc":
+        world.consume(name)
+    world.meet()
+    links = SlowLinks(monkeypatch)
+    message_id = world.run("a", world.buses["a"].enqueue, "t", bytes(100_000))
+    world.pass_s(1)
+    assert world.handled() == [message_id]
+    assert 0 < links.sent_bytes.total() < 10_000

@@ -157,3 +157,17 @@ def test_stop_in_an_outage_ends_and_says_that_messages_run_again(world, caplog):
     world.consume("c")
     world.pass_s(21)
     assert world.handled() == ["m", "m"]
+
+
+def test_pause_lasts_as_long_as_the_error_asks(world):
+    class RateLimited(Exception):
+        retry_after = 17
+
+    async def work(_):
+        raise RateLimited
+
+    world.consume("b", work)
+    world.enqueue("m")
+    world.pass_s(20)
+    first, second = world.tries
+    assert second.began_s - first.ended_s == pytest.approx(17, abs=0.1)

@@ -1,0 +1,55 @@
+"""What running members do after an operator has changed their queue."""
+
+import pytest
+
+from tests.support.bus.bus_world import SCOPE
+from tests.support.bus.queue_world import fails, takes
+from zmqcluster.stores.queues.records import QueueDefinition
+from zmqcluster.stores.queues.repairs import change_queue, delete_queue, drop_failed, retry_failed
+from zmqcluster.stores.queues.store import QueueStore
+
+
+def operate(world, repair, *arguments, is_ordered=False):
+    queue = QueueDefinition(SCOPE, "q", ("t",), is_ordered)
+    world.run("c", repair, QueueStore(world.store).synced, queue, *arguments)
+
+
+@pytest.mark.parametrize(("repair", "handled"), [(retry_failed, ["bad", "next"]), (drop_failed, ["next"])])
+def test_ordered_queue_continues_after_a_repair(world, repair, handled):
+    broken = world.consume("b", fails(), ordered=True, retries=0)
+    world.enqueue("bad", "next")
+    world.pass_s(1)
+    world.run("b", broken.stop)
+    world.consume("b", ordered=True)
+    world.pass_s(1)
+    operate(world, repair, [world.store.tasks("number")["bad"]], is_ordered=True)
+    world.pass_s(5.1)
+    assert world.handled() == handled
+
+
+def test_change_of_topics_affects_only_later_messages(world):
+    world.consume("b", takes(1))
+    world.enqueue("running", "waiting")
+    world.enqueue("too early", topic="u")
+    operate(world, change_queue, ["u"], None)
+    world.enqueue("too late")
+    world.enqueue("new", topic="u")
+    world.pass_s(10)
+    assert world.handled() == ["running", "waiting", "new"]
+
+
+def test_member_adopts_a_change_to_ordered(world):
+    world.consume("b", takes(10), concurrency=3)
+    operate(world, change_queue, None, True)
+    world.enqueue(*"123")
+    world.pass_s(16)
+    assert world.store.tasks() == {"2": "running", "3": "waiting"}
+
+
+def test_member_of_a_deleted_queue_warns_and_idles(world, caplog):
+    world.consume("b")
+    operate(world, delete_queue)
+    world.enqueue("m")
+    world.pass_s(6)
+    assert world.tries == []
+    assert "its queue is no longer in the store" in caplog.text
