@@ -25,6 +25,7 @@ from zmqcluster.integrations.django.private_names import is_django_test
 from zmqcluster.network.discovery.local import AnnounceOnly, Local
 from zmqcluster.network.node_identity import NO_NAME
 from zmqcluster.otp.child_spec import Child, HasChildSpec
+from zmqcluster.program.host.node_host import HOST
 from zmqcluster.program.node_arguments import NodeArguments
 from zmqcluster.program.settings import ProgramSettings, complete
 from zmqcluster.runtime.current_test import current_test
@@ -135,6 +136,8 @@ def run(
         import_all()
     else:
         import_common()
+    if HOST.gives_way():
+        HOST.stop()
     return run_in_new_loop(
         first,
         *arguments,
@@ -190,6 +193,8 @@ async def running_node(
     time = shutdown if isinstance(shutdown, ShutdownTime) else ShutdownTime(shutdown)
     if node.name != NO_NAME:
         _import_inspector()  # before the start, after which a blocked loop is reported
+    if HOST.gives_way():
+        await asyncio.to_thread(HOST.stop)  # its handlers may need this loop to finish
     await node.start()
     try:
         scheduler = node.scheduler

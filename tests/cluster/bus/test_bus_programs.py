@@ -180,10 +180,14 @@ def test_what_ends_with_a_loop_is_logged(start: Start) -> None:
     source = """
         bus = zc.AsyncBus("f")
         asyncio.run(bus.serve("length", len))
+        asyncio.run(bus.publish("n", 0))
+        asyncio.run(bus.close())
+        bus = zc.AsyncBus("f")
         asyncio.run(bus.publish("n", 1, retain=True))
         asyncio.run(bus.publish("n", 2))
+        asyncio.run(bus.close())
         loop = asyncio.new_event_loop()
-        loop.run_until_complete(bus.publish("n", 3))
+        loop.run_until_complete(zc.AsyncBus("f").publish("n", 3))
         loop.close()
     """
     logged = start(source).communicate()[1]

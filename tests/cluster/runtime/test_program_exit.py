@@ -97,8 +97,8 @@ def test_child_without_a_cluster_logs_each_loss(program: Program) -> None:
     assert sum(map(int, lost)) == CASTS_COUNT
 
 
-def test_child_that_cannot_handle_sigterm_says_so(program: Program) -> None:
-    assert "casts are lost if the pool is terminated: call start()" in program.log_of("thread_of_pool")
+def test_child_delivers_the_casts_of_another_thread(program: Program) -> None:
+    assert (program.log_of("thread_of_pool"), program.total()) == ALL_DELIVERED
 
 
 def test_main_program_keeps_its_exit_and_its_signals(program: Program) -> None:

@@ -72,6 +72,7 @@ class BusAttachment:
         request_route: lets a task on the node's loop skip the outbox; None until its services have started.
         failure: why it has ended, unless the program has closed it.
         is_interrupted: Ctrl-C has ended a wait for its close, which then waits only for programs that make progress.
+        may_move: it uses the background thread only to save starts. It ends if the program starts a node elsewhere.
     """
 
     endpoint: Endpoint
@@ -88,6 +89,7 @@ class BusAttachment:
         self.was_opened = False
         self.is_inherited = False
         self.is_interrupted = False
+        self.may_move = False
         self.start_request: Callable[[PendingRequest], None] = self._start_first_request
         self.request_route: RequestRoute | None = None
         self.failure: Exception | None = None
@@ -122,6 +124,9 @@ class BusAttachment:
     def is_stopped_by_wait(self) -> bool:
         """Return whether a wait of the caller would never end, because it blocks the start or the node's loop."""
         return self.is_caller_assigning_node() or (self.is_open and self.portal.is_on_loop())
+
+    def allow_move(self) -> None:
+        self.may_move = True
 
     def use_own_node(self, node: OwnNode, loop: asyncio.AbstractEventLoop | None) -> None:
         """``node`` calls ``open_on`` when it has started, or else ``fail``. ``loop`` is None until it has one."""

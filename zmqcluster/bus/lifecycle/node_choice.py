@@ -7,6 +7,7 @@
 
 All nodes of an OS process share one event loop, so a new node joins the loop of the others. The first node runs on the
 caller's loop for an AsyncBus, and for a blocking Bus in a background thread, which ``HOST`` owns.
+An AsyncBus without a block also takes that thread if it outlives its loops, or it would start a node for each of them.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from zmqcluster.bus.lifecycle.shared_node import SHARED_NODES, SharedNode
 from zmqcluster.bus.portal import OWN_LOOP
 from zmqcluster.core import Scheduler, current_scheduler
 from zmqcluster.errors import SeveralNodes, UsageError
+from zmqcluster.integrations.django.private_names import is_loop_of_one_call
 from zmqcluster.program.host.node_host import HOST
 from zmqcluster.program.node_arguments import NodeArguments
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
@@ -51,6 +53,7 @@ class NodeChoice:
         self._given = NodeArguments(options)
         self._key = comparable(options)
         self._is_blocking = is_blocking
+        self._last_loop: asyncio.AbstractEventLoop | None = None  # on which it has had a node without a block
 
     def announce_base64(self) -> None:
         self._sends_base64 = True
@@ -71,7 +74,7 @@ class NodeChoice:
         if is_simulated or not (has_arguments or current_test()):
             scheduler = _scheduler_of_caller()
         if scheduler is None:
-            self._assign_shared_node(attachment, will_block)
+            self._assign_shared_node(attachment, has_block, will_block)
             return
         if will_block:
             _check_may_block_for(scheduler.loop)
@@ -84,14 +87,20 @@ class NodeChoice:
         if BROADCAST_DRIVER not in scheduler.node_local and not scheduler.virtual:
             log.warning(NO_NETWORK, self._scope)
 
-    def _assign_shared_node(self, attachment: BusAttachment, will_block: bool) -> None:
+    def _assign_shared_node(self, attachment: BusAttachment, has_block: bool, will_block: bool) -> None:
         """Join the node of a Bus with equal arguments, or start one."""
         self._given.check_client()
         options = cast(BusOptions, self._given.options)
-        if self._choose_loop() is None:
+        outlives_loop = not self._is_blocking and not has_block and self._outlives_loop()
+        needs_thread = self._is_blocking or outlives_loop
+        if outlives_loop:
+            attachment.allow_move()
+        if _choose_loop(needs_thread) is None:
             HOST.prepare_thread()
         with HOST.lock:
-            loop = self._choose_loop()
+            loop = _choose_loop(needs_thread)
+            if loop is not None and not has_block:
+                self._last_loop = loop
             if will_block:
                 _check_may_block_for(loop)
             on_loop = [each for each in SHARED_NODES if each.loop_of_program is loop]
@@ -102,12 +111,10 @@ class NodeChoice:
                 shared = SharedNode(options, self._key, attachment.shutdown_s, loop, sends_base64=self._sends_base64)
                 run_to_end(shared.start, attachment, equal)
 
-    def _choose_loop(self) -> asyncio.AbstractEventLoop | None:
-        """Return the loop of the program on which a new node runs; None for the background thread."""
-        loop = HOST.loop_of_program()
-        if loop is None and not self._is_blocking and not HOST.has_thread:
-            return asyncio.get_running_loop()
-        return loop
+    def _outlives_loop(self) -> bool:
+        """Return whether it has outlived an event loop, or is sure to outlive that of its caller."""
+        has_outlived = self._last_loop is not None and self._last_loop.is_closed()
+        return (has_outlived or is_loop_of_one_call(asyncio.get_running_loop())) and HOST.can_keep_thread()
 
     def _assign_test_node(self, attachment: BusAttachment, test: CurrentTest, has_block: bool) -> None:
         """Use the test's node. A Bus that no ``with`` block will close is closed at the end of the test."""
@@ -123,6 +130,14 @@ class NodeChoice:
 
         if not has_block:
             test.call_at_end(close)
+
+
+def _choose_loop(needs_thread: bool) -> asyncio.AbstractEventLoop | None:
+    """Return the loop of the program on which a new node runs; None for the background thread."""
+    loop = HOST.loop_of_program()
+    if loop is None and not needs_thread and not HOST.has_thread:
+        return asyncio.get_running_loop()
+    return loop
 
 
 def _check_may_block_for(loop: asyncio.AbstractEventLoop | None) -> None:

@@ -65,7 +65,7 @@ class SharedNode:
         self.loop_of_program = loop_of_program
         self.node: Node | None = None
         self._sends_base64 = sends_base64
-        self._lease = Lease(self._run, shutdown_s, is_of_bus=True)
+        self._lease = Lease(self._run, shutdown_s, is_of_bus=True, gives_way=self._may_all_move)
         self._earlier: list[SharedNode] = []
         self._attachments: list[BusAttachment] = []
         self._joined: Scheduler | None = None
@@ -79,6 +79,9 @@ class SharedNode:
     @property
     def is_cancelled(self) -> bool:
         return self._lease.is_cancelled
+
+    def _may_all_move(self) -> bool:
+        return all(attachment.may_move for attachment in self._attachments)
 
     def openings(self) -> list[Future[None]]:
         return [attachment.opened for attachment in list(self._attachments)]

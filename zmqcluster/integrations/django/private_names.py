@@ -17,6 +17,7 @@ __all__ = [
     "has_committed_manually",
     "is_django_test",
     "is_in_atomic",
+    "is_loop_of_one_call",
     "is_manual",
     "move_hooks_first",
     "set_return_value",
@@ -41,6 +42,12 @@ def is_django_test() -> bool:
     if has_outbox and "saved_data" not in inspect.unwrap(teardown).__code__.co_names:
         raise changed_in(DJANGO, "_TestState.saved_data")
     return False
+
+
+def is_loop_of_one_call(loop: object) -> bool:
+    """Return whether ``async_to_sync`` has made this event loop, which then ends with that call."""
+    async_to_sync = getattr(sys.modules.get("asgiref.sync"), "AsyncToSync", None)
+    return async_to_sync is not None and loop in private_attribute("asgiref", async_to_sync, "loop_thread_executors")
 
 
 def is_in_atomic(connection: object) -> bool:

@@ -28,7 +28,7 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
-from functools import partial
+from functools import cache, partial
 from typing import Any, NoReturn
 
 from zmqcluster.support.system.processes import process_status
@@ -42,8 +42,8 @@ IMPORTED_BY = os.getpid()
 WAKE_INTERVAL_S = 0.5
 WAKES_COUNT = 10  # each may be missed like the SIGTERM
 NO_HANDLER = (
-    "this child of a process pool has started its node outside of its main thread, so casts are lost if the pool is "
-    "terminated: call start() in the pool's initializer, or end the pool with close() and join()"
+    "this child of a process pool could not set a handler for SIGTERM, so its last messages are lost if the pool is "
+    "terminated: end the pool with close() and join()"
 )
 
 _callbacks: list[Callable[[], None]] = []
@@ -58,12 +58,36 @@ def call_at_child_exit(callback: Callable[[], None]) -> None:
     _callbacks.append(callback)
     if getattr(os._exit, "func", None) is not _exit:
         os._exit = partial(_exit, os._exit)
-    if is_daemonic and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
-        if _is_main_thread():
-            signal.signal(signal.SIGTERM, _on_sigterm)
-            _start_waker()
-        else:
-            log.warning(NO_HANDLER)
+    if is_daemonic and _is_main_thread():
+        _handle_sigterm()
+    elif is_daemonic:
+        _call_in_main_thread(_handle_sigterm)
+
+
+def _handle_sigterm() -> None:
+    """Only the main thread can set a handler."""
+    if _callbacks and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+        signal.signal(signal.SIGTERM, _on_sigterm)
+        _start_waker()
+
+
+def _call_in_main_thread(function: Callable[[], None]) -> None:
+    """Have the main thread call ``function`` when it next runs Python code, so before its task of the pool returns."""
+    import ctypes  # slow to import
+
+    if ctypes.pythonapi.Py_AddPendingCall(_as_pending_call(function), None) != 0:
+        log.warning(NO_HANDLER)
+
+
+@cache  # the result must live until it is called
+def _as_pending_call(function: Callable[[], None]) -> object:
+    import ctypes
+
+    def call(_: object) -> int:
+        function()
+        return 0
+
+    return ctypes.PYFUNCTYPE(ctypes.c_int, ctypes.c_void_p)(call)
 
 
 def _process_object() -> Any:

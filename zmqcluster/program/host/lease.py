@@ -18,6 +18,7 @@ class Lease:
     """``run(lease)`` starts a node, awaits ``lease.until_released()``, and stops it. Other methods are for any thread.
 
     Attributes:
+        gives_way: returns whether it may be stopped, so that a node can start in another thread.
         loop: None until the host's thread has made it.
         ended: done when ``run`` has ended, with its exception; or when the host has given up on it.
         time: on the loop, the deadline of the stop. ``run`` begins it.
@@ -25,7 +26,15 @@ class Lease:
 
     time: ShutdownTime
 
-    def __init__(self, run: Callable[[Lease], Awaitable[None]], shutdown_s: float, *, is_of_bus: bool) -> None:
+    def __init__(
+        self,
+        run: Callable[[Lease], Awaitable[None]],
+        shutdown_s: float,
+        *,
+        is_of_bus: bool,
+        gives_way: Callable[[], bool] = lambda: False,
+    ) -> None:
+        self.gives_way = gives_way
         self.shutdown_s = checked_shutdown_s(shutdown_s)
         self.is_of_bus = is_of_bus
         self.is_released = False

@@ -104,6 +104,19 @@ class NodeHost:
         thread.watchers.add(watcher)
         return True
 
+    def can_keep_thread(self) -> bool:
+        """Return whether a node could run in the host's thread, and would be stopped at the exit."""
+        try:
+            check_threads()
+        except UsageError:
+            return False
+        return not (self.is_exiting or self.has_exited)
+
+    def gives_way(self) -> bool:
+        """Return whether the caller has to ``stop`` the host's thread before it starts a node, and may do so."""
+        with self.lock:
+            return self.has_thread and not self.is_own_thread() and all(each.gives_way() for each in self._leases)
+
     def prepare_thread(self) -> None:
         """Call this before a ``start`` in the host's thread, without the lock. Raises UsageError if none can run."""
         check_threads()
