@@ -6,6 +6,7 @@ Its methods check and encode their arguments at the call, and return a coroutine
 from __future__ import annotations
 
 import asyncio
+import inspect
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
 from contextlib import asynccontextmanager
 from copy import copy
@@ -13,7 +14,7 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
-from zmqcluster.bus.awaits import Done, MustAwait, mark_async, require_asyncio, require_await, shield_if_cancelled
+from zmqcluster.bus.awaits import Done, MustAwait, mark_async, require_asyncio, require_await
 from zmqcluster.bus.checks import WantedSubscribers, checked_service, checked_subscribers, checked_topic
 from zmqcluster.bus.endpoint import HISTORY_BYTES
 from zmqcluster.bus.handlers.background_calls import BackgroundCalls
@@ -23,6 +24,7 @@ from zmqcluster.bus.handlers.program_watch import prepare_watch
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.lifecycle.own_node import BusOptions
+from zmqcluster.bus.lifecycle.service_loop import stop_with_loop
 from zmqcluster.bus.lifecycle.signals import call_at_signal, forget_at_signal
 from zmqcluster.bus.message import Message
 from zmqcluster.bus.portal import Portal, PortalCall, call_for_handle
@@ -39,6 +41,7 @@ from zmqcluster.bus.subscriptions.subscription import AsyncSubscription
 from zmqcluster.core import TaskWaiter
 from zmqcluster.errors import UsageError
 from zmqcluster.network.transport.fork_cleanup import fork_lock
+from zmqcluster.program.lifespan import AsgiApplication, with_lifespan
 from zmqcluster.support.constants import ENQUEUE_KEEP_S, ENQUEUE_TIMEOUT_S
 
 __all__ = ["AsyncBus", "AsyncService", "attachment_of"]
@@ -97,7 +100,7 @@ class AsyncBus:
     async def __aexit__(self, error_type: object = None, *_: object) -> None:
         attachment = self._lifetime.end_block()
         if error_type is not GeneratorExit:  # a process that is killed cannot wait
-            await self._finish(attachment, may_raise=error_type is None)
+            await self._lifetime.until_closed(attachment, may_raise=error_type is None)
 
     @asynccontextmanager
     async def __call__(self, app: object = None) -> AsyncIterator[None]:
@@ -106,19 +109,17 @@ class AsyncBus:
         try:
             yield
         finally:
-            await self._finish(self._lifetime.end_block(), may_raise=False)
+            await self._lifetime.until_closed(self._lifetime.end_block(), may_raise=False)
+
+    def wrap(self, application: AsgiApplication) -> AsgiApplication:
+        """As ``Bus.wrap``."""
+        return with_lifespan(application, self._lifetime.closing)
 
     @mark_async
     def close(self) -> Coroutine[Any, Any, None]:
         """As ``Bus.close``."""
         require_await("bus.close()")
-        return self._finish(self._lifetime.begin_close(), may_raise=True)
-
-    async def _finish(self, attachment: BusAttachment | None, *, may_raise: bool) -> None:
-        if attachment is not None and not attachment.waits_for_caller():
-            with shield_if_cancelled():
-                await attachment.until_closed()
-            self._lifetime.finish_close(attachment, may_raise=may_raise)
+        return self._lifetime.until_closed(self._lifetime.begin_close(), may_raise=True)
 
     @mark_async
     def publish(
@@ -312,7 +313,15 @@ class AsyncBus:
         if asyncio.get_running_loop() is not attachment.portal.loop:
             loop = asyncio.get_running_loop()
         origin = origin_of(self.scope, name, function)
-        serve = partial(attachment.endpoint.serve, name, function, concurrency, origin, loop, cancellable)
+        is_async = inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)
+        may_lose_loop = is_async and not self._lifetime.blocks_count
+
+        async def serve() -> Server:
+            server = await attachment.endpoint.serve(name, function, concurrency, origin, loop, cancellable)
+            if loop is not None and may_lose_loop:
+                stop_with_loop(attachment.portal, server, loop)
+            return server
+
         return await call_for_handle(attachment.portal, serve, AsyncService).outcome()
 
     @mark_async

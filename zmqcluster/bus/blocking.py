@@ -34,6 +34,7 @@ from zmqcluster.bus.subscriptions.subscription import Subscription
 from zmqcluster.core import ThreadWaiter
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.network.transport.fork_cleanup import fork_lock
+from zmqcluster.program.lifespan import AsgiApplication, with_lifespan
 from zmqcluster.support.constants import ENQUEUE_KEEP_S, ENQUEUE_TIMEOUT_S
 from zmqcluster.support.interrupts import GuardedBlock, run_to_end
 
@@ -108,6 +109,14 @@ class Bus(GuardedBlock):
 
         attachment = self._lifetime.end_block()  # the last call, because it must not be repeated once it has returned
         return wait
+
+    def wrap(self, application: AsgiApplication) -> AsgiApplication:
+        """Return the ASGI application with a lifespan, which closes this bus when the server stops gracefully.
+
+        Without it, uvicorn exits before the bus is closed, and subscribers are told of a crash. The bus still starts
+        at its first use, and a lifespan of ``application`` still runs. Unsent messages are only logged.
+        """
+        return with_lifespan(application, self._lifetime.closing)
 
     def close(self) -> None:
         """Finish the work of its handlers and servers, send what waits, and end its subscriptions and retained values.

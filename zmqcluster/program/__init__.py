@@ -14,5 +14,6 @@
 
     iteration.py       iterates from another thread over an async iterable of the node
     event_stream/      a stream or a followed Log as server-sent events
+    lifespan.py        runs a client or a Bus during the lifespan of an ASGI application
     web_server.py      the state of the web server that runs this process
 """

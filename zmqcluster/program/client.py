@@ -10,8 +10,7 @@ durable/workers/starter.py. If another node of the program has all its workers, 
 from __future__ import annotations
 
 import asyncio
-import traceback
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from typing import TYPE_CHECKING, Any, Self, TypeAlias, TypeGuard, Unpack
 
@@ -24,6 +23,7 @@ from zmqcluster.errors import ConfigError, NoConnectionError, UsageError
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.program.background import Background
 from zmqcluster.program.client_options import JOIN_S_MAX, client_options
+from zmqcluster.program.lifespan import AsgiApplication, with_lifespan
 from zmqcluster.program.run import running_node
 from zmqcluster.runtime.barrier import catch_up
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
@@ -43,7 +43,6 @@ if TYPE_CHECKING:
 __all__ = ["Client", "client", "meet_peers", "parts_of"]
 
 Part: TypeAlias = "Workers[Any] | Limit | PubSub | Presence | Groups | ClusterRegistry | StrongRegistry"
-Application = Callable[[Any, Any, Any], Awaitable[None]]  # of ASGI
 
 
 class Client(Background):
@@ -81,27 +80,12 @@ class Client(Background):
         finally:
             await self._end_block()
 
-    def wrap(self, application: Application) -> Application:
+    def wrap(self, application: AsgiApplication) -> AsgiApplication:
         """Return the ASGI application with this client as its lifespan, for a framework that has none, such as Django.
 
         Without a lifespan, uvicorn exits without a graceful shutdown of the client.
         """
-
-        async def with_lifespan(scope: Any, receive: Any, send: Any) -> None:
-            if scope["type"] != "lifespan":
-                await application(scope, receive, send)
-                return
-            phase = (await receive())["type"]
-            try:
-                async with self._during_lifespan():
-                    await send({"type": f"{phase}.complete"})
-                    phase = (await receive())["type"]
-            except Exception:
-                await send({"type": f"{phase}.failed", "message": traceback.format_exc()})
-                raise
-            await send({"type": f"{phase}.complete"})
-
-        return with_lifespan
+        return with_lifespan(application, self._during_lifespan)
 
     async def __aenter__(self) -> Self:
         if self._block is not None or self._lease is not None:

@@ -52,9 +52,13 @@ class NodeArguments:
         # A client without topologies would join the nodes of this host.
         return None if self._chosen() & (OF_CLUSTER if is_client else OF_NODE) else test
 
+    def lacks_test_cluster(self) -> bool:
+        """Return whether this is a test of Django that has chosen no cluster for this node."""
+        return is_django_test() and not self._chosen() & OF_CLUSTER
+
     def check_client(self) -> None:
-        """Raise UsageError in a test of Django that has chosen no cluster for this client, which no test hosts."""
-        if is_django_test() and not self._chosen() & OF_CLUSTER:
+        """Raise UsageError if this client, which no test hosts, would join the real cluster from a test."""
+        if self.lacks_test_cluster():
             raise UsageError(NO_TEST_NODE)
 
     def _chosen(self) -> set[str]:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+from textwrap import dedent
+
 import pytest
 
 from tests.support.bus.scripts import Start, output
@@ -42,3 +45,77 @@ def test_end_of_a_pool_closes_a_bus_that_a_thread_has_started(start: Start) -> N
             print(len(messages.get().value))
     """
     assert output(start(source)).split() == ["True", "8000000"]
+
+
+def test_bus_for_each_call_leaves_nothing_behind(start: Start) -> None:
+    """A dropped Bus that serves stays open, and so does one of those that have only published."""
+    source = """
+        import gc
+        def count(name):
+            gc.collect()
+            return sum(type(each).__name__ == name for each in gc.get_objects())
+        for _ in range(5):
+            with zc.Bus("f"):
+                pass
+        assert count("RecentEvents") <= 1
+        zc.Bus("f").serve("first", len)
+        zc.Bus("f").serve("second", len)
+        with zc.Bus("f").subscribe("n") as messages:
+            for number in range(30):
+                zc.Bus("f").publish("n", number)
+            assert [messages.get().value for _ in range(30)] == list(range(30))
+            while count("BusAttachment") > 6:
+                time.sleep(0.05)
+        print(zc.Bus("f").request("second", "abc"))
+    """
+    assert output(start(source)) == "3"
+
+
+@pytest.mark.parametrize("method", ["fork", "spawn"])
+def test_bus_in_a_test_of_django_meets_only_its_live_server(start: Start, method: str, tmp_path: Path) -> None:
+    pytest.importorskip("daphne")
+    (tmp_path / "live.py").write_text(dedent("""
+        import zmqcluster as zc
+        from daphne.testing import DaphneProcess
+        class Server(DaphneProcess):
+            def run(self):
+                with zc.Bus("f") as bus:
+                    bus.publish("n", "of the test")
+    """))
+    running = start("""
+        with zc.Bus("f") as bus, bus.subscribe("n") as messages:
+            print("ready")
+            print(messages.get().value)
+    """)
+    source = f"""
+        import multiprocessing
+        from django.conf import settings
+        from django.test.utils import setup_test_environment
+        sys.path.append({str(tmp_path)!r})
+        from live import Server
+        multiprocessing.set_start_method({method!r})
+        settings.configure()
+        setup_test_environment()
+        with zc.Bus("f") as bus, bus.subscribe("n") as messages:
+            server = Server("127.0.0.1", None)
+            server.start()
+            print(messages.get().value)
+            server.join()
+            bus.publish("n", "of the test")
+    """
+    assert output(start(source)) == "of the test"
+    output(start("zc.Bus('f').publish('n', 'real')"))
+    assert running.communicate() == ("real\n", "")
+
+
+def test_async_service_ends_with_its_loop_on_a_kept_node(start: Start) -> None:
+    source = """
+        from asgiref.sync import async_to_sync
+        bus = zc.AsyncBus("f")
+        async def old():
+            return "old"
+        async_to_sync(bus.serve)("age", old)
+        zc.Bus("f").serve("age", lambda: "new")
+        print({zc.Bus("f").request("age") for _ in range(10)})
+    """
+    assert output(start(source)) == "{'new'}"

@@ -4,4 +4,5 @@
     attachment.py    one Bus on its node, from the start to the end; closing.py has the steps of a close
     node_choice.py   chooses that node
     shared_node.py   runs a node that Buses have started; own_node.py makes it
+    service_loop.py  stops an async service whose event loop ends before its node
 """

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import sys
 import threading
 import time
 from collections.abc import Callable
@@ -45,6 +46,7 @@ T = TypeVar("T")
 log = logging.getLogger("zmqcluster.bus")
 
 PORTALS: NodeKey[set[Portal]] = NodeKey("bus.portals")
+KEPT: NodeKey[dict[object, BusAttachment]] = NodeKey("bus.kept")  # see ``BusAttachment._close_if_redundant``
 CLOSED = "this bus is closed: use it inside its `with` block"
 INHERITED = "this belongs to the parent process: subscribe or serve again after the fork"
 
@@ -90,6 +92,7 @@ class BusAttachment:
         self.is_inherited = False
         self.is_interrupted = False
         self.may_move = False
+        self._is_redundant = False
         self.start_request: Callable[[PendingRequest], None] = self._start_first_request
         self.request_route: RequestRoute | None = None
         self.failure: Exception | None = None
@@ -206,6 +209,35 @@ class BusAttachment:
 
         self.opened.add_done_callback(on_opened)
 
+    def on_dropped(self) -> None:
+        """Its Bus was not closed, and is garbage now. A finalizer calls this, so it takes no lock."""
+        portal = self.portal
+        if self.is_open and not (sys.is_finalizing() or portal.is_virtual or portal.has_lost_loop):
+            portal.call_soon(self._after_drop)
+
+    def _after_drop(self) -> None:
+        if self.is_open and not self.is_closing:
+            self.outbox.put(self._close_if_redundant)  # behind its messages
+
+    def _close_if_redundant(self) -> None:
+        """Of dropped Buses that are alike, only the oldest stays open.
+
+        That one keeps the node and the history. At the exit it waits for all messages of its scope since its start.
+        """
+        assert self._scheduler is not None
+        endpoint = self.endpoint
+        if endpoint.has_state or self.is_closing:
+            return
+        uses = (self.outbox.has_published, endpoint.services is not None, endpoint.stored_queues is not None)
+        kind = (self.scope, self.shutdown_s, endpoint.program, endpoint.history_bytes, uses)
+        kept = self._scheduler.node_local.setdefault(KEPT, {})
+        other = kept.setdefault(kind, self)
+        if other is not self:
+            older, newer = sorted((other, self), key=lambda each: each.outbox.opened_s)
+            kept[kind] = older
+            newer._is_redundant = True
+            newer.close()
+
     @property
     def is_node_cancelled(self) -> bool:
         """Whether its close is about to begin, as at the end of ``asyncio.run``: see ``SharedNode._run``."""
@@ -238,7 +270,7 @@ class BusAttachment:
         is_sent = await send_outbox(self.endpoint, self.outbox, self.failure or UsageError(CLOSED), deadline)
         await self.endpoint.close(self.failure)
         unreached = [] if is_sent else ["a slow subscriber"]
-        if self._own_node is not None:
+        if self._own_node is not None and not self._is_redundant:
             self._end()
             unreached += await self._own_node.deliver(self, deadline)
         return unreached

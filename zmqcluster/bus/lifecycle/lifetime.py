@@ -10,12 +10,14 @@ from __future__ import annotations
 import logging
 import os
 import threading
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from copy import copy
 from functools import partial
 from typing import NoReturn
 from weakref import WeakSet
 
-from zmqcluster.bus.awaits import require_asyncio
+from zmqcluster.bus.awaits import require_asyncio, shield_if_cancelled
 from zmqcluster.bus.checks import check_history_bytes, check_scope, checked_timeout
 from zmqcluster.bus.lifecycle.attachment import CLOSED, BusAttachment
 from zmqcluster.bus.lifecycle.node_choice import NodeChoice
@@ -41,11 +43,11 @@ class Lifetime:
     def __init__(
         self, scope: str, options: BusOptions, shutdown_s: float | None, history_bytes: int, *, is_blocking: bool
     ) -> None:
+        self.current: BusAttachment | None = None
         check_scope(scope)
         checked_timeout(shutdown_s, "shutdown_s")
         check_history_bytes(history_bytes)
         self.scope = str.__str__(scope)
-        self.current: BusAttachment | None = None
         self._node_choice = NodeChoice(self.scope, options, is_blocking=is_blocking)
         self._name = options.get("name")
         self._shutdown_s = shutdown_s
@@ -56,6 +58,11 @@ class Lifetime:
         self._is_closed = False
         self._test = current_test()  # in which it was closed
         _lifetimes.add(self)
+
+    def __del__(self) -> None:
+        """The program has dropped its Bus, and each subscription, request and stream of it."""
+        if self.current is not None:
+            self.current.on_dropped()
 
     def __reduce__(self) -> NoReturn:
         raise TypeError(f"a Bus cannot be pickled: write zc.Bus({self.scope!r}) in the other process, or in a module")
@@ -197,6 +204,22 @@ class Lifetime:
         self._is_closed = True
         self._test = current_test()
         return self.current
+
+    @asynccontextmanager
+    async def closing(self) -> AsyncIterator[None]:
+        """A block that does not start the Bus. Unsent messages are only logged."""
+        self.begin_block()
+        try:
+            yield
+        finally:
+            await self.until_closed(self.end_block(), may_raise=False)
+
+    async def until_closed(self, attachment: BusAttachment | None, *, may_raise: bool) -> None:
+        """Wait for the result of ``end_block`` or ``begin_close``, and finish the close."""
+        if attachment is not None and not attachment.waits_for_caller():
+            with shield_if_cancelled():
+                await attachment.until_closed()
+            self.finish_close(attachment, may_raise=may_raise)
 
     def finish_close(self, attachment: BusAttachment, *, may_raise: bool) -> None:
         with self._lock:

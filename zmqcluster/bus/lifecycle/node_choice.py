@@ -3,7 +3,7 @@
 1. The node of the running test, unless the settings of the Bus ask for another cluster.
 2. The node that its caller already has, if the Bus has no arguments for a node. A simulation ignores such arguments.
 3. The node that another Bus with equal arguments has started.
-4. A new node.
+4. A new node. In a test of Django, it meets only the Buses of that run of tests.
 
 All nodes of an OS process share one event loop, so a new node joins the loop of the others. The first node runs on the
 caller's loop for an AsyncBus, and for a blocking Bus in a background thread, which ``HOST`` owns.
@@ -24,7 +24,8 @@ from zmqcluster.bus.lifecycle.shared_node import SHARED_NODES, SharedNode
 from zmqcluster.bus.portal import OWN_LOOP
 from zmqcluster.core import Scheduler, current_scheduler
 from zmqcluster.errors import SeveralNodes, UsageError
-from zmqcluster.integrations.django.private_names import is_loop_of_one_call
+from zmqcluster.integrations.django.private_names import is_loop_of_one_call, pid_of_tests
+from zmqcluster.network.discovery.local import LocalBuses
 from zmqcluster.program.host.node_host import HOST
 from zmqcluster.program.node_arguments import NodeArguments
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
@@ -89,8 +90,11 @@ class NodeChoice:
 
     def _assign_shared_node(self, attachment: BusAttachment, has_block: bool, will_block: bool) -> None:
         """Join the node of a Bus with equal arguments, or start one."""
-        self._given.check_client()
         options = cast(BusOptions, self._given.options)
+        key = self._key
+        if self._given.lacks_test_cluster():
+            key = ("test", comparable(options))
+            options = _in_cluster_of_tests(options)
         outlives_loop = not self._is_blocking and not has_block and self._outlives_loop()
         needs_thread = self._is_blocking or outlives_loop
         if outlives_loop:
@@ -104,11 +108,11 @@ class NodeChoice:
             if will_block:
                 _check_may_block_for(loop)
             on_loop = [each for each in SHARED_NODES if each.loop_of_program is loop]
-            equal = [each for each in on_loop if each.key == self._key or each.options == options]
+            equal = [each for each in on_loop if each.key == key or each.options == options]
             if equal and not equal[-1].is_stopping:
                 run_to_end(equal[-1].add, attachment)
             else:
-                shared = SharedNode(options, self._key, attachment.shutdown_s, loop, sends_base64=self._sends_base64)
+                shared = SharedNode(options, key, attachment.shutdown_s, loop, sends_base64=self._sends_base64)
                 run_to_end(shared.start, attachment, equal)
 
     def _outlives_loop(self) -> bool:
@@ -130,6 +134,13 @@ class NodeChoice:
 
         if not has_block:
             test.call_at_end(close)
+
+
+def _in_cluster_of_tests(options: BusOptions) -> BusOptions:
+    """Return the options of a node that has neither the store of the program, nor a way to its running copies."""
+    from zmqcluster.stores.memory import MemoryStore  # slow to import
+
+    return {"store": MemoryStore(), **options, "cluster": f"test-{pid_of_tests()}", "topologies": [LocalBuses()]}
 
 
 def _choose_loop(needs_thread: bool) -> asyncio.AbstractEventLoop | None:

@@ -6,6 +6,7 @@ This module does not import Django.
 from __future__ import annotations
 
 import inspect
+import os
 import sys
 from collections.abc import Callable
 from typing import Any
@@ -20,6 +21,7 @@ __all__ = [
     "is_loop_of_one_call",
     "is_manual",
     "move_hooks_first",
+    "pid_of_tests",
     "set_return_value",
 ]
 
@@ -31,6 +33,8 @@ def is_django_test() -> bool:
 
     Its public sign, ``mail.outbox``, is no proof: the ``locmem`` backend also creates that outside of tests.
     """
+    if _is_live_server():  # unless it was forked, it has inherited nothing
+        return True
     test_utils = sys.modules.get("django.test.utils")
     teardown = getattr(test_utils, "teardown_test_environment", None)
     if teardown is None:  # not imported, or another thread is importing it
@@ -42,6 +46,17 @@ def is_django_test() -> bool:
     if has_outbox and "saved_data" not in inspect.unwrap(teardown).__code__.co_names:
         raise changed_in(DJANGO, "_TestState.saved_data")
     return False
+
+
+def pid_of_tests() -> int:
+    """Return the id of the OS process that runs the tests, if ``is_django_test``."""
+    return os.getppid() if _is_live_server() else os.getpid()
+
+
+def _is_live_server() -> bool:
+    """Return whether this process is the web server of a ``ChannelsLiveServerTestCase``."""
+    server_class = getattr(sys.modules.get("daphne.testing"), "DaphneProcess", None)
+    return server_class is not None and isinstance(sys.modules["multiprocessing"].current_process(), server_class)
 
 
 def is_loop_of_one_call(loop: object) -> bool:

@@ -7,6 +7,7 @@ import inspect
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
@@ -67,6 +68,7 @@ class IsolatedTest:
     def use_loop(self, loop: VirtualLoop) -> None:
         """Note the loop of the test's node, which its fixture has made."""
         self.loop = loop
+        loop._admit_threads(loop.call_soon_threadsafe, self._run_in_executor)
 
     @property
     def has_application(self) -> bool:
@@ -152,6 +154,15 @@ class IsolatedTest:
                 self._bridge.attach(environment.loop, environment.node.scheduler, within_s)
                 self._application = IsolatedApplication(environment.node)
             return self._application
+
+    def _run_in_executor(self, executor: object, function: Callable[..., Any], *arguments: Any) -> Any:
+        """Until the bridge is attached. A function of ``sync_to_async`` needs it, to wait in ``async_to_sync``."""
+        assert self.loop is not None
+        is_of_asgiref = isinstance(function, partial) and getattr(function.func, "__module__", None) == "asgiref.sync"
+        if not is_of_asgiref or self not in CURRENT:
+            return VirtualLoop.run_in_executor(self.loop, executor, function, *arguments)
+        self._attached()
+        return self.loop.run_in_executor(executor, function, *arguments)
 
     def _wait_for(self, coroutine: Coroutine[Any, Any, None]) -> None:
         assert self.loop is not None
