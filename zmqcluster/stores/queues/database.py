@@ -19,6 +19,8 @@ from typing import Any, NamedTuple, Protocol
 from zmqcluster.stores.queues.records import NewMessage, queue_id
 
 __all__ = [
+    "JOIN_MESSAGE",
+    "LAST_NUMBER",
     "LOCK",
     "MAINTENANCE",
     "VERSION",
@@ -41,6 +43,9 @@ LOCK = "SELECT pg_advisory_xact_lock(:key)"
 MAINTENANCE: Query = (LOCK, {"key": queue_id("", "")})
 # All queues of a scope get a new random version when one of them changes.
 VERSION = "SELECT coalesce((SELECT version FROM zmqcluster_queues WHERE scope = :scope LIMIT 1), 0)"
+# For a plain join to the tasks ``t``, or for max(), PostgreSQL would read all of a table that it believes to be empty.
+JOIN_MESSAGE = "CROSS JOIN LATERAL (SELECT * FROM zmqcluster_messages WHERE number = t.number OFFSET 0) AS m"
+LAST_NUMBER = "SELECT coalesce((SELECT number FROM zmqcluster_messages ORDER BY number DESC LIMIT 1), 0)"
 
 
 def scope_lock_key(scope: str) -> int:

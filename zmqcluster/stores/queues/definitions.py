@@ -10,7 +10,15 @@ import json
 import secrets
 from collections.abc import Callable
 
-from zmqcluster.stores.queues.database import LOCK, MAINTENANCE, Query, QueueDatabase, scope_lock_key, within_step
+from zmqcluster.stores.queues.database import (
+    LAST_NUMBER,
+    LOCK,
+    MAINTENANCE,
+    Query,
+    QueueDatabase,
+    scope_lock_key,
+    within_step,
+)
 from zmqcluster.stores.queues.records import QueueDefinition
 
 __all__ = ["backfill_step", "change_scope", "create_queue", "read_scope", "waiting_count"]
@@ -20,11 +28,11 @@ PAGE_ROWS = 2_000
 OF_SCOPE = "SELECT name, topics, is_ordered, version FROM zmqcluster_queues WHERE scope = :scope"
 SHORT_WAIT = "SELECT set_config('lock_timeout', '1s', true)"  # all appends of the scope wait behind this one
 NEW_VERSION = "UPDATE zmqcluster_queues SET version = :version WHERE scope = :scope"
-CREATE = """
+CREATE = f"""
 INSERT INTO zmqcluster_queues (id, scope, name, topics, is_ordered, version, since_ms, backfilled, backfill_end)
 VALUES (
     :queue, :scope, :name, :topics, :is_ordered, 0, :now_ms - :past_ms,
-    0, (SELECT coalesce(max(number), 0) FROM zmqcluster_messages)
+    0, ({LAST_NUMBER})
 ) ON CONFLICT DO NOTHING
 """
 PROGRESS = """

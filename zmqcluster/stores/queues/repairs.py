@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import AsyncIterator, Callable, Iterable
 
-from zmqcluster.stores.queues.database import MAINTENANCE, Query, QueueDatabase, Rows, within_step
+from zmqcluster.stores.queues.database import LAST_NUMBER, MAINTENANCE, Query, QueueDatabase, Rows, within_step
 from zmqcluster.stores.queues.definitions import change_scope
 from zmqcluster.stores.queues.records import QueueDefinition
 from zmqcluster.stores.queues.summary import TASKS, QueuedTask
@@ -18,7 +18,6 @@ __all__ = ["change_queue", "delete_queue", "drop_failed", "drop_unmatched", "fai
 
 STEP_ROWS = 500
 
-LAST_NUMBER = "SELECT coalesce(max(number), 0) FROM zmqcluster_messages"
 PAGE = "number > :after AND number <= :end ORDER BY number LIMIT :count"
 OF_QUEUE = """
 SELECT number, (SELECT length(value) FROM zmqcluster_messages m WHERE m.number = t.number)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 from typing import NamedTuple
 
-from zmqcluster.stores.queues.database import QueueDatabase
+from zmqcluster.stores.queues.database import JOIN_MESSAGE, QueueDatabase
 from zmqcluster.stores.queues.records import FAILED, PAUSED, RUNNING, WAITING, QueueDefinition
 from zmqcluster.support.constants import QUEUE_COUNT_MAX
 
@@ -22,6 +22,7 @@ __all__ = [
     "count_queue",
     "count_unmatched",
     "read_content",
+    "running_tasks",
     "tasks_with_errors",
     "tasks_with_id",
 ]
@@ -40,12 +41,13 @@ FROM (SELECT count(*) AS total, min(number) AS oldest FROM ({FIRST}) AS tasks) A
 UNMATCHED = "FROM zmqcluster_messages WHERE status = 'unmatched' ORDER BY expires_ms LIMIT :count"
 UNMATCHED_COUNT = f"SELECT count(*) FROM (SELECT 1 {UNMATCHED}) AS messages"
 UNMATCHED_TOPICS = f"SELECT DISTINCT scope, topic FROM (SELECT scope, topic {UNMATCHED}) AS messages"
-TASKS = """
+TASKS = f"""
 SELECT t.number, id, topic, publisher, time_ms, state, failed_count, error
-FROM (SELECT * FROM zmqcluster_tasks WHERE +number = ANY({numbers}) AND +queue = :queue) AS t
-JOIN zmqcluster_messages m ON m.number = t.number + 0
+FROM (SELECT * FROM zmqcluster_tasks WHERE +number = ANY({{numbers}}) AND +queue = :queue) AS t
+{JOIN_MESSAGE}
 """
-WITH_ERRORS = TASKS.format(numbers=f"ARRAY({FIRST})") + "WHERE error <> ''"
+IN_STATE = TASKS.format(numbers=f"ARRAY({FIRST})")
+WITH_ERRORS = IN_STATE + "WHERE error <> ''"
 WITH_ID = TASKS.format(numbers="ARRAY(SELECT number FROM zmqcluster_messages WHERE id = :id)")
 CONTENT = "SELECT headers, value FROM zmqcluster_messages WHERE number = :number"
 
@@ -116,6 +118,11 @@ async def tasks_with_errors(database: QueueDatabase, queue: QueueDefinition, cou
     values = {"queue": queue.id, "count": count_max}
     answers = await database.read(*[(WITH_ERRORS, values | {"state": state}) for state in (FAILED, PAUSED, RUNNING)])
     return [QueuedTask(*row) for rows in answers for row in sorted(rows)][:count_max]
+
+
+async def running_tasks(database: QueueDatabase, queue: QueueDefinition, count_max: int) -> list[QueuedTask]:
+    [rows] = await database.read((IN_STATE, {"queue": queue.id, "count": count_max, "state": RUNNING}))
+    return [QueuedTask(*row) for row in sorted(rows)]
 
 
 async def tasks_with_id(database: QueueDatabase, queue: QueueDefinition, message_id: str) -> list[QueuedTask]:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from zmqcluster.stores.queues.database import LOCK, Query, QueueDatabase, Rows
+from zmqcluster.stores.queues.database import JOIN_MESSAGE, LOCK, Query, QueueDatabase, Rows
 from zmqcluster.stores.queues.records import HANDLED, WAITING, TakenMessage, TaskLease, TaskOutcome
 from zmqcluster.stores.queues.retention import EXAMINE_AGAIN, HAS_DUE
 
@@ -23,7 +23,7 @@ OF_LEASE = "+number = :number AND +queue = :queue AND holder = :holder AND token
 OF_HOLDER = "queue = :queue AND state = 'running' AND holder = :holder"
 IS_READY = "id = :queue AND backfilled >= backfill_end"
 LEASE = "t.number, holder, token, failed_count, is_suspect, id"
-WITH_MESSAGES = "zmqcluster_tasks t JOIN zmqcluster_messages m ON m.number = t.number + 0"
+WITH_MESSAGES = f"zmqcluster_tasks t {JOIN_MESSAGE}"
 
 FINISH = f"DELETE FROM zmqcluster_tasks WHERE {OF_LEASE}"
 FAIL = f"""
@@ -106,7 +106,7 @@ class NextPaused(NamedTuple):
 
 class PollResult(NamedTuple):
     beats: dict[str, int]  # of the other holders
-    is_ordered: bool | None  # None if the queue is gone
+    is_ordered: bool | None  # None if the queue is gone, or its backfill has not ended
     has_expired_messages: bool
 
 

@@ -11,7 +11,7 @@ import sqlite3
 from collections.abc import Sequence
 from functools import cache
 
-from zmqcluster.stores.queues.database import VERSION, MessageBatch, Query, Rows
+from zmqcluster.stores.queues.database import JOIN_MESSAGE, VERSION, MessageBatch, Query, Rows
 from zmqcluster.stores.sqlite.statements import write
 
 __all__ = ["append_messages", "run_queries"]
@@ -40,6 +40,7 @@ def _translated(text: str) -> tuple[str, list[str]]:
     """Return the statement for SQLite, which may be empty, and the names of its lists."""
     if text.startswith(ONLY_FOR_POSTGRES):
         return "", []
+    text = text.replace(JOIN_MESSAGE, "JOIN zmqcluster_messages m ON m.number = t.number + 0")
     text = ROW_LOCK.sub("", text).replace("+number", "number").replace("= ANY(ARRAY(", "IN (SELECT * FROM (")
     return IN_LIST.sub(r"IN (SELECT value FROM json_each(:\1))", text), IN_LIST.findall(text)
 

@@ -1,0 +1,134 @@
+"""Each statement of stored queues uses the intended index, even if the statistics say that the tables are empty."""
+
+import re
+from collections import defaultdict
+from contextlib import closing
+
+import psycopg
+
+from tests.support.postgres_server import new_database
+from zmqcluster.stores.postgres import queue_database as postgres
+from zmqcluster.stores.postgres.migration_sql import create_store
+from zmqcluster.stores.queues import definitions, repairs, retention, summary, turns
+from zmqcluster.stores.sqlite import queue_statements as sqlite
+from zmqcluster.stores.sqlite.queue_database import new_memory_connection
+
+# For each statement, how it finds tasks and messages. The table of the queues is small.
+EXPECTED = {
+    "CREATE": "messages.last",
+    "PAGE": "messages.number",
+    "ADD_TASKS": "messages.number",
+    "SET_MATCHED": "messages.number",
+    "WAITING_COUNT": "tasks.queue",
+    "LAST_NUMBER": "messages.last",
+    "FAILED_PAGE": "messages.number tasks.queue",
+    "STILL_FAILED": "messages.number tasks.number",
+    "RETRY": "tasks.number",
+    "DROP": "tasks.number",
+    "EXAMINE_AGAIN": "messages.number",
+    "REMAINING": "messages.number tasks.queue",
+    "DELETE_TASKS": "tasks.number",
+    "DELETE_QUEUE": "tasks.queue",
+    "MESSAGE_PAGE": "messages.number",
+    "HAS_DUE": "messages.status",
+    "NEXT_DUE": "messages.status",
+    "SET_EXPIRED": "messages.number tasks.number",
+    "DELETE": "messages.number tasks.number",
+    "FIRST": "tasks.queue",
+    "COUNT_AND_AGE": "messages.number tasks.queue",
+    "UNMATCHED_COUNT": "messages.status",
+    "UNMATCHED_TOPICS": "messages.status",
+    "IN_STATE": "messages.number tasks.number tasks.queue",
+    "WITH_ERRORS": "messages.number tasks.number tasks.queue",
+    "WITH_ID": "messages.id messages.number tasks.number",
+    "CONTENT": "messages.number",
+    "FINISH": "tasks.number",
+    "FAIL": "tasks.number",
+    "RELEASE": "tasks.queue",
+    "RENEW": "tasks.queue",
+    "RESUME": "tasks.number",
+    "END_LONG_PAUSES": "tasks.queue",
+    "TAKE": "tasks.number tasks.queue",
+    "TAKE_IN_ORDER": "tasks.number tasks.queue",
+    "TAKEN": "messages.number tasks.queue",
+    "NEXT_PAUSED": "tasks.queue",
+    "BEATS": "tasks.queue",
+    "LEASES": "messages.number tasks.queue",
+}
+FRAGMENTS = {"TASKS", "OF_QUEUE"}
+TYPES = {
+    **dict.fromkeys(["holder", "state", "error", "scope", "name", "topics", "id"], "text"),
+    **dict.fromkeys(["numbers", "running"], "bigint[]"),
+}
+POSTGRES_INDEXES = {  # with their first columns
+    "zmqcluster_tasks_pkey": "tasks.queue",
+    "zmqcluster_task_numbers": "tasks.number",
+    "zmqcluster_messages_pkey": "messages.number",
+    "zmqcluster_messages_id_topic_scope_key": "messages.id",
+    "zmqcluster_expiry": "messages.status",
+}
+SQLITE_INDEXES = {
+    "INDEX zmqcluster_next (queue=": "tasks.queue",
+    "USING PRIMARY KEY (number=": "tasks.number",
+    "INTEGER PRIMARY KEY (rowid": "messages.number",
+    "INDEX sqlite_autoindex_zmqcluster_messages_1 (id=": "messages.id",
+    "INDEX zmqcluster_expiry (status=": "messages.status",
+}
+LAST_ROW = "messages.last"
+
+
+def statements():
+    for module in (definitions, repairs, retention, summary, turns):
+        for name, text in vars(module).items():
+            is_statement = isinstance(text, str) and re.match(r"\s*(SELECT|UPDATE|DELETE|INSERT)", text)
+            if is_statement and name not in FRAGMENTS and re.search("zmqcluster_(tasks|messages)", text):
+                yield name, text
+
+
+def assert_plans(reads_of):
+    found = {(name, " ".join(sorted(set(reads_of(text))))) for name, text in statements()}
+    assert found == set(EXPECTED.items())
+
+
+def reads_in(plan):
+    if "Scan" in plan["Node Type"] and plan.get("Relation Name") in ("zmqcluster_tasks", "zmqcluster_messages"):
+        index = POSTGRES_INDEXES.get(plan.get("Index Name"), "no.index")
+        if index == "messages.number" and plan["Scan Direction"] == "Backward":
+            yield LAST_ROW
+        else:
+            has_first_column = re.search(rf"\b{index.partition('.')[2]}\)? [=>]", plan.get("Index Cond", ""))
+            yield index if has_first_column else f"all of {index}"
+    for child in plan.get("Plans", ()):
+        yield from reads_in(child)
+
+
+def test_plans_of_postgres():
+    def reads_of(text):
+        statement, names = postgres._translated(text)
+        types = [TYPES.get(name, "bigint") for name in names] or ["bigint"]
+        connection.execute(f"PREPARE examined({', '.join(types)}) AS {statement}")
+        [([explained],)] = connection.execute(
+            f"EXPLAIN (FORMAT JSON) EXECUTE examined({', '.join(['NULL'] * len(types))})"
+        )
+        connection.execute("DEALLOCATE examined")
+        return reads_in(explained["Plan"])
+
+    with psycopg.connect(new_database(), prepare_threshold=None) as connection:
+        connection.execute(create_store())
+        connection.execute("SELECT " + postgres.PLANS.replace("$1", "'off'"))
+        assert_plans(reads_of)
+        connection.execute("ANALYZE zmqcluster_tasks, zmqcluster_messages")
+        assert_plans(reads_of)
+
+
+def test_plans_of_sqlite():
+    def reads_of(text):
+        statement, _ = sqlite._translated(text)
+        for *_, step in connection.execute(f"EXPLAIN QUERY PLAN {statement}", defaultdict(int)):
+            if re.fullmatch("SCAN (TABLE )?zmqcluster_messages", step) and "number DESC LIMIT 1" in text:
+                yield LAST_ROW
+            elif re.match(r"(SEARCH|SCAN) (TABLE )?(zmqcluster_tasks|zmqcluster_messages|t|m)\b|USE .* ORDER BY", step):
+                yield next((index for words, index in SQLITE_INDEXES.items() if words in step), step)
+
+    with closing(new_memory_connection()) as connection:
+        assert_plans(reads_of)
