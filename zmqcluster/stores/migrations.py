@@ -27,6 +27,7 @@ __all__ = [
     "FENCE_COLLATION",
     "FORMAT",
     "MIGRATIONS",
+    "OLDEST_RELEASE_COUNT",
     "POSTGRES_FIRST_ROW",
     "POSTGRES_FORMAT_2",
     "SQLITE_FORMAT_2",
@@ -39,6 +40,7 @@ __all__ = [
 FORMAT = 2  # release 0.2 refuses a higher one, and 0.1.0 any but 1
 BASE = 2  # migrations that add only tables, and so affect no running node of any release
 COUNTED = 3  # the migration that adds the count. The format changes in the next
+OLDEST_RELEASE_COUNT = 6  # the migrations of release 0.6.0
 WITH_QUEUES = 7  # the migration that adds stored queues
 
 # The view ``zmqcluster_index (kind, index_name, key, columns)``, for reports: see index_store.py. It leaves out

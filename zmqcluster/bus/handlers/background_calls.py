@@ -13,7 +13,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sized
 from typing import Any, NamedTuple, Self
 
-from zmqcluster.bus.handlers.callbacks import BusCallback
+from zmqcluster.bus.handlers.callbacks import BusCallback, Running
 from zmqcluster.bus.portal import Portal
 from zmqcluster.core import current_scheduler
 
@@ -72,6 +72,10 @@ class BackgroundCalls(ABC):
     @abstractmethod
     def waiting_work(self) -> WaitingWork:
         """In any thread, for tools/monitoring/traffic."""
+
+    def oldest_call(self) -> Running | None:
+        """In any thread, for tools/monitoring/traffic."""
+        return self._callback.running
 
     @property
     def callback(self) -> BusCallback:

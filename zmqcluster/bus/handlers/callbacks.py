@@ -106,7 +106,7 @@ class BusCallback:
         except BaseException as error:
             self._log_failure(error)
         finally:
-            self._on_call_ended(began_s)
+            self.on_call_ended(began_s)
 
     async def await_call(self, function: Callable[..., object], *arguments: object) -> None:
         """In a task on ``loop``: call ``function`` there, and await its result. That task's cancellation is raised."""
@@ -128,7 +128,7 @@ class BusCallback:
                 raise
             self._log_failure(error)
         finally:
-            self._on_call_ended(began_s)
+            self.on_call_ended(began_s)
         RUNNING_CALL.reset(token)  # an exception that is passed on ends the task, and so its variables
         if entered is not None:
             entered.var.reset(entered)
@@ -146,7 +146,7 @@ class BusCallback:
             context.run(enter_workers_node, self._scheduler)
         return context
 
-    def _on_call_ended(self, began_s: float) -> None:
+    def on_call_ended(self, began_s: float) -> None:
         self.running = None
         duration_s = self.clock() - began_s
         if self.longest_s is None or duration_s > self.longest_s:

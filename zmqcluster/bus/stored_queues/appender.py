@@ -164,6 +164,7 @@ class Appender:
             self._matcher = None
             return
         self.queues.wakeups.wake({queue for matching in queues.values() for queue in matching})
+        self.queues.note_enqueued(self._scope, queues)
         self._confirm(batch, set(new))
 
     async def _read_definitions(self) -> QueueMatcher:

@@ -10,7 +10,6 @@ from zmqcluster.bus.failure_log import FailureLimit
 from zmqcluster.runtime.backoff import backoff_ms, retry_after_ms
 from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.queues.records import FAILED, PAUSED, TaskLease, TaskOutcome
-from zmqcluster.support.own_command import own_command
 from zmqcluster.support.secret_text import masked_text
 
 __all__ = ["TryFailures"]
@@ -26,7 +25,8 @@ GIVEN_UP = "%s: try %d of the message %r has failed, and was its last. `%s` show
 class TryFailures:
     """Those of one member, which the log calls ``subject``. It runs on the node's loop."""
 
-    def __init__(self, subject: str, retries: int) -> None:
+    def __init__(self, subject: str, retries: int, command: str) -> None:
+        self._command = command  # that lists the errors of its queue
         self._subject = subject
         self._retries = retries
         self._clock = wall_clock()
@@ -68,7 +68,7 @@ class TryFailures:
         arguments: list[object] = [self._subject, outcome.lease.failed_count + 1, outcome.lease.id]
         if outcome.state == FAILED:
             level, text = logging.ERROR, GIVEN_UP
-            arguments.append(own_command("queues"))
+            arguments.append(self._command)
         else:
             level, text = logging.WARNING, RETRIED
             arguments.append(outcome.pause_ms / 1000)

@@ -15,14 +15,14 @@ from math import inf
 from typing import Any
 
 from zmqcluster.bus.handlers.background_calls import BackgroundCalls, WaitingWork
-from zmqcluster.bus.handlers.callbacks import outlast_end_of_loop
+from zmqcluster.bus.handlers.callbacks import Running, outlast_end_of_loop
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.reruns import origin_of
 from zmqcluster.bus.stored_queues.appender import appender_of
 from zmqcluster.bus.stored_queues.failures import TryFailures
 from zmqcluster.bus.stored_queues.leases import LEASE_S, LeaseWatch, is_proved_dead, new_holder, node_of_holder
 from zmqcluster.bus.stored_queues.node_queues import NodeQueues, retry_pause_s
-from zmqcluster.bus.stored_queues.plan import MemberPlan
+from zmqcluster.bus.stored_queues.plan import MemberPlan, continue_backfill
 from zmqcluster.bus.stored_queues.planner import TurnPlanner
 from zmqcluster.bus.stored_queues.tries import CURRENT_TRY, MemberFunction, MessageTry
 from zmqcluster.errors import ConfigError
@@ -92,7 +92,8 @@ class StoredQueueMember(BackgroundCalls):
         )
         self._planner = TurnPlanner(plan.definition, new_holder(queues.node), plan.concurrency)
         self._leases = LeaseWatch()
-        self._failures = TryFailures(self._callback.name, plan.retries)
+        command = queues.store.command(f"--scope={plan.definition.scope}", f"--queue={plan.definition.name}")
+        self._failures = TryFailures(self._callback.name, plan.retries, command)
         self._tries: dict[MessageTry, asyncio.TimerHandle | None] = {}  # with their timeouts
         self._changed = asyncio.Event()
         self._timer: asyncio.TimerHandle | None = None
@@ -115,6 +116,9 @@ class StoredQueueMember(BackgroundCalls):
 
     def waiting_work(self) -> WaitingWork:
         return WaitingWork(self.definition.name, ())
+
+    def oldest_call(self) -> Running | None:
+        return next((Running(each.began_s, each.runner) for each in self._tries.copy()), None)
 
     def is_calling(self) -> bool:
         return CURRENT_TRY.get() in self._tries
@@ -195,7 +199,10 @@ class StoredQueueMember(BackgroundCalls):
         if self._planner.is_stopping:
             return
         if poll.is_ordered is None:
-            self._warn(NO_QUEUE)
+            if await continue_backfill(self._queues.store.synced, self.definition):
+                self._planner.poll_now()
+            else:
+                self._warn(NO_QUEUE)
         if poll.has_expired_messages:
             self._queues.delete_expired()
         expired = self._leases.on_poll(poll.beats, self._loop.time())
@@ -242,6 +249,7 @@ class StoredQueueMember(BackgroundCalls):
     def _on_try_ended(self, attempt: MessageTry, error: BaseException | None) -> None:
         if (timer := self._tries.pop(attempt)) is not None:
             timer.cancel()
+        self._callback.on_call_ended(attempt.began_s)
         if error is None:
             self._planner.on_outcome(TaskOutcome(attempt.lease, HANDLED))
         elif self._is_cut_off or attempt.lease not in self._planner.running:  # the latter has failed by its timeout

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Iterable
 
 from zmqcluster.bus.stored_queues.wakeups import Wakeups
 from zmqcluster.errors import ConfigError
@@ -18,6 +19,9 @@ __all__ = ["NodeQueues", "acquire_queues", "retry_pause_s"]
 log = logging.getLogger("zmqcluster.bus")
 
 NODE_QUEUES: NodeKey[NodeQueues] = NodeKey("bus.stored_queues")
+# Scopes with topics, by which the tools tell ``enqueue`` from ``publish``; None once they were too many.
+ENQUEUED: NodeKey[set[tuple[str, str]] | None] = NodeKey("bus.enqueued_topics")
+ENQUEUED_MAX = 100
 RETRY_S_MIN = 0.02
 RETRY_S_MAX = 1.0
 REST_FACTOR = 4  # after each step of the deletion, the store is left to others for so much longer
@@ -64,6 +68,14 @@ class NodeQueues:
         if self._deleting is not None:
             self._deleting.cancel()
         await self.store.close()
+
+    def note_enqueued(self, scope: str, topics: Iterable[str]) -> None:
+        node_local = self.node.scheduler.node_local
+        known = node_local.setdefault(ENQUEUED, set())
+        if known is not None:
+            known.update((scope, topic) for topic in topics)
+            if len(known) > ENQUEUED_MAX:
+                node_local[ENQUEUED] = None
 
     def delete_expired(self) -> None:
         """Begin to delete the expired messages of all scopes, unless that is under way."""

@@ -15,18 +15,19 @@ from zmqcluster.bus.stored_queues.enqueue import check_storable, storable_ms
 from zmqcluster.bus.stored_queues.node_queues import NodeQueues, retry_pause_s
 from zmqcluster.bus.values import Decoder
 from zmqcluster.errors import ConfigError, NoConnectionError
-from zmqcluster.stores.queues.definitions import backfill_step, create_queue, waiting_count
+from zmqcluster.stores.queues.database import QueueDatabase
+from zmqcluster.stores.queues.definitions import backfill_step, create_queue, read_scope, waiting_count
 from zmqcluster.stores.queues.records import QueueDefinition
+from zmqcluster.stores.queues.store import QueueStore
 from zmqcluster.support.constants import ENQUEUE_TIMEOUT_S
-from zmqcluster.support.own_command import own_command
 
-__all__ = ["MemberPlan"]
+__all__ = ["MemberPlan", "continue_backfill"]
 
 log = logging.getLogger("zmqcluster.bus")
 
 T = TypeVar("T")
 
-BACKFILLED = "Bus(%r): the new queue %r begins with %d messages that were enqueued earlier"
+BACKFILLED = "Bus(%r): the new queue %r begins with the messages that were enqueued earlier: %d"
 
 
 class MemberPlan:
@@ -73,14 +74,27 @@ class MemberPlan:
         await _retried(queues, lambda: queues.open(wanted.scope))
         stored = await _retried(queues, lambda: create_queue(database, wanted, self._past_ms))
         if stored != wanted:
-            raise ConfigError(_difference(stored, wanted, queues.store.command_options()))
-        matcher = QueueMatcher([wanted])
-        matches = lru_cache(1024)(lambda topic: bool(matcher.matching(topic)))
+            raise ConfigError(_difference(stored, wanted, queues.store))
+        matches = _topic_check(wanted)
         is_new = False
         while await _retried(queues, lambda: backfill_step(database, wanted, matches)):
             is_new = True
         if is_new and (count := await _retried(queues, lambda: waiting_count(database, wanted))):
             log.warning(BACKFILLED, wanted.scope, wanted.name, count)
+
+
+async def continue_backfill(database: QueueDatabase, queue: QueueDefinition) -> bool:
+    """Run a step of a backfill that was left unfinished, as in a restored backup. Return whether the queue exists."""
+    _, definitions = await read_scope(database, queue.scope)
+    stored = definitions.get(queue.name)
+    if stored is not None:
+        await backfill_step(database, stored, _topic_check(stored))
+    return stored is not None
+
+
+def _topic_check(queue: QueueDefinition) -> Callable[[str], bool]:
+    matcher = QueueMatcher([queue])
+    return lru_cache(1024)(lambda topic: bool(matcher.matching(topic)))
 
 
 async def _retried(queues: NodeQueues, step: Callable[[], Awaitable[T]]) -> T:
@@ -99,9 +113,9 @@ async def _retried(queues: NodeQueues, step: Callable[[], Awaitable[T]]) -> T:
         raise NoConnectionError(repr(queues.store), f"{cause}. No member was started") from None
 
 
-def _difference(stored: QueueDefinition, wanted: QueueDefinition, store_options: list[str]) -> str:
+def _difference(stored: QueueDefinition, wanted: QueueDefinition, store: QueueStore) -> str:
     change = [f"--topic={topic}" for topic in wanted.topics] + ["--ordered" if wanted.is_ordered else "--no-ordered"]
-    command = own_command("queues", *store_options, f"--scope={wanted.scope}", f"--queue={wanted.name}", *change)
+    command = store.command(f"--scope={wanted.scope}", f"--queue={wanted.name}", *change)
     return (
         f"the queue {stored.name!r} is stored with the topics {list(stored.topics)} and ordered={stored.is_ordered}, "
         f"not {list(wanted.topics)} and ordered={wanted.is_ordered}. Use another name for a further queue, or change "

@@ -9,7 +9,9 @@ from __future__ import annotations
 import asyncio
 import inspect
 import json
+import threading
 from collections.abc import Callable
+from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context, ContextVar
 from functools import partial
@@ -53,9 +55,16 @@ class MessageTry:
         self.lease = taken.lease
         self.is_in_thread = not member.is_async
         self.is_cancelled = False
+        self.began_s = member.callback.clock()
         self._member = member
         self._taken = taken
         self._task: asyncio.Task[BaseException | None] | None = None
+        self._thread_id: int | None = None
+
+    @property
+    def runner(self) -> int | asyncio.Task[Any] | None:
+        """In any thread: the identifier of its thread, or its task."""
+        return self._thread_id if self.is_in_thread else self._task
 
     def start(self) -> None:
         member = self._member
@@ -87,12 +96,16 @@ class MessageTry:
     # --- a plain function
 
     def _call_in_thread(self) -> tuple[object, BaseException | None]:
+        self._thread_id = threading.get_ident()
         scheduler = self._member.scheduler
         context = self._with_own_variable(scheduler.context.copy())
         work: Callable[[], object] = partial(context.run, self._call)
         pool = scheduler.node_local.get(THREAD_POOL)
         try:
-            return work() if pool is None else pool.call_through(work), None  # that manages Django's connections
+            result = work() if pool is None else pool.call_through(work)  # that manages Django's connections
+            if isinstance(result, Future):  # as of ``lambda message: executor.submit(...)``: the work is not done yet
+                result = result.result()
+            return result, None
         except BaseException as error:
             return None, error
 
@@ -136,8 +149,8 @@ class MessageTry:
     async def _await(self, call: Callable[[], Any]) -> BaseException | None:
         try:
             result = await call()
-            while inspect.iscoroutine(result):  # a decorator has passed it on, so the work is still to be done
-                result = await result
+            while inspect.iscoroutine(result) or isinstance(result, Future | asyncio.Future):  # the work is not done
+                result = await (asyncio.wrap_future(result) if isinstance(result, Future) else result)
         except (GeneratorExit, KeyboardInterrupt):
             raise
         except BaseException as error:

@@ -34,6 +34,7 @@ from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import fail_program
 from zmqcluster.runtime.old_nodes import find_old_nodes
 from zmqcluster.runtime.process import spawn
+from zmqcluster.stores.migrations import OLDEST_RELEASE_COUNT
 from zmqcluster.stores.row_store import RowStore, Stage
 from zmqcluster.stores.sql_store import Schema, SqlStore
 from zmqcluster.stores.store import Change, Key, Store
@@ -48,7 +49,6 @@ RETRY_S = 5.0
 MARKER = "zc.repeats"  # the kind of the markers, whose names are kinds of servers
 SEARCHED = encode({"searched": True})
 AT_ONCE_MS = 1
-OLDEST_RELEASE_COUNT = 6  # the migrations of release 0.6.0
 BESIDE_OLD_NODES = "this node does not use {store!r}, because {old} {too_old}"
 OTHER_STORE = ". If they use another store, run: "
 NOT_MIGRATED = "%r works, but is not migrated; the next node that starts tries again: %s"

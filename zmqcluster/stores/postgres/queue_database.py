@@ -52,6 +52,7 @@ class PostgresQueueDatabase:
         self._url = url
         self._client = PostgresClient(url, only_reads=lambda: True)  # which creates no tables
         self._settings = SYNCED if is_synced else UNSYNCED
+        self._is_closed = False
 
     async def write(self, *queries: Query) -> list[Rows]:
         return await self._transact(*[_statement(text, values) for text, values in queries])
@@ -79,6 +80,7 @@ class PostgresQueueDatabase:
         return None if new == STALE_VERSION else new
 
     async def close(self) -> None:
+        self._is_closed = True
         self._client.close()
 
     async def _transact(self, *statements: Statement) -> list[Rows]:
@@ -93,6 +95,9 @@ class PostgresQueueDatabase:
         except OSError as error:
             is_uncertain = is_sent and not isinstance(error, RolledBack)
             raise (OSError if is_uncertain else NotCommitted)(f"{self._url}: {error}") from None
+        finally:
+            if self._is_closed:  # a transaction that was under way at the close may have connected again
+                self._client.close()
 
 
 @cache

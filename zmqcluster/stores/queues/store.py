@@ -7,12 +7,13 @@ import logging
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.memory import MemoryStore
-from zmqcluster.stores.migrations import WITH_QUEUES
+from zmqcluster.stores.migrations import OLDEST_RELEASE_COUNT, WITH_QUEUES
 from zmqcluster.stores.queues.database import QueueDatabase
 from zmqcluster.stores.sql_store import SqlStore
 from zmqcluster.stores.sqlite.queue_database import MemoryQueueDatabase
 from zmqcluster.stores.sqlite.store import SqliteStore
 from zmqcluster.stores.store import Store
+from zmqcluster.support.own_command import own_command
 
 __all__ = ["QueueStore"]
 
@@ -22,6 +23,7 @@ NEEDED = (
     "stored queues need SQLite or PostgreSQL, and this node has {found}. Give all programs the same store, as in "
     "zc.Bus('docs', store='docs.db'), or set ZMQCLUSTER_STORE"
 )
+OLD_STORE = "{store!r} is of an early release, whose nodes may still use it. Stop those, and run `{command}`"
 CREATED = "%s did not exist, so it is a new, empty store"
 
 
@@ -54,9 +56,9 @@ class QueueStore:
     def __repr__(self) -> str:
         return repr(self._store)
 
-    def command_options(self) -> list[str]:
-        """Return the words that name it to a command. A URL may have a password, so it is left to the settings."""
-        return [f"--store={self._store.path}"] if isinstance(self._store, SqliteStore) else []
+    def command(self, *options: str) -> str:
+        """Return the command ``queues`` for this store."""
+        return own_command("queues", *_store_options(self._store), *options)
 
     async def open(self, *, may_migrate: bool = True) -> bool:
         """Return whether the store has the tables. Idempotent. Raises OSError and ConfigError."""
@@ -74,6 +76,11 @@ class QueueStore:
         await self.synced.close()
 
 
+def _store_options(store: object) -> list[str]:
+    """A URL may have a password, so it is left to the settings."""
+    return [f"--store={store.path}"] if isinstance(store, SqliteStore) else []
+
+
 async def _prepare(store: SqlStore, may_migrate: bool) -> str:
     """Return the identity of a store that has the tables, or else "". Close the store, which frees its connection."""
     new_path = store.path if isinstance(store, SqliteStore) and not store.path.exists() else None
@@ -88,6 +95,8 @@ async def _prepare(store: SqlStore, may_migrate: bool) -> str:
         if schema.applied_count < WITH_QUEUES:
             if not may_migrate:
                 return ""
+            if schema.applied_count < OLDEST_RELEASE_COUNT:
+                raise ConfigError(OLD_STORE.format(store=store, command=own_command("upgrade", *_store_options(store))))
             await store.migrate()
         return await store.identity()
     finally:

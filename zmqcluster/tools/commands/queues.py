@@ -38,6 +38,7 @@ __all__ = ["QUEUES"]
 ALL = "all"
 ERRORS_OF_EACH_MAX = 5  # in the list of all queues
 ERRORS_OF_ONE_MAX = 1_000
+RUNNING_MAX = 1_000
 NAMES_MAX = 10
 HEADER = ("SCOPE", "QUEUE", "WAITING", "RUNNING", "FAILED", "OLDEST", "ORDERED", "TOPICS")
 
@@ -115,6 +116,7 @@ def _names(queues: list[QueueDefinition]) -> str:
 async def _list(database: QueueDatabase, options: Options) -> None:
     rows = []
     error_lines = []
+    running_lines = []
     errors_max = ERRORS_OF_EACH_MAX if options.queue is None else ERRORS_OF_ONE_MAX
     for queue in await _selected(database, options):
         counts = await summary.count_queue(database, queue)
@@ -125,14 +127,22 @@ async def _list(database: QueueDatabase, options: Options) -> None:
         rows.append(_row(queue, counts))
         if tasks:
             error_lines += ["", f"The first errors of {_names([queue])}:", *(f"  {_line(task)}" for task in tasks)]
+        if options.queue is not None and not options.json:
+            running_lines += await _running_lines(database, queue)
     if not rows:
         print_remark("no such queue is stored")
     elif not options.json:
-        print_text(*columns(HEADER, rows), *error_lines)
+        print_text(*columns(HEADER, rows), *running_lines, *error_lines)
     if options.queue is None:
         _print_unmatched(await summary.count_unmatched(database), options)
     if error_lines:
         print_remark("--show ID prints a traceback; --retry ID and --drop ID resolve a failed message")
+
+
+async def _running_lines(database: QueueDatabase, queue: QueueDefinition) -> list[str]:
+    """A message that hangs has no error, so only these lines name it."""
+    lines = [f"  {task.id}  {task.topic}" for task in await summary.running_tasks(database, queue, RUNNING_MAX)]
+    return ["", f"The running messages of {_names([queue])}, the oldest first:", *lines] if lines else []
 
 
 def _row(queue: QueueDefinition, counts: summary.QueueCounts) -> list[str]:

@@ -477,10 +477,11 @@ async def _reply_about_workers(request: tuple[Any, ...], caller: Call) -> None:
 
         fields = await answer(request)
     if request == ("store",):
-        from zmqcluster.tools.monitoring.queue_readings import may_have_queues  # slow to import
+        from zmqcluster.tools.monitoring import queue_readings  # slow to import
 
-        fields["counts_queues"] = may_have_queues(own_node())
-        fields["surveys_any"] = hasattr(own_node().store, "letters")  # it can count the work of any kind
+        fields["counts_queues"] = queue_readings.may_have_queues(own_node())
+        fields["enqueued"] = queue_readings.enqueued_topics(own_node())
+        fields["surveys_any"] = queue_readings.surveys_any_kind(own_node())
     reply(caller, fields)
 
 

@@ -45,7 +45,7 @@ from zmqcluster.tools.monitoring.open_work.saved_limit import SavedLimit
 from zmqcluster.tools.monitoring.open_work.survey import COUNTED, Survey
 from zmqcluster.tools.monitoring.open_work.surveys import Surveys, hosted_kinds, kind_lists_of, surveys_of
 from zmqcluster.tools.monitoring.open_work.waiting_mail import DELAYED, HELD, OVERDUE, QUEUED
-from zmqcluster.tools.monitoring.queue_readings import may_have_queues, members_of, queue_readings
+from zmqcluster.tools.monitoring.queue_readings import may_have_queues, members_of, queue_readings, surveys_any_kind
 from zmqcluster.tools.monitoring.traffic import series
 from zmqcluster.tools.monitoring.traffic.loop_reads import read_safely
 from zmqcluster.tools.monitoring.traffic.node_counts import ScopeCounts
@@ -336,7 +336,7 @@ def _queued_jobs(node: Node) -> Iterable[Sample]:
 def _surveys_by_kind(node: Node) -> list[Surveys]:
     """Those of the kinds that this node hosts, and of all others in the store: they may have no host at all."""
     kinds = set(hosted_kinds(node.scheduler))
-    if hasattr(node.store, "letters"):
+    if surveys_any_kind(node):
         lists = kind_lists_of(node.scheduler)
         lists.refresh_soon()
         if (found := lists.last) is not None:

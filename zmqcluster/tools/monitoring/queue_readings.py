@@ -12,34 +12,49 @@ from contextlib import suppress
 from math import inf
 from typing import TYPE_CHECKING, Any
 
+from zmqcluster.core import STATE_WRITER
 from zmqcluster.runtime.broadcasts.addressing import ADDRESSING
 from zmqcluster.runtime.node import Node
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.secret_text import masked_text
 from zmqcluster.tools.monitoring.traffic.node_counts import ROWS_MAX, brief, scopes_of
 from zmqcluster.tools.monitoring.traffic.stored_queues import CountedQueue, QueueReport, StoreCounts
+from zmqcluster.tools.monitoring.worker_counts import directories
 
 if TYPE_CHECKING:
     from zmqcluster.stores.queues.store import QueueStore
 
-__all__ = ["QueueReadings", "may_have_queues", "members_of", "queue_readings"]
+__all__ = ["QueueReadings", "enqueued_topics", "may_have_queues", "members_of", "queue_readings", "surveys_any_kind"]
 
 CACHED_S = 10.0
 LATE_S = 10.0  # a count that takes longer is reported as a problem
 
 READINGS: NodeKey[QueueReadings] = NodeKey("monitoring.queue_readings")
 NODE_QUEUES: NodeKey[Any] = NodeKey("bus.stored_queues")  # the NodeQueues of bus/, which lies in a higher layer
+ENQUEUED: NodeKey[set[tuple[str, str]] | None] = NodeKey("bus.enqueued_topics")  # see there
 
 
 def may_have_queues(node: Node) -> bool:
-    """Any thread may call it, and the next function."""
+    """Any thread may call it, and the next two functions."""
     node_local = node.scheduler.node_local
     has_bus = ADDRESSING in node_local and bool(node_local[ADDRESSING].addressees)
     return NODE_QUEUES in node_local or (has_bus and hasattr(node.store, "queue_database"))
 
 
+def surveys_any_kind(node: Node) -> bool:
+    """Whether it counts all jobs and mail of its store. That starts the state writer, which a mere Bus is spared."""
+    has_workers = STATE_WRITER in node.scheduler.node_local or bool(directories(node.scheduler))
+    return hasattr(node.store, "letters") and (has_workers or not may_have_queues(node))
+
+
 def queue_readings(node: Node) -> QueueReadings:
     return node.scheduler.node_local.setdefault(READINGS, QueueReadings(node))
+
+
+def enqueued_topics(node: Node) -> list[tuple[str, str]] | None:
+    """Return the topics that it has ever enqueued, each after its scope; None if they are too many."""
+    topics = node.scheduler.node_local.get(ENQUEUED, set())
+    return None if topics is None else sorted((scope, brief(topic)) for scope, topic in topics)
 
 
 def members_of(node: Node) -> Counter[tuple[str, str]]:

@@ -61,7 +61,7 @@ def test_past_s_limits_only_a_new_queue_which_logs_its_count(world, caplog):
     world.pass_s(10)
     world.enqueue("1", "2")
     member = world.consume("b", past_s=5)
-    assert "'q' begins with 2 messages" in caplog.text
+    assert "'q' begins with the messages that were enqueued earlier: 2" in caplog.text
     world.run("b", member.stop)
     world.enqueue("3")
     world.pass_s(10)

@@ -1,6 +1,9 @@
 """No suspect, pause or unusual function stalls a stored queue, or lets it delete a message that has not run."""
 
 import asyncio
+from concurrent.futures import Future
+
+import pytest
 
 from tests.support.bus.queue_world import takes
 
@@ -102,3 +105,36 @@ def test_task_behind_the_last_taken_is_found_before_the_member_rests(world):
     world.store.select("INSERT INTO zmqcluster_tasks (number, queue) SELECT 1, id FROM zmqcluster_queues")
     world.pass_s(1)
     assert world.handled() == [*map(str, range(60)), "0"]
+
+
+def test_member_finishes_the_backfill_of_a_restored_backup(world, caplog):
+    world.consume("b")
+    world.enqueue("1", "2")
+    world.pass_s(1)
+    world.store.select("UPDATE zmqcluster_queues SET backfilled = 1, backfill_end = 2")
+    world.enqueue("3")
+    world.pass_s(6)
+    assert world.handled() == ["1", "2", "2", "3"]
+    assert "no longer in the store" not in caplog.text
+
+
+def _submit(_):
+    future = Future()
+    future.set_exception(ValueError("in the executor"))
+    return future
+
+
+async def _submit_async(message):
+    return _submit(message)
+
+
+async def _run_in_executor(message):
+    return asyncio.wrap_future(_submit(message))
+
+
+@pytest.mark.parametrize("function", [_submit, _submit_async, _run_in_executor])
+def test_try_fails_with_the_future_that_it_returns(world, function):
+    world.run("b", world.buses["b"].consume, "t", function, queue="q", retries=0)
+    world.enqueue("1")
+    world.pass_s(1)
+    assert "in the executor" in world.store.tasks("error")["1"]

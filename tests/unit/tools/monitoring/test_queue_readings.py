@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -9,6 +10,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.postgres_server import new_database
+from zmqcluster.core import STATE_WRITER
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.queues import summary
 from zmqcluster.testing import Simulation
@@ -16,7 +18,7 @@ from zmqcluster.tools.commands.topics import Tables
 from zmqcluster.tools.monitoring import inspect
 from zmqcluster.tools.monitoring.prometheus import exposition
 from zmqcluster.tools.monitoring.queue_readings import may_have_queues, queue_readings
-from zmqcluster.tools.monitoring.traffic.collect import measure
+from zmqcluster.tools.monitoring.traffic.collect import measure, store_at
 from zmqcluster.tools.monitoring.traffic.findings import findings
 from zmqcluster.tools.monitoring.traffic.rows import Summary
 
@@ -106,3 +108,50 @@ def test_a_bus_that_has_not_enqueued_yet_counts_too(database: str, tmp_path: Pat
             assert report.counts is not None and report.counts.unmatched == 1
 
     zc.run(main, store=new_database() if database == "postgres" else tmp_path / "docs.db")
+
+
+@pytest.mark.parametrize(("enqueued_count", "reported"), [(1, ["new.txt"]), (101, [])])
+def test_publish_to_a_stored_queue_is_reported_where_it_is_certain(
+    cluster: Simulation, enqueued_count: int, reported: list[str]
+) -> None:
+    async def send() -> None:
+        async with zc.AsyncBus("docs") as bus:
+            await bus.publish("new.txt", 1)
+            await asyncio.gather(*(bus.enqueue(f"new.{number}", 1) for number in range(enqueued_count)))
+
+    cluster.run_on("b", send)
+    found = findings(measured(cluster))
+    assert [each.name for each in found if each.kind == "bypassed_queue" and each.is_problem] == reported
+
+
+def test_function_that_hangs_is_reported_with_its_line(cluster: Simulation) -> None:
+    async def wait(message: zc.Message[int]) -> None:
+        await asyncio.sleep(message.value)
+
+    async def hang() -> None:
+        async with zc.AsyncBus("docs") as bus:
+            await bus.consume("wait", wait, queue="waiters", concurrency=2)
+            for seconds in (999, 1):
+                await bus.enqueue("wait", seconds)
+            await zc.forever()
+
+    async def start() -> None:
+        zc.spawn(hang)
+
+    cluster.run_on("b", start)
+    cluster.run_ms(61_000)
+    text = problems(cluster)["hung_handler"]
+    assert "'waiters'" in text and "test_queue_readings.py" in text
+
+
+def test_watching_a_bus_starts_no_state_writer_and_creates_no_store(tmp_path: Path) -> None:
+    async def main() -> None:
+        await inspect.serve()
+        async with zc.AsyncBus("docs"):
+            exposition(zc.node(), "")
+            assert not (await store_at(zc.node().name, 60.0))["surveys_any"]
+            await queue_readings(zc.node()).report(60.0)
+            assert STATE_WRITER not in zc.node().scheduler.node_local
+
+    zc.run(main, store=tmp_path / "docs.db")
+    assert not list(tmp_path.glob("docs.db*"))

@@ -53,6 +53,10 @@ async def add_queues(snapshot: Snapshot, stores: dict[str, dict[str, Any]], time
         except ClusterError as error:
             snapshot.queues[name] = QueueReport(None, 0.0, str(error), "", ())
 
+    for name, store in stores.items():
+        topics = store.get("enqueued", ())  # a node of 0.6 cannot enqueue
+        if store and topics is not None:
+            snapshot.enqueued[name] = set(topics)
     await asyncio.gather(*(ask(name) for name, store in stores.items() if store.get("counts_queues")))
 
 

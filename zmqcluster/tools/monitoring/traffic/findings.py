@@ -20,6 +20,7 @@ CHECKS = (
     queues.failed_messages,
     queues.backlogs_without_members,
     queues.unmatched_messages,
+    queues.bypassed_queues,
     functions.hung_functions,
     links.full_links,
     subscribers.wrong_types,

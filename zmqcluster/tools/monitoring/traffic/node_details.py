@@ -64,14 +64,13 @@ class ServerView(Protocol):
 class CallbackView(Protocol):
     longest_s: float | None
 
-    @property
-    def running(self) -> tuple[float, int | asyncio.Task[object] | None] | None: ...
     def clock(self) -> float: ...
 
 
 class HandlerView(Protocol):
     @property
     def callback(self) -> CallbackView: ...
+    def oldest_call(self) -> tuple[float, int | asyncio.Task[object] | None] | None: ...
     def waiting_work(self) -> tuple[str, Sized]: ...
 
 
@@ -191,7 +190,7 @@ class DetailCounts:
         handlers: list[HandlerView] = self._counts.background_calls()
         for handler in handlers:
             callback = handler.callback
-            running = callback.running
+            running = handler.oldest_call()
             if running is None:
                 continue
             began_s, thread_or_task = running

@@ -45,6 +45,7 @@ class TopicRow(SharedFlow):
         successor: a running program with the name of the latest, whose traffic has all begun after that one's end.
         silences: by publisher, those that have published it steadily, and have stopped.
         stored_queues: those that match it, each with the nodes of its members.
+        bypassers: the publishers that have never enqueued it, though a stored queue matches it.
     """
 
     publishers: list[str] = field(default_factory=list)
@@ -56,6 +57,7 @@ class TopicRow(SharedFlow):
     successor: str | None = None
     silences: dict[str, Silence] = field(default_factory=dict)
     stored_queues: dict[str, list[str]] = field(default_factory=dict)
+    bypassers: list[str] = field(default_factory=list)
 
 
 @dataclass(slots=True)

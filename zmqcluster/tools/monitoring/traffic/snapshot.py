@@ -20,3 +20,4 @@ class Snapshot:
     details: dict[str, Details] = field(default_factory=dict)
     unreached: dict[str, str] = field(default_factory=dict)
     queues: dict[str, QueueReport] = field(default_factory=dict)
+    enqueued: dict[str, set[tuple[str, str]]] = field(default_factory=dict)  # all scopes with topics, where known

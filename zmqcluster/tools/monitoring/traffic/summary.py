@@ -261,6 +261,7 @@ class Rows:
         _match(topics, self._subscriptions)
         stored_queues = queue_overview(self._snapshot.queues)
         _match_stored_queues(topics, stored_queues.rows)
+        _find_bypassers(topics, self._snapshot.enqueued)
         for scope_and_name, service in self._services.items():
             service.mean_s, service.p99_s = self._durations[scope_and_name].mean_and_p99_s()
         for link in self._links.values():
@@ -309,6 +310,13 @@ def _match_stored_queues(topics: list[TopicRow], rows: list[StoredQueueRow]) -> 
     for topic in topics:
         for pattern in patterns.matching(topic.name):
             topic.stored_queues.update(queues[topic.scope, pattern])
+
+
+def _find_bypassers(topics: list[TopicRow], enqueued: dict[str, set[tuple[str, str]]]) -> None:
+    for topic in topics:
+        if topic.stored_queues:
+            key = (topic.scope, topic.name)
+            topic.bypassers = [node for node in topic.publishers if node in enqueued and key not in enqueued[node]]
 
 
 def _match(topics: list[TopicRow], subscriptions: list[SubscriptionRow]) -> None:

@@ -41,6 +41,7 @@ Kind = Literal[
     "failed_messages",
     "no_member",
     "unmatched_messages",
+    "bypassed_queue",
     "uncounted_queues",
 ]
 

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from zmqcluster.support.constants import QUEUE_COUNT_MAX
 from zmqcluster.support.own_command import own_command
 from zmqcluster.tools.monitoring.text_table import capped_count, duration, listed
-from zmqcluster.tools.monitoring.traffic.checks.finding import NAMES_MAX, Finding, caveat
+from zmqcluster.tools.monitoring.traffic.checks.finding import NAMES_MAX, Finding, caveat, names_of
 from zmqcluster.tools.monitoring.traffic.rows import Summary
 
-__all__ = ["backlogs_without_members", "failed_messages", "uncounted_queues", "unmatched_messages"]
+__all__ = ["backlogs_without_members", "bypassed_queues", "failed_messages", "uncounted_queues", "unmatched_messages"]
 
 
 def failed_messages(summary: Summary) -> Iterator[Finding]:
@@ -49,6 +49,19 @@ def unmatched_messages(summary: Summary) -> Iterator[Finding]:
             "Is the topic mistyped, or has its consumer never run?"
         )
         yield Finding("unmatched_messages", text, is_problem=True, nodes=())
+
+
+def bypassed_queues(summary: Summary) -> Iterator[Finding]:
+    """If the topic has subscribers or is retained, ``publish`` may be what was meant."""
+    for topic in summary.topics:
+        if topic.bypassers:
+            text = (
+                f"the stored queue {min(topic.stored_queues)!r} does not get {topic.name!r} in {topic.scope!r} from "
+                f"{names_of(summary, topic.bypassers)}, because `publish` stores nothing. Was `enqueue` meant?"
+            )
+            is_lost = not (topic.subscribers or topic.is_retained)
+            nodes = tuple(topic.bypassers)
+            yield Finding("bypassed_queue", text, is_problem=is_lost, scope=topic.scope, name=topic.name, nodes=nodes)
 
 
 def uncounted_queues(summary: Summary) -> Iterator[Finding]:
