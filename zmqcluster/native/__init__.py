@@ -29,6 +29,7 @@ The Python of the codec:
     shapes/              takes the values of such a class apart, and puts them together again
     extension_types.py   the types that msgpack lacks
     newer_types.py       those that an earlier release cannot encode
+    base_values.py       the subclasses of str, dict and list, which a Bus sends as their base
     json_number.py       a number of JSON with more digits than a float holds
     notes.py             additions to an encoded value, such as the names of its fields
     encode_errors.py     says which part of a value cannot be sent, and why

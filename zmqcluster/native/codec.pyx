@@ -40,6 +40,7 @@ import sys
 import uuid
 
 from zmqcluster.native import declarations, message_types, newer_types, notes
+from zmqcluster.native.base_values import as_base
 from zmqcluster.native.declarations import (
     check_field_class, declare_by_name, declare_stored, declare_stored_factory, find_by_class, find_by_tag, find_stored,
     is_storable,

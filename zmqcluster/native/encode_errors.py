@@ -13,6 +13,7 @@ from types import BuiltinFunctionType, FunctionType, MethodType
 from typing import Any
 
 from zmqcluster.errors import EncodeError
+from zmqcluster.native.base_values import as_base, lost_content
 from zmqcluster.native.message_types import MESSAGE_TYPES, can_register, is_mapped
 from zmqcluster.native.shapes.custom_shape import hook_advice
 
@@ -41,16 +42,21 @@ CONVERSIONS: dict[type, str] = {
 EXPORTS = ("to_pydict", "to_pylist", "to_dicts", "tolist", "to_list", "to_dict")
 
 
-def path_to_problem(value: object, depth: int, is_unencodable: Callable[[object, int], bool]) -> str:
+def path_to_problem(
+    value: object, depth: int, is_unencodable: Callable[[object, int], bool], *, is_for_bus: bool = False
+) -> str:
     """Return the path from ``value`` to the element that cannot be sent.
 
     Args:
         value: the value that could not be encoded.
         depth: its nesting.
         is_unencodable: whether encoding this value at this depth fails.
+        is_for_bus: whether subclasses of dict and list are encoded as their base.
     """
     path = ROOT
     for _ in range(STEPS_MAX):
+        if is_for_bus and type(value) not in (dict, list, *MESSAGE_TYPES):
+            value = as_base(value) or value
         failing = next((part for part in _parts(value) if is_unencodable(part[1], depth + 1)), None)
         if failing is None:
             return path
@@ -76,6 +82,10 @@ def describe_problem(value: object) -> str:
     if can_register(cls):
         return not_registered(cls)
     problem = f"a value of type {name} cannot be encoded"
+    if isinstance(value, getattr(sys.modules.get("torch"), "Tensor", ())):
+        return f"{problem}: {_tensor_advice(value)}"
+    if lost := lost_content(value):
+        problem += f", because {lost}"
     advice = _advice(value, cls)
     is_standard = cls.__module__.partition(".")[0] in (*sys.stdlib_module_names, "zmqcluster")
     if is_standard or isinstance(value, type) or hasattr(cls, "whereis"):
@@ -97,6 +107,12 @@ def _name_of(cls: type) -> str:
     return cls.__qualname__ if cls.__module__ == "builtins" else f"{cls.__module__}.{cls.__qualname__}"
 
 
+def _tensor_advice(tensor: Any) -> str:
+    """numpy lacks bfloat16 and the floats of 8 bits. float32 has each of their values."""
+    widening = "float()." if str(tensor.dtype).startswith(("torch.bfloat", "torch.float8")) else ""
+    return f"take its {widening}numpy(force=True), or register tensors as in docs/bus/types.md#tensors"
+
+
 def _advice(value: object, cls: type) -> str:
     if isinstance(value, type):
         return ": take its name"
@@ -108,6 +124,10 @@ def _advice(value: object, cls: type) -> str:
         return ": take list(...) of its values()"
     if hasattr(cls, "to_dict") and hasattr(cls, "itertuples"):  # a DataFrame, whose dicts may hold Timestamps
         return ""
+    if isinstance(value, dict) and hasattr(cls, "lists"):  # a form of Django or Flask, with several values for a key
+        return ": take dict(...) of its lists()"
+    if issubclass(cls, str) and type(str(value)) is not str:
+        return ': take "".join(...) of it'
     for method in EXPORTS:
         if hasattr(cls, method):
             return f": take its {method}()"

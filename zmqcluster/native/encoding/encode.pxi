@@ -9,7 +9,7 @@ cdef Buffer kept_buffer
 
 cdef enum Purpose:  # decides about a class that the program does not declare
     FOR_MESSAGE  # it is written if a Bus has met it
-    FOR_BUS      # it is written
+    FOR_BUS      # it is written, or else its base is: see base_values.py
     FOR_STORE    # it is written if the next OS process can find it by its name
 
 cdef extern from *:
@@ -106,7 +106,7 @@ cdef int raise_with_path(object value, int depth) except -1:
         raise_current_error()
     except EncodeError as error:
         problem = error.problem
-    raise EncodeError(path_to_problem(value, depth, is_unencodable), problem)
+    raise EncodeError(path_to_problem(value, depth, is_unencodable, is_for_bus=purpose == FOR_BUS), problem)
 
 
 cdef int raise_current_error() except -1:
@@ -215,6 +215,8 @@ cdef int put_other(Buffer* buffer, object value, object cls, int depth) except -
         return put_other(buffer, value, cls, depth)
     if purpose == FOR_STORE and declare_by_name(cls):
         return put_other(buffer, value, cls, depth)
+    if purpose == FOR_BUS and (base := as_base(value)) is not None:
+        return put(buffer, base, depth)
     return raise_encode_error(describe_problem(value))
 
 
