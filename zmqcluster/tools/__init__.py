@@ -6,4 +6,5 @@
     gateway/     connects plain ZeroMQ programs with a Bus
     lab/         injects faults into a simulated cluster, in the browser
     web/         the web server and the styles that the dashboard and the lab share
+    pyinstaller/  the hook with which PyInstaller packs a program
 """
