@@ -16,7 +16,7 @@
     services/         ``serve``, ``request`` and ``stream``
     stored_queues/    ``enqueue`` and ``consume``
     failure_log.py    bounds the log of failed handlers and requests
-    reruns.py         a cell of a notebook replaces the servers and handlers of its earlier runs
+    reruns.py         code that runs again replaces the servers and handlers of its earlier runs, or warns
 
 What each message needs is in the core: native/bus has the picture of its path.
 Routes, links and the ledger of losses are those of PubSub: see cluster/pubsub and runtime/broadcasts.

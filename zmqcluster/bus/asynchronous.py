@@ -312,7 +312,7 @@ class AsyncBus:
         loop = None
         if asyncio.get_running_loop() is not attachment.portal.loop:
             loop = asyncio.get_running_loop()
-        origin = origin_of(self.scope, name, function)
+        origin = origin_of(self.scope, "serve", name, function)
         is_async = inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)
         may_lose_loop = is_async and not self._lifetime.blocks_count
 

@@ -372,7 +372,7 @@ class Bus(GuardedBlock):
         refuse_await("bus.serve(name, function)")
         name = checked_service(name, function, concurrency, cancellable)
         attachment = self._lifetime.attachment()
-        origin = origin_of(self.scope, name, function)
+        origin = origin_of(self.scope, "serve", name, function)
         serve = partial(attachment.endpoint.serve, name, function, concurrency, origin, None, cancellable)
         return call_for_handle(attachment.portal, serve, Service).result()
 

@@ -88,7 +88,7 @@ class Endpoint:
     def start_services(self) -> Services:
         """Return its services, which start now unless they have."""
         if self.services is None:
-            self.services = Services(self.scope, self.stop_s)
+            self.services = Services(self.scope, self.stop_s, self._shared.tallies)
             if self._are_services_closed:
                 self.services.refuse()
             self._on_services_started(self.services)
@@ -168,6 +168,12 @@ class Endpoint:
         if self.handlers is not None and self.handlers.calling():
             return True
         return self.services is not None and self.services.is_calling()
+
+    def function_names(self) -> list[str]:
+        """In any thread: return its handlers and services, for the log."""
+        handlers = [] if self.handlers is None else self.handlers.running()
+        servers = [] if self.services is None else self.services.servers()
+        return [each.name for each in handlers] + [f"the service {each.name!r}" for each in servers]
 
     def unfinished_work(self) -> list[str]:
         """Return the handlers, services and queues that have yet to stop, for the log."""

@@ -8,11 +8,12 @@ from contextlib import suppress
 from zmqcluster.core import encode, headers_prefix
 from zmqcluster.errors import ConfigError, EncodeError
 
-__all__ = ["checked_headers", "encode_headers"]
+__all__ = ["checked_headers", "encode_headers", "with_carrier"]
 
 HEADERS_BYTES_MAX = 16 * 1024  # of one message, encoded
 EXAMPLE = "write headers={'tenant': 'a'}"
 TOO_LONG = f"the headers of a message have at most {HEADERS_BYTES_MAX // 1024} KiB: put long texts into its value"
+OF_TRACE = ("baggage", "tracestate")  # the headers of the W3C that belong to a ``traceparent``
 
 
 def checked_headers(headers: object) -> dict[str, str]:
@@ -35,6 +36,18 @@ def checked_headers(headers: object) -> dict[str, str]:
     return checked
 
 
+def with_carrier(headers: dict[str, str], carrier: dict[str, str]) -> dict[str, str]:
+    """Return the headers with the context of a trace. Those of a forwarded message keep nothing of another trace."""
+    if "traceparent" in headers and "traceparent" in carrier and _trace_id(headers) != _trace_id(carrier):
+        headers = {name: text for name, text in headers.items() if name not in OF_TRACE}
+    return headers | carrier
+
+
+def _trace_id(headers: dict[str, str]) -> str:
+    _, _, after_version = headers["traceparent"].partition("-")
+    return after_version.partition("-")[0]
+
+
 def encode_headers(headers: dict[str, str], carrier: dict[str, str] | None) -> bytes | None:
     """Return what precedes the value; None without headers. The ``carrier`` of a trace is added if it fits.
 
@@ -42,7 +55,7 @@ def encode_headers(headers: dict[str, str], carrier: dict[str, str] | None) -> b
     """
     if carrier:
         with suppress(ConfigError):
-            return encode_headers(headers | carrier, None)
+            return encode_headers(with_carrier(headers, carrier), None)
     if not headers:
         return None
     try:

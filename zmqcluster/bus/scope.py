@@ -11,6 +11,7 @@ import asyncio
 from typing import Any, Protocol, cast
 
 from zmqcluster.bus.retained import Retainer
+from zmqcluster.bus.services.caller import RequestTallies
 from zmqcluster.bus.subscriptions.open_subscriptions import OpenSubscriptions
 from zmqcluster.bus.subscriptions.queue_receiver import QueueReceiver
 from zmqcluster.bus.subscriptions.receiver import Receiver
@@ -50,6 +51,7 @@ class BusScope:
     def __init__(self, scheduler: Scheduler, name: str) -> None:
         self.topics = topics_of(scheduler, name)
         self.retainer = Retainer(self.topics, self._on_first_retained)
+        self.tallies = RequestTallies(scheduler)
         self.endpoints: list[OpenBus] = []
         self.changed_s = self.topics.published.now_s()  # when its first Bus was opened, or one was last closed
         self._name = name

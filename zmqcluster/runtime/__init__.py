@@ -23,6 +23,7 @@ The compiled core does what each message needs. This folder owns it, and decides
     subscribers.py        bounds what waits for a subscriber
     stuck_subscribers.py  chooses those that lose their backlog when the node has no room
     overload.py           reports what was refused, dropped or paused
+    totals.py             the counters that outlast subscriptions, handlers and servers
     fairness.py           keeps a loop around an await from blocking the event loop
     loop_lag.py           measures how late the event loop runs
     loop_watchdog.py      logs a block of it, with its cause; loop_stack.py finds the line

@@ -26,6 +26,7 @@ from zmqcluster.bus.subscriptions.consumers import AckState
 from zmqcluster.bus.subscriptions.plan import SubscriptionOptions, SubscriptionPlan
 from zmqcluster.core import Reader, TaskReader, ThreadReader, current_tracer
 from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.runtime.totals import OF_HANDLERS, totals_of
 
 __all__ = ["prepare_handler"]
 
@@ -41,7 +42,7 @@ def prepare_handler(
     """Check the arguments of ``bus.on``, in its caller. The result starts the handler, on the node's loop."""
     plan = SubscriptionPlan(scope, topic, kind, **options)
     check_callback(function, "on", ("message",))
-    origin = origin_of(scope, ("on", plan.filters, plan.queue), function, warns_of_doubt=True)
+    origin = origin_of(scope, "on", (plan.filters, plan.queue), function, warns_of_doubt=True)
 
     async def start(attachment: BusAttachment, loop: asyncio.AbstractEventLoop | None) -> MessageHandler:
         handlers = attachment.endpoint.start_handlers(attachment.outbox.flush)
@@ -67,6 +68,7 @@ class MessageHandler(BackgroundCalls):
         self._attachment = attachment
         self._subscriptions = attachment.endpoint.subscriptions
         self._plan = plan
+        self._topics = tuple(each.text for each in plan.filters)
         self._function = function
         self._backlog = plan.new_backlog(self._callback)
         self._reader: Reader | None = None
@@ -74,6 +76,9 @@ class MessageHandler(BackgroundCalls):
         self._is_cut_off = False
 
     async def begin(self) -> None:
+        totals = totals_of(self._scheduler, OF_HANDLERS)
+        totals.add(self._counts, *self._backlog.labels)
+        self.call_when_stopped(lambda _: totals.end(self._counts))
         callback = self._callback
         if inspect.iscoroutinefunction(self._function) or self._scheduler.virtual:
             self._reading = callback.task_context().run(asyncio.run_coroutine_threadsafe, self._read(), callback.loop)
@@ -81,6 +86,9 @@ class MessageHandler(BackgroundCalls):
             self._reading = callback.threads.submit(self._read_in_thread)
         self._reading.add_done_callback(lambda _: self._attachment.portal.call_soon(self._on_reading_ended))
         await self._subscriptions.subscribe(self._backlog)
+
+    def _counts(self) -> dict[str, int]:
+        return {"failed": self._callback.failed_count}
 
     def waiting_work(self) -> WaitingWork:
         return WaitingWork(self._backlog.topic, self._backlog)
@@ -98,7 +106,8 @@ class MessageHandler(BackgroundCalls):
         tracer = current_tracer()
         if tracer is None:
             return self._function
-        return partial(tracer.start_process(message.topic, message.headers, self._backlog.queue).call, self._function)
+        span = tracer.start_process(message.topic, self._topics, message.headers, self._backlog.queue)
+        return partial(span.call, self._function)
 
     def _read_in_thread(self) -> None:
         call = self._callback.call_in_thread

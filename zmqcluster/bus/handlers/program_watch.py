@@ -34,7 +34,7 @@ def prepare_watch(
 ) -> Callable[[BusAttachment, asyncio.AbstractEventLoop | None], Coroutine[Any, Any, ProgramWatch]]:
     """Check the argument of ``bus.watch_programs``, in its caller."""
     check_callback(function, "watch_programs", ("name", "is_running"))
-    origin = origin_of(scope, "watch_programs", function, warns_of_doubt=True)
+    origin = origin_of(scope, "watch_programs", None, function, warns_of_doubt=True)
 
     async def start(attachment: BusAttachment, loop: asyncio.AbstractEventLoop | None) -> ProgramWatch:
         handlers = attachment.endpoint.start_handlers(attachment.outbox.flush)

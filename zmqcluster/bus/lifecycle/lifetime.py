@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 import os
+import sys
 import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -35,6 +36,10 @@ log = logging.getLogger("zmqcluster.bus")
 REOPENED = (
     "Bus(%r) starts again without its services and retained values, which have ended with its node or that node's "
     "event loop: serve and publish them again, or keep that loop running"
+)
+PRELOADED = (
+    "Bus(%r): this worker lacks what was started before its fork, which runs only in gunicorn's master: %.500s. "
+    "Start that in the hook post_worker_init, or leave out --preload"
 )
 INTERRUPTED = "this signal handler has interrupted the start of the bus, so it cannot wait: only publish or close there"
 
@@ -241,8 +246,15 @@ _lifetimes: WeakSet[Lifetime] = WeakSet()
 
 
 def _after_fork() -> None:
+    inherited = [each.current.endpoint for each in _lifetimes if each.current is not None and each.current.is_open]
     for each in _lifetimes:
         each.after_fork()
+    # Only a web worker is expected to take over from its parent. The children of a Pool, even a worker's, are not.
+    forking = sys._getframe().f_back
+    if forking is not None and forking.f_code.co_qualname == "Arbiter.spawn_worker":
+        for endpoint in inherited:
+            if names := endpoint.function_names():
+                log.warning(PRELOADED, endpoint.scope, ", ".join(names))
 
 
 os.register_at_fork(after_in_child=_after_fork)

@@ -13,7 +13,7 @@ from copy import copy
 from typing import Any
 
 from zmqcluster.cluster.groups.handle import Groups, cached_candidates, pickable_members, start_for_node
-from zmqcluster.core import WITHDRAWAL, Balancer, PendingRequest, Tallies, current_scheduler
+from zmqcluster.core import WITHDRAWAL, Balancer, PendingRequest, Scheduler, Tallies, current_scheduler
 from zmqcluster.errors import (
     CallTimeout,
     ClusterError,
@@ -31,20 +31,28 @@ from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import receive
 from zmqcluster.runtime.remote.remote_errors import remote_error, restored
 
-__all__ = ["ServiceCaller"]
+__all__ = ["RequestTallies", "ServiceCaller"]
 
 DID_NOT_RUN = (NoProcessError, Overloaded, LinkBusy)
 BALANCERS_MAX = 4096
 RECHECK_S = 0.5  # no event says that a member of a stopping or lost node may be picked again
 
 
+class RequestTallies:
+    """The Buses of a scope share them, so that the counts outlast each Bus."""
+
+    def __init__(self, scheduler: Scheduler) -> None:
+        self.requests = Tallies(scheduler)  # by the node of the server; "" counts the searches for one
+        self.timeouts = Tallies(scheduler)  # the same; "" counts those that were not sent
+
+
 class ServiceCaller:
     """The requests of one open Bus. It is used only on the node's loop, in the node's context."""
 
-    def __init__(self, scope: str, groups: Groups) -> None:
+    def __init__(self, scope: str, groups: Groups, tallies: RequestTallies) -> None:
         self._scheduler = current_scheduler()
-        self.requests = Tallies(self._scheduler)  # by the node of the server; "" counts the searches for one
-        self.timeouts = Tallies(self._scheduler)  # the same; "" counts those that were not sent
+        self.requests = tallies.requests
+        self.timeouts = tallies.timeouts
         self.balancers: dict[str, Balancer] = {}  # by service
         self._scope = scope
         self._groups = groups

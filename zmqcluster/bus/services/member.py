@@ -106,6 +106,13 @@ class ServiceMember(SystemServer):
         elif not isinstance(message, NodeUp):
             super().handle_info(message)
 
+    def counts(self) -> dict[str | int, float]:
+        """For runtime/totals.py. The buckets of the durations are named by their index."""
+        buckets, total_s = self._queue.durations()
+        counts: dict[str | int, float] = {"failed": self.failed_count, "total_s": total_s}
+        counts.update(enumerate(buckets))
+        return counts
+
     @property
     def queue(self) -> ServiceQueue:
         """For tools/monitoring/traffic, which reads its counts."""

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from zmqcluster.bus.services.caller import ServiceCaller
+from zmqcluster.bus.services.caller import RequestTallies, ServiceCaller
 from zmqcluster.bus.services.function import ServiceFunction
 from zmqcluster.bus.services.function_kinds import may_be_generator
 from zmqcluster.bus.services.generator import ServiceGenerator
@@ -27,6 +27,7 @@ from zmqcluster.otp.server.start import start_server
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, SHUTDOWN_S
+from zmqcluster.runtime.totals import OF_SERVERS, totals_of
 from zmqcluster.support.constants import CLEANUP_S_MAX
 
 __all__ = ["Server", "Services"]
@@ -174,10 +175,12 @@ class Services:
     A server that stops has ``stop_s`` for its requests.
     """
 
-    def __init__(self, scope: str, stop_s: float = DRAIN_SHARE * SHUTDOWN_S) -> None:
+    def __init__(
+        self, scope: str, stop_s: float = DRAIN_SHARE * SHUTDOWN_S, tallies: RequestTallies | None = None
+    ) -> None:
         self._scope = scope
         self._groups = Groups(f"$services:{scope}")
-        self.caller = ServiceCaller(scope, self._groups)
+        self.caller = ServiceCaller(scope, self._groups, tallies or RequestTallies(current_scheduler()))
         self._stop_s = stop_s
         self._servers: dict[Server, None] = {}
         self._is_closing = False
@@ -199,11 +202,19 @@ class Services:
         server = Server(self._scope, self._groups, served, member, self._stop_s)
         self._servers[server] = None
         server.call_when_stopped(self._servers.pop)
+        self._add_to_totals(server)
         if self._is_closing:
             await server.stop()
             raise UsageError(f"the Bus {self._scope!r} is closed, so it cannot serve {name!r}")
         self._groups.join(name, member)
         return server
+
+    def _add_to_totals(self, server: Server) -> None:
+        member = server.member()
+        if member is not None:
+            totals = totals_of(current_scheduler(), OF_SERVERS)
+            totals.add(member.counts, self._scope, server.name)
+            server.call_when_stopped(lambda _: totals.end(member.counts))
 
     def is_calling(self) -> bool:
         """As ``Server.is_calling``, for any of its servers."""

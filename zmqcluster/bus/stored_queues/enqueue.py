@@ -13,7 +13,7 @@ from contextlib import nullcontext
 from typing import Any
 
 from zmqcluster.bus.checks import checked_name, checked_seconds, checked_timeout, checked_topic
-from zmqcluster.bus.headers import checked_headers, encode_headers
+from zmqcluster.bus.headers import checked_headers, encode_headers, with_carrier
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.stored_queues.appender import Appender, PendingMessage, appender_of
@@ -82,7 +82,7 @@ class EnqueueCall:
         if (tracer := current_tracer()) is not None:
             self._span = tracer.start_publish(topic, headers)
             prefix = encode_headers(headers, self._span.carrier)
-            headers |= self._span.carrier
+            headers = with_carrier(headers, self._span.carrier)
         return json.dumps(headers) if headers else "", prefix or b""
 
     def result(self) -> str:

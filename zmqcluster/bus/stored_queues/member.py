@@ -55,7 +55,7 @@ def prepare_member(
 ) -> Callable[[BusAttachment, asyncio.AbstractEventLoop | None], Coroutine[Any, Any, StoredQueueMember]]:
     """Call this in the caller of ``consume``. The result starts the member, on the node's loop."""
     scope, queue, *_ = plan.definition
-    origin = origin_of(scope, ("consume", queue), plan.function, warns_of_doubt=True)
+    origin = origin_of(scope, "consume", queue, plan.function, warns_of_doubt=True)
 
     async def start(attachment: BusAttachment, loop: asyncio.AbstractEventLoop | None) -> StoredQueueMember:
         queues = appender_of(attachment).queues
@@ -84,6 +84,7 @@ class StoredQueueMember(BackgroundCalls):
             inspect.iscoroutinefunction(plan.function),
             plan.decoder,
             plan.definition.name,
+            plan.definition.topics,
             self._callback,
             DaemonThreads(plan.concurrency, "zmqcluster-handler"),
             self._scheduler,

@@ -37,6 +37,7 @@ class MemberFunction(NamedTuple):
     is_async: bool
     decoder: Decoder
     queue: str
+    topics: tuple[str, ...]
     callback: BusCallback
     threads: DaemonThreads
     scheduler: Scheduler
@@ -87,7 +88,8 @@ class MessageTry:
         tracer = current_tracer()
         if tracer is None:
             return self._member.function(message)
-        return tracer.start_process(topic, message.headers, self._member.queue).call(self._member.function, message)
+        span = tracer.start_process(topic, self._member.topics, message.headers, self._member.queue)
+        return span.call(self._member.function, message)
 
     def _with_own_variable(self, context: Context) -> Context:
         context.run(CURRENT_TRY.set, self)

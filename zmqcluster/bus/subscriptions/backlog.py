@@ -108,6 +108,22 @@ class Backlog(BaseBacklog):
         self.rejected_count = 0
         self.last_rejection: RejectedMessage | None = None
 
+    @property
+    def labels(self) -> tuple[str, str, str]:
+        """Those of its metrics."""
+        return self.scope, self.topic, self.queue or ""
+
+    def counts(self) -> dict[str, int]:
+        """For runtime/totals.py."""
+        of_causes = self.gaps.by_cause.copy().values()
+        unknown_count = sum(each.unknown_count for each in of_causes)
+        return {
+            "lost": self.dropped_count + self.missed_count,
+            "rejected": self.rejected_count,
+            "known_gaps": sum(each.count for each in of_causes) - unknown_count,
+            "unknown_gaps": unknown_count,
+        }
+
     def on_rejected(self, delivery: Delivery, problem: str) -> None:
         """A reader cannot decode a message."""
         rejection = RejectedMessage(delivery.topic, delivery.publisher, problem, time.monotonic())

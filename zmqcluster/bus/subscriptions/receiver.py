@@ -18,6 +18,7 @@ from zmqcluster.core import BacklogSink, BaseBudget, Delivery, Gap, Scheduler, c
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.overload import count_missed, report_overload
+from zmqcluster.runtime.totals import OF_SUBSCRIPTIONS, totals_of
 from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["Receiver"]
@@ -51,12 +52,14 @@ class Receiver(BacklogSink):
 
     def attach(self) -> None:
         self._topics.addressed[self.number] = self
+        totals_of(self._scheduler, OF_SUBSCRIPTIONS).add(self.backlog.counts, *self.backlog.labels)
         self.backlog.observe(self)
         self._budget.receivers[self] = None
         self._topics.add_sink(self)
 
     def detach(self) -> None:
         del self._topics.addressed[self.number]
+        totals_of(self._scheduler, OF_SUBSCRIPTIONS).end(self.backlog.counts)
         del self._budget.receivers[self]
         self._topics.remove_sink(self)
         if self._topics.driver is not None:

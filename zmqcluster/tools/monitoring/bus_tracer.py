@@ -20,6 +20,7 @@ from opentelemetry import propagate, trace
 from opentelemetry.context import Context
 from opentelemetry.trace import INVALID_SPAN, Span, SpanKind, TracerProvider
 
+from zmqcluster.runtime.broadcasts.protocol.patterns import matches
 from zmqcluster.tools.monitoring.opentelemetry import (
     BROKEN,
     CallSpan,
@@ -55,11 +56,21 @@ class BusTracer(CallTracer):
         attributes = messaging_attributes("send", topic, "publish")
         return self._start_safely(f"publish {topic}", SpanKind.PRODUCER, attributes, parent)
 
-    def start_process(self, topic: str, headers: dict[str, str], queue: str | None) -> BusSpan:
+    def start_process(
+        self, topic: str, subscribed: tuple[str, ...], headers: dict[str, str], queue: str | None
+    ) -> BusSpan:
+        """The span is named after the ``subscribed`` topic or pattern that matches, because names must be few."""
         attributes = messaging_attributes("process", topic, "process")
         if queue is not None:
             attributes["messaging.consumer.group.name"] = queue
-        return self._start_safely(f"process {topic}", SpanKind.CONSUMER, attributes, self._extract(headers, Context()))
+        if topic in subscribed:
+            name = f"process {topic}"
+        elif pattern := next((each for each in subscribed if matches(each, topic)), None):
+            name = f"process {pattern}"
+            attributes["messaging.destination.template"] = pattern
+        else:  # the topics of a stored queue were changed
+            name = "process"
+        return self._start_safely(name, SpanKind.CONSUMER, attributes, self._extract(headers, Context()))
 
     def _extract(self, carrier: dict[str, str] | None, context: Context) -> Context:
         try:

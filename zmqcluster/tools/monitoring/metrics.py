@@ -39,6 +39,7 @@ from zmqcluster.runtime.loop_lag import LAGS_S
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.overload import REASONS, overload_counts
 from zmqcluster.runtime.thread_pool import ThreadPool
+from zmqcluster.runtime.totals import OF_HANDLERS, OF_SERVERS, OF_SUBSCRIPTIONS
 from zmqcluster.support import constants
 from zmqcluster.support.node_local import ScopedKeys
 from zmqcluster.tools.monitoring.open_work.saved_limit import SavedLimit
@@ -48,7 +49,6 @@ from zmqcluster.tools.monitoring.open_work.waiting_mail import DELAYED, HELD, OV
 from zmqcluster.tools.monitoring.queue_readings import may_have_queues, members_of, queue_readings, surveys_any_kind
 from zmqcluster.tools.monitoring.traffic import series
 from zmqcluster.tools.monitoring.traffic.loop_reads import read_safely
-from zmqcluster.tools.monitoring.traffic.node_counts import ScopeCounts
 from zmqcluster.tools.monitoring.traffic.stored_queues import CountedQueue, StoreCounts
 from zmqcluster.tools.monitoring.worker_counts import KindCounts, kind_counts
 
@@ -199,9 +199,15 @@ def _overload_by_subject(node: Node) -> Iterable[Sample]:
 
 def _of_traffic(name: str, labels: tuple[str, ...], help: str, read: series.Reader) -> Metric:
     """Return a metric of each scope of a Bus or PubSub."""
+    return _of_series(name, labels, help, lambda node: series.sums(node, read))
+
+
+def _of_series(name: str, labels: tuple[str, ...], help: str, read: series.NodeReader) -> Metric:
+    if _kind(name) == "counter":
+        read = series.never_falling(read)
 
     def samples(node: Node) -> Iterable[Sample]:
-        sums = read_safely(node, lambda: series.sums(node, read)) or {}
+        sums = read_safely(node, lambda: read(node)) or {}
         return [Sample(*each) for each in sums.items()]
 
     return Metric(name, _kind(name), ("scope", *labels), help, samples)
@@ -499,61 +505,61 @@ METRICS: tuple[Metric, ...] = (
         "zmqcluster_topic_published_messages_total",
         ("topic",),
         "Messages that this node has published.",
-        series.of_names(ScopeCounts.published, "count"),
+        series.of_topics("published", "count"),
     ),
     _of_traffic(
         "zmqcluster_topic_published_bytes_total",
         ("topic",),
         "Bytes that this node has published.",
-        series.of_names(ScopeCounts.published, "size_bytes"),
+        series.of_topics("published", "size_bytes"),
     ),
     _of_traffic(
         "zmqcluster_topic_received_messages_total",
         ("topic",),
         "Messages of other nodes for the subscribers on this one.",
-        series.of_names(ScopeCounts.received, "count"),
+        series.of_topics("received", "count"),
     ),
     _of_traffic(
         "zmqcluster_topic_received_bytes_total",
         ("topic",),
         "Bytes of other nodes for the subscribers on this one.",
-        series.of_names(ScopeCounts.received, "size_bytes"),
+        series.of_topics("received", "size_bytes"),
     ),
     _of_traffic(
         "zmqcluster_subscription_backlog_messages",
         ("topic", "queue"),
         "Unread messages; for a PubSub, the longest mailbox of a subscriber.",
-        series.of_subscriptions("backlog", has_processes=True),
+        series.unread_messages,
     ),
-    _of_traffic(
+    _of_series(
         "zmqcluster_subscription_lost_messages_total",
         ("topic", "queue"),
         "Messages that subscriptions of a Bus are known to have lost.",
-        series.of_subscriptions("dropped", "missed"),
+        series.of_totals(OF_SUBSCRIPTIONS, "lost"),
     ),
-    _of_traffic(
+    _of_series(
         "zmqcluster_subscription_gaps_total",
         ("topic", "queue", "size"),
         "Gaps in subscriptions of a Bus. One of unknown size adds nothing to the lost messages.",
         series.gaps,
     ),
-    _of_traffic(
+    _of_series(
         "zmqcluster_subscription_failed_messages_total",
         ("topic", "queue"),
         "Messages for which a handler has raised.",
-        series.failures_of_handlers,
+        series.of_totals(OF_HANDLERS, "failed"),
     ),
-    _of_traffic(
+    _of_series(
         "zmqcluster_subscription_rejected_messages_total",
         ("topic", "queue"),
         "Messages of the wrong type, which subscriptions of a Bus have skipped.",
-        series.of_subscriptions("rejected"),
+        series.of_totals(OF_SUBSCRIPTIONS, "rejected"),
     ),
     _of_traffic(
         "zmqcluster_service_requests_total",
         ("service",),
         "Requests that this node has sent to a server.",
-        series.of_names(ScopeCounts.requested, "count"),
+        series.requests,
     ),
     _of_traffic(
         "zmqcluster_service_timeouts_total",
@@ -578,13 +584,13 @@ METRICS: tuple[Metric, ...] = (
         "zmqcluster_service_backlog_requests",
         ("service",),
         "Requests that wait at the servers of this node.",
-        series.of_servers("backlog"),
+        series.waiting_requests,
     ),
-    _of_traffic(
+    _of_series(
         "zmqcluster_service_failed_requests_total",
         ("service",),
         "Requests that have raised here, or had arguments of the wrong type.",
-        series.of_servers("failed"),
+        series.of_totals(OF_SERVERS, "failed"),
     ),
     _of_traffic(
         "zmqcluster_hung_functions",

@@ -194,12 +194,13 @@ def test_trace_continues_into_a_handler(world, traces, name, style):
     in_span(world, traces, "order", lambda: world.buses["a"].publish("orders.new", 1))
     world.meet(1)
 
-    assert traces.paths() == ["order > publish orders.new > process orders.new > lookup"]
+    assert traces.paths() == ["order > publish orders.new > process orders.* > lookup"]
     assert traces.only(SpanKind.CONSUMER).attributes == {
         "messaging.system.name": "zmqcluster",
         "messaging.operation.name": "process",
         "messaging.operation.type": "process",
         "messaging.destination.name": "orders.new",
+        "messaging.destination.template": "orders.*",
         "messaging.consumer.group.name": "packers",
     }
 
@@ -344,3 +345,45 @@ def test_trace_continues_through_the_store_into_each_try(world, traces, style):
 
     assert errors() == ["AssertionError", None]
     assert traces.paths() == [f"order > publish orders > process orders > try {number}" for number in (1, 2)]
+
+
+@pytest.fixture
+def local_traces(cluster):
+    recording = Recording()
+    zc.trace_calls(recording.provider)
+    yield recording
+    zc.trace_calls(enabled=False)
+
+
+def connect(bus, topics, function, *, is_stored):
+    """Return the method that sends to ``function``."""
+    if is_stored:
+        bus.consume(topics, function, queue="q")
+        return bus.enqueue
+    bus.on(topics, function)
+    return bus.publish
+
+
+@pytest.mark.parametrize("is_stored", [False, True])
+def test_span_is_named_after_the_filter_that_matches(cluster, local_traces, is_stored):
+    seen = []
+    with zc.Bus("shop") as bus:
+        send = connect(bus, ["orders.*", "orders.all", "users.>"], seen.append, is_stored=is_stored)
+        for topic in ("orders.1", "orders.all", "users.1.name"):
+            send(topic, None)
+        cluster.eventually(lambda: len(seen) == 3, 30_000)
+    assert [path.partition("process ")[2] for path in local_traces.paths()] == ["orders.*", "orders.all", "users.>"]
+
+
+@pytest.mark.parametrize("is_stored", [False, True])
+def test_forwarded_message_keeps_its_baggage_only_in_its_trace(cluster, local_traces, is_stored):
+    old = {"traceparent": f"00-{'1' * 32}-{'2' * 16}-01", "tracestate": "a=b", "baggage": "user=x", "tenant": "a"}
+    seen = {}
+    with zc.Bus("shop") as bus:
+        send = connect(bus, "t", lambda each: seen.update({each.value: set(each.headers)}), is_stored=is_stored)
+        send("t", "same", headers=old)
+        with local_traces.span("batch"):
+            send("t", "other", headers=old)
+            send("t", "own", headers={"baggage": "user=y"})
+        cluster.eventually(lambda: len(seen) == 3, 30_000)
+    assert seen == {"same": set(old), "other": {"traceparent", "tenant"}, "own": {"traceparent", "baggage"}}

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Any
 
 from zmqcluster.cluster.pubsub.subscription import text_of
@@ -106,18 +106,10 @@ class ScopeCounts:
         return self._busiest(self.topics.received)
 
     def requested(self) -> tuple[Count, ...]:
-        return self._of_callers(lambda caller: caller.requests)
+        return () if self.bus is None else self._busiest(self.bus.tallies.requests)
 
     def timeouts(self) -> tuple[Count, ...]:
-        return self._of_callers(lambda caller: caller.timeouts)
-
-    def _of_callers(self, tallies_of: Callable[[Any], Tallies]) -> tuple[Count, ...]:
-        merged: dict[tuple[str, str], Count] = {}
-        for services in self._services():
-            for each in self._busiest(tallies_of(services.caller)):
-                merged[each.name, each.node] = _sum(each, merged.get((each.name, each.node)))
-        self._note_length(len(merged))
-        return tuple(merged.values())[: self.rows_max]
+        return () if self.bus is None else self._busiest(self.bus.tallies.timeouts)
 
     def served(self) -> tuple[Served, ...]:
         return tuple(Served(name, len(member.queue), member.failed_count) for name, member in self.members())
@@ -225,13 +217,6 @@ def _filter_of(topic: str | Pattern) -> tuple[str, bool]:
     if isinstance(topic, Pattern):
         return topic.text, True
     return text_of(topic), False
-
-
-def _sum(first: Count, second: Count | None) -> Count:
-    if second is None:
-        return first
-    totals = (first.count + second.count, first.size_bytes + second.size_bytes)
-    return Count(first.name, first.node, *totals, max(first.age_s, second.age_s), min(first.idle_s, second.idle_s))
 
 
 def brief(text: str) -> str:

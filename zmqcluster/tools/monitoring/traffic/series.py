@@ -2,31 +2,67 @@
 
 Rule: a metric has at most ``SERIES_MAX`` series, those of the busiest names. Where that leaves some out, a name also
 needs ``COUNT_MIN`` messages, or topics that are used once would give each scrape new series.
+
+Rule: a counter never falls. Those of subscriptions, handlers and servers come from runtime/totals.py, with its bounds.
 """
 
 from __future__ import annotations
 
+import threading
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
-from operator import add
+from collections.abc import Callable, Iterator
 from typing import Any
 
+from zmqcluster.core import Tallies
 from zmqcluster.runtime.node import Node
+from zmqcluster.runtime.totals import OF_SERVERS, OF_SUBSCRIPTIONS, MetricTotals
+from zmqcluster.support.node_local import NodeKey
 from zmqcluster.tools.monitoring.traffic.hangs import LONG
 from zmqcluster.tools.monitoring.traffic.node_counts import ScopeCounts, brief, scopes_of
 from zmqcluster.tools.monitoring.traffic.node_details import DetailCounts
-from zmqcluster.tools.monitoring.traffic.report import Count
 
 __all__ = [
-    "Reader", "durations", "failures_of_handlers", "gaps", "hung_functions", "of_names", "of_scope", "of_servers",
-    "of_subscriptions", "running_requests", "sums", "timeouts",
+    "NodeReader", "Reader", "durations", "gaps", "hung_functions", "never_falling", "of_scope", "of_topics",
+    "of_totals", "requests", "running_requests", "sums", "timeouts", "unread_messages", "waiting_requests",
 ]
 
 SERIES_MAX = 100
 COUNT_MIN = 100
+REMEMBERED_MAX = 1_000  # of one counter, the series that were exported last
 
 Values = Iterator[tuple[tuple[str, ...], int]]  # the labels after the scope, and a value
 Reader = Callable[[ScopeCounts], Values]
+NodeReader = Callable[[Node], dict[tuple[str, ...], int]]
+
+
+class ExportedCounter:
+    """Hides the falls of a counter: a full table of tallies forgets names, and a scope that ends forgets all."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()  # or the older of two concurrent reads would look like a fall
+        self._last: dict[tuple[str, ...], tuple[int, int]] = {}  # as it was read, and as it was exported
+
+    def read(self, node: Node, read: NodeReader) -> dict[tuple[str, ...], int]:
+        exported = {}
+        with self._lock:
+            for labels, value in read(node).items():
+                last_value, last_exported = self._last.pop(labels, (0, 0))
+                exported[labels] = last_exported + max(0, value - last_value)
+                self._last[labels] = (value, exported[labels])
+            for labels in list(self._last)[:-REMEMBERED_MAX]:
+                del self._last[labels]
+        return exported
+
+
+COUNTERS: NodeKey[dict[NodeReader, ExportedCounter]] = NodeKey("traffic.counters")
+
+
+def never_falling(read: NodeReader) -> NodeReader:
+    def read_counter(node: Node) -> dict[tuple[str, ...], int]:
+        counters = node.scheduler.node_local.setdefault(COUNTERS, {})
+        return counters.setdefault(read, ExportedCounter()).read(node, read)
+
+    return read_counter
 
 
 def sums(node: Node, read: Reader) -> dict[tuple[str, ...], int]:
@@ -47,72 +83,85 @@ def of_scope(field: str) -> Reader:
     return read
 
 
-def of_names(counts_of: Callable[[ScopeCounts], Iterable[Count]], field: str) -> Reader:
+def of_topics(way: str, field: str) -> Reader:
     def read(scope: ScopeCounts) -> Values:
-        for each in counts_of(scope):
-            if each.node and (each.count >= COUNT_MIN or not scope.is_partial):
-                yield (each.name,), getattr(each, field)
+        tallies = getattr(scope.topics, way)
+        return _of_busiest(tallies, scope.rows_max, field)
 
     return read
 
 
-def of_subscriptions(*fields: str, has_processes: bool = False) -> Reader:
-    def read(scope: ScopeCounts) -> Values:
-        for each in scope.subscribed():
-            if has_processes or each.received is not None:
-                yield (each.topic, each.queue or ""), sum(getattr(each, field) for field in fields)
-
-    return read
+def requests(scope: ScopeCounts) -> Values:
+    if scope.bus is not None:
+        yield from _of_busiest(scope.bus.tallies.requests, scope.rows_max, "count")
 
 
-def of_servers(field: str) -> Reader:
-    def read(scope: ScopeCounts) -> Values:
-        for each in scope.served():
-            yield (each.name,), getattr(each, field)
+def timeouts(scope: ScopeCounts) -> Values:
+    """Of the services whose requests are exported, from 0 on."""
+    if scope.bus is not None:
+        names = _busiest_names(scope.bus.tallies.requests, scope.rows_max)
+        yield from (((brief(name),), 0) for name in names)
+        yield from (((brief(each.name),), each.count) for each in _named(scope.bus.tallies.timeouts, names))
 
-    return read
+
+def _of_busiest(tallies: Tallies, rows_max: int, field: str) -> Values:
+    for each in _named(tallies, _busiest_names(tallies, rows_max)):
+        if each.node:
+            yield (brief(each.name),), getattr(each, field)
+
+
+def _busiest_names(tallies: Tallies, rows_max: int) -> set[str]:
+    names = {each.name for each in tallies.busiest(rows_max) if each.node}
+    if len(tallies) <= rows_max:
+        return names
+    counts: Counter[str] = Counter()
+    for each in _named(tallies, names):
+        counts[each.name] += each.count
+    return {name for name in names if counts[name] >= COUNT_MIN}
+
+
+def _named(tallies: Tallies, names: set[str]) -> list[Any]:
+    """Return the tallies of all nodes. A sum over the busiest nodes would fall when their ranking changes."""
+    return [each for each in tallies.busiest(len(tallies) + 1) if each.name in names]
+
+
+def of_totals(key: NodeKey[MetricTotals], name: str) -> NodeReader:
+    return lambda node: {labels: counts[name] for labels, counts in _totals(node, key).items()}
+
+
+def gaps(node: Node) -> dict[tuple[str, ...], int]:
+    totals = _totals(node, OF_SUBSCRIPTIONS)
+    return {(*labels, size): totals[labels][f"{size}_gaps"] for labels in totals for size in ("known", "unknown")}
+
+
+def durations(node: Node) -> dict[tuple[str, ...], tuple[tuple[int, ...], float]]:
+    """Return the buckets of each service and the sum of their seconds, by the labels."""
+    return {
+        labels: (tuple(count for name, count in counts.items() if isinstance(name, int)), counts["total_s"])
+        for labels, counts in _totals(node, OF_SERVERS).items()
+    }
+
+
+def _totals(node: Node, key: NodeKey[MetricTotals]) -> dict[tuple[str, ...], Counter[Any]]:
+    shortened: dict[tuple[str, ...], Counter[Any]] = {}
+    for (scope, *names), counts in node.scheduler.node_local.get(key, MetricTotals()).read().items():
+        shortened.setdefault((scope, *map(brief, names)), Counter()).update(counts)
+    return shortened
+
+
+def unread_messages(scope: ScopeCounts) -> Values:
+    for each in scope.subscribed():
+        yield (each.topic, each.queue or ""), each.backlog
+
+
+def waiting_requests(scope: ScopeCounts) -> Values:
+    for each in scope.served():
+        yield (each.name,), each.backlog
 
 
 def running_requests(scope: ScopeCounts) -> Values:
     for each in DetailCounts(scope).servers():
         yield (each.name,), each.running
-
-
-def durations(node: Node) -> dict[tuple[str, ...], tuple[tuple[int, ...], float]]:
-    """Return the buckets of each service and the sum of their seconds, by the labels."""
-    totals: dict[tuple[str, ...], tuple[tuple[int, ...], float]] = {}
-    for scope in scopes_of(node, SERIES_MAX):
-        for each in DetailCounts(scope).servers():
-            buckets, total_s = totals.get((scope.name, each.name), ((0,) * len(each.buckets), 0.0))
-            totals[scope.name, each.name] = (tuple(map(add, buckets, each.buckets)), total_s + each.total_s)
-    return totals
-
-
-def timeouts(scope: ScopeCounts) -> Values:
-    """Of the services whose requests are exported, from 0 on."""
-    counts = {labels: 0 for labels, _ in of_names(ScopeCounts.requested, "count")(scope)}
-    for each in scope.timeouts():
-        if (each.name,) in counts:
-            counts[each.name,] += each.count
-    yield from counts.items()
-
-
-def gaps(scope: ScopeCounts) -> Values:
-    for _, backlog, _ in scope.backlogs():
-        of_causes = backlog.gaps.by_cause.copy().values()
-        unknown_count = sum(each.unknown_count for each in of_causes)
-        yield (*_labels_of(backlog), "known"), sum(each.count for each in of_causes) - unknown_count
-        yield (*_labels_of(backlog), "unknown"), unknown_count
-
-
-def failures_of_handlers(scope: ScopeCounts) -> Values:
-    for _, backlog, _ in scope.backlogs():
-        if backlog.callback is not None:
-            yield _labels_of(backlog), backlog.callback.failed_count
-
-
-def _labels_of(backlog: Any) -> tuple[str, str]:
-    return brief(backlog.topic), brief(backlog.queue or "")
 
 
 def hung_functions(scope: ScopeCounts) -> Values:
