@@ -15,7 +15,7 @@ from tests.support.repository.layers import GROUPING_FOLDERS
 
 PACKAGE = Path(__file__).parents[2] / "zmqcluster"
 SOURCE_SUFFIXES = {".py", ".pyx", ".pxi"}
-NAME = r"[\w/]+(?:\.p[xy]\w?|/)"
+NAME = r"[\w/-]+(?:\.p[xy]\w?|/)"
 
 
 def docstring_of(folder: Path) -> str:

@@ -1,4 +1,7 @@
-"""The hook for PyInstaller, which finds this folder through an entry point, and the hook by the name of its file."""
+"""The hook for PyInstaller, which finds this folder through an entry point.
+
+    hook-zmqcluster.py   names the modules and files that PyInstaller cannot find by itself
+"""
 
 from pathlib import Path
 
