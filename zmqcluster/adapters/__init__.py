@@ -2,4 +2,5 @@
 
 Each needs the extra of its name.
 
+socketio.py   ``Manager`` and ``AsyncManager``, for python-socketio
 """

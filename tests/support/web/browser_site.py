@@ -1,4 +1,4 @@
-"""The programs of the pages on server-sent events in a folder, with the web servers and the node that run them."""
+"""The programs of the pages on browsers in a folder, with the web servers and the node that run them."""
 
 from __future__ import annotations
 
@@ -18,7 +18,12 @@ from tests.support.readme import ROOT
 
 __all__ = ["FOLLOW", "GUIDE", "WITHIN_S", "Site"]
 
-PAGES = ("docs/workers/browser.md", "docs/bus/web-servers.md", "docs/reference/event-streams.md")
+PAGES = (
+    "docs/workers/browser.md",
+    "docs/bus/web-servers.md",
+    "docs/bus/socketio.md",
+    "docs/reference/event-streams.md",
+)
 GUIDE = "".join((ROOT / page).read_text(encoding="utf-8") for page in PAGES)
 (FOLLOW,) = re.findall(r"```javascript\n(.*?)```", GUIDE, re.DOTALL)
 WITHIN_S = 40  # on a busy machine
