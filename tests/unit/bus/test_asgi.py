@@ -75,6 +75,11 @@ async def test_failed_lifespan_of_the_application_reaches_the_server(node, phase
 
 async def test_sync_consumer_may_wait_for_the_loop_of_the_test(node) -> None:
     sync = pytest.importorskip("asgiref.sync")
+
+    class AsInChannels(sync.SyncToAsync):
+        def thread_handler(self, *arguments):
+            return super().thread_handler(*arguments)
+
     to_browser = asyncio.Queue()
-    await sync.sync_to_async(lambda: sync.async_to_sync(to_browser.put)("hello"))()
+    await AsInChannels(lambda: sync.async_to_sync(to_browser.put)("hello"))()
     assert to_browser.get_nowait() == "hello"

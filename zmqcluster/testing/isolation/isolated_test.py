@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import sys
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
@@ -158,8 +159,7 @@ class IsolatedTest:
     def _run_in_executor(self, executor: object, function: Callable[..., Any], *arguments: Any) -> Any:
         """Until the bridge is attached. A function of ``sync_to_async`` needs it, to wait in ``async_to_sync``."""
         assert self.loop is not None
-        is_of_asgiref = isinstance(function, partial) and getattr(function.func, "__module__", None) == "asgiref.sync"
-        if not is_of_asgiref or self not in CURRENT:
+        if not _is_of_sync_to_async(function) or self not in CURRENT:
             return VirtualLoop.run_in_executor(self.loop, executor, function, *arguments)
         self._attached()
         return self.loop.run_in_executor(executor, function, *arguments)
@@ -174,6 +174,14 @@ class IsolatedTest:
             return None
         self._attached()
         return self.loop
+
+
+def _is_of_sync_to_async(function: object) -> bool:
+    """Subclasses count too, such as ``database_sync_to_async`` of Channels."""
+    asgiref = sys.modules.get("asgiref.sync")
+    if asgiref is None or not isinstance(function, partial):
+        return False
+    return isinstance(getattr(function.func, "__self__", None), asgiref.SyncToAsync)
 
 
 def _stop_backgrounds() -> None:
