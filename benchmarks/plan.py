@@ -305,6 +305,12 @@ for store, needs in STORES.items():
     names = tuple(f"queues.{store}_{figure}" for figure in QUEUE_GOALS[store])
     MEASURES += [Measure(f"queues.{store}", RATE, "messages/s", BROKERS, names, needs, fresh=True, row_s=200.0)]
 
+LAYER_GOALS = {"group_100": 1.0, "burst": 0.2, "steady": 1.5, "join": 0.25}  # of Django Channels
+
+MEASURES += [
+    Measure(f"channels.{name}_cpu_us", TIME, "us", ("redis",), needs="Linux", row_s=15.0) for name in LAYER_GOALS
+]
+
 MEASURES += [  # such a change writes no entry, so one store is enough
     Measure("index.unmoved_sqlite", TIME, "x", ("goal",)),
 ]
@@ -476,6 +482,7 @@ GOALS: dict[Pair, float] = {
     ("bus.idle_cpu", "zenoh"): 1,
     ("bus.crowd_idle_cpu", "released"): 0.1,
     ("bus.crowd_script_cpu_ms", "released"): 0.5,
+    **{(f"channels.{name}_cpu_us", "redis"): goal for name, goal in LAYER_GOALS.items()},
     ("gateway.forward", "pyzmq"): 0.5,
     ("local.timer_lateness_flood_ms", "asyncio_queue"): 25,
     ("local.cast", "asyncio_queue"): 4,

@@ -79,6 +79,8 @@ MODULES = {
     ("bus", "no_bus"): "benchmarks.bus.no_bus",
     ("queues", OURS): "benchmarks.queues.queues_ours",
     **{("queues", name): f"benchmarks.queues.queues_{name}" for name in BROKERS},
+    ("channels", OURS): "benchmarks.channels.channels_ours",
+    ("channels", "redis"): "benchmarks.channels.channels_redis",
     ("routing", OURS): "benchmarks.routing.routing_ours",
     ("gateway", OURS): "benchmarks.gateway.gateway_ours",
     ("gateway", "pyzmq"): "benchmarks.gateway.gateway_pyzmq",

@@ -13,7 +13,8 @@ ROOT = Path(__file__).parents[2]
 # What the syntax does not show. Most are objects of other libraries, with an attribute that one of our classes has too.
 EXCEPTIONS = {
     "bus/handlers/callbacks.py: task.cancel",  # a task of asyncio, which that module has made
-    "network/discovery/kubernetes.py: direct.stream",  # a request of httpx
+    "network/discovery/kubernetes.py: direct.extensions",  # a request of httpx, like the next
+    "network/discovery/kubernetes.py: direct.stream",
     "django/management/commands/runnode.py: options.local",  # argparse's namespace, like the next two
     "django/management/commands/runnode.py: options.name",
     "django/management/commands/zmqcluster.py: options.node",

@@ -2,5 +2,6 @@
 
 Each needs the extra of its name.
 
-socketio.py   ``Manager`` and ``AsyncManager``, for python-socketio
+    channels.py  ``ChannelLayer``, for Django Channels
+    socketio.py  ``Manager`` and ``AsyncManager``, for python-socketio
 """

@@ -33,7 +33,7 @@ def is_django_test() -> bool:
 
     Its public sign, ``mail.outbox``, is no proof: the ``locmem`` backend also creates that outside of tests.
     """
-    if _is_live_server():  # unless it was forked, it has inherited nothing
+    if _is_live_server() and sys.modules["multiprocessing"].get_start_method() != "fork":  # it has inherited nothing
         return True
     test_utils = sys.modules.get("django.test.utils")
     teardown = getattr(test_utils, "teardown_test_environment", None)
@@ -50,7 +50,9 @@ def is_django_test() -> bool:
 
 def pid_of_tests() -> int:
     """Return the id of the OS process that runs the tests, if ``is_django_test``."""
-    return os.getppid() if _is_live_server() else os.getpid()
+    if _is_live_server():
+        return int(sys.modules["multiprocessing"].parent_process().pid)  # ``os.getppid`` may name a fork server
+    return os.getpid()
 
 
 def _is_live_server() -> bool:

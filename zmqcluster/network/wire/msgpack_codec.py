@@ -15,7 +15,7 @@ import msgpack  # type: ignore[import-untyped]  # it ships no types
 from zmqcluster.errors import DecodeError, EncodeError, FrameTooLarge
 from zmqcluster.support.constants import CONTROL_BYTES_MAX
 
-__all__ = ["pack", "pack_plain", "unpack", "unpack_plain"]
+__all__ = ["pack", "pack_plain", "unpack", "unpack_plain", "unpack_trusted"]
 
 DEPTH_MAX = 8
 SCALARS = (type(None), bool, int, float, str, bytes)
@@ -65,7 +65,7 @@ def unpack(frame: bytes, limit_bytes: int = CONTROL_BYTES_MAX) -> dict[str, Any]
 
 
 def pack_plain(value: object, substitute: Callable[[Any], Any]) -> bytes:
-    """Return a payload of the gateway. ``substitute`` replaces the values whose types msgpack lacks."""
+    """Return a payload of the gateway or of Channels. ``substitute`` replaces the values whose types msgpack lacks."""
     return cast(bytes, msgpack.packb(value, default=substitute))
 
 
@@ -78,6 +78,11 @@ def unpack_plain(payload: bytes) -> Any:
     except msgpack.OutOfData:
         raise ValueError("it is incomplete") from None
     return msgpack.unpackb(payload, strict_map_key=False, max_ext_len=0, ext_hook=_refuse_extension)
+
+
+def unpack_trusted(payload: bytes) -> Any:
+    """Return the value that a program with the cookie has given to ``pack_plain``."""
+    return msgpack.unpackb(payload, strict_map_key=False)
 
 
 def _refuse_extension(code: int, content: bytes) -> None:

@@ -1,0 +1,1 @@
+"""The channel layer of Django Channels, against that of Redis."""

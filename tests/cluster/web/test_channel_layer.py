@@ -1,0 +1,224 @@
+"""The specification of channel layers. Two layers of one process share only the Bus, as two processes do."""
+
+import asyncio
+import datetime
+import functools
+import time
+
+import pytest
+from channels.exceptions import ChannelFull, MessageTooLarge
+from django.utils.safestring import mark_safe
+
+import zmqcluster as zc
+from tests.support.bus.scripts import output, scripts
+from tests.support.loops import eventually
+from zmqcluster.adapters import channels as adapter
+
+SCRIPT = """
+from asgiref.sync import async_to_sync as sync
+from zmqcluster.adapters.channels import ChannelLayer
+layer = ChannelLayer()
+"""
+
+
+@pytest.fixture
+def layers(tmp_path, monkeypatch):
+    monkeypatch.setenv("ZMQCLUSTER_RUN_DIR", str(tmp_path))
+    monkeypatch.setattr(adapter, "TICK_S", 0.02)
+    made = [adapter.ChannelLayer(capacity=3, channel_capacity={"tiny*": 1}) for _ in range(3)]
+    yield made
+    for layer in made:
+        asyncio.run(layer.close())
+
+
+@pytest.fixture
+def skip_time(monkeypatch):
+    def skip(seconds):
+        monkeypatch.setattr(adapter, "monotonic", lambda: time.monotonic() + seconds)
+        monkeypatch.setattr(adapter, "time", lambda: time.time() + seconds)
+
+    return skip
+
+
+def in_real_time(test):
+    @functools.wraps(test)
+    def run(**fixtures):
+        asyncio.run(asyncio.wait_for(test(**fixtures), 40))
+
+    return run
+
+
+async def assert_empty(sender, reader, channel):
+    await sender.send(channel, {"is": "last"})
+    assert await reader.receive(channel) == {"is": "last"}
+
+
+@pytest.mark.parametrize("sender", [0, 1], ids=["own", "other"])
+@in_real_time
+async def test_burst_of_sends_and_group_sends_keeps_its_order(layers, sender, monkeypatch):
+    monkeypatch.setattr(adapter, "READING_S", 60)
+    channel = await layers[0].new_channel()
+    await layers[0].group_add("room", channel)
+    await assert_empty(layers[sender], layers[0], channel)
+    for number in range(0, 200, 2):
+        await layers[sender].group_send("room", {"n": number})
+        await layers[sender].send(channel, {"n": number + 1})
+    assert [(await layers[0].receive(channel))["n"] for _ in range(200)] == list(range(200))
+
+
+@in_real_time
+async def test_change_of_a_foreign_membership_holds_when_it_returns(layers):
+    owner, other, _ = layers
+    channel = await owner.new_channel()
+    await other.group_add("room", channel)
+    await owner.group_send("room", {"n": 1})
+    await other.group_discard("room", channel)
+    await owner.group_send("room", {"n": 2})
+    assert await owner.receive(channel) == {"n": 1}
+    await assert_empty(owner, owner, channel)
+    await owner.close()
+    await other.group_discard("room", channel)
+
+
+@in_real_time
+async def test_named_channel_that_two_have_added_is_a_member_once(layers):
+    one, other, reader = layers
+    await asyncio.gather(one.group_add("room", "audit"), other.group_add("room", "audit"))
+    await reader.group_send("room", {"n": 1})
+    await reader.group_discard("room", "audit")
+    await one.group_send("room", {"n": 2})
+    assert await reader.receive("audit") == {"n": 1}
+    for sender in (one, other):
+        await assert_empty(sender, reader, "audit")
+
+
+@in_real_time
+async def test_named_channel_waits_for_a_reader_within_its_capacity(layers):
+    sender, reader, _ = layers
+    for channel, capacity in {"a..b": 3, "tiny": 1}.items():
+        for number in range(capacity):
+            await sender.send(channel, {"n": number})
+        with pytest.raises(ChannelFull):
+            await sender.send(channel, {})
+        assert [(await reader.receive(channel))["n"] for _ in range(capacity)] == list(range(capacity))
+
+
+@in_real_time
+async def test_reader_that_stops_passes_its_messages_on(layers, skip_time):
+    sender, first, second = layers
+    await assert_empty(sender, first, "work")
+    for number in range(3):
+        await sender.send("work", {"n": number})
+    skip_time(adapter.READING_S)
+    assert sorted([(await second.receive("work"))["n"] for _ in range(3)]) == [0, 1, 2]
+
+
+@in_real_time
+async def test_full_channel_drops_with_one_warning(layers, caplog):
+    layer = layers[0]
+    channel = await layer.new_channel("tiny")
+    await layer.group_add("room", channel)
+    for number in range(5):
+        await layer.group_send("room", {"n": number})
+    await eventually(lambda: f"1 channels, such as {channel!r}, are over capacity" in caplog.text)
+    assert await layer.receive(channel) == {"n": 0}
+    await assert_empty(layer, layer, channel)
+
+
+@in_real_time
+async def test_messages_and_memberships_expire_and_are_forgotten(layers, skip_time):
+    layer = layers[0]
+    channel = await layer.new_channel()
+    await layer.group_add("room", channel)
+    await layer.send(channel, {})
+    await layer.send("unread", {})
+    skip_time(layer.expiry)
+    await assert_empty(layer, layer, channel)
+    skip_time(layer.group_expiry)
+    await layer.group_send("room", {})
+    await assert_empty(layer, layer, channel)
+    skip_time(2 * layer.group_expiry)
+    await eventually(lambda: not (layer._groups or layer._held or channel in layer._channels))
+
+
+@in_real_time
+async def test_flush_empties_all_layers(layers):
+    owner, sender, flusher = layers
+    channel = await owner.new_channel()
+    await owner.group_add("room", channel)
+    await owner.send(channel, {})
+    await sender.send("work", {})
+    await flusher.flush()
+    await owner.group_send("room", {})
+    await assert_empty(owner, owner, channel)
+    await assert_empty(sender, owner, "work")
+
+
+@in_real_time
+async def test_flush_raises_if_a_process_does_not_confirm_it(layers, monkeypatch):
+    monkeypatch.setattr(adapter, "CONFIRM_S", 0.05)
+    await layers[0].flush()
+    async with layers[1].bus.subscribe(adapter.EVERYONE):
+        with pytest.raises(TimeoutError, match="only 0 of 1 processes"):
+            await layers[0].flush()
+
+
+@in_real_time
+async def test_cancelled_receive_loses_nothing_and_a_close_ends_one(layers):
+    layer = layers[0]
+    channel = await layer.new_channel()
+    receiving = asyncio.create_task(layer.receive(channel))
+    await asyncio.sleep(0)
+    await layer.send(channel, {"n": 1})
+    receiving.cancel()
+    assert await layer.receive(channel) == {"n": 1}
+    receiving = asyncio.create_task(layer.receive(channel))
+    await layer.close()
+    with pytest.raises(zc.UsageError, match="closed"):
+        await receiving
+
+
+@in_real_time
+async def test_values_arrive_as_through_redis_and_bad_input_is_refused(layers):
+    owner, other, _ = layers
+    channel = await owner.new_channel()
+    await other.send(channel, {"pair": (1, bytes(2**20)), "html": mark_safe("<b>")})
+    assert await owner.receive(channel) == {"pair": [1, bytes(2**20)], "html": "<b>"}
+    with pytest.raises(TypeError, match="cannot send this date"):
+        await other.group_send("room", {"day": datetime.date.min})
+    with pytest.raises(TypeError, match="is a dict"):
+        await other.send(channel, "text")
+    with pytest.raises(TypeError, match="Channel name"):
+        await other.receive("work.*")
+    with pytest.raises(MessageTooLarge):
+        await other.send(channel, {"file": bytes(adapter.MESSAGE_BYTES_MAX)})
+    with pytest.raises(zc.UsageError, match="only the layer"):
+        await other.receive(channel)
+    for name, value in {"hosts": [], "capacity": "100", "expiry": 0}.items():
+        with pytest.raises(zc.ConfigError, match=name):
+            adapter.ChannelLayer(**{name: value})
+
+
+def test_script_sends_before_its_exit_and_logs_what_nobody_has_read(tmp_path):
+    reading = """
+async def main():
+    channel = await layer.new_channel()
+    await layer.group_add("room", channel)
+    work = asyncio.create_task(layer.receive("work"))
+    await layer.bus.subscribers("named.work", min_count=1)
+    print("ready")
+    print(await work, await layer.receive(channel))
+asyncio.run(main())
+"""
+    sending = """
+sync(layer.send)("work", {"n": 1})
+sync(layer.send)("unread", {})
+sync(layer.send)("unread", {})
+sync(layer.group_send)("room", {"n": 2})
+"""
+    with scripts(tmp_path) as start:
+        reader = start(SCRIPT + reading)
+        _, logged = start(SCRIPT + sending).communicate()
+        assert "ends with 2 unread messages: {'unread': 2}" in logged
+        assert "Traceback" not in logged
+        assert output(reader) == "{'n': 1} {'n': 2}"
