@@ -63,6 +63,7 @@ class Endpoint:
         self.handlers: Handlers | None = None
         self.stop_s = DRAIN_SHARE * shutdown_s
         self.topics = shared.topics
+        self.loss_log = shared.loss_log
         self.has_state = False
         self._shared = shared
         self._on_services_started = on_services_started

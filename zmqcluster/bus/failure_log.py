@@ -1,4 +1,4 @@
-"""The log of failed requests and callbacks. Its rate is bounded, because any peer can make them fail.
+"""The log of failed requests and callbacks, and of lost messages. Its rate is bounded: any peer can cause them.
 
 A failure is logged with its traceback, unless too many of its kind and line, or of all kinds, were logged in the last
 minute. Those that are left out are counted in one further line.
@@ -9,13 +9,15 @@ from __future__ import annotations
 import asyncio
 import logging
 import threading
+import time
 from collections.abc import Hashable
 from contextlib import suppress
 
-from zmqcluster.errors import RemoteError
+from zmqcluster.core import Delivery, Gap
+from zmqcluster.errors import DecodeError, RemoteError
 from zmqcluster.support.node_log import RateLimit
 
-__all__ = ["FailureLimit", "FailureLog"]
+__all__ = ["FailureLimit", "FailureLog", "LossLog"]
 
 log = logging.getLogger("zmqcluster.bus")
 
@@ -25,6 +27,16 @@ FRAME_START = '  File "'
 FAILED = "service %r: a request failed with %s: %.200r"
 FAILED_WITH_TRACE = f"{FAILED}\n%s"
 
+SAME_GAPS_LOGGED_MAX = 3  # of one cause and publisher, in a minute
+REJECTIONS_LOGGED_MAX = 20  # in a second
+EXPLANATIONS = {
+    "slow": "the reader or its connection is too slow for {}",
+    "invalid": "a value of {} could not be read",
+    "lost": "{} could not send them again",
+    "unreachable": "{} is unreachable",
+    "crashed": "{} has crashed",
+}
+
 
 class FailureLimit:
     """Chooses the failures to log, and logs how many it has left out.
@@ -33,9 +45,11 @@ class FailureLimit:
         subject: whose failures these are, as in "service 'price'".
         repeats_max: so many of one kind and line are logged in an interval.
         loop: that of the node.
+        noun: what the line with their count calls them.
     """
 
-    def __init__(self, subject: str, repeats_max: int, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, subject: str, repeats_max: int, loop: asyncio.AbstractEventLoop, noun: str = "failures") -> None:
+        self._noun = noun
         self._subject = subject
         self._repeats_max = repeats_max
         self._loop = loop
@@ -70,7 +84,7 @@ class FailureLimit:
             count = self._left_out_count
             self._left_out_count = 0
         if count:
-            log.warning("%s: %d more failures were not logged", self._subject, count)
+            log.warning("%s: %d more %s were not logged", self._subject, count, self._noun)
 
 
 class FailureLog(FailureLimit):
@@ -92,3 +106,34 @@ class FailureLog(FailureLimit):
             log.warning(FAILED_WITH_TRACE, *summary, masked_text(failure.trace.rstrip()))
         else:
             log.warning(FAILED, *summary)
+
+
+class LossLog:
+    """The gaps and invalid messages that the readers of one scope meet, in any thread. ``loop`` is that of the node.
+
+    They share its limits, because one crash or one message may concern thousands of subscriptions.
+    """
+
+    def __init__(self, scope: str, loop: asyncio.AbstractEventLoop) -> None:
+        self._scope = scope
+        self._gaps = FailureLimit(f"Bus({scope!r})", SAME_GAPS_LOGGED_MAX, loop, noun="gaps of subscriptions")
+        self._rejections = RateLimit(1000, REJECTIONS_LOGGED_MAX)
+        self._rejections_lock = threading.Lock()
+
+    def add_gap(self, topic: str, gap: Gap) -> None:
+        if self._gaps.allows((gap.cause, gap.publisher)):
+            loss = f"lost {gap.count} or more messages" if gap.count > 0 else "may have lost messages"
+            why = EXPLANATIONS[gap.cause].format(gap.publisher or "a publisher")
+            log.warning("Bus(%r): the subscription to %r has lagged, and %s: %s", self._scope, topic, loss, why)
+
+    def add_rejection(self, delivery: Delivery, error: DecodeError) -> None:
+        """The limit also ends a cycle in which a handler of logging publishes to the same subscription."""
+        with self._rejections_lock:
+            is_allowed = self._rejections.allows(object(), int(time.monotonic() * 1000))
+        if is_allowed:
+            text = "Bus(%r): a message to %r from %s is skipped: %s"
+            log.warning(text, self._scope, delivery.topic, delivery.publisher, error)
+
+    def close(self) -> None:
+        """On the loop: log now how many gaps were left out."""
+        self._gaps.report_left_out()

@@ -8,8 +8,10 @@ it before a stop, so that their queues, handlers and servers can finish their wo
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from typing import Any, Protocol, cast
 
+from zmqcluster.bus.failure_log import LossLog
 from zmqcluster.bus.retained import Retainer
 from zmqcluster.bus.services.caller import RequestTallies
 from zmqcluster.bus.subscriptions.open_subscriptions import OpenSubscriptions
@@ -42,18 +44,20 @@ class OpenBus(Protocol):
 def bus_scope_of(scheduler: Scheduler, scope: str) -> BusScope:
     """Return the BusScope that has open Buses, or else a new one. The node keeps that from its first ``add`` on."""
     name = replica_name(f"{KIND}:", scope, "a Bus")
-    return cast(BusScope | None, addressing_of(scheduler).addressees.get(name)) or BusScope(scheduler, name)
+    return cast(BusScope | None, addressing_of(scheduler).addressees.get(name)) or BusScope(scheduler, scope, name)
 
 
 class BusScope:
     """tools/monitoring/traffic reads its attributes, in any thread."""
 
-    def __init__(self, scheduler: Scheduler, name: str) -> None:
+    def __init__(self, scheduler: Scheduler, scope: str, name: str) -> None:
         self.topics = topics_of(scheduler, name)
         self.retainer = Retainer(self.topics, self._on_first_retained)
         self.tallies = RequestTallies(scheduler)
-        self.endpoints: list[OpenBus] = []
+        self.loss_log = LossLog(scope, scheduler.loop)
+        self.endpoints: dict[OpenBus, None] = {}
         self.changed_s = self.topics.published.now_s()  # when its first Bus was opened, or one was last closed
+        self._history_bounds: Counter[int] = Counter()  # how many Buses have each ``history_bytes``
         self._name = name
         self._scheduler = scheduler
         self._addressing = addressing_of(scheduler)
@@ -63,13 +67,15 @@ class BusScope:
             self._addressing.addressees[self._name] = self
             self._scheduler.node_local.setdefault(DRAINS, {})[self._name] = self._drain
             self.topics.set_bus(is_open=True)
-        self.endpoints.append(endpoint)
+        self.endpoints[endpoint] = None
+        self._history_bounds[endpoint.history_bytes] += 1
         self._on_endpoints_changed()
 
     def remove(self, endpoint: OpenBus) -> None:
         if endpoint not in self.endpoints:
             return
-        self.endpoints.remove(endpoint)
+        del self.endpoints[endpoint]
+        self._history_bounds -= Counter([endpoint.history_bytes])
         self.changed_s = self.topics.published.now_s()
         self.retainer.remove_those_of(endpoint)
         self._on_endpoints_changed()
@@ -78,9 +84,10 @@ class BusScope:
             del self._scheduler.node_local[DRAINS][self._name]
             self.topics.set_bus(is_open=False)
             self.topics.remove_if_unused()
+            self.loss_log.close()
 
     def _on_endpoints_changed(self) -> None:
-        self.topics.keep_history(max((each.history_bytes for each in self.endpoints), default=None))
+        self.topics.keep_history(max(self._history_bounds, default=None))
         self._addressing.on_attendance_changed(self._name)
 
     def _drain(self, limit_s: float) -> asyncio.Future[Any]:

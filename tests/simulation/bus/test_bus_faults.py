@@ -68,9 +68,9 @@ def gives_up_at_once(hole, position, now_s, window, locate=Hole.locate):
     locate(hole, position, now_s, window._replace(replay_s=0))
 
 
-def forgets_a_first_session(recovery, link, on_up=Recovery.on_up):
+def forgets_a_first_session(recovery, opening, add_holes=Recovery._add_first_holes):
     """The grace period of a start."""
-    on_up(recovery, link)
+    add_holes(recovery, opening)
     for subscriber in [each for each, hole in recovery.holes.items() if hole.is_new and not each.past_s]:
         recovery.remove(subscriber)
 
@@ -83,7 +83,7 @@ def forgets_a_first_session(recovery, link, on_up=Recovery.on_up):
         (selection, "_items", omits_evicted, "silent gap", 0),
         (Hole, "locate", ignores_replay_s, "too old", 4),
         (Hole, "locate", gives_up_at_once, "needless loss", 1),
-        (Recovery, "on_up", forgets_a_first_session, "silent gap", 4),
+        (Recovery, "_add_first_holes", forgets_a_first_session, "silent gap", 4),
         (Addressing, "hand_over", lambda *_: True, "silent loss", 2),
         (publishing, "FirstBroadcasts", ForgetsQueues, "handled twice", 0),
         (QueueReceiver, "_tell_publishers", lambda *_: None, "false alarm", 3),

@@ -94,6 +94,7 @@ class ServiceFunction:
             awaits it for the encoded result, or the caller's error.
         runners: by such a task, the coroutine or the thread to which it has passed its latest request, if any. Its
             member removes that.
+        cancellable_tasks: the task of each running request, if the function is cancellable.
     """
 
     takes_streams = False
@@ -126,10 +127,21 @@ class ServiceFunction:
         self.run: Run = self._run_indirectly
         if self.is_async and self._loop is self._scheduler.loop:
             self.run = self._encoded.await_call
+        self.cancellable_tasks: dict[QueuedRequest, asyncio.Task[Any] | None] = {}
+        if is_cancellable:
+            self.run = partial(self._run_cancellable, self.run)
 
     def is_calling(self) -> bool:
         """In any thread: return whether the caller runs within this function."""
         return RUNNING_FUNCTION.get() is self
+
+    async def _run_cancellable(self, run: Run, request: QueuedRequest, begun: Awaitable[Any] | None) -> Outcome:
+        """A task takes its further requests in the core, so only this learns which task has which."""
+        self.cancellable_tasks[request] = asyncio.current_task()
+        try:
+            return await run(request, begun)
+        finally:
+            self.cancellable_tasks.pop(request, None)
 
     def _run_indirectly(self, request: QueuedRequest, begun: Awaitable[Any] | None) -> Awaitable[Outcome]:
         if not self.is_async and begun is None:

@@ -132,7 +132,7 @@ class ServiceGenerator(ServiceFunction):
         scheduler = self._scheduler
         stand_in = cast(Pid, request.arguments[0])
         request.end_step()
-        pid = scheduler.spawn(source.run(self._items(steps, request), stand_in))
+        pid = scheduler.spawn(source.run(_items(steps, request, self.failure), stand_in))
         has_ended = asyncio.Event()
         if not at_end(pid, "stream", lambda _: has_ended.set()):
             return
@@ -145,13 +145,17 @@ class ServiceGenerator(ServiceFunction):
             del self._sources[pid]
             scheduler.exit(pid, pid, STOPPED)
 
-    async def _items(self, steps: Steps, request: QueuedRequest) -> AsyncGenerator[bytes, None]:
-        while True:
-            request.begin_step()
-            item = await steps.step()
-            request.end_step()
-            if item is None:
-                break
-            yield item
-        if steps.error is not None:
-            raise Refusal(self.failure(steps.error))
+
+async def _items(
+    steps: Steps, request: QueuedRequest, failure_of: Callable[[BaseException], Exception]
+) -> AsyncGenerator[bytes, None]:
+    """No variable leads to the other streams, because runtime/remote/lost_callers.py searches them all at its end."""
+    while True:
+        request.begin_step()
+        item = await steps.step()
+        request.end_step()
+        if item is None:
+            break
+        yield item
+    if steps.error is not None:
+        raise Refusal(failure_of(steps.error))

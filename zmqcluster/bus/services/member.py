@@ -207,16 +207,18 @@ class ServiceMember(SystemServer):
             work = ServiceTask(self._queue, request)
             task = self._loop.create_task(self._run_in_task(work, begun), context=self._function.context.copy())
             self._tasks[task] = work
+            if self._function.is_cancellable and not request.is_stream:  # it may be cancelled before it begins
+                self._function.cancellable_tasks[request] = task
             task.add_done_callback(self._on_task_done, context=self._context)
             if request.is_abandoned:  # while a thread has called a wrapper of the async function
                 self._loop.call_soon(self._cancel, request, context=self._context)
 
     def _cancel(self, request: QueuedRequest) -> None:
-        for task, work in self._tasks.items():
-            if work.request is request and request.caller not in self._cancelled:
-                self._cancelled.add(request.caller)
-                task.add_done_callback(lambda _: self._cancelled.remove(request.caller), context=self._context)
-                task.cancel()
+        task = self._function.cancellable_tasks.get(request)
+        if task is not None and request.caller not in self._cancelled:
+            self._cancelled.add(request.caller)
+            task.add_done_callback(lambda _: self._cancelled.remove(request.caller), context=self._context)
+            task.cancel()
 
     async def _run_in_task(self, work: ServiceTask, begun: Awaitable[Any] | None) -> None:
         if asyncio.current_task() not in self._tasks:  # an eager task: ``_start_all`` would never let the loop run
@@ -239,6 +241,7 @@ class ServiceMember(SystemServer):
             self._start_waiting()
 
     def _fail(self, request: QueuedRequest, error: BaseException) -> None:
+        self._function.cancellable_tasks.pop(request, None)
         self._queue.finish(request)
         self._reply(request.caller, self._function.failure(error))
 

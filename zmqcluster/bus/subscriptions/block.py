@@ -5,8 +5,6 @@ The reader itself is in the core: see native/bus/reader.pxi.
 
 from __future__ import annotations
 
-import logging
-import time
 from collections.abc import Callable
 from copy import copy
 
@@ -16,22 +14,10 @@ from zmqcluster.core import Delivery, Gap
 from zmqcluster.errors import DecodeError
 from zmqcluster.program.host.node_host import HOST
 from zmqcluster.runtime.subscribers import Lagged, lagged_of
-from zmqcluster.support.node_log import RateLimit
 
 __all__ = ["OnLagged", "SubscriptionBlock"]
 
 OnLagged = Callable[[Lagged], object]
-
-log = logging.getLogger("zmqcluster.bus")
-
-REJECTIONS_LOGGED_MAX = 20  # in a second
-EXPLANATIONS = {
-    "slow": "the reader or its connection is too slow for {}",
-    "invalid": "a value of {} could not be read",
-    "lost": "{} could not send them again",
-    "unreachable": "{} is unreachable",
-    "crashed": "{} has crashed",
-}
 
 
 class SubscriptionBlock:
@@ -42,7 +28,7 @@ class SubscriptionBlock:
         self.portal = attachment.portal
         self.backlog = backlog
         self._on_lagged = on_lagged
-        self._rejections = RateLimit(1000, REJECTIONS_LOGGED_MAX)
+        self._log = attachment.endpoint.loss_log
 
     def check_of_thread(self) -> Callable[[], bool] | None:
         """``Portal.check_of_wait`` for a thread. Raises UsageError if it must not wait."""
@@ -51,18 +37,12 @@ class SubscriptionBlock:
 
     def on_gap(self, gap: Gap) -> Lagged:
         if self._on_lagged is None:  # which learns all that is known about it
-            loss = f"lost {gap.count} or more messages" if gap.count > 0 else "may have lost messages"
-            text = "Bus(%r): the subscription to %r has lagged, and %s: %s"
-            why = EXPLANATIONS[gap.cause].format(gap.publisher or "a publisher")
-            log.warning(text, self.backlog.scope, self.backlog.topic, loss, why)
+            self._log.add_gap(self.backlog.topic, gap)
         return self._lagged(gap)
 
     def on_rejected(self, delivery: Delivery, error: DecodeError) -> Lagged:
-        """The log has a limited rate, because a handler of logging may publish to the same subscription."""
         self.backlog.on_rejected(delivery, error.problem)
-        if self._rejections.allows(self.backlog.rejected_count, int(time.monotonic() * 1000)):
-            text = "Bus(%r): a message to %r from %s is skipped: %s"
-            log.warning(text, self.backlog.scope, delivery.topic, delivery.publisher, error)
+        self._log.add_rejection(delivery, error)
         return self._lagged(Gap(1, "invalid", delivery.publisher))
 
     def _lagged(self, gap: Gap) -> Lagged:

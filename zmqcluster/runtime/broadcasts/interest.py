@@ -47,7 +47,7 @@ class InterestDriver:
         self._ledger = publishing.ledger
         self._now_s = publishing.now_s
         self._own = OwnInterest()
-        self.recoveries = Recoveries(scheduler, publishing, self._own.is_confirmed)
+        self.recoveries = Recoveries(scheduler, publishing, self._own)
         self._waiters: dict[str, dict[asyncio.Future[None], int]] = {}  # by scope, with their registration numbers
         self._is_flush_due = False
         self._is_ticking = False

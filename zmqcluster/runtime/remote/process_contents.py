@@ -6,6 +6,7 @@ after ``VALUES_MAX`` values, which takes some hundred microseconds.
 
 from __future__ import annotations
 
+from asyncio import AbstractEventLoop
 from collections import deque
 from collections.abc import Iterable, Iterator
 from itertools import chain
@@ -21,6 +22,7 @@ __all__ = ["TooManyValues", "may_have", "values_within", "variables_of_error"]
 VALUES_MAX = 2_000
 DEPTH_MAX = 4  # self.jobs[7].caller
 PLAIN = (str, bytes, int, float, type, ModuleType, FunctionType, BuiltinFunctionType, MethodType, Pid, Ref)
+UNSEARCHED = (*PLAIN, AbstractEventLoop)  # a loop has the callbacks and timers of all processes
 
 
 class TooManyValues(Exception):
@@ -62,7 +64,7 @@ def values_within(values: Iterable[Any]) -> Iterator[Any]:
                 raise TooManyValues
             seen[id(value)] = value
             yield value
-            if depth < DEPTH_MAX and not isinstance(value, PLAIN):
+            if depth < DEPTH_MAX and not isinstance(value, UNSEARCHED):
                 rows.append((_parts(value), depth + 1))
 
 

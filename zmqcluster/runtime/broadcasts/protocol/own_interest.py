@@ -308,10 +308,10 @@ class OwnInterest:
         """Return the number up to which nobody has to wait for the registrations of a scope."""
         return min((told.confirmed for _, told in self._awaited(name)), default=inf)
 
-    def is_confirmed(self, node: str, name: str, wanted: Filter) -> bool:
-        """Return whether a peer sends all broadcasts of a filter."""
+    def confirmed_number(self, node: str, name: str) -> float:
+        """Return the number up to which the registrations of a scope are in effect at a peer."""
         told = self._scopes[name].told.get(node) if name in self._scopes else None
-        return told is not None and told.confirmed >= self.number_of(name, wanted)
+        return -inf if told is None else told.confirmed
 
     def give_up(self, name: str, number: int) -> None:
         """Stop waiting for the peers that have not confirmed a registration."""

@@ -50,19 +50,31 @@ class QueueTable(BaseQueueTable):
     def __init__(self, seed: str) -> None:
         self._seed = seed
         self._members: dict[tuple[str, int], QueueTableMember] = {}  # by node and subscription
+        self._queues: dict[tuple[str, str], dict[QueueTableMember, None]] = {}  # those that stay, by scope and queue
         self._cache: dict[tuple[str, str], dict[str, list[QueueTableMember]]] = {}
 
     def on_notice(self, node: str, notice: QueueMember, since_s: float = inf) -> None:
         key = (node, notice.subscription)
+        member = self._members.get(key)
+        if member is not None and _queue_of(member.notice) != _queue_of(notice):
+            self._remove_from_queue(member)
         if notice.state == LEFT:
             self._members.pop(key, None)
-        elif key in self._members:
-            self._members[key].notice = notice
-            self._members[key].since_s = min(since_s, self._members[key].since_s)
+        elif member is not None:
+            member.notice = notice
+            member.since_s = min(since_s, member.since_s)
         else:
             last_turn = -(hash64(f"{self._seed} {key}") >> 1)
             self._members[key] = QueueTableMember(node, notice, since_s, last_turn=last_turn)
+        if (queue := _queue_of(notice)) is not None:
+            self._queues.setdefault(queue, {})[self._members[key]] = None
         self._on_change()
+
+    def _remove_from_queue(self, member: QueueTableMember) -> None:
+        if (queue := _queue_of(member.notice)) is not None:
+            del self._queues[queue][member]
+            if not self._queues[queue]:
+                del self._queues[queue]
 
     def _on_change(self) -> None:
         self.version += 1
@@ -73,6 +85,7 @@ class QueueTable(BaseQueueTable):
         members = self.members_on(node)
         for member in members:
             del self._members[node, member.notice.subscription]
+            self._remove_from_queue(member)
             self._on_change()
         return members
 
@@ -86,11 +99,11 @@ class QueueTable(BaseQueueTable):
         return {member.node for member in self._members.values() if member.has_unfinished_work}
 
     def members_of(self, scope: str, queue: str) -> list[QueueTableMember]:
-        return [member for member in self._staying(scope) if member.notice.queue == queue]
+        return list(self._queues.get((scope, queue), ()))
 
     def is_covered(self, notice: QueueMember) -> bool:
         """Return whether the queue of a member has one with the same topic or pattern."""
-        others = (each.notice for each in self.members_of(notice.scope, notice.queue))
+        others = (each.notice for each in self._queues.get((notice.scope, notice.queue), ()))
         return any(each.topic == notice.topic and each.is_pattern == notice.is_pattern for each in others)
 
     def queues_of(self, scope: str, topic: str) -> dict[str, list[QueueTableMember]]:
@@ -124,3 +137,8 @@ class QueueTable(BaseQueueTable):
         member = self._members.get((node, subscription))
         if member is not None:  # some may be from an earlier session
             member.outstanding_count = max(0, member.outstanding_count - count)
+
+
+def _queue_of(member: QueueMember) -> tuple[str, str] | None:
+    """Return the scope and the queue in which a member takes broadcasts, if it still does."""
+    return None if member.state in (LEAVING, LEFT) else (member.scope, member.queue)

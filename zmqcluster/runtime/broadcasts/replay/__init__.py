@@ -14,6 +14,7 @@ The publisher also sends its position when it confirms a filter. A subscription 
     protocol/notices.py      what the two nodes tell each other
     protocol/selection.py    the part of a history that answers a question
     protocol/clock.py        the offset of the publisher's clock, by which a hole finds its beginning
+    protocol/unconfirmed.py  the subscriptions that wait for the publisher to confirm their filters
     protocol/turns.py        the order in which holes of different sizes are filled
     protocol/send_window.py  how much is sent at a time, so that live messages wait little
     protocol/hole.py         what one subscription lacks of one publisher, and the seam with its live messages

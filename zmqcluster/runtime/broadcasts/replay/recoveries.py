@@ -13,8 +13,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable
-from itertools import count
+from collections.abc import Callable, Container, Iterable
+from itertools import chain, count
 from math import inf
 from typing import Any
 from weakref import WeakKeyDictionary
@@ -29,8 +29,7 @@ from zmqcluster.runtime.broadcasts.protocol.ledger import (
     ReportGap,
     forget_oldest,
 )
-from zmqcluster.runtime.broadcasts.protocol.notices import Filter
-from zmqcluster.runtime.broadcasts.protocol.own_interest import Missed
+from zmqcluster.runtime.broadcasts.protocol.own_interest import Missed, OwnInterest
 from zmqcluster.runtime.broadcasts.publishing import Publishing
 from zmqcluster.runtime.broadcasts.replay.protocol.hole import Hole, Window
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import HistoryPosition, Positions, Replayed
@@ -50,18 +49,18 @@ OWN_PASSES_MAX = 8
 
 
 class Recoveries:
-    """``is_confirmed`` returns whether a node sends all broadcasts of a filter in a scope."""
+    """``interest`` knows which filters each publisher has confirmed."""
 
-    def __init__(
-        self, scheduler: Scheduler, publishing: Publishing, is_confirmed: Callable[[str, str, Filter], bool]
-    ) -> None:
+    def __init__(self, scheduler: Scheduler, publishing: Publishing, interest: OwnInterest) -> None:
         self.subscribers: dict[ReplayTarget, Beginning] = {}
+        self._members: dict[ReplayTarget, None] = {}  # of queues, which get no replay
         self._scheduler = scheduler
         self._publishing = publishing
-        self._is_confirmed = is_confirmed
+        self._interest = interest
         self._recoveries: WeakKeyDictionary[PeerAccount, Recovery] = WeakKeyDictionary()  # the ledger bounds these
+        self._living: WeakKeyDictionary[PeerAccount, Recovery] = WeakKeyDictionary()  # not known to have ended
         self._unconfirmed: dict[Recovery, None] = {}  # those that may have such a hole
-        self._deadlines: dict[ReplayTarget, dict[PeerAccount, asyncio.TimerHandle]] = {}  # of absent publishers
+        self._deadlines: dict[PeerAccount, dict[ReplayTarget, asyncio.TimerHandle]] = {}  # of absent publishers
         self._left_s: dict[str, float] = {}  # when each publisher said goodbye
         self._places = count(1)
 
@@ -73,8 +72,8 @@ class Recoveries:
     def has_started_after(self, account: PeerAccount) -> bool:
         return self._publishing.ledger.started_s > account.started_s
 
-    def is_confirmed(self, node: str, subscriber: ReplayTarget) -> bool:
-        return all(self._is_confirmed(node, subscriber.scope, wanted) for wanted in subscriber.filters)
+    def confirmed_number(self, node: str, scope: str) -> float:
+        return self._interest.confirmed_number(node, scope)
 
     def sinks_of(self, scope: str, topic: str) -> Iterable[Any]:
         routes = self._scheduler.routes.get(scope)
@@ -84,12 +83,15 @@ class Recoveries:
 
     def add(self, subscriber: ReplayTarget) -> None:
         """The block of a subscription begins."""
-        self.subscribers[subscriber] = Beginning(next(self._places), self._new_age())
         if subscriber.is_member:
+            self._members[subscriber] = None
             return
+        registration = max(self._interest.number_of(subscriber.scope, wanted) for wanted in subscriber.filters)
+        self.subscribers[subscriber] = Beginning(next(self._places), self._new_age(), registration)
         for link in list(self._publishing.links.values()):
             recovery = self._recoveries[link.account]
-            if subscriber.past_s or not recovery.is_open or not self.is_confirmed(link.node, subscriber):
+            is_confirmed = self.confirmed_number(link.node, subscriber.scope) >= registration
+            if subscriber.past_s or not recovery.is_open or not is_confirmed:
                 recovery.add_hole(subscriber)
                 self._unconfirmed[recovery] = None
         if subscriber.past_s:  # any other hole waits for a notice of its publisher
@@ -105,19 +107,18 @@ class Recoveries:
         return lambda: max(now_s() - began_s, time.time() - began_wall_s)
 
     def remove(self, subscriber: ReplayTarget) -> None:
-        if self.subscribers.pop(subscriber, None) is None:
-            return
-        for recovery in self._recoveries.values():
+        self.subscribers.pop(subscriber, None)
+        self._members.pop(subscriber, None)
+        for recovery in self._living.values():
             recovery.remove(subscriber)
-        for deadline in self._deadlines.pop(subscriber, {}).values():
-            deadline.cancel()
+        for account in list(self._deadlines):
+            self._cancel_deadline(account, subscriber)
 
     def may_lack_messages(self, subscriber: ReplayTarget) -> bool:
         """Return whether a replay or the gap of an absent publisher is still due."""
-        return bool(self._deadlines.get(subscriber)) or any(
-            subscriber.scope in account.doubted_scopes or (recovery.link is not None and subscriber in recovery.holes)
-            for account, recovery in self._recoveries.items()
-            if not account.has_died
+        return any(subscriber in deadlines for deadlines in self._deadlines.values()) or any(
+            subscriber.scope in account.doubted_scopes or recovery.may_replay_to(subscriber)
+            for account, recovery in self._living.items()
         )
 
     def review(self) -> None:
@@ -147,9 +148,10 @@ class Recoveries:
         if link.account not in self._recoveries:
             self._recoveries[link.account] = Recovery(link.node, self)
             if not is_client_name(link.node):  # which is never used again
-                for subscriber in self.subscribers:
+                for subscriber in chain(self.subscribers, self._members):
                     subscriber.on_new_publisher(link.node)
         recovery = self._recoveries[link.account]
+        self._living[link.account] = recovery
         recovery.on_up(link)
         self._unconfirmed[recovery] = None
 
@@ -163,9 +165,9 @@ class Recoveries:
         if has_left:
             self._left_s[link.node] = self.now_s()
             forget_oldest(self._left_s, LOST_NODES_MAX)
-            recovery.give_up([each for each in subscribers if each in recovery.holes], Gap(0, "lost", link.node))
-            recovery.release_all()
-            self._forget_deadlines(link.account)
+            lacking = [each for each in recovery.holes if each.scope in link.account.received]
+            recovery.give_up(lacking, Gap(0, "lost", link.node))
+            self._on_ended(link.account)
 
     def on_died(self, account: PeerAccount, *, was_connected: bool) -> None:
         """Unless it ``was_connected`` until then, it may have published to any topic unheard."""
@@ -176,13 +178,16 @@ class Recoveries:
             has_heard = subscriber.forget_publisher(node) or subscriber in recovery.heard_by
             if has_heard or recovery.lacks_messages(subscriber) or not was_connected:
                 self._report(recovery, subscriber, gap)
-        recovery.release_all()
-        recovery.heard_by.clear()
+        self._on_ended(account)
+
+    def _on_ended(self, account: PeerAccount) -> None:
+        self._recoveries[account].release_all()
+        self._living.pop(account, None)
         self._forget_deadlines(account)
 
     def _of_scopes(self, scopes: Iterable[str]) -> list[ReplayTarget]:
         names = set(scopes)
-        return [each for each in self.subscribers if each.scope in names] if names else []
+        return [each for each in chain(self.subscribers, self._members) if each.scope in names] if names else []
 
     # --- notices
 
@@ -197,11 +202,11 @@ class Recoveries:
 
     def on_confirmed(self, link: Link, missed: Iterable[Missed]) -> None:
         """Ask at once, because a publisher that stops waits only for the answer to its next mark."""
-        self._recoveries[link.account].on_confirmed(set(missed))
+        self._recoveries[link.account].on_confirmed(missed)
 
     # --- gaps of the ledger
 
-    def take_over(self, report: ReportGap) -> set[ReplayTarget]:
+    def take_over(self, report: ReportGap) -> Container[object]:
         """Return the subscriptions that must not get this gap now, because it is repaired or reported here."""
         account = report.account
         if account is None and report.may_return:  # only other nodes have met the publisher
@@ -209,32 +214,30 @@ class Recoveries:
         recovery = None if account is None else self._recoveries.get(account)
         if account is None or recovery is None or not (report.is_repairable or report.cause == "unreachable"):
             return set()
-        subscribers = self._of_scopes([report.scope])
         if account.has_died:
-            return set(subscribers)
+            return set(self._of_scopes([report.scope]))
         if report.cause == "unreachable":
+            subscribers = self._of_scopes([report.scope])
             for subscriber in subscribers:
                 self._on_absent(account, subscriber, may_return=report.may_return)
             return set(subscribers)
         if report.scope not in recovery.replayable_scopes:
             return set()
         if report.ends_first_broadcasts:  # one without a hole may have got some of them, from before its block
-            return {each for each in subscribers if each in recovery.holes}
-        return {each for each in subscribers if not each.is_member}
+            return set(recovery.holes)
+        return self.subscribers
 
     def _on_absent(self, account: PeerAccount, subscriber: ReplayTarget, *, may_return: bool) -> None:
         wait_s = subscriber.replay_s - RETURN_S
         if not may_return or wait_s <= 0:
             self._report_absent(account, subscriber)
-        elif account not in self._deadlines.setdefault(subscriber, {}):
-            self._deadlines[subscriber][account] = self._scheduler.loop.call_later(
+        elif subscriber not in self._deadlines.setdefault(account, {}):
+            self._deadlines[account][subscriber] = self._scheduler.loop.call_later(
                 wait_s, self._report_absent, account, subscriber, context=self._scheduler.context.copy()
             )
 
     def _report_absent(self, account: PeerAccount, subscriber: ReplayTarget) -> None:
-        deadline = self._deadlines.get(subscriber, {}).pop(account, None)
-        if deadline is not None:
-            deadline.cancel()
+        self._cancel_deadline(account, subscriber)
         self._report(self._recoveries[account], subscriber, Gap(0, "unreachable", account.peer.node))
 
     def _report(self, recovery: Recovery, subscriber: ReplayTarget, gap: Gap) -> None:
@@ -245,11 +248,16 @@ class Recoveries:
         if not is_gap_last:  # more may be lost after what was held
             subscriber.pass_on(gap)
 
+    def _cancel_deadline(self, account: PeerAccount, subscriber: ReplayTarget) -> None:
+        deadlines = self._deadlines.get(account, {})
+        if subscriber in deadlines:
+            deadlines.pop(subscriber).cancel()
+            if not deadlines:
+                del self._deadlines[account]
+
     def _forget_deadlines(self, account: PeerAccount) -> None:
-        for deadlines in self._deadlines.values():
-            deadline = deadlines.pop(account, None)
-            if deadline is not None:
-                deadline.cancel()
+        for deadline in self._deadlines.pop(account, {}).values():
+            deadline.cancel()
 
 
 async def replay_own_past(subscriber: ReplayTarget, history: History, node: str, began_s: float) -> None:

@@ -4,6 +4,8 @@
 
 A hole begins for each subscription at the start of a session, and for one whose block begins before the publisher has
 confirmed it, or in the past. Any other has all messages up to the last number that has arrived, and needs no record.
+In a first session, holes begin only with the first positions. These usually show that none is needed, as for a script.
+
 A publisher answers one question of a scope at a time, so holes share questions. If their subscriptions differ, a survey
 first finds their sizes, and the small ones have their turn before the large ones.
 """
@@ -12,7 +14,7 @@ from __future__ import annotations
 
 import heapq
 from collections import Counter, deque
-from collections.abc import Callable, Container, Hashable, Iterable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from math import inf
 from operator import itemgetter
 from typing import Any, NamedTuple, Protocol
@@ -38,6 +40,7 @@ from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
     ReplayWanted,
 )
 from zmqcluster.runtime.broadcasts.replay.protocol.turns import plan_turns
+from zmqcluster.runtime.broadcasts.replay.protocol.unconfirmed import UnconfirmedSubscribers
 from zmqcluster.support.frozen import mutable
 
 __all__ = ["Beginning", "Recovery", "ReplayTarget", "Surroundings", "question_for", "take_item"]
@@ -75,18 +78,19 @@ class Beginning(NamedTuple):
 
     place: int  # among the beginnings and the ends of sessions on this node
     age_s: Callable[[], float]
+    registration: int  # the newest of its filters
 
 
 class Surroundings(Protocol):
     """What a Recovery needs to know of its node."""
 
-    subscribers: dict[ReplayTarget, Beginning]
+    subscribers: dict[ReplayTarget, Beginning]  # without the members of queues
 
     def now_s(self) -> float: ...
 
     def has_started_after(self, account: PeerAccount) -> bool: ...
 
-    def is_confirmed(self, node: str, subscriber: ReplayTarget) -> bool: ...
+    def confirmed_number(self, node: str, scope: str) -> float: ...
 
     def sinks_of(self, scope: str, topic: str) -> Iterable[Any]: ...
 
@@ -122,13 +126,14 @@ class Recovery:
         self._surroundings = surroundings
         self._number = 0  # a subscription without a hole has all messages up to this one
         self._lost_place = 0  # of the end of the last session
-        self._unconfirmed: dict[ReplayTarget, bool] = {}  # whether each may have missed a message
+        self._unconfirmed: UnconfirmedSubscribers[ReplayTarget] = UnconfirmedSubscribers()
         self._locating: deque[list[ReplayTarget]] = deque()  # by unanswered PositionWanted
+        self._located: dict[ReplayKind, dict[ReplayTarget, Hole]] = {}  # the holes that have a position
         self._asked: dict[ReplayKind, ReplayQuestion] = {}
         self._turns: dict[ReplayKind, deque[list[ReplayTarget]]] = {}  # that follow a survey
         self._confirmation: Positions | None = None  # until the Confirmed that follows it
         self._arrivals_count = 0
-        self._last_held: object = None
+        self._holders: Counter[int] = Counter()  # by the id of an item, how many holes hold it
         self._held_bytes = 0
 
     @property
@@ -139,20 +144,31 @@ class Recovery:
 
     def on_up(self, link: Link) -> None:
         self.link = link
+        if not self._lost_place:  # see ``_add_first_holes``
+            return
         for subscriber, beginning in self._surroundings.subscribers.items():
-            if subscriber.is_member:
-                continue
             if subscriber not in self.holes and beginning.place < self._lost_place:
                 self.holes[subscriber] = Hole(self._node, self._number)
             self.add_hole(subscriber)
+
+    def _add_first_holes(self, opening: Positions) -> None:
+        """No message precedes the opening of the first session, so there was nothing to hold until now."""
+        has_earlier_past = self.link is not None and self._surroundings.has_started_after(self.link.account)
+        scopes = {each.scope for each in opening.positions if has_earlier_past or not each.is_sent}
+        if not scopes:
+            return
+        for subscriber in self._surroundings.subscribers:
+            if subscriber.scope in scopes and subscriber not in self.holes:
+                self.add_hole(subscriber)
 
     def on_down(self, place: int, last_number: int) -> None:
         self.link = None
         self.is_open = False
         self._lost_place = place
         self._number = max(self._number, last_number)
-        self._unconfirmed.clear()
+        self._unconfirmed = UnconfirmedSubscribers()
         self._locating.clear()
+        self._located.clear()
         self._confirmation = None
         self._asked.clear()
         self._turns.clear()
@@ -164,21 +180,22 @@ class Recovery:
         if subscriber not in self.holes:
             self.holes[subscriber] = Hole(self._node)
         self.holes[subscriber].on_new_session()
-        self._unconfirmed[subscriber] = not self.is_open or subscriber.past_s > 0
+        registration = self._surroundings.subscribers[subscriber].registration
+        self._unconfirmed.add(subscriber, registration, is_complete=self.is_open and not subscriber.past_s)
         if not _wants_latest(subscriber):  # a newer message makes the replay needless for it
             subscriber.holds[self._node] = self
 
     def remove(self, subscriber: ReplayTarget) -> None:
         self.heard_by.discard(subscriber)
-        has_held = subscriber in self.holes and bool(self.holes[subscriber].held)
         self._drop_hole(subscriber)
-        if has_held:
-            self._count_held()
 
     def _drop_hole(self, subscriber: ReplayTarget) -> None:
-        if self.holes.pop(subscriber, None) is not None:
+        hole = self.holes.pop(subscriber, None)
+        if hole is not None:
+            self._discount_held(hole)
             subscriber.holds.pop(self._node, None)
-            self._unconfirmed.pop(subscriber, None)
+            self._unconfirmed.discard(subscriber)
+            self._located.get(_kind_of(subscriber), {}).pop(subscriber, None)
             for question in self._asked.values():
                 question.holes.pop(subscriber, None)
 
@@ -195,8 +212,10 @@ class Recovery:
             else:
                 self.replayable_scopes.discard(position.scope)
         if notice.occasion == OPENING and not self.is_open:
+            if not self._lost_place:
+                self._add_first_holes(notice)
             self.is_open = True
-            self._locate(self._take_confirmed(), notice)
+            self._locate(self._take_confirmed(self._unconfirmed.scopes()), notice)
         elif notice.occasion == ANSWER and self._locating:
             self._locate(self._locating.popleft(), notice)
         elif notice.occasion == CONFIRMATION and notice.positions:
@@ -205,16 +224,14 @@ class Recovery:
             for question in self._asked.values():
                 question.offset.on_time(notice.now_s, self._surroundings.now_s())
 
-    def on_confirmed(self, missed: set[Missed]) -> None:
+    def on_confirmed(self, missed: Iterable[Missed]) -> None:
         """The position before a confirmation is the end of the holes that have waited for that."""
-        for subscriber in self._unconfirmed if missed else ():
-            for wanted in subscriber.filters:
-                if (subscriber.scope, wanted) in missed:
-                    self._unconfirmed[subscriber] = True
+        for scope, wanted in missed:
+            self._unconfirmed.on_missed(scope, wanted)
         notice = self._confirmation
         self._confirmation = None
         if notice is not None and self.is_open and self._unconfirmed:
-            self._locate(self._take_confirmed({each.scope for each in notice.positions}), notice)
+            self._locate(self._take_confirmed([each.scope for each in notice.positions]), notice)
         self.review()
 
     def review(self) -> None:
@@ -223,7 +240,7 @@ class Recovery:
             return
         link = self.link
         by_scope: dict[str, list[ReplayTarget]] = {}
-        for subscriber in self._take_confirmed():
+        for subscriber in self._take_confirmed(self._unconfirmed.scopes()):
             by_scope.setdefault(subscriber.scope, []).append(subscriber)
         for scope, subscribers in by_scope.items():
             if scope in link.account.received:
@@ -234,11 +251,12 @@ class Recovery:
             else:  # it has never published there
                 self._end(subscribers, Hole.release)
 
-    def _take_confirmed(self, scopes: Container[str] | None = None) -> list[ReplayTarget]:
+    def _take_confirmed(self, scopes: list[str]) -> list[ReplayTarget]:
         """Return the newly confirmed subscriptions that may have missed a message. The holes of the others end."""
-        candidates = [each for each in self._unconfirmed if scopes is None or each.scope in scopes]
-        confirmed = [each for each in candidates if self._surroundings.is_confirmed(self._node, each)]
-        complete = [each for each in confirmed if not self._unconfirmed.pop(each)]
+        confirmed: dict[ReplayTarget, bool] = {}
+        for scope in scopes:
+            confirmed |= self._unconfirmed.take(scope, self._surroundings.confirmed_number(self._node, scope))
+        complete = [each for each, is_complete in confirmed.items() if is_complete]
         if complete:
             self._end(complete, Hole.release)
         return [each for each in confirmed if each in self.holes]
@@ -259,6 +277,8 @@ class Recovery:
                 hole.on_opening(begins_with_first=is_first)
             if hole.is_empty or (is_first and position is not None and position.is_sent):
                 complete.append(subscriber)
+            else:
+                self._located.setdefault(_kind_of(subscriber), {})[subscriber] = hole
         self._end(complete, Hole.release)
         self._ask()
 
@@ -274,11 +294,7 @@ class Recovery:
 
     def _ask(self) -> None:
         """Ask for the holes that have a position, unless an earlier question of their kind is being answered."""
-        due: dict[ReplayKind, dict[ReplayTarget, Hole]] = {}
-        for subscriber, hole in self.holes.items():
-            kind = ReplayKind(subscriber.scope, _wants_latest(subscriber))
-            if hole.until_number is not None and kind not in self._asked:
-                due.setdefault(kind, {})[subscriber] = hole
+        due = {kind: dict(holes) for kind, holes in self._located.items() if holes and kind not in self._asked}
         for kind, holes in due.items():
             turn = self._next_turn(kind, holes)
             needs_survey = not turn and not kind.latest and _may_delay_each_other(holes)
@@ -351,14 +367,14 @@ class Recovery:
     # --- held messages
 
     def hold(self, subscriber: ReplayTarget, item: Delivery | Gap) -> None:
-        if item is not self._last_held:  # all subscriptions get a message in a row
+        if id(item) not in self._holders:  # all subscriptions get a message in a row
             if self._held_bytes > HELD_BYTES_MAX:
                 self._stop_holding()
             if subscriber not in self.holes:
                 subscriber.pass_on(item)
                 return
-            self._last_held = item
             self._held_bytes += _size_bytes(item)
+        self._holders[id(item)] += 1
         self._held_bytes += HELD_REFERENCE_BYTES
         self._arrivals_count += 1
         self.holes[subscriber].hold(self._arrivals_count, item)
@@ -368,6 +384,11 @@ class Recovery:
         holding = [each for each, hole in self.holes.items() if hole.held]
         self.give_up(holding, Gap(0, "lost", self._node))
         self._end([each for each in holding if self.lacks_messages(each)], Hole.release)
+
+    def may_replay_to(self, subscriber: ReplayTarget) -> bool:
+        """Return whether the present session may still bring a replay for a subscription."""
+        awaits_opening = not self.is_open and subscriber in self._surroundings.subscribers
+        return self.link is not None and (awaits_opening or subscriber in self.holes)
 
     def lacks_messages(self, subscriber: ReplayTarget) -> bool:
         """Return whether the publisher has said that it has published during the hole of a subscription."""
@@ -380,6 +401,7 @@ class Recovery:
     def release_all(self) -> None:
         """The publisher has ended."""
         self._end(self.holes, Hole.release)
+        self.heard_by.clear()
 
     def _end(self, subscribers: Iterable[ReplayTarget], take: Callable[[Hole], list[HeldItem]]) -> None:
         ended = list(subscribers)
@@ -390,18 +412,19 @@ class Recovery:
     def _release(self, subscribers: Iterable[ReplayTarget], take: Callable[[Hole], list[HeldItem]]) -> None:
         """They get the held messages in the order of their arrival, as they would have got live ones."""
         subscribers = list(subscribers)
-        has_held = any(self.holes[each].held for each in subscribers)
+        for subscriber in subscribers:
+            self._discount_held(self.holes[subscriber])
         released = [[(place, item, each) for place, item in take(self.holes[each])] for each in subscribers]
         for _, item, subscriber in heapq.merge(*filter(None, released), key=itemgetter(0)):
             subscriber.pass_on(item)
-        if has_held:
-            self._count_held()
 
-    def _count_held(self) -> None:
-        held = [item for hole in self.holes.values() for _, item in hole.held]
-        distinct = {id(item): item for item in held}
-        self._held_bytes = sum(map(_size_bytes, distinct.values())) + HELD_REFERENCE_BYTES * len(held)
-        self._last_held = None
+    def _discount_held(self, hole: Hole) -> None:
+        for _, item in hole.held:
+            self._held_bytes -= HELD_REFERENCE_BYTES
+            self._holders[id(item)] -= 1
+            if not self._holders[id(item)]:
+                del self._holders[id(item)]
+                self._held_bytes -= _size_bytes(item)
 
 
 def _may_delay_each_other(holes: Mapping[ReplayTarget, Hole]) -> bool:
@@ -451,6 +474,10 @@ def take_item(
             continue
         for each in hole.on_message(message) if isinstance(content, bytes) else hole.on_loss(message, content):
             subscriber.pass_on(each)
+
+
+def _kind_of(subscriber: ReplayTarget) -> ReplayKind:
+    return ReplayKind(subscriber.scope, _wants_latest(subscriber))
 
 
 def _wants_latest(subscriber: ReplayTarget) -> bool:
