@@ -41,6 +41,7 @@ class Receiver(BacklogSink):
         self._addressing = addressing_of(self._scheduler)
         self._topics = topics
         self._budget = _budget_of(self._scheduler)
+        self._counts = backlog.counts  # a member that leaves its queue gets another backlog
         filters = tuple(Filter(each.text, each.is_pattern, backlog.latest) for each in backlog.filters)
         super().__init__(backlog, self._budget, filters)
         self.number = next(self._addressing.subscription_numbers)
@@ -52,14 +53,14 @@ class Receiver(BacklogSink):
 
     def attach(self) -> None:
         self._topics.addressed[self.number] = self
-        totals_of(self._scheduler, OF_SUBSCRIPTIONS).add(self.backlog.counts, *self.backlog.labels)
+        totals_of(self._scheduler, OF_SUBSCRIPTIONS).add(self._counts, *self.backlog.labels)
         self.backlog.observe(self)
         self._budget.receivers[self] = None
         self._topics.add_sink(self)
 
     def detach(self) -> None:
         del self._topics.addressed[self.number]
-        totals_of(self._scheduler, OF_SUBSCRIPTIONS).end(self.backlog.counts)
+        totals_of(self._scheduler, OF_SUBSCRIPTIONS).end(self._counts)
         del self._budget.receivers[self]
         self._topics.remove_sink(self)
         if self._topics.driver is not None:
