@@ -123,6 +123,7 @@ CPU_GOALS = {  # on one host, over the better of BROKERLESS
     "direct_steady": 1.1,
 }
 FLOOD_GOALS = {"flood": 2, "flood_bytes": 3}  # likewise, of rates
+VIEW_GOALS = {"views": 0.6, "views_4": 0.3}  # of CPU time, over pyzmq
 REQUEST_GOALS = {"request_100": 6, "request_100_servers": 4}  # over the better of WITH_REQUESTS
 WITH_LIMIT = dict.fromkeys(("bursts", "bursts_blocking", "direct_steady", "frames", "frames_4"), (*BROKERLESS, LIMIT))
 
@@ -141,6 +142,7 @@ def idle_shape(name: str, baseline: str, figures: tuple[str, ...]) -> Measure:
 
 MEASURES += [  # Bus and AsyncBus; bus/driver.py has the loads
     *(shape(name, WITH_LIMIT.get(name, BROKERLESS)) for name in CPU_GOALS),
+    *(shape(name, (*BROKERLESS, "iceoryx2")) for name in VIEW_GOALS),
     *(shape(name, BROKERLESS, ("rate",), RATE, "messages/s") for name in FLOOD_GOALS),
     shape("request_100", (*WITH_REQUESTS, "pyzmq", LIMIT), ("rate", *COSTS), RATE, "requests/s"),
     shape("request_100_servers", (*WITH_REQUESTS, "pyzmq"), ("rate", *COSTS), RATE, "requests/s"),
@@ -474,6 +476,7 @@ GOALS: dict[Pair, float] = {
         for figure, goal in goals.items()
         for peer in SYNCED_BROKERS
     },
+    **{(f"bus.{name}_cpu_us", "pyzmq"): goal for name, goal in VIEW_GOALS.items()},
     ("bus.tcp_bursts_cpu_us", "pyzmq"): 0.6,
     ("bus.tcp_frames_cpu_us", "pyzmq"): 1.1,
     ("bus.request_p50_us", "nats"): 0.7,

@@ -51,7 +51,10 @@ ANSWER_S_MAX = 60.0
 # For slow answers
 TIMEOUT_FACTORS = {"bus": 5, "collector": 5, "index": 5, "jobs": 5, "limits": 10, "queues": 5, "routing": 3, "tasks": 3}
 OUTPUT = Path(__file__).parent / "latest.json"
-PACKAGES = ("pyzmq", "msgpack", "uvloop", "msgspec", "pydantic", "nats-py", "redis", "hiredis", "eclipse-zenoh")
+PACKAGES = (
+    *("pyzmq", "msgpack", "uvloop", "msgspec", "pydantic"),
+    *("nats-py", "redis", "hiredis", "eclipse-zenoh", "iceoryx2"),
+)
 CASTY_PYTHON = Path(__file__).parents[1] / ".venv-casty/bin/python"  # it needs Python 3.12
 DBOS_PYTHON = Path(__file__).parents[1] / ".venv-dbos/bin/python"  # its dependencies stay out of our tests
 RESTATE_PYTHON = Path(__file__).parents[1] / ".venv-restate/bin/python"
@@ -75,7 +78,7 @@ MODULES = {
     ("codec", "bytes"): "benchmarks.messages.references",
     ("bus", OURS): "benchmarks.bus.bus_ours",
     ("bus", "released"): "benchmarks.bus.bus_released",
-    **{("bus", name): f"benchmarks.bus.bus_{name}" for name in ("zenoh", "pyzmq", "nats")},
+    **{("bus", name): f"benchmarks.bus.bus_{name}" for name in ("zenoh", "pyzmq", "nats", "iceoryx2")},
     ("bus", "no_bus"): "benchmarks.bus.no_bus",
     ("queues", OURS): "benchmarks.queues.queues_ours",
     **{("queues", name): f"benchmarks.queues.queues_{name}" for name in BROKERS},
@@ -161,6 +164,7 @@ NEEDS: dict[str, tuple[Callable[[str], object], str]] = {  # of some rows: what 
 }
 SYSTEM_PEERS: dict[str, tuple[Callable[[], object], str]] = {  # likewise, of baselines that no file shows
     "zenoh": (lambda: importlib.util.find_spec("zenoh"), "make bench-peers"),
+    "iceoryx2": (lambda: importlib.util.find_spec("iceoryx2"), "make bench-peers"),
     "released": (lambda: os.environ.get("BENCH_RELEASED"), "set BENCH_RELEASED to a built checkout of 0.5.0"),
     "redis": (
         lambda: shutil.which("redis-server") and importlib.util.find_spec("hiredis"),

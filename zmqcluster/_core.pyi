@@ -1357,6 +1357,7 @@ class BaseBacklog:
 
 class BaseDecoder:
     expects_unknown: bool
+    makes_views: bool
     for_sender: Callable[[Scheduler, str], BaseDecoder] | None
     def __init__(self, exact: Container[type] | None, record: type | None, fields: dict[str, Any]) -> None: ...
     def decode(self, payload: Payload) -> Any: ...

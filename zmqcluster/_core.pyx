@@ -164,7 +164,7 @@ from typing import Any
 from zmqcluster import errors
 from zmqcluster.support import constants
 from zmqcluster.native.brief_text import brief_call
-from zmqcluster.native.codec import decode, encode, encode_stored
+from zmqcluster.native.codec import decode, encode, encode_stored, viewable
 from zmqcluster.native.data_copies import copy_data
 from zmqcluster.native.shapes.shape import is_partial
 from zmqcluster.native.plain_function import run_plain

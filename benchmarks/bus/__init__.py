@@ -1,1 +1,1 @@
-"""The rows ``bus.*``: Bus and AsyncBus in the shapes of real systems, against Zenoh, pyzmq and NATS."""
+"""The rows ``bus.*``: Bus and AsyncBus in the shapes of real systems, against Zenoh, pyzmq, iceoryx2 and NATS."""

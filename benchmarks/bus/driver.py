@@ -49,6 +49,8 @@ SHAPES = {
     "direct_steady": replace(STEADY, is_direct=True),
     "frames": FRAMES,
     "frames_4": replace(FRAMES, subscribers_count=4),
+    "views": replace(FRAMES, has_views=True),
+    "views_4": replace(FRAMES, has_views=True, subscribers_count=4),
     "flood": FLOOD,
     "flood_bytes": replace(FLOOD, is_bytes=True),
     "request_100": REQUESTS,

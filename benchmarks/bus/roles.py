@@ -47,6 +47,7 @@ class Shape:
     is_bytes: bool = False  # a message is 64 bytes, and not a dataclass
     is_queue: bool = False  # the subscriber is the only member of a queue
     is_latest: bool = False  # the subscriber needs only the newest message
+    has_views: bool = False  # the subscribers of zmqcluster pass copy=False
     is_blocking: bool = False  # no program of zmqcluster uses asyncio
     is_direct: bool = False
     is_encrypted: bool = False

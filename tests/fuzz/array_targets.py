@@ -14,6 +14,7 @@ from tests.fuzz.choices import Choices, message_of
 from tests.reference import decoder as reference
 from zmqcluster.core import decode, encode, message
 from zmqcluster.errors import DecodeError
+from zmqcluster.native.codec import viewable
 
 __all__ = ["Frame", "Model", "Pair", "array_bytes", "array_structure"]
 
@@ -180,6 +181,12 @@ def _checked_value(content: bytes) -> Any:
         tracemalloc.stop()
     assert peak_bytes < MEMORY_BYTES + MEMORY_FACTOR * len(content), f"{len(content)} bytes needed {peak_bytes}"
     assert (value is REFUSED) == (expected is REFUSED), "only one of the decoders refuses it"
+    try:
+        viewed = decode(viewable(content))
+    except DecodeError:
+        assert value is REFUSED, "only copy=False refuses it"
+    else:
+        assert value is not REFUSED and encode(viewed) == encode(value), "copy=False returns another value"
     if value is not REFUSED:
         encoded = encode(value)  # not its repr, which leaves out items
         assert encode(expected) == encoded, "the reference returns another value"

@@ -314,11 +314,21 @@ class Campaign:
         checks = Checks(record.lives, record.subscriptions, time.monotonic(), CALM_S, BUFFER_BYTES_MAX // 2)
         checks.run()
         check_presence(checks)
+        self.check_views()
         outcomes = Counter(each.outcome for each in check_services(checks))
         print(f"calls were interrupted: {dict(check_interrupts(checks))}")
         print(f"closes have not reached: { {each: each.unreached for each in record.lives if each.unreached} }")
         print(f"{checks.replayed_count()} messages were replayed to {len(record.subscriptions)} subscriptions")
         print(f"requests and streams have ended with {dict(outcomes)}")
+
+    def check_views(self) -> None:
+        views_count = 0
+        for program in self.programs:
+            for _, _, is_view, spoiled in program.journal.find("kept"):
+                assert spoiled == [], f"frames of {program.life} have changed"
+                views_count += is_view
+        assert views_count > 0
+        print(f"{views_count} frames were kept as views")
 
 
 class Record:

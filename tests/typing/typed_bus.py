@@ -30,7 +30,7 @@ def blocking() -> None:
         assert_type(bus.subscribe("batches", list[Reading]).get().value, list[Reading])
         bus.serve("length", len, concurrency=2).stop()
         assert_type(bus.subscribe(["oslo", "sensor.*"], Reading).get().value, Reading)
-        bus.on(["oslo", "sensor.*"], show, Reading, latest=True).stop()
+        bus.on(["oslo", "sensor.*"], show, Reading, latest=True, copy=False).stop()
         bus.on("sensor.*", lambda message: message.value.celsius, Reading)
         with bus.stream("scan", 10, timeout_s=None) as steps:
             assert_type(list(steps), list[Any])
@@ -39,7 +39,7 @@ def blocking() -> None:
 
 
 async def asynchronous() -> None:
-    async with zc.AsyncBus("factory") as bus, bus.subscribe("sensor.>", Reading, latest=True) as readings:
+    async with zc.AsyncBus("factory") as bus, bus.subscribe("sensor.>", Reading, latest=True, copy=False) as readings:
         async for message in readings:
             assert_type(message.value.celsius, float)
             assert_type(message.headers, dict[str, str])

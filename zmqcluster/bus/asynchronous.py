@@ -148,6 +148,7 @@ class AsyncBus:
         backlog_max: int = BACKLOG_MAX,
         replay_s: float = REPLAY_S,
         past_s: float = 0.0,
+        copy: bool = True,
     ) -> AsyncSubscription[T]: ...
     @overload
     def subscribe(
@@ -161,6 +162,7 @@ class AsyncBus:
         backlog_max: int = BACKLOG_MAX,
         replay_s: float = REPLAY_S,
         past_s: float = 0.0,
+        copy: bool = True,
     ) -> AsyncSubscription[Any]: ...
     def subscribe(
         self,
@@ -173,6 +175,7 @@ class AsyncBus:
         backlog_max: int = BACKLOG_MAX,
         replay_s: float = REPLAY_S,
         past_s: float = 0.0,
+        copy: bool = True,
     ) -> AsyncSubscription[Any]:
         """As ``Bus.subscribe``, for ``async with``. ``on_lagged`` may be an async function."""
         plan = SubscriptionPlan(
@@ -185,6 +188,7 @@ class AsyncBus:
             backlog_max=backlog_max,
             replay_s=replay_s,
             past_s=past_s,
+            copy=copy,
         )
         return AsyncSubscription(self._lifetime, plan)
 

@@ -174,6 +174,7 @@ class Bus(GuardedBlock):
         backlog_max: int = BACKLOG_MAX,
         replay_s: float = REPLAY_S,
         past_s: float = 0.0,
+        copy: bool = True,
     ) -> Subscription[T]: ...
     @overload
     def subscribe(
@@ -187,6 +188,7 @@ class Bus(GuardedBlock):
         backlog_max: int = BACKLOG_MAX,
         replay_s: float = REPLAY_S,
         past_s: float = 0.0,
+        copy: bool = True,
     ) -> Subscription[Any]: ...
     def subscribe(
         self,
@@ -199,6 +201,7 @@ class Bus(GuardedBlock):
         backlog_max: int = BACKLOG_MAX,
         replay_s: float = REPLAY_S,
         past_s: float = 0.0,
+        copy: bool = True,
     ) -> Subscription[Any]:
         """Return a subscription, which is in effect during its block: ``with bus.subscribe("sensor.>") as readings:``.
 
@@ -213,6 +216,8 @@ class Bus(GuardedBlock):
             replay_s: a message that could not be sent at once is sent later, if it is at most this old. Otherwise it
                 is a gap. This is no deadline: a message that waits in a connection or in the backlog arrives late.
             past_s: begin this long in the past, as far as the running publishers have kept it.
+            copy: with False, each numpy array is read-only, and where possible a view of the memory in which it has
+                arrived. It never changes, and stays valid for as long as it is referenced.
         Raises:
             ConfigError: an argument is malformed, or ``queue`` is combined with several topics, ``latest``,
                 ``replay_s`` or ``past_s``.
@@ -229,6 +234,7 @@ class Bus(GuardedBlock):
             backlog_max=backlog_max,
             replay_s=replay_s,
             past_s=past_s,
+            copy=copy,
         )
         return Subscription(self._lifetime, plan)
 

@@ -9,11 +9,15 @@ from zmqcluster.core import BaseDecoder, allocate_slot
 from zmqcluster.errors import DecodeError
 from zmqcluster.native.long_payload import Payload
 from zmqcluster.network.transport.shared_memory.sharing import PROCESS
-from zmqcluster.values.plain import Encoded, plain_by_parts, unknown_record
+from zmqcluster.values.plain import Content, Encoded, plain_by_parts, unknown_record
 
 __all__ = ["PlainDecoder", "allocate_shared"]
 
 allocate_shared = partial(allocate_slot, PROCESS)  # a long broadcast is written where the subscribers of this host read
+
+
+def _content_of(payload: Payload | memoryview) -> Content:
+    return payload if type(payload) is memoryview else bytes(payload)
 
 
 class PlainDecoder(BaseDecoder):
@@ -21,19 +25,19 @@ class PlainDecoder(BaseDecoder):
 
     # --- called by the core: see native/bus/decoder.pxi
 
-    def convert(self, value: object, payload: Payload) -> Any:
+    def convert(self, value: object, payload: Payload | memoryview) -> Any:
         """Without a type, each value stays as it was decoded."""
         return value
 
-    def decode_unknown(self, payload: Payload) -> Any:
+    def decode_unknown(self, payload: Payload | memoryview) -> Any:
         """Return the plain form of a class that this program lacks, or None if the payload has no such class."""
-        record = unknown_record(bytes(payload))
+        record = unknown_record(_content_of(payload))
         self.expects_unknown = record is not None
         return record
 
-    def decode_by_annotations(self, payload: Payload) -> Any:
+    def decode_by_annotations(self, payload: Payload | memoryview) -> Any:
         try:
-            return self._from_parts(Encoded(bytes(payload)))
+            return self._from_parts(Encoded(_content_of(payload)))
         except DecodeError:
             raise
         except Exception as error:  # of the program's code, such as a __hash__, or a RecursionError

@@ -31,18 +31,18 @@ def encode_value(value: object) -> bytes:
 class Decoder(PlainDecoder):
     """Declares the classes of ``kind``, an annotation or a Hint, and decodes payloads as such values.
 
-    Without ``kind``, a class that this program lacks has its plain form.
+    Without ``kind``, a class that this program lacks has its plain form. ``copy`` is that of ``Bus.subscribe``.
 
     Raises:
         ConfigError: ``kind`` is no type, or none that can be sent.
     """
 
-    def __init__(self, kind: Any = None, rules: Rules = BUS) -> None:
+    def __init__(self, kind: Any = None, rules: Rules = BUS, *, copy: bool = True) -> None:
         if kind is None:
             kind = Any
         hint = kind if type(kind) is Hint else Hint(kind)
         check_message_type(hint)
-        reader = HintReader(rules)
+        reader = HintReader(rules._replace(has_writable_arrays=copy))
         converter = reader.converter(hint)
         self._has_decimal = reader.has_decimal()
         self._is_typed = kind is not Any
@@ -53,8 +53,9 @@ class Decoder(PlainDecoder):
             record = converter.cls
             fields = {name: part.exact for name, part in converter.fields.items()}
         super().__init__(converter.exact if self._is_typed else None, record, fields)
+        self.makes_views = not copy
         if rules is BUS and reader.has_bytes():
-            self._of_base64 = Decoder(hint, GATEWAY_JSON)
+            self._of_base64 = Decoder(hint, GATEWAY_JSON, copy=copy)
             self.for_sender = self._for_sender
 
     # --- called by the core: see native/bus/decoder.pxi
@@ -63,7 +64,7 @@ class Decoder(PlainDecoder):
         driver = scheduler.node_local.get(BROADCAST_DRIVER)
         return self._of_base64 if driver is not None and sender in driver.base64_senders.names else self
 
-    def convert(self, value: object, payload: Payload) -> Any:
+    def convert(self, value: object, payload: Payload | memoryview) -> Any:
         """After any exception, the payload is decoded by the annotations."""
         if self._has_decimal and LONG_NUMBER in bytes(payload):
             raise ValueError("the codec has dropped the digits of a long number")

@@ -19,6 +19,7 @@ Extension modules of their own:
     effects.pyx          the effects of protocol cores
     frame_io.pyx         passes frames between the core and a transport
     long_payload.pyx     long payloads, which are passed on without a copy
+    viewed_slots.pxi     its part that keeps the views of shared memory valid in a forked child
     heartbeat.pyx        the heartbeat thread, which needs no GIL
     lease_table.pyx      the leases of strong names, for that thread
 

@@ -9,32 +9,36 @@
 Encoder: a decoded value has exactly the type that was encoded. Classes must be registered (see message_types.py),
 others raise EncodeError. A value has one encoding: the shortest header, an extension length of 8 bits if it fits and
 else of 32, sets sorted by the bytes of their elements. Equal values therefore have equal bytes on every node, once
-their notes are removed: those have the names of fields and time zones (see notes.py).
+their notes are removed: those have the names of fields and time zones (see notes.py). The exception is a long array in
+the payload of a Bus, whose headers are widened to align its items (see encoding/arrays.pxi).
 
 Decoder: it accepts any well-formed msgpack. It compares each length with the bytes that are left before it allocates,
 so memory stays within a constant times the input. Malformed input raises DecodeError with the offset of the innermost
 malformed value. ``tests/reference`` implements the same in plain Python, and tests compare the two.
 """
 cimport cython
-from cpython.buffer cimport PyBUF_FULL_RO, PyBUF_STRIDES, PyBUF_WRITABLE
+from cpython.buffer cimport PyBUF_FULL_RO, PyBUF_STRIDES, PyBUF_WRITABLE, PyBuffer_FillInfo
 from cpython.buffer cimport PyBuffer_IsContiguous, PyBuffer_Release, PyBuffer_ToContiguous, PyObject_GetBuffer
 from cpython.bytearray cimport PyByteArray_FromStringAndSize
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_AsString, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.contextvars cimport get_value
 from cpython.dict cimport PyDict_Copy, PyDict_Next, PyDict_SetItem
 from cpython.float cimport PyFloat_AS_DOUBLE
 from cpython.list cimport PyList_GET_ITEM, PyList_GET_SIZE, PyList_New, PyList_SET_ITEM
 from cpython.long cimport PyLong_AsLongLongAndOverflow, PyLong_AsUnsignedLongLongMask
+from cpython.memoryview cimport PyMemoryView_Check, PyMemoryView_FromObject, PyMemoryView_GET_BUFFER
 from cpython.object cimport PyObject, PyObject_GenericGetAttr, PyObject_GenericSetAttr, PyTypeObject
 from cpython.ref cimport Py_INCREF, Py_XDECREF
 from cpython.tuple cimport PyTuple_GET_ITEM, PyTuple_GET_SIZE, PyTuple_New, PyTuple_SET_ITEM
 from libc.stdint cimport INT32_MIN, UINT32_MAX, int8_t, int16_t, int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport free, realloc
-from libc.string cimport memchr, memcpy, memmove
+from libc.string cimport memchr, memcpy, memmove, memset
 
 from zmqcluster.native.ids cimport Pid, Ref, new_pid, new_ref
 from zmqcluster.native.long_payload cimport LongPayload, adopt_memory
 
 import collections
+import contextvars
 import decimal
 import sys
 import uuid
@@ -48,6 +52,7 @@ from zmqcluster.native.declarations import (
 )
 from zmqcluster.native.encode_errors import describe_problem, not_registered, path_to_problem
 from zmqcluster.native.extension_types import FROM_PAYLOAD, TO_PAYLOAD
+from zmqcluster.native.long_payload import pin_slot
 from zmqcluster.native.message_types import message, register_message, register_str
 from zmqcluster.native.newer_types import check_newer_type
 from zmqcluster.native.notes import with_zone, zone_note
@@ -59,7 +64,7 @@ from zmqcluster.errors import DecodeError, EncodeError, FrameTooLarge
 __all__ = [
     "decode", "decode_stored", "decode_varint", "encode", "encode_declaring", "encode_noted", "encode_payload",
     "encode_stored", "encode_varint", "join_notes", "message", "register_message", "register_str", "split_notes",
-    "split_parts", "without_notes",
+    "split_parts", "split_values", "viewable", "without_notes",
 ]
 
 
@@ -282,4 +287,5 @@ include "encoding/notes.pxi"
 include "encoding/typed_records.pxi"
 include "encoding/models.pxi"
 include "encoding/arrays.pxi"
+include "encoding/array_views.pxi"
 include "encoding/strip_notes.pxi"

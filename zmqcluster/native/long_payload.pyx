@@ -2,19 +2,25 @@
 """``LongPayload``: encoded bytes that are passed on without a copy, and the shared memory in which they may lie.
 
 network/transport/shared_memory decides what a segment holds. A forked child inherits no mapping and releases no lock,
-so it can neither read nor change what its parent shares.
+so it can neither read nor change what its parent shares. It gets copies of the slots that have views: see
+viewed_slots.pxi.
 """
 cimport cython
 from cpython.buffer cimport PyBuffer_FillInfo
 from cpython.exc cimport PyErr_SetFromErrno
 from libc.stdint cimport int64_t
-from libc.stdlib cimport free
-from posix.mman cimport MAP_FAILED, MAP_SHARED, PROT_NONE, PROT_READ, PROT_WRITE
+from libc.stdlib cimport free, malloc
+from libc.string cimport memcpy
+from posix.mman cimport MAP_ANON, MAP_FAILED, MAP_PRIVATE, MAP_SHARED, PROT_NONE, PROT_READ, PROT_WRITE
 from posix.mman cimport madvise, mmap, mprotect, munlock, munmap
 from posix.unistd cimport close, getpid
 
-from zmqcluster.support.system.c_library cimport F_RDLCK, F_UNLCK, F_WRLCK, fallocate, lock_range
-from zmqcluster.support.system.c_library cimport MADV_DONTDUMP, MADV_DONTFORK, MADV_POPULATE_WRITE, MADV_REMOVE
+from zmqcluster.support.system.c_library cimport F_RDLCK, F_UNLCK, F_WRLCK, fallocate, lock_range, move_pages
+from zmqcluster.support.system.c_library cimport (
+    MADV_DOFORK, MADV_DONTDUMP, MADV_DONTFORK, MADV_POPULATE_WRITE, MADV_REMOVE,
+)
+
+from os import sysconf
 
 from zmqcluster.errors import UsageError
 
@@ -139,3 +145,6 @@ cdef class ReadLock:
     def __dealloc__(self):
         if self.segment is not None and self.segment.pid == getpid():
             lock_range(self.segment.fd, False, F_UNLCK, self.position, 1)
+
+
+include "viewed_slots.pxi"

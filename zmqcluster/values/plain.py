@@ -5,11 +5,11 @@ from __future__ import annotations
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, TypeVar
 
 from zmqcluster.errors import DecodeError
 from zmqcluster.native import extension_types as types
-from zmqcluster.native.codec import decode, split_parts
+from zmqcluster.native.codec import decode, split_parts, split_values
 from zmqcluster.native.declarations import find_by_tag
 from zmqcluster.native.json_number import NUMBER_TAG, Number
 from zmqcluster.native.message_types import MESSAGE_TYPES_BY_TAG
@@ -23,6 +23,7 @@ __all__ = [
     "CLASS",
     "HEADER_BYTES",
     "IS_EXPORTING",
+    "Content",
     "Encoded",
     "SentMember",
     "SentObject",
@@ -36,6 +37,9 @@ __all__ = [
     "plain_copy",
     "unknown_record",
 ]
+
+Content = bytes | memoryview  # the arrays in a memoryview are not copied: see native/encoding/array_views.pxi
+C = TypeVar("C", bound=Content)
 
 CLASS = "$class"  # the key under which the commands print the tag of an object
 HEADER_BYTES = {0xC7: 3, 0xC8: 4, 0xC9: 6}  # of extensions, with their type
@@ -52,7 +56,7 @@ class Encoded:
 
     __slots__ = ("content", "outer")
 
-    def __init__(self, content: bytes) -> None:
+    def __init__(self, content: Content) -> None:
         self.content = content
         self.outer: Any = MISSING
 
@@ -90,11 +94,11 @@ def class_name(tag: str) -> str | None:
     return None
 
 
-def open_extension(content: bytes) -> tuple[int, bytes]:
+def open_extension(content: C) -> tuple[int, C]:
     """Return type and payload of an extension."""
     if content[0] not in HEADER_BYTES:
         raise DecodeError(0, "not an extension")
-    return content[HEADER_BYTES[content[0]] - 1], content[HEADER_BYTES[content[0]] :]
+    return content[HEADER_BYTES[content[0]] - 1], content[HEADER_BYTES[content[0]] :]  # type: ignore[return-value]
 
 
 def opened(value: Any) -> Any:
@@ -123,7 +127,7 @@ def opened_collection(value: Any) -> Any:
         raise DecodeError(0, known.build_problem(error)) from None
 
 
-def _opened(content: bytes) -> Any:
+def _opened(content: Content) -> Any:
     if not content:
         raise DecodeError(0, "it is empty")
     first = content[0]
@@ -138,23 +142,23 @@ def _opened(content: bytes) -> Any:
     return _opened_extension(content)
 
 
-def _check_length(content: bytes) -> None:
+def _check_length(content: Content) -> None:
     header_bytes = HEADER_BYTES[content[0]]
     if int.from_bytes(content[1 : header_bytes - 1]) != len(content) - header_bytes:
         raise DecodeError(0, "the length of an extension is wrong")
 
 
-def _elements(content: bytes) -> list[Encoded]:
+def _elements(content: Content) -> list[Encoded]:
     return [Encoded(part) for part in split_parts(content)]
 
 
-def _opened_extension(content: bytes) -> Any:
+def _opened_extension(content: Content) -> Any:
     code, payload = open_extension(content)
     if code in BUILT_IN:
         return BUILT_IN[code](_elements(payload))
-    note: list[bytes] = []
+    note: list[Content] = []
     if code == types.EXT_NOTED:
-        _, inner, encoded_note = split_parts(b"\x93" + payload)
+        _, inner, encoded_note = split_values(payload, 3)
         code, payload = open_extension(inner)
         note = split_parts(encoded_note)
     if code not in (types.EXT_ENUM, types.EXT_MESSAGE):
@@ -174,7 +178,7 @@ def _opened_extension(content: bytes) -> Any:
     return SentObject(_text(elements[0]), dict(zip(names, parts, strict=True)))
 
 
-def _text(content: bytes) -> str:
+def _text(content: Content) -> str:
     text = decode(content)
     if type(text) is not str:
         raise DecodeError(0, "not a str")
@@ -222,7 +226,7 @@ def plain_by_parts(value: Any, depth: int = 0) -> Any:
     return elements
 
 
-def unknown_record(content: bytes) -> dict[str, Any] | None:
+def unknown_record(content: Content) -> dict[str, Any] | None:
     """Fast path of ``plain`` for an object that has only fields, of a class that this program lacks.
 
     Returns None for any other value. Raises DecodeError if the codec refuses a field: ``plain_by_parts`` then decides.
@@ -233,7 +237,7 @@ def unknown_record(content: bytes) -> dict[str, Any] | None:
     code, payload = open_extension(content)
     if code != types.EXT_NOTED:
         return None
-    _, inner, note = split_parts(b"\x93" + payload)
+    _, inner, note = split_values(payload, 3)
     code, payload = open_extension(inner)
     if code != types.EXT_MESSAGE:
         return None
@@ -247,7 +251,7 @@ def unknown_record(content: bytes) -> dict[str, Any] | None:
     for name in names:
         if type(name) is not str or not name.isidentifier():
             return None
-    if IS_EXPORTING.get() and UNSET_TAG.encode() in payload:
+    if IS_EXPORTING.get() and UNSET_TAG.encode() in bytes(payload):
         return None
     return dict(zip(names, map(decode, elements[1:]), strict=True))
 

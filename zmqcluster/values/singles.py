@@ -153,6 +153,8 @@ class SingleConverter(Converter):
         with suppress(ValueError, TypeError, OverflowError):  # such as for rows of different lengths
             array = numpy.array(value)[()]
             if isinstance(array, self.cls) and not array.dtype.hasobject:
+                if type(array) is numpy.ndarray:
+                    array.setflags(write=self.rules.has_writable_arrays)
                 return array
             is_number = type(value) is int or (type(value) is float and issubclass(self.cls, numpy.inexact))
             if is_number and issubclass(self.cls, numpy.number):

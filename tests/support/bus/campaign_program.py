@@ -4,7 +4,7 @@
 
 Several callers publish from its first instant: threads with a Bus, and tasks with an AsyncBus. Some subscriptions last,
 and others keep changing. Messages have headers, and some subscriptions have several topics or are handlers.
-Beside that runs the load of service_load.py and presence_load.py, and on request that of interrupt_load.py.
+Beside that runs the load of service_load.py, presence_load.py and view_load.py, and on request interrupt_load.py.
 
 It writes all that it sends and gets to the journal LABEL. The end of input stops it. The commands are lines of input:
 
@@ -32,6 +32,7 @@ from tests.support.bus.interrupt_load import AsyncInterrupts, BlockingInterrupts
 from tests.support.bus.journal import Journal
 from tests.support.bus.presence_load import Observer
 from tests.support.bus.service_load import Call, PlannedError, Server, calls
+from tests.support.bus.view_load import HAS_VIEWS, KeptFrames, frame_of
 
 SCOPE = "market"
 NEWS = "news"  # also shared by a queue; all other topics are retained
@@ -63,6 +64,7 @@ class Member:
         self.rests_until_s = 0.0
         self.note = Journal(label).note
         self.observer = Observer((*TOPICS, FRAMES), self.features, self.note, time.monotonic)
+        self.kept_frames = KeptFrames()
         self._keys = itertools.count()
 
     @property
@@ -83,14 +85,15 @@ class Member:
                 self.note("settled", caller)
                 return
             topic = self.chance.choice((*TOPICS, FRAMES))
-            is_long = topic == FRAMES and self.chance.random() < 0.03
-            padding = bytes(200_000 if is_long else self.chance.choice((0, 0, 500)))
+            is_long = topic == FRAMES and self.chance.random() < 0.1
+            padding = frame_of(self.label, caller, serial) if is_long else bytes(self.chance.choice((0, 0, 500)))
+            size_bytes = memoryview(padding).nbytes
             retain = topic.startswith("prices")
             arguments = {"topic": topic, "value": (self.label, caller, serial, padding), "retain": retain}
             headers = {}
             if self.features.random() < 0.7:
                 headers = arguments["headers"] = {"caller": caller, "número": str(serial)}
-            self.note("began", caller, serial, topic, len(padding), retain, headers)  # or it could arrive unrecorded
+            self.note("began", caller, serial, topic, size_bytes, retain, headers)  # or it could arrive unrecorded
             yield arguments, self.chance.choice((0, 0.2, 0.4))
 
     def on_published(self, arguments: dict[str, Any], *, has_returned: bool = True) -> None:
@@ -158,6 +161,7 @@ class Reader:
             self._ages = {"replay_s": replay_s, "past_s": past_s}
         self._until_s = time.monotonic() + duration_s
         self._held_until_s = 0.0
+        self._views = {"copy": False} if HAS_VIEWS and key % 2 == 1 else {}  # also the lasting one of FRAMES
         self.is_handler = member.features.random() < 0.5
 
     def note(self, event: str, *fields: object) -> None:
@@ -168,7 +172,7 @@ class Reader:
         ages = (self._ages.get("replay_s", 10), self._ages.get("past_s", 0))
         self.note("asked", self._topics, self._option, *ages, self.is_handler)
         topic = self._topics if len(self._topics) > 1 else self._topics[0]
-        return method(topic, *function, on_lagged=self._on_lagged, **OPTIONS[self._option], **self._ages)
+        return method(topic, *function, on_lagged=self._on_lagged, **OPTIONS[self._option], **self._ages, **self._views)
 
     @property
     def continues(self) -> bool:
@@ -200,6 +204,9 @@ class Reader:
         time_s = None if message.time_s is None else message.time_s - EPOCH_S
         attributes = (message.retained, message.publisher, message.number, time_s, message.headers)
         self.note("got", *message.value[:3], *attributes)
+        if self._views and type(frame := message.value[3]) is not bytes:
+            self._member.kept_frames.add(message.value)
+            self._member.note("kept", not frame.flags.owndata, self._member.kept_frames.spoiled())
 
     def _on_lagged(self, gap: zc.Lagged) -> None:
         self.note("lagged", gap.count, gap.publisher, gap.cause)
@@ -402,6 +409,7 @@ def main(label: str, seed: str, style: str, history_bytes: str, name: str, hub: 
             run_blocking(member, options)
         else:
             asyncio.run(run_async(member, options))
+    assert member.kept_frames.spoiled() == [], "the close has changed frames"
 
 
 if __name__ == "__main__":

@@ -24,6 +24,7 @@ class SubscriptionOptions(TypedDict, total=False):
     backlog_max: int
     replay_s: float
     past_s: float
+    copy: bool
 
 
 class SubscriptionPlan:
@@ -45,10 +46,12 @@ class SubscriptionPlan:
         backlog_max: int = BACKLOG_MAX,
         replay_s: float = REPLAY_S,
         past_s: float = 0.0,
+        copy: bool = True,
     ) -> None:
         self.filters = checked_filters(topic)
         self.topic = self.filters[0].text
         check_flag(latest, "latest")
+        check_flag(copy, "copy")
         if queue is not None:
             queue = checked_name(queue, "the name of a queue")
             self._check_queue(queue, latest=latest, wants_replay=replay_s is not REPLAY_S or past_s != 0)
@@ -57,7 +60,7 @@ class SubscriptionPlan:
         if type(backlog_max) is not int or not 1 <= backlog_max < 2**32:
             raise ConfigError(f"backlog_max is a number of messages, at least 1, not {backlog_max!r:.100}")
         check_on_lagged(on_lagged)
-        self.decoder = self._decoder_of(kind)
+        self.decoder = self._decoder_of(kind, copy=copy)
         self.on_lagged = on_lagged
         self._scope = scope
         self._latest = latest
@@ -95,13 +98,13 @@ class SubscriptionPlan:
                 "message. For work that must not be lost, use enqueue and consume"
             )
 
-    def _decoder_of(self, kind: Any) -> Decoder:
+    def _decoder_of(self, kind: Any, *, copy: bool) -> Decoder:
         if inspect.isroutine(kind):
             raise ConfigError(
                 f"a subscription takes a type, not a callback: write bus.on({self.topic!r}, function, kind) for that"
             )
         try:
-            return Decoder(kind)
+            return Decoder(kind, copy=copy)
         except ConfigError as error:
             if isinstance(kind, str):
                 raise ConfigError(f"{error}. For several topics, pass a list: {[self.topic, kind]!r:.200}") from None

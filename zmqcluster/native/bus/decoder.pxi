@@ -18,6 +18,7 @@ cdef class BaseDecoder:
     cdef list reader                    # a RecordReader for payloads like the last one, or None. Threads share it
     cdef uint32_t fitting_count
     cdef public bint expects_unknown    # the codec has refused the last payload, and a refusal is slow
+    cdef public bint makes_views        # its arrays are read-only: see encoding/array_views.pxi
     cdef public object for_sender       # None, or it returns the decoder to use, given the scheduler and a node's name
 
     def __init__(self, exact, record, dict fields not None):
@@ -39,6 +40,8 @@ cdef object decode_payload(BaseDecoder decoder, object payload):
             if value is not None:
                 return value
             decoder.reader[0] = None
+        if decoder.makes_views:
+            payload = viewable(payload)
         if decoder.expects_unknown:
             value = decoder.decode_unknown(payload)
             if value is not None:

@@ -67,6 +67,8 @@ cdef int put_contiguous(Buffer* buffer, Py_buffer* view, str dtype_text, Compile
     put_count(buffer, view.ndim, 0x90, 0xdc)
     for i in range(view.ndim):
         put_unsigned(buffer, view.shape[i])
+    if view.len >= VIEW_BYTES_MIN and is_payload_buffer(buffer):
+        align_items(buffer, view, start, start + len(compiled.header))
     at = put_length(reserve(buffer, view.len + 5), view.len, 0, -1, 0xc4, 0xc5)
     memcpy(at, view.buf, view.len)
     buffer.used = at + view.len - buffer.bytes
@@ -76,9 +78,43 @@ cdef int put_contiguous(Buffer* buffer, Py_buffer* view, str dtype_text, Compile
     return 0
 
 
+cdef int align_items(Buffer* buffer, Py_buffer* view, size_t fields_offset, size_t dtype_offset) except -1:
+    """Widen the headers that were just written, so that a subscriber can use the items where they are.
+
+    msgpack has no padding, but each length has longer forms. Three of them add any number of bytes from 0 to 7.
+    """
+    cdef size_t items_offset = buffer.used + (5 if view.len > 0xffff else 3)
+    cdef size_t alignment = 8
+    while view.itemsize % alignment:
+        alignment //= 2
+    cdef size_t padding = (alignment - items_offset % alignment) % alignment
+    cdef size_t text_bytes = <uint8_t>buffer.bytes[dtype_offset] - 0xa0
+    if text_bytes > 31 or view.ndim > 15:  # its header is wide already
+        return 0
+    if padding & 2:
+        widen_header(buffer, dtype_offset + 1 + text_bytes, 0xdc, view.ndim)
+    if padding & 1:
+        widen_header(buffer, dtype_offset, 0xd9, text_bytes)
+    if padding & 4:
+        widen_header(buffer, fields_offset, 0xdd, buffer.bytes[fields_offset] & 15)
+    return 0
+
+
+cdef int widen_header(Buffer* buffer, size_t offset, uint8_t tag, uint8_t length) except -1:
+    """Replace the header of one byte at ``offset`` by ``tag`` and its length."""
+    cdef size_t added_bytes = FIXED_BYTES[tag - 0xc0]
+    reserve(buffer, added_bytes)
+    cdef char* at = buffer.bytes + offset
+    memmove(at + added_bytes, at, buffer.used - offset)
+    memset(at, 0, added_bytes)
+    at[0] = <char>tag
+    at[added_bytes] = <char>length
+    buffer.used += added_bytes
+    return 0
+
+
 cdef object get_array(Cursor fields, CompiledType compiled, int depth):
     """Return the array whose three fields are all of ``fields``, or None if the shape must read them."""
-    cdef Py_buffer view
     cdef size_t slot = <size_t>(fields.end - fields.at) % ARRAY_SLOTS
     cdef ArrayHeader header = <ArrayHeader>shared_item(array_headers, slot)
     if depth >= depth_max:
@@ -88,9 +124,17 @@ cdef object get_array(Cursor fields, CompiledType compiled, int depth):
         if header is None:
             return None
         array_headers[slot] = header
+    cdef ViewSource source = source_of(&fields)
+    if source is not None:
+        return read_only_array(source, compiled, header, fields.end - header.items_bytes)
+    return copied_array(compiled, header, fields.end - header.items_bytes)
+
+
+cdef inline object copied_array(CompiledType compiled, ArrayHeader header, const char* items):
+    cdef Py_buffer view
     array = compiled.new_array(header.lengths, header.dtype)
     PyObject_GetBuffer(array, &view, PyBUF_WRITABLE)
-    memcpy(view.buf, fields.end - header.items_bytes, header.items_bytes)
+    memcpy(view.buf, items, header.items_bytes)
     PyBuffer_Release(&view)
     return array
 

@@ -26,13 +26,19 @@ def decode(data):
         (<LongPayload>data).check_process()
         cursor.origin = cursor.at = (<LongPayload>data).at
         cursor.end = cursor.origin + (<LongPayload>data).size_bytes
+    elif is_viewable(data):
+        return decode_viewable(data)
     else:
         held = data if type(data) is bytes else bytes(memoryview(data))
         cursor.origin = cursor.at = PyBytes_AS_STRING(held)
         cursor.end = cursor.origin + PyBytes_GET_SIZE(held)
-    value = decode_value(&cursor, 0)
+    return decode_to_end(&cursor)
+
+
+cdef inline object decode_to_end(Cursor* cursor):
+    value = decode_value(cursor, 0)
     if cursor.at != cursor.end:
-        raise_decode_error(&cursor, cursor.at, f"{cursor.end - cursor.at} bytes after the value")
+        raise_decode_error(cursor, cursor.at, f"{cursor.end - cursor.at} bytes after the value")
     return value
 
 
@@ -453,7 +459,10 @@ cdef object get_message(Cursor* payload, const char* start, int code, int depth)
     if compiled.has_own_fields:
         return get_own_fields(payload, start, compiled, depth + 1)
     if compiled.shape is not None:
-        return build_message(payload, start, compiled, get_fields(payload, compiled, count - 1, depth + 1))
+        value = build_message(payload, start, compiled, get_fields(payload, compiled, count - 1, depth + 1))
+        if compiled.new_array is not None and source_of(payload) is not None:
+            value.setflags(False)
+        return value
     if compiled.has_entries:
         return build_message(payload, start, compiled, get_fields_and_entries(payload, count - 1, depth + 1))
     return build_message(payload, start, compiled, get_parts(payload, count - 1, depth + 1))

@@ -128,7 +128,7 @@ cdef int grow(Buffer* buffer, size_t need) except -1:
     cdef char* grown
     if total > room_bytes_max:
         raise FrameTooLarge(total, room_bytes_max)
-    if buffer.room & 1:
+    if is_payload_buffer(buffer):
         return grow_payload(<PayloadBuffer*>buffer, total)
     while room < total:
         room *= 2

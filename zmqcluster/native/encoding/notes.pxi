@@ -174,7 +174,7 @@ cdef object get_named(Cursor* fields, Cursor* note, const char* start, int depth
     for i in range(count + (note_count - count) // 2):
         name = get_text(note)
         if is_array and i < count and fields.at < fields.end and 0xc4 <= <uint8_t>fields.at[0] <= 0xc6:
-            found[name] = get_bytearray(fields)
+            found[name] = get_items(fields)
         else:
             found[name] = get_or_skip(fields if i < count else note, depth + 1)
     if compiled.fields_sets is not None:
@@ -185,16 +185,6 @@ cdef object get_named(Cursor* fields, Cursor* note, const char* start, int depth
 cdef inline bint is_plain_note(Cursor* note, CompiledType compiled) noexcept:
     cdef Py_ssize_t size_bytes = PyBytes_GET_SIZE(compiled.plain_note)
     return note.end - note.at == size_bytes and equal_bytes(note.at, PyBytes_AS_STRING(compiled.plain_note), size_bytes)
-
-
-cdef object get_bytearray(Cursor* cursor):
-    """Read a value that begins with a tag of bytes."""
-    cdef const char* start = cursor.at
-    cursor.at += 1
-    cdef size_t size_bytes = take_fixed(cursor, start, <uint8_t>start[0])
-    need(cursor, start, size_bytes)
-    cursor.at += size_bytes
-    return PyByteArray_FromStringAndSize(<char*>cursor.at - size_bytes, size_bytes)
 
 
 cdef object build_by_name(Cursor* fields, const char* start, CompiledType compiled, dict found):

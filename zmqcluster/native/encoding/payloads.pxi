@@ -12,6 +12,10 @@ cdef struct PayloadBuffer:
     PyObject* slot  # a reference to the LongPayload that has the bytes; NULL while they are from ``malloc``
 
 
+cdef inline bint is_payload_buffer(Buffer* buffer) noexcept:
+    return buffer.room & 1
+
+
 cpdef encode_payload(value, allocate, bytes prefix=None):
     """``encode_declaring`` that returns a LongPayload above LONG_ENVELOPE_BYTES. ``prefix`` precedes the value.
 

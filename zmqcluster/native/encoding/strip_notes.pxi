@@ -183,21 +183,43 @@ def join_notes(bytes encoded not None, list table not None, bytes indexes not No
     return rewriter.result(0)
 
 
-def split_parts(bytes encoded not None):
+def split_parts(encoded):
     """Return the bytes of each element of an encoded list, or of each key and value of a dict. Raises DecodeError."""
-    cdef const char* start = encoded
-    cdef Cursor cursor = Cursor(at=start, end=start + len(encoded), origin=start)
-    cdef uint8_t tag = <uint8_t>start[0] if encoded else 0
-    cdef uint64_t count, _
+    cdef Cursor cursor = cursor_of(encoded)
+    cdef const char* start = cursor.at
+    cdef uint8_t tag = <uint8_t>start[0] if start < cursor.end else 0
     if not 0x80 <= tag < 0xa0 and not 0xdc <= tag <= 0xdf:
         raise_decode_error(&cursor, start, "neither a list nor a dict")
     cursor.at += 1
-    count = tag & 15 if tag < 0xa0 else take_fixed(&cursor, start, tag)
-    parts = []
-    for _ in range(2 * count if tag < 0x90 or tag >= 0xde else count):
+    cdef uint64_t count = tag & 15 if tag < 0xa0 else take_fixed(&cursor, start, tag)
+    return split_rest(encoded, &cursor, 2 * count if tag < 0x90 or tag >= 0xde else count)
+
+
+def split_values(encoded, uint64_t count):
+    """``split_parts`` for ``count`` values without a header."""
+    cdef Cursor cursor = cursor_of(encoded)
+    return split_rest(encoded, &cursor, count)
+
+
+cdef Cursor cursor_of(object encoded) except *:
+    """``encoded`` is bytes, or a viewable."""
+    if is_viewable(encoded):
+        return cursor_of_view(encoded)
+    cdef const char* start = PyBytes_AsString(encoded)
+    return Cursor(at=start, end=start + PyBytes_GET_SIZE(encoded), origin=start)
+
+
+cdef list split_rest(object encoded, Cursor* cursor, uint64_t count):
+    cdef const char* start
+    cdef uint64_t _
+    cdef list parts = []
+    for _ in range(count):
         start = cursor.at
-        skip_value(&cursor, 1)
-        parts.append(start[:cursor.at - start])
+        skip_value(cursor, 1)
+        if type(encoded) is bytes:
+            parts.append(start[:cursor.at - start])
+        else:
+            parts.append(encoded[start - cursor.origin:cursor.at - cursor.origin])
     if cursor.at != cursor.end:
-        raise_decode_error(&cursor, cursor.at, f"{cursor.end - cursor.at} bytes after the value")
+        raise_decode_error(cursor, cursor.at, f"{cursor.end - cursor.at} bytes after the value")
     return parts

@@ -88,16 +88,21 @@ def _scalar_parts(value: Any) -> Sequence[object]:
 
 
 def _array(cls: type[Any], description: object, lengths: object, content: object) -> Any:
+    """The array is read-only if ``content`` is a memoryview: see encoding/array_views.pxi."""
     dtype = build_dtype(description)
     shape = checked_shape(lengths)
-    if dtype.subdtype is not None or not isinstance(content, bytes | bytearray):
+    if dtype.subdtype is not None or not isinstance(content, bytes | bytearray | memoryview):
         raise FieldError("malformed array of numpy")
     if math.prod(shape) * dtype.itemsize != len(content):
         raise FieldError(f"the dtype and shape of an array of numpy do not fit its {len(content)} bytes")
-    memory = content if isinstance(content, bytearray) else bytearray(content)
+    memory = bytearray(content) if isinstance(content, bytes) else content
     array = sys.modules["numpy"].frombuffer(memory, dtype).reshape(shape)
     _check_characters(array)
-    return array if array.flags.aligned else array.copy()
+    if array.flags.aligned:
+        return array
+    aligned = array.copy()
+    aligned.setflags(write=array.flags.writeable)
+    return aligned
 
 
 def _check_characters(array: Any) -> None:

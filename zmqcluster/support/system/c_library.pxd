@@ -87,9 +87,11 @@ cdef extern from * nogil:
     #if ZC_LINUX && defined(F_OFD_SETLK)
     #define ZC_MADV_DONTDUMP MADV_DONTDUMP
     #define ZC_MADV_DONTFORK MADV_DONTFORK
+    #define ZC_MADV_DOFORK MADV_DOFORK
     #define ZC_MADV_REMOVE MADV_REMOVE
     #define ZC_MADV_POPULATE_WRITE 23               /* since Linux 5.14; older headers lack the name */
     #define zc_fallocate posix_fallocate
+    #define zc_move_pages(at, length, to) (mremap(at, length, length, MREMAP_MAYMOVE | MREMAP_FIXED, to) != MAP_FAILED)
     static inline int zc_lock_range(int fd, int is_test, short type, int64_t start, int64_t length) {
         struct flock lock = {.l_type = type, .l_whence = SEEK_SET, .l_start = start, .l_len = length};
         return fcntl(fd, is_test ? F_OFD_GETLK : F_OFD_SETLK, &lock) < 0 ? -1 : lock.l_type;
@@ -97,9 +99,11 @@ cdef extern from * nogil:
     #else                                           /* each call fails, and no memory is shared */
     #define ZC_MADV_DONTDUMP -1
     #define ZC_MADV_DONTFORK -1
+    #define ZC_MADV_DOFORK -1
     #define ZC_MADV_REMOVE -1
     #define ZC_MADV_POPULATE_WRITE -1
     #define zc_fallocate(fd, start, length) ENOSYS
+    #define zc_move_pages(at, length, to) 0
     #define zc_lock_range(fd, is_test, type, start, length) (errno = ENOSYS, -1)
     #endif
     """
@@ -119,9 +123,11 @@ cdef extern from * nogil:
     void trim_heap "zc_trim_heap"() noexcept            # glibc keeps freed memory until it is called
     int MADV_DONTDUMP "ZC_MADV_DONTDUMP"
     int MADV_DONTFORK "ZC_MADV_DONTFORK"
+    int MADV_DOFORK "ZC_MADV_DOFORK"
     int MADV_REMOVE "ZC_MADV_REMOVE"
     int MADV_POPULATE_WRITE "ZC_MADV_POPULATE_WRITE"
     int fallocate "zc_fallocate"(int fd, int64_t start, int64_t length) noexcept
+    bint move_pages "zc_move_pages"(void* at, size_t length, void* to) noexcept     # they replace what is mapped there
     # Sets or tests a lock of the open file description. Returns the resulting type, or -1.
     int lock_range "zc_lock_range"(int fd, bint is_test, short type, int64_t start, int64_t length) noexcept
     enum: F_RDLCK, F_WRLCK, F_UNLCK

@@ -8,7 +8,7 @@ from typing import Any
 from zmqcluster.core import decode
 from zmqcluster.errors import DecodeError
 from zmqcluster.native import extension_types as types
-from zmqcluster.native.codec import split_parts
+from zmqcluster.native.codec import split_parts, split_values
 from zmqcluster.native.declarations import find_by_tag
 from zmqcluster.native.json_number import NUMBER_TAG
 from zmqcluster.native.shapes.library_shape import SECRET
@@ -65,7 +65,7 @@ def has_member(encoded: bytes) -> bool:
         return False
     code, payload = open_extension(encoded)
     if code == types.EXT_NOTED:
-        return has_member(split_parts(b"\x93" + payload)[1])
+        return has_member(split_values(payload, 3)[1])
     is_tuple = code in (types.EXT_TUPLE, types.EXT_MESSAGE)
     return any(map(has_member, split_parts(payload))) if is_tuple else code == types.EXT_ENUM
 
@@ -90,7 +90,7 @@ def _parts(content: bytes, depth: int) -> list[Any]:
 def _extension(content: bytes, depth: int) -> Any:
     code, payload = open_extension(content)
     if code == types.EXT_NOTED:
-        _, inner, note = split_parts(b"\x93" + payload)
+        _, inner, note = split_values(payload, 3)
         return _noted(inner, _parts(note, depth), depth)
     if code in (types.EXT_ENUM, types.EXT_MESSAGE):
         tag, *values = _parts(payload, depth)

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from random import Random
 
+import numpy
 import pytest
 
 from tests.support.native.broadcast_ends import RecordingRoutes, RecordingSource, link_over
@@ -20,7 +21,7 @@ from tests.support.native.scheduler_network import DATA_HEADER_BYTES, Recorder, 
 from zmqcluster.bus.payloads import allocate_shared
 from zmqcluster.core import Delivery, encode
 from zmqcluster.errors import EncodeError
-from zmqcluster.native.codec import decode, encode_noted, encode_payload
+from zmqcluster.native.codec import decode, encode_noted, encode_payload, viewable
 from zmqcluster.network.transport.shared_memory import sharing
 from zmqcluster.network.transport.shared_memory.arena import SLOT_BYTES_MAX, SLOTS_MAX, Arena
 from zmqcluster.network.transport.shared_memory.segments import IS_SUPPORTED, SEGMENT_BYTES, open_segment
@@ -192,6 +193,24 @@ def test_a_borrowed_slot_outlasts_its_session(shared: SharingNetwork) -> None:
     shared.run()
     shared.cut("a", "c")
     assert bytes(kept) == before != bytes(LONG_BYTES)
+
+
+def test_views_outlast_lost_and_renewed_sessions(shared: SharingNetwork) -> None:
+    routes = RecordingRoutes(shared["b"], "plant")
+    views = []
+    for number in range(4):
+        shared.warmed_up("b")
+        RecordingSource(shared.connection("b", "a"))
+        message = Delivery("image", encode_payload(numpy.full(LONG_BYTES, number, "u1"), allocate_shared))
+        link_over(shared.connection("a", "b")).send(encode(("plant", "image", None)), message, 0)
+        del message  # it occupies the arena
+        shared.turn()
+        assert shared.run_counting() < LONG_BYTES
+        shared.run()
+        views += [numpy.asarray(decode(viewable(each.payload))) for each in routes.take()]
+        shared.cut("a", "b")
+        shared.connect("a", "b")
+    assert [(each.flags.owndata, each.min(), each.max()) for each in views] == [(False, n, n) for n in range(4)]
 
 
 def test_no_python_code_runs_when_a_reader_drops_its_slots(shared: SharingNetwork) -> None:
