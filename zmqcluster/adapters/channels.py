@@ -38,7 +38,7 @@ from zmqcluster.network.wire.msgpack_codec import pack_plain, unpack_trusted
 
 __all__ = ["ChannelLayer"]
 
-log = logging.getLogger("zmqcluster.channels")
+log = logging.getLogger("zmqcluster.bus")
 
 EVERYONE = "everyone"
 OWNER = re.compile(r"[^.]*!")
