@@ -1,4 +1,4 @@
-"""Adapters with which other frameworks use the Bus in place of Redis, through its public methods alone.
+"""Adapters with which other frameworks use the Bus in place of Redis.
 
 Each needs the extra of its name.
 

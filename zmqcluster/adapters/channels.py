@@ -7,7 +7,7 @@ Any other channel is *named*. Its messages wait in their sender, which forwards 
 that channel. Its membership of a group is kept by the layer that has last added it.
 
 Callers have any thread, and often an event loop for one call. So the layer's tasks run on the loop of the node, and
-``_lock`` guards the channels and the groups.
+``_lock`` guards the channels, the groups and the table of tasks.
 """
 
 from __future__ import annotations
@@ -18,9 +18,10 @@ import os
 import re
 import threading
 from collections import defaultdict, deque
-from collections.abc import Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping
+from concurrent.futures import Future
 from contextlib import suppress
-from contextvars import Context
+from functools import partial
 from math import inf
 from secrets import token_hex
 from time import monotonic, time
@@ -30,11 +31,12 @@ from weakref import WeakSet
 from channels.exceptions import ChannelFull, MessageTooLarge  # type: ignore[import-untyped]  # it ships no types
 from channels.layers import BaseChannelLayer  # type: ignore[import-untyped]
 
-from zmqcluster.bus.asynchronous import AsyncBus
-from zmqcluster.bus.blocking import Bus
+from zmqcluster.bus.asynchronous import AsyncBus, attachment_of, use_across_loops
 from zmqcluster.bus.lifecycle.own_node import BusOptions
 from zmqcluster.errors import ClusterError, ConfigError, NoConnectionError, NoMember, Overloaded, UsageError
 from zmqcluster.network.wire.msgpack_codec import pack_plain, unpack_trusted
+from zmqcluster.program.host.futures import SharedFuture, settle
+from zmqcluster.program.host.node_host import HOST
 
 __all__ = ["ChannelLayer"]
 
@@ -46,8 +48,12 @@ MESSAGE_BYTES_MAX = 16 * 2**20
 BURST_FACTOR = 100  # no round trip paces a sender, so a burst outruns even a fast consumer
 READING_S = 2.0  # so long after a ``receive``, its channel still counts as read
 TICK_S = 1.0
+SWEEP_S = 60.0
 CONFIRM_S = 10.0
 UNCONFIRMED = "only {} of {} processes have confirmed this change of the channel layer; the others may still make it"
+EXPIRED = "%d messages to the channel %r have expired, because no process has read them in time"
+
+Work = Callable[[str, Future[None]], Coroutine[Any, Any, None]]  # it gets a name, and may report that it is ready
 
 
 class LocalChannel:
@@ -59,6 +65,7 @@ class LocalChannel:
         self.read_s = -inf
         self.forwarded_s = -inf
         self.has_overflowed = False
+        self.expired_count = 0
 
     def is_read(self) -> bool:
         return bool(self.waiters) or monotonic() - self.read_s < READING_S
@@ -67,6 +74,7 @@ class LocalChannel:
         """Drop the expired messages, and return whether any are left."""
         while self.messages and self.messages[0][0] <= monotonic():
             self.messages.popleft()
+            self.expired_count += 1
         return bool(self.messages)
 
 
@@ -95,54 +103,55 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         super().__init__(expiry, capacity, self.compile_capacities(capacities))
         self.group_expiry = group_expiry
         self.bus = AsyncBus(scope, **settings)
-        self._starter = Bus(scope, **settings)
-        self._tasks: set[asyncio.Task[None]] = set()
+        use_across_loops(self.bus)
         self._reset()
         _layers.add(self)
 
     def _reset(self) -> None:
         self._id = f"layer-{token_hex(8)}!"
         self._lock = threading.RLock()
-        self._start_lock = threading.Lock()
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._is_listening = False
+        self._tasks: dict[tuple[Work, str], Future[None]] = {}  # those that run, each with its readiness
         self._channels: defaultdict[str, LocalChannel] = defaultdict(LocalChannel)
         self._groups: dict[str, dict[str, float]] = {}  # each member with the time of its join
         self._held: set[str] = set()  # the named channels that may have messages here
-        self._served: set[str] = set()
-        self._forwards: dict[str, asyncio.Task[None]] = {}
         self._wakeups: dict[asyncio.AbstractEventLoop, list[asyncio.Future[None]]] = {}
         self._overflowed: list[str] = []
 
     # --- the specification of channel layers
 
     async def new_channel(self, prefix: str = "specific") -> str:
-        await self._start(listens=True)
+        await self._until_ready(self._listen, EVERYONE)
         return f"{prefix}.{self._id}{token_hex(8)}"
 
     async def send(self, channel: str, message: dict[str, Any]) -> None:
         self.require_valid_channel_name(channel)
         payload = _encode(message)
         owner = _owner_of(channel)
-        loop = await self._start()
+        await attachment_of(self.bus)  # a Bus that cannot start raises before the message is kept
         if owner is not None and owner != self._id:
             await self.bus.publish(owner, (self._id, "send", channel, payload))
         elif not self._put(channel, payload, self.expiry):
             raise ChannelFull(channel)
         elif owner is None:
-            await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._until_forwarded(channel), loop))
+            await self._until_ready(self._forward, channel)
 
     async def receive(self, channel: str) -> Any:
+        needed: list[tuple[Work, str]] = [(self._listen, EVERYONE)]
+        if not self._owns(channel) or channel.endswith("!"):
+            self.require_valid_channel_name(channel)
+            if _owner_of(channel):
+                raise UsageError(f"cannot receive from {channel!r}: this layer's new_channel() has not returned that")
+            needed.append((self._serve, channel))
         while True:
-            if not self._is_listening:
-                await self._start(listens=True)
-            if not self._owns(channel):
-                await self._begin_reading(channel)
+            for work, name in needed:
+                await self._until_ready(work, name)
             with self._lock:
                 local = self._channels[channel]
                 if local.has_messages():
                     local.read_s = monotonic()
                     return unpack_trusted(local.messages.popleft()[1])
+                if not all(task in self._tasks for task in needed):  # one has just ended, and would not wake it
+                    continue
                 waiter = asyncio.get_running_loop().create_future()
                 local.waiters.append(waiter)
             try:
@@ -161,7 +170,7 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
     async def group_send(self, group: str, message: dict[str, Any]) -> None:
         self.require_valid_group_name(group)
         payload = _encode(message)
-        await self._start()
+        await attachment_of(self.bus)
         self._deliver_to_group(group, payload)
         await self.bus.publish(EVERYONE, (self._id, "group_send", group, payload))
 
@@ -240,7 +249,7 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         oldest_s = time() - self.group_expiry
         with self._lock:
             for channel, local in list(self._channels.items()):
-                if not (local.has_messages() or local.is_read()):
+                if not (local.has_messages() or local.is_read() or channel in self._held):
                     del self._channels[channel]
             for group, members in list(self._groups.items()):
                 for channel in [each for each, joined_s in members.items() if joined_s <= oldest_s]:
@@ -257,13 +266,12 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         elif (owner := _owner_of(channel)) or not is_member:
             await self._command(owner or EVERYONE, "set_member", group, channel, joined_s)
         else:
-            await self._start(listens=True)
+            await self._until_ready(self._listen, EVERYONE)
             self._set_member(group, channel, joined_s)
             await self._command(EVERYONE, "take_member", group, channel, joined_s)
 
     async def _command(self, topic: str, *command: object) -> None:
         """Return when each running layer with that topic has obeyed. Raises TimeoutError; they may still obey."""
-        await self._start()
         reply_topic = f"done.{token_hex(8)}"
         async with self.bus.subscribe(reply_topic) as replies:
             layers_count = len(await self.bus.subscribers(topic))
@@ -296,64 +304,54 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
 
     # --- named channels
 
-    async def _begin_reading(self, channel: str) -> None:
-        self.require_valid_channel_name(channel)
-        if _owner_of(channel):
-            raise UsageError(f"only the layer whose new_channel() has returned {channel!r} can receive from it")
-        loop = await self._start()
-        with self._lock:
-            self._channels[channel].read_s = monotonic()
-            if channel not in self._served:
-                self._served.add(channel)
-                loop.call_soon_threadsafe(self._spawn, self._serve(channel))
-
-    async def _serve(self, channel: str) -> None:
+    async def _serve(self, channel: str, ready: Future[None]) -> None:
         """Take messages while the channel is read. The subscription only lets senders see that without a timeout."""
 
         async def take(payload: bytes, expiry_s: float) -> bool:
             with self._lock:
                 return self._channels[channel].is_read() and self._put(channel, payload, expiry_s)
 
+        with self._lock:
+            self._channels[channel].read_s = monotonic()
         service = await self.bus.serve(_address_of(channel), take)
-        async with self.bus.subscribe(_address_of(channel), on_lagged=lambda _: None):
-            while True:
-                await asyncio.sleep(TICK_S)
-                with self._lock:
-                    if not self._channels[channel].is_read():
-                        self._served.discard(channel)
-                        break
-        await service.stop()
-
-    def _forwarding(self, channel: str) -> asyncio.Task[None]:
-        if channel not in self._forwards:
-            self._forwards[channel] = self._spawn(self._forward(channel))
-        return self._forwards[channel]
-
-    async def _until_forwarded(self, channel: str) -> None:
-        await asyncio.shield(self._forwarding(channel))
-
-    async def _forward(self, channel: str) -> None:
         try:
-            while await self._forward_one(channel):
-                pass
-            if channel in self._held:
-                await self._start(listens=True)  # for the next tries, and to hear of a flush
+            async with self.bus.subscribe(_address_of(channel), on_lagged=lambda _: None):
+                settle(ready)
+                is_read = True
+                while is_read:
+                    await asyncio.sleep(TICK_S)
+                    with self._lock:
+                        is_read = self._channels[channel].is_read()
         finally:
-            del self._forwards[channel]
+            await service.stop()
+
+    async def _forward(self, channel: str, _: Future[None]) -> None:
+        """It is ready only at its end."""
+        while await self._forward_one(channel):
+            pass
+        if channel in self._held:
+            await self._until_ready(self._listen, EVERYONE)  # for the next tries, and to hear of a flush
 
     async def _forward_one(self, channel: str) -> bool:
         """Return whether to go on with the next message."""
         with self._lock:
             local = self._channels[channel]
-            if not local.has_messages():
+            has_messages = local.has_messages()
+            expired_count = local.expired_count
+            local.expired_count = 0
+            if not has_messages:
                 self._held.discard(channel)
-                return False
+                self._tasks.pop((self._forward, channel), None)  # from now on, a ``send`` needs another task
+        if expired_count:
+            log.warning(EXPIRED, expired_count, channel)
+        if not has_messages or (self._serve, channel) in self._tasks:
+            return False
         address = _address_of(channel)
         had_reader = monotonic() - local.forwarded_s < TICK_S
-        if channel in self._served or not (had_reader or await self.bus.subscribers(address)):
+        if not (had_reader or await self.bus.subscribers(address)):
             return False
         with self._lock:
-            if channel in self._served or not local.has_messages():
+            if (self._serve, channel) in self._tasks or not local.has_messages():
                 return True
             expires_s, payload = local.messages.popleft()
         try:
@@ -373,95 +371,78 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
 
     # --- the tasks on the node's loop
 
-    async def _start(self, *, listens: bool = False) -> asyncio.AbstractEventLoop:
-        """Return the node's loop. A process that only sends does not listen, and so gets no traffic."""
-        if not self._has_started(listens):
-            await asyncio.to_thread(self._start_in_thread, listens)
-        assert self._loop is not None
-        return self._loop
+    async def _start(self, work: Work, name: str) -> Future[None]:
+        """Start a task unless it runs, and return its readiness. It ends with the Bus at the latest."""
+        portal = (await attachment_of(self.bus)).portal
+        with self._lock:
+            if (work, name) in self._tasks:
+                return self._tasks[work, name]
+            ready: Future[None] = SharedFuture()
+            ended = portal.submit(partial(work, name, ready))
+            self._tasks[work, name] = ready
+        ended.add_done_callback(partial(self._on_task_ended, work, name, ready))
+        return ready
 
-    def _has_started(self, listens: bool) -> bool:
-        return self._loop is not None and not self._loop.is_closed() and (self._is_listening or not listens)
+    async def _until_ready(self, work: Work, name: str) -> None:
+        """Raises the error of a task that fails before it is ready. The next call tries again."""
+        ready = self._tasks.get((work, name)) or await self._start(work, name)
+        if not ready.done():
+            await (await attachment_of(self.bus)).portal.until_done(ready)
+        ready.result()
 
-    def _start_in_thread(self, listens: bool) -> None:
-        """A blocking Bus starts a node that outlives the caller's loop, and runs an async service on that node."""
-        loops = []
+    def _on_task_ended(self, work: Work, name: str, ready: Future[None], ended: Future[None]) -> None:
+        """Wake each ``receive`` that needs the task, to start it again or raise. At the exit, they just stay."""
+        with self._lock:
+            if self._tasks.get((work, name)) is ready:
+                del self._tasks[work, name]
+            if not HOST.is_exiting:
+                for local in self._channels.values() if work == self._listen else [self._channels[name]]:
+                    self._wake(local)
+        error = ended.exception()
+        if not isinstance(error, NoConnectionError | UsageError | None):  # those say that the Bus has ended
+            log.error("a task of the channel layer has failed, so messages may be lost", exc_info=error)
+        settle(ready, error=error)
 
-        async def find_loop() -> None:
-            loops.append(asyncio.get_running_loop())
-
-        with self._start_lock:
-            if not self._has_started(listens):
-                with self._starter as starter:
-                    starter.serve(self._id, find_loop)
-                    starter.request(self._id, timeout_s=None)
-                    Context().run(asyncio.run_coroutine_threadsafe, self._open(listens), loops[0]).result()
-
-    async def _open(self, listens: bool) -> None:
-        if listens:
-            subscribed = asyncio.get_running_loop().create_future()
-            listening = self._spawn(self._listen(subscribed))
-            await asyncio.wait([subscribed, listening], return_when=asyncio.FIRST_COMPLETED)
-            if listening.done():
-                listening.result()
-        else:
-            async with self.bus.subscribe(self._id):
-                pass  # this first use opens the Bus, which then keeps the starter's node
-        self._loop = asyncio.get_running_loop()
-
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        task = asyncio.create_task(work, context=Context())
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task
-
-    async def _listen(self, subscribed: asyncio.Future[None]) -> None:
-        async with self.bus.subscribe([EVERYONE, self._id]) as messages:
-            self._is_listening = True
-            subscribed.set_result(None)
-            self._spawn(self._tick())
-            try:
-                async for message in messages:
-                    sender, kind, name, content = message.value
-                    if kind == "group_send" and sender != self._id:
-                        self._deliver_to_group(name, content)
-                    elif kind == "send":
+    async def _listen(self, topic: str, ready: Future[None]) -> None:
+        """A process that only sends does not listen, and so gets no traffic."""
+        async with self.bus.subscribe([topic, self._id]) as messages:
+            (await attachment_of(self.bus)).portal.call_at_end(self._log_unread)
+            await self._start(self._tick, topic)
+            settle(ready)
+            async for message in messages:
+                match message.value:
+                    case (sender, "group_send", group, payload):
+                        if sender != self._id:
+                            self._deliver_to_group(group, payload)
+                    case (_, "send", channel, payload):
                         with self._lock:
-                            self._deliver(name, content)
-                    elif kind == "command":
-                        self._obey(sender, content)
-                        await self.bus.publish(name, None)
-            except NoConnectionError as error:  # as at the exit. The next ``receive`` starts again, or raises
-                log.debug("the channel layer has lost its node: %s", error)
-            finally:
-                self._on_bus_ended()
+                            self._deliver(channel, payload)
+                    case (sender, "command", reply_topic, command):
+                        self._obey(sender, command)
+                        await self.bus.publish(reply_topic, None)
+                    case _:
+                        log.warning("the channel layer ignores a foreign message: give it a scope of its own")
 
-    async def _tick(self) -> None:
+    async def _tick(self, *_: object) -> None:
         swept_s = monotonic()
         while True:
             await asyncio.sleep(TICK_S)
             for channel in self._held.copy():
-                self._forwarding(channel)
+                await self._start(self._forward, channel)
             with self._lock:
                 full = self._overflowed
                 self._overflowed = []
             if full:
                 log.warning("%d channels, such as %r, are over capacity and lose messages", len(full), full[0])
-            if monotonic() - swept_s > self.expiry:
+            if monotonic() - swept_s > SWEEP_S:
                 swept_s = monotonic()
                 self._drop_expired()
 
-    def _on_bus_ended(self) -> None:
-        self._is_listening = False
-        for task in self._tasks - {asyncio.current_task()}:
-            if task.get_loop() is self._loop:  # the others are those of the parent of a fork
-                task.cancel()
+    def _log_unread(self) -> None:
         with self._lock:
-            self._served.clear()
-            for local in self._channels.values():
-                self._wake(local)
             held = {channel: self._channels[channel] for channel in sorted(self._held)}
-            unread = {channel: len(local.messages) for channel, local in held.items() if local.has_messages()}
+            counts = {channel: len(local.messages) + local.expired_count for channel, local in held.items()}
+        unread = {channel: count for channel, count in counts.items() if count}
         if unread:
             log.warning("the channel layer ends with %d unread messages: %.500r", sum(unread.values()), unread)
 

@@ -44,7 +44,7 @@ from zmqcluster.network.transport.fork_cleanup import fork_lock
 from zmqcluster.program.lifespan import AsgiApplication, with_lifespan
 from zmqcluster.support.constants import ENQUEUE_KEEP_S, ENQUEUE_TIMEOUT_S
 
-__all__ = ["AsyncBus", "AsyncService", "attachment_of"]
+__all__ = ["AsyncBus", "AsyncService", "attachment_of", "use_across_loops"]
 
 T = TypeVar("T")
 
@@ -396,5 +396,10 @@ class AsyncBus:
 
 
 async def attachment_of(bus: AsyncBus) -> BusAttachment:
-    """Return the open attachment of ``bus``, for the gateway."""
+    """Return the open attachment of ``bus``, for the gateway and the channel layer."""
     return await bus._lifetime.async_attachment()
+
+
+def use_across_loops(bus: AsyncBus) -> None:
+    """Before its start: a node of its own runs in the background thread, where it outlives its first caller's loop."""
+    bus._lifetime.prefer_thread()

@@ -71,16 +71,17 @@ def test_bus_for_each_call_leaves_nothing_behind(start: Start) -> None:
     assert output(start(source)) == "3"
 
 
-@pytest.mark.parametrize("method", ["fork", "spawn"])
+@pytest.mark.parametrize("method", ["fork", "forkserver"])
 def test_bus_in_a_test_of_django_meets_only_its_live_server(start: Start, method: str, tmp_path: Path) -> None:
     pytest.importorskip("daphne")
     (tmp_path / "live.py").write_text(dedent("""
+        import signal
         import zmqcluster as zc
         from daphne.testing import DaphneProcess
         class Server(DaphneProcess):
             def run(self):
-                with zc.Bus("f") as bus:
-                    bus.publish("n", "of the test")
+                zc.Bus("f").publish("n", "of the test")
+                signal.raise_signal(signal.SIGTERM)  # as the test's teardown does
     """))
     running = start("""
         with zc.Bus("f") as bus, bus.subscribe("n") as messages:

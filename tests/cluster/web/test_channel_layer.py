@@ -4,6 +4,7 @@ import asyncio
 import datetime
 import functools
 import time
+from unittest.mock import Mock
 
 import pytest
 from channels.exceptions import ChannelFull, MessageTooLarge
@@ -142,6 +143,46 @@ async def test_messages_and_memberships_expire_and_are_forgotten(layers, skip_ti
 
 
 @in_real_time
+async def test_expiry_in_a_named_channel_is_logged(layers, skip_time, caplog):
+    for _ in range(2):
+        await layers[0].send("work", {})
+    skip_time(layers[0].expiry)
+    await eventually(lambda: "2 messages to the channel 'work' have expired" in caplog.text)
+
+
+@in_real_time
+async def test_receive_raises_if_it_cannot_serve_and_then_tries_again(layers, monkeypatch):
+    sender, reader, _ = layers
+    with monkeypatch.context() as patch:
+        patch.setattr(reader.bus, "serve", Mock(side_effect=OSError("planted")))
+        with pytest.raises(OSError, match="planted"):
+            await reader.receive("work")
+    await assert_empty(sender, reader, "work")
+
+
+@in_real_time
+async def test_listener_that_fails_is_logged_and_replaced(layers, caplog, monkeypatch):
+    sender, reader, _ = layers
+    channel = await reader.new_channel()
+    receiving = asyncio.create_task(reader.receive(channel))
+    monkeypatch.setattr(reader, "_deliver_to_group", Mock(side_effect=OSError("planted")))
+    await sender.group_send("room", {})
+    await eventually(lambda: "a task of the channel layer has failed" in caplog.text)
+    await sender.bus.subscribers(adapter.EVERYONE, min_count=1)
+    await sender.send(channel, {"n": 1})
+    assert await receiving == {"n": 1}
+
+
+@in_real_time
+async def test_foreign_message_costs_no_other_message(layers, caplog):
+    sender, reader, _ = layers
+    channel = await reader.new_channel()
+    await sender.bus.publish(adapter.EVERYONE, None)
+    await assert_empty(sender, reader, channel)
+    assert "ignores a foreign message" in caplog.text
+
+
+@in_real_time
 async def test_flush_empties_all_layers(layers):
     owner, sender, flusher = layers
     channel = await owner.new_channel()
@@ -192,8 +233,9 @@ async def test_values_arrive_as_through_redis_and_bad_input_is_refused(layers):
         await other.receive("work.*")
     with pytest.raises(MessageTooLarge):
         await other.send(channel, {"file": bytes(adapter.MESSAGE_BYTES_MAX)})
-    with pytest.raises(zc.UsageError, match="only the layer"):
-        await other.receive(channel)
+    for layer, name in [(other, channel), (owner, owner.non_local_name(channel))]:
+        with pytest.raises(zc.UsageError, match="has not returned that"):
+            await layer.receive(name)
     for name, value in {"hosts": [], "capacity": "100", "expiry": 0}.items():
         with pytest.raises(zc.ConfigError, match=name):
             adapter.ChannelLayer(**{name: value})
@@ -222,3 +264,32 @@ sync(layer.group_send)("room", {"n": 2})
         assert "ends with 2 unread messages: {'unread': 2}" in logged
         assert "Traceback" not in logged
         assert output(reader) == "{'n': 1} {'n': 2}"
+
+
+def test_script_that_has_sent_can_start_a_node(tmp_path):
+    source = """
+async def main():
+    await layer.send("work", {"n": 1})
+    print(await layer.receive("work"))
+sync(layer.group_send)("room", {})
+zc.run(main, name="app@localhost", topologies=[zc.Local()])
+"""
+    with scripts(tmp_path) as start:
+        assert output(start(SCRIPT + source)) == "{'n': 1}"
+
+
+def test_exit_leaves_the_consumers_of_a_daemon_thread_waiting(tmp_path):
+    """That is each reload of ``runserver``. The hook runs after the Bus has closed."""
+    hook = """
+import atexit, threading
+atexit.register(lambda: print(len(layer._channels[channel].waiters), len(layer._tasks), receiving.done()))
+"""
+    source = """
+loop = asyncio.new_event_loop()
+threading.Thread(target=loop.run_forever, daemon=True).start()
+channel = asyncio.run_coroutine_threadsafe(layer.new_channel(), loop).result()
+receiving = asyncio.run_coroutine_threadsafe(layer.receive(channel), loop)
+asyncio.run_coroutine_threadsafe(asyncio.sleep(0), loop).result()
+"""
+    with scripts(tmp_path) as start:
+        assert output(start(hook + SCRIPT + source)) == "1 0 False"

@@ -205,5 +205,6 @@ def test_worker_without_a_bus_refuses_clients_with_the_cause(site, program):
     asyncio.run(chat())
 
 
+@pytest.mark.always
 def test_close_of_the_bus_ends_the_listener_quietly(site):
     asyncio.run(run_script(site, "-c", CLOSER))

@@ -80,6 +80,9 @@ class Lifetime:
         """Before its start: it is the only Bus of a gateway whose peers write bytes in Base64."""
         self._node_choice.announce_base64()
 
+    def prefer_thread(self) -> None:
+        self._node_choice.prefer_thread()
+
     def attachment(self) -> BusAttachment:
         """Return the open attachment, after its start if necessary."""
         attachment = self.started(will_block=True)

@@ -54,10 +54,14 @@ class NodeChoice:
         self._given = NodeArguments(options)
         self._key = comparable(options)
         self._is_blocking = is_blocking
+        self._prefers_thread = False
         self._last_loop: asyncio.AbstractEventLoop | None = None  # on which it has had a node without a block
 
     def announce_base64(self) -> None:
         self._sends_base64 = True
+
+    def prefer_thread(self) -> None:
+        self._prefers_thread = True
 
     def assign_node(self, attachment: BusAttachment, *, has_block: bool, will_block: bool) -> None:
         """Give a starting Bus its node, and begin to open it there. ``has_block`` says that ``with`` has started it.
@@ -96,7 +100,7 @@ class NodeChoice:
             key = ("test", comparable(options))
             options = _in_cluster_of_tests(options)
         outlives_loop = not self._is_blocking and not has_block and self._outlives_loop()
-        needs_thread = self._is_blocking or outlives_loop
+        needs_thread = self._is_blocking or outlives_loop or (self._prefers_thread and HOST.can_keep_thread())
         if outlives_loop:
             attachment.allow_move()
         if _choose_loop(needs_thread) is None:

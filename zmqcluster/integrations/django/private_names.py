@@ -18,6 +18,7 @@ __all__ = [
     "has_committed_manually",
     "is_django_test",
     "is_in_atomic",
+    "is_live_server",
     "is_loop_of_one_call",
     "is_manual",
     "move_hooks_first",
@@ -33,7 +34,7 @@ def is_django_test() -> bool:
 
     Its public sign, ``mail.outbox``, is no proof: the ``locmem`` backend also creates that outside of tests.
     """
-    if _is_live_server() and sys.modules["multiprocessing"].get_start_method() != "fork":  # it has inherited nothing
+    if is_live_server() and sys.modules["multiprocessing"].get_start_method() != "fork":  # it has inherited nothing
         return True
     test_utils = sys.modules.get("django.test.utils")
     teardown = getattr(test_utils, "teardown_test_environment", None)
@@ -50,12 +51,12 @@ def is_django_test() -> bool:
 
 def pid_of_tests() -> int:
     """Return the id of the OS process that runs the tests, if ``is_django_test``."""
-    if _is_live_server():
+    if is_live_server():
         return int(sys.modules["multiprocessing"].parent_process().pid)  # ``os.getppid`` may name a fork server
     return os.getpid()
 
 
-def _is_live_server() -> bool:
+def is_live_server() -> bool:
     """Return whether this process is the web server of a ``ChannelsLiveServerTestCase``."""
     server_class = getattr(sys.modules.get("daphne.testing"), "DaphneProcess", None)
     return server_class is not None and isinstance(sys.modules["multiprocessing"].current_process(), server_class)

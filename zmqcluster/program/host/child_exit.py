@@ -2,6 +2,7 @@
 
     os.fork, multiprocessing, Celery's prefork pool     the child calls ``os._exit``
     the end of ``with multiprocessing.Pool()``          the parent sends SIGTERM, as to any daemonic child
+    the live server of a test of Django Channels        the same, so it counts as daemonic
 
 Python has a hook for neither, and Celery's children skip those of multiprocessing too. So a child that starts a node in
 a thread gets a wrapper around ``os._exit``, and a daemonic one a handler for SIGTERM, unless it has one. Both stop the
@@ -31,6 +32,7 @@ from contextlib import ExitStack
 from functools import cache, partial
 from typing import Any, NoReturn
 
+from zmqcluster.integrations.django.private_names import is_live_server
 from zmqcluster.support.system.processes import process_status
 from zmqcluster.support.system.threads import Thread
 
@@ -52,7 +54,7 @@ _pipe: list[int] = []  # both ends of our wake-up descriptor
 
 def call_at_child_exit(callback: Callable[[], None]) -> None:
     """If this process is a child, have it call ``callback`` before it ends. The callback must be idempotent."""
-    is_daemonic = getattr(_process_object(), "daemon", False)
+    is_daemonic = getattr(_process_object(), "daemon", False) or is_live_server()
     if callback in _callbacks or not (is_daemonic or _is_forked()):
         return
     _callbacks.append(callback)
@@ -73,8 +75,11 @@ def _handle_sigterm() -> None:
 
 def _call_in_main_thread(function: Callable[[], None]) -> None:
     """Have the main thread call ``function`` when it next runs Python code, so before its task of the pool returns."""
-    import ctypes  # slow to import
-
+    try:
+        import ctypes  # slow to import
+    except ImportError:  # a Python that was built without libffi
+        log.warning(NO_HANDLER)
+        return
     if ctypes.pythonapi.Py_AddPendingCall(_as_pending_call(function), None) != 0:
         log.warning(NO_HANDLER)
 
