@@ -226,7 +226,7 @@ class AsyncBus:
         return await self._start_handler(prepare_handler(self.scope, topic, function, kind, options))
 
     async def _start_handler(self, start: Callable[..., Coroutine[Any, Any, BackgroundCalls]]) -> AsyncHandler:
-        attachment = await self._lifetime.async_attachment()
+        attachment = await self._lifetime.attachment_to_receive()
         starting = partial(start, attachment, asyncio.get_running_loop())
         return await call_for_handle(attachment.portal, starting, AsyncHandler).outcome()
 
@@ -312,7 +312,7 @@ class AsyncBus:
     async def _serve(
         self, name: str, function: Callable[..., object], concurrency: int, cancellable: bool
     ) -> AsyncService:
-        attachment = await self._lifetime.async_attachment()
+        attachment = await self._lifetime.attachment_to_receive()
         loop = None
         if asyncio.get_running_loop() is not attachment.portal.loop:
             loop = asyncio.get_running_loop()

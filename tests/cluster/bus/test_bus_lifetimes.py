@@ -10,8 +10,10 @@ import pytest
 from tests.support.bus.scripts import Start, output
 
 
-@pytest.mark.parametrize(("call", "nodes_count"), [("asyncio.run(publisher())", 2), ("async_to_sync(publisher)()", 1)])
-def test_later_loops_share_one_node(start: Start, call: str, nodes_count: int) -> None:
+@pytest.mark.parametrize(
+    "call", ["asyncio.run(bus.publish('m', 0)) or asyncio.run(publisher())", "async_to_sync(publisher)()"]
+)
+def test_later_loops_share_one_node(start: Start, call: str) -> None:
     """That node gives way to one that the program starts."""
     source = f"""
         from asgiref.sync import async_to_sync
@@ -23,12 +25,46 @@ def test_later_loops_share_one_node(start: Start, call: str, nodes_count: int) -
         async def in_block():
             async with zc.running(name="block@127.0.0.1", topologies=[zc.Local()]):
                 return await publisher()
+        asyncio.run(bus.publish('m', 0))
         print(len({{{call} for _ in range(5)}}))
         print(zc.run(publisher, name="run@127.0.0.1", topologies=[zc.Local()]))
         {call}
         print(asyncio.run(in_block()))
     """
-    assert output(start(source)).split() == [str(nodes_count), "run@127.0.0.1", "block@127.0.0.1"]
+    assert output(start(source)).split() == ["1", "run@127.0.0.1", "block@127.0.0.1"]
+
+
+LATER_LOOPS = {
+    "subscription": """
+            async with bus.subscribe("n") as messages, zc.running():
+                await bus.publish("n", 1)
+                await messages.get()
+    """,
+    "service": """
+            await bus.serve("length", len)
+            async with zc.running():
+                await bus.request("length", "abc")
+    """,
+    "publisher": """
+            await bus.publish("n", 1)
+            async with bus, zc.running():
+                await bus.publish("n", 2)
+    """,
+}
+
+
+@pytest.mark.parametrize("use", LATER_LOOPS)
+def test_node_of_the_program_leaves_a_bus_of_a_later_loop_working(start: Start, use: str) -> None:
+    source = f"""
+        bus = zc.AsyncBus("f")
+        async def main():{LATER_LOOPS[use]}
+        asyncio.run(bus.publish("n", 0))
+        asyncio.run(main())
+        print("done")
+    """
+    printed, logged = start(source).communicate()
+    assert printed == "done\n", logged
+    assert "reaches no other program" not in logged
 
 
 def test_end_of_a_pool_closes_a_bus_that_a_thread_has_started(start: Start) -> None:

@@ -102,6 +102,11 @@ class Lifetime:
             self._check_start(attachment)
         return attachment
 
+    async def attachment_to_receive(self) -> BusAttachment:
+        """``async_attachment`` for a subscription, a handler or a service, which would end if the node gave way."""
+        self._node_choice.expect_receiving()
+        return await self.async_attachment()
+
     @property
     def has_closed(self) -> bool:
         """Whether it is closed, and that has finished."""
@@ -135,7 +140,9 @@ class Lifetime:
             if ended is not None and ended.portal.error is None:
                 return ended
             if ended is not None and ended.portal.error is not None and self.blocks_count and ended.was_opened:
-                raise copy(ended.portal.error)
+                has_given_way = ended.may_move and not HOST.is_exiting
+                if not has_given_way:
+                    raise copy(ended.portal.error)
             was_closed = self._is_closed
             self._is_closed = False
             self.current = new

@@ -8,6 +8,7 @@
 All nodes of an OS process share one event loop, so a new node joins the loop of the others. The first node runs on the
 caller's loop for an AsyncBus, and for a blocking Bus in a background thread, which ``HOST`` owns.
 An AsyncBus without a block also takes that thread if it outlives its loops, or it would start a node for each of them.
+That thread stops if the program starts a node elsewhere, so a Bus that receives takes it only under ``async_to_sync``.
 """
 
 from __future__ import annotations
@@ -55,6 +56,8 @@ class NodeChoice:
         self._key = comparable(options)
         self._is_blocking = is_blocking
         self._prefers_thread = False
+        self._receives = False
+        self._has_outlived_loop = False
         self._last_loop: asyncio.AbstractEventLoop | None = None  # on which it has had a node without a block
 
     def announce_base64(self) -> None:
@@ -62,6 +65,9 @@ class NodeChoice:
 
     def prefer_thread(self) -> None:
         self._prefers_thread = True
+
+    def expect_receiving(self) -> None:
+        self._receives = True
 
     def assign_node(self, attachment: BusAttachment, *, has_block: bool, will_block: bool) -> None:
         """Give a starting Bus its node, and begin to open it there. ``has_block`` says that ``with`` has started it.
@@ -78,7 +84,8 @@ class NodeChoice:
         scheduler = None
         if is_simulated or not (has_arguments or current_test()):
             scheduler = _scheduler_of_caller()
-        if scheduler is None:
+        # A Bus whose node has given way must not lose its peers by that.
+        if scheduler is None or (self._has_outlived_loop and _lacks_network(scheduler)):
             self._assign_shared_node(attachment, has_block, will_block)
             return
         if will_block:
@@ -89,7 +96,7 @@ class NodeChoice:
                     run_to_end(each.add, attachment)
                     return
         run_to_end(attachment.open_on, scheduler)
-        if BROADCAST_DRIVER not in scheduler.node_local and not scheduler.virtual:
+        if _lacks_network(scheduler):
             log.warning(NO_NETWORK, self._scope)
 
     def _assign_shared_node(self, attachment: BusAttachment, has_block: bool, will_block: bool) -> None:
@@ -103,6 +110,7 @@ class NodeChoice:
         needs_thread = self._is_blocking or outlives_loop or (self._prefers_thread and HOST.can_keep_thread())
         if outlives_loop:
             attachment.allow_move()
+            self._has_outlived_loop = True
         if _choose_loop(needs_thread) is None:
             HOST.prepare_thread()
         with HOST.lock:
@@ -120,8 +128,8 @@ class NodeChoice:
                 run_to_end(shared.start, attachment, equal)
 
     def _outlives_loop(self) -> bool:
-        """Return whether it has outlived an event loop, or is sure to outlive that of its caller."""
-        has_outlived = self._last_loop is not None and self._last_loop.is_closed()
+        """Return whether it only sends and has outlived an event loop, or is sure to outlive that of its caller."""
+        has_outlived = not self._receives and self._last_loop is not None and self._last_loop.is_closed()
         return (has_outlived or is_loop_of_one_call(asyncio.get_running_loop())) and HOST.can_keep_thread()
 
     def _assign_test_node(self, attachment: BusAttachment, test: CurrentTest, has_block: bool) -> None:
@@ -138,6 +146,10 @@ class NodeChoice:
 
         if not has_block:
             test.call_at_end(close)
+
+
+def _lacks_network(scheduler: Scheduler) -> bool:
+    return BROADCAST_DRIVER not in scheduler.node_local and not scheduler.virtual
 
 
 def _in_cluster_of_tests(options: BusOptions) -> BusOptions:

@@ -161,7 +161,7 @@ class AsyncSubscription(BaseSubscription[TaskReader], Generic[T]):
     _PREFIX = "async "
 
     async def __aenter__(self) -> Self:
-        attachment = await self._lifetime.async_attachment()
+        attachment = await self._lifetime.attachment_to_receive()
         self._check_unused()
         try:
             await self._prepare(attachment, TaskReader).outcome()
