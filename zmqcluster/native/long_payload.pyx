@@ -13,6 +13,8 @@ from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy
 from posix.mman cimport MAP_ANON, MAP_FAILED, MAP_PRIVATE, MAP_SHARED, PROT_NONE, PROT_READ, PROT_WRITE
 from posix.mman cimport madvise, mmap, mprotect, munlock, munmap
+from posix.stat cimport fstat, struct_stat
+from posix.types cimport ino_t
 from posix.unistd cimport close, getpid
 
 from zmqcluster.support.system.c_library cimport F_RDLCK, F_UNLCK, F_WRLCK, fallocate, lock_range, move_pages
@@ -58,10 +60,15 @@ Payload = bytes | LongPayload  # for annotations
 
 
 cdef LongPayload adopt_memory(char* memory, size_t size_bytes):
-    """Return a payload that frees ``memory``, which is from ``malloc``."""
-    cdef LongPayload payload = LongPayload.__new__(LongPayload)
-    payload.memory = payload.at = memory
-    payload.size_bytes = size_bytes
+    """Return a payload that frees ``memory``, which is from ``malloc``.
+
+    The memory has an owner of its own, so that a view can keep it without the payload's ``shared_copy``.
+    """
+    cdef LongPayload owner = LongPayload.__new__(LongPayload)
+    owner.at = memory
+    owner.size_bytes = size_bytes
+    cdef LongPayload payload = owner.rest_from(memory)
+    owner.memory = memory               # last, because the caller frees it after an exception
     return payload
 
 

@@ -25,7 +25,8 @@ cdef enum:
 cdef struct ViewedSlot:
     char* at                            # of its first page
     size_t size_bytes
-    char* segment_at                    # NULL for the private pages of a child
+    ino_t inode                         # of its segment, which each new session maps at another address
+    bint is_shared                      # False for the private pages of a child
     size_t pins_count
     void* copy                          # during a fork
     ViewedSlot* next
@@ -58,12 +59,14 @@ cdef class SlotPin:
 def pin_slot(LongPayload payload not None):
     """Return a SlotPin for a payload in shared memory, or None if too many other slots have one."""
     payload.check_process()
-    cdef char* segment_at = (<Segment?>payload.segment).at
+    cdef struct_stat status
+    if fstat((<Segment?>payload.segment).fd, &status) < 0:
+        PyErr_SetFromErrno(OSError)
     cdef size_t page_offset = <size_t>payload.at % page_bytes
     cdef SlotPin pin = SlotPin.__new__(SlotPin)
     pin.payload = payload
     lock_slots()
-    pin.slot = find_or_add_slot(payload.at - page_offset, page_offset + payload.size_bytes, segment_at)
+    pin.slot = find_or_add_slot(payload.at - page_offset, page_offset + payload.size_bytes, status.st_ino)
     if pin.slot != NULL:
         pin.slot.pins_count += 1
     pthread_mutex_unlock(&slots_mutex)
@@ -71,26 +74,27 @@ def pin_slot(LongPayload payload not None):
 
 
 cdef void lock_slots() noexcept:
-    if forking_pid != 0 and forking_pid != getpid():    # an earlier handler of the fork runs Python, as uvloop's does
+    cdef int parent_pid = forking_pid                   # read once: a thread without the GIL may be forking
+    if parent_pid != 0 and parent_pid != getpid():      # an earlier handler of the fork runs Python, as uvloop's does
         adopt_copies()
     pthread_mutex_lock(&slots_mutex)
 
 
-cdef ViewedSlot* find_or_add_slot(char* at, size_t size_bytes, char* segment_at) noexcept:
+cdef ViewedSlot* find_or_add_slot(char* at, size_t size_bytes, ino_t inode) noexcept:
     global viewed_slots
     cdef int shared_count = 0, same_segment_count = 0
     cdef ViewedSlot* slot = viewed_slots
     while slot != NULL:
         if slot.at == at:               # another subscription has the same message
             return slot
-        shared_count += slot.segment_at != NULL
-        same_segment_count += slot.segment_at == segment_at
+        shared_count += slot.is_shared
+        same_segment_count += slot.is_shared and slot.inode == inode
         slot = slot.next
     if shared_count >= VIEWED_MAX or same_segment_count >= VIEWED_PER_SEGMENT_MAX:
         return NULL
     slot = <ViewedSlot*>malloc(sizeof(ViewedSlot))
     if slot != NULL:
-        slot[0] = ViewedSlot(at, size_bytes, segment_at, 0, MAP_FAILED, viewed_slots)
+        slot[0] = ViewedSlot(at, size_bytes, inode, True, 0, MAP_FAILED, viewed_slots)
         viewed_slots = slot
     return slot
 
@@ -100,7 +104,7 @@ cdef void remove_slot(ViewedSlot* slot) noexcept:
     while link[0] != slot:
         link = &link[0].next
     link[0] = slot.next
-    if slot.segment_at == NULL:
+    if not slot.is_shared:
         munmap(slot.at, slot.size_bytes)
     free(slot)
 
@@ -113,7 +117,7 @@ cdef void copy_slots() noexcept nogil:
     forking_pid = getpid()
     cdef ViewedSlot* slot = viewed_slots
     while slot != NULL:
-        if slot.segment_at != NULL:
+        if slot.is_shared:
             slot.copy = mmap(NULL, slot.size_bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANON, -1, 0)
             if slot.copy != MAP_FAILED:
                 madvise(slot.copy, slot.size_bytes, MADV_POPULATE_WRITE)
@@ -126,7 +130,7 @@ cdef void free_copies() noexcept nogil:
     global forking_pid
     cdef ViewedSlot* slot = viewed_slots
     while slot != NULL:
-        if slot.segment_at != NULL:
+        if slot.is_shared:
             madvise(slot.at, slot.size_bytes, MADV_DONTFORK)
             if slot.copy != MAP_FAILED:
                 munmap(slot.copy, slot.size_bytes)
@@ -141,11 +145,11 @@ cdef void adopt_copies() noexcept nogil:
         return
     cdef ViewedSlot* slot = viewed_slots
     while slot != NULL:
-        if slot.segment_at != NULL:
+        if slot.is_shared:
             if slot.copy == MAP_FAILED or not move_pages(slot.copy, slot.size_bytes, slot.at):
                 # Out of memory, and a handler cannot refuse the fork. A read must fault, and not see another message.
                 mprotect(slot.at, slot.size_bytes, PROT_NONE)
-            slot.segment_at = NULL
+            slot.is_shared = False
         slot = slot.next
     forking_pid = 0
     pthread_mutex_unlock(&slots_mutex)

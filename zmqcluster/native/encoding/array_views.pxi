@@ -37,6 +37,9 @@ def viewable(payload):
         (<LongPayload>payload).check_process()
         source.at = (<LongPayload>payload).at
         source.is_shared = (<LongPayload>payload).segment is not None
+        # Keep only the owner of private memory. A payload that is also sent may have a copy in a slot.
+        while not source.is_shared and (<LongPayload>source.payload).owner is not None:
+            source.payload = (<LongPayload>source.payload).owner
     else:
         source.at = PyBytes_AsString(payload)
     return PyMemoryView_FromObject(source)

@@ -210,7 +210,26 @@ def test_views_outlast_lost_and_renewed_sessions(shared: SharingNetwork) -> None
         views += [numpy.asarray(decode(viewable(each.payload))) for each in routes.take()]
         shared.cut("a", "b")
         shared.connect("a", "b")
-    assert [(each.flags.owndata, each.min(), each.max()) for each in views] == [(False, n, n) for n in range(4)]
+    assert [(each.min(), each.max()) for each in views] == [(n, n) for n in range(4)]
+    assert [each.flags.owndata for each in views] == [False, False, False, True], "the bound is for all sessions"
+
+
+def test_a_view_of_an_own_message_does_not_keep_its_copy_in_a_slot(shared: SharingNetwork) -> None:
+    """A message is encoded in private memory if no slot is free, and copied to one when it is sent."""
+    routes = RecordingRoutes(shared["b"], "plant")
+    shared.warmed_up("b")
+    RecordingSource(shared.connection("b", "a"))
+    link = link_over(shared.connection("a", "b"))
+    views = []
+    for number in range(SLOTS_MAX + 1):
+        message = Delivery("image", encode_payload(numpy.full(LONG_BYTES, number, "u1"), lambda _: None))
+        views.append(numpy.asarray(decode(viewable(message.payload))))
+        link.send(encode(("plant", "image", None)), message, 0)
+        shared.turn()
+        assert shared.run_counting() < LONG_BYTES
+        shared.run()
+        assert len(routes.take()) == 1
+    assert all(not each.flags.owndata and (each == number).all() for number, each in enumerate(views))
 
 
 def test_no_python_code_runs_when_a_reader_drops_its_slots(shared: SharingNetwork) -> None:
