@@ -168,6 +168,12 @@ MEASURES += [  # end to end, without loss
     Measure("gateway.forward", RATE, "messages/s", ("pyzmq",), row_s=15.0),
 ]
 
+WAITS = ("balancing.wait_mean_ms", "balancing.wait_p99_ms")
+
+MEASURES += [  # for a free server of a service
+    Measure("balancing.wait", TIME, "ms", ("pyzmq",), names=WAITS, fresh=True),
+]
+
 MEASURES += [  # a client over tcp. dial_back: with a connection in each direction
     Measure("client.call", RATE, "calls/s", ("dial_back",)),
     Measure("client.call_100", RATE, "calls/s", ("dial_back",)),
@@ -486,6 +492,7 @@ GOALS: dict[Pair, float] = {
     ("bus.crowd_idle_cpu", "released"): 0.1,
     ("bus.crowd_script_cpu_ms", "released"): 0.5,
     **{(f"channels.{name}_cpu_us", "redis"): goal for name, goal in LAYER_GOALS.items()},
+    **{(name, "pyzmq"): 1.1 for name in WAITS},
     ("gateway.forward", "pyzmq"): 0.5,
     ("local.timer_lateness_flood_ms", "asyncio_queue"): 25,
     ("local.cast", "asyncio_queue"): 4,

@@ -85,6 +85,8 @@ MODULES = {
     ("channels", OURS): "benchmarks.channels.channels_ours",
     ("channels", "redis"): "benchmarks.channels.channels_redis",
     ("routing", OURS): "benchmarks.routing.routing_ours",
+    ("balancing", OURS): "benchmarks.balancing.balancing_ours",
+    ("balancing", "pyzmq"): "benchmarks.balancing.balancing_pyzmq",
     ("gateway", OURS): "benchmarks.gateway.gateway_ours",
     ("gateway", "pyzmq"): "benchmarks.gateway.gateway_pyzmq",
     ("client", OURS): "benchmarks.links.client_ours",

@@ -8,8 +8,9 @@ import pytest
 
 import zmqcluster as zc
 from tests.simulation.planted_bugs import search_from
-from tests.support.bus.services import started
+from tests.support.bus.services import hands_back_what_runs, started
 from zmqcluster.bus.services import caller as service_caller
+from zmqcluster.bus.services.offers import Offers
 from zmqcluster.cluster.groups.handle import GroupsServer
 from zmqcluster.testing import Conditions
 
@@ -49,6 +50,7 @@ def run(seed, events):
             pool.keep_asking(name, timeout_s=20)
         for event in draw.sample(events * 2, 6):
             pool.cluster.run_ms(draw.uniform(0, 600))
+            pool.ask_in_background(draw.choice(["c", "web"]), 12, timeout_s=20)  # these wait, and move
             name = draw.choice(list(servers))
             disturb(pool, name, servers[name], event, draw.uniform(50, 3_000))
             servers[name] = pool.serve(name, work_s=draw.choice([0.005, 0.1]), concurrency=draw.choice([1, 3]))
@@ -72,6 +74,14 @@ def test_it_finds_a_retry_after_a_lost_connection(monkeypatch):
     with pytest.raises(AssertionError, match="ran twice"):
         for seed in search_from(0):
             run(seed, FAULTS)
+
+
+@pytest.mark.always
+def test_it_finds_a_request_that_moves_after_it_has_begun(monkeypatch):
+    monkeypatch.setattr(Offers, "_hand_back", hands_back_what_runs)
+    with pytest.raises(AssertionError, match="ran twice"):
+        for seed in search_from(0):
+            run(seed, GRACEFUL)
 
 
 @pytest.mark.always

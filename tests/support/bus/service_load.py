@@ -1,6 +1,7 @@
 """Requests that are given up, and streams, for the campaigns of the Bus. It also runs with the last release.
 
-The servers have so little concurrency that calls wait. Both ends note events, which service_checks.py judges:
+The servers have so little concurrency that calls wait, and move to other servers. Both ends note events, which
+service_checks.py judges:
 
     called KEY SERVICE ARGUMENTS    item KEY ITEM    outcome KEY OUTCOME TEXT     at the caller
     run KEY                         ran KEY OUTCOME YIELDED_COUNT                 at the server

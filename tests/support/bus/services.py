@@ -10,11 +10,18 @@ from itertools import count
 import zmqcluster as zc
 from zmqcluster.bus.services.servers import Services
 from zmqcluster.bus.values import Decoder, encode_value
+from zmqcluster.core import HANDED_BACK
 from zmqcluster.testing import Simulation
 
 
 async def ask(services, *arguments, timeout_s=5):
     return Decoder().decode(await services.caller.request("work", tuple(map(encode_value, arguments)), timeout_s))
+
+
+def hands_back_what_runs(offers):
+    """A planted bug, in place of ``Offers._hand_back``."""
+    for request in offers._queue.running_requests():
+        request.caller.reply(HANDED_BACK)
 
 
 class Pool:
@@ -56,12 +63,19 @@ class Pool:
         async def caller():
             services = Services("shop")
             for number in self._numbers:
-                try:
-                    self.answers[number] = await ask(services, number, timeout_s=timeout_s)
-                except zc.ClusterError as error:
-                    self.errors.append(error)
+                await self._note_answer(services, number, timeout_s)
 
         self.cluster.spawn(name, caller)
+
+    def ask_in_background(self, name, requests_count, timeout_s):
+        for _ in range(requests_count):
+            self.cluster.spawn(name, self._note_answer, self.services[name], next(self._numbers), timeout_s)
+
+    async def _note_answer(self, services, number, timeout_s):
+        try:
+            self.answers[number] = await ask(services, number, timeout_s=timeout_s)
+        except zc.ClusterError as error:
+            self.errors.append(error)
 
 
 @contextmanager

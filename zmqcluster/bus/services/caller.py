@@ -2,7 +2,7 @@
 
 The core makes the calls: see native/bus/requests.pxi, and balancer.pxi there.
 
-Invariant: a request is sent again only after an error of ``DID_NOT_RUN``.
+Invariant: a request is sent again only after an error of ``DID_NOT_RUN``, or if its member has handed it back.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from contextlib import suppress
 from copy import copy
 from typing import Any
 
+from zmqcluster.bus.services.waiting_line import WaitingLine
 from zmqcluster.cluster.groups.handle import Groups, cached_candidates, pickable_members, start_for_node
 from zmqcluster.core import WITHDRAWAL, Balancer, PendingRequest, Scheduler, Tallies, current_scheduler
 from zmqcluster.errors import (
@@ -69,6 +70,9 @@ class ServiceCaller:
             self.balancers[name] = Balancer(self._scheduler, self, name)
         return self.balancers[name]
 
+    def new_line(self, balancer: Balancer) -> WaitingLine:
+        return WaitingLine(self._scheduler, balancer, self.requests.now_s)
+
     async def request(self, name: str, arguments: tuple[bytes, ...], timeout_s: float | None) -> bytes:
         """Return the encoded result of one member of the service ``name``.
 
@@ -96,6 +100,8 @@ class ServiceCaller:
         for balancer in self.balancers.values():
             balancer.set_members([], 0, {})
             balancer.wake()
+            if balancer.line is not None:
+                balancer.line.dissolve()
         for watcher in list(self._watchers.values()):
             self._scheduler.exit(watcher, watcher, Shutdown("the bus is closed"))
 

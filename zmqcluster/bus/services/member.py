@@ -2,6 +2,7 @@
 
     call with the encoded arguments ──> queue ──> a task or thread ──> the encoded result, or a RemoteError's fields
     a probe ──────────────────────────> its load, at once
+    a ticket ─────────────────────────> an offer, when it has room: see offers.py
     a withdrawal, or a lost node ─────> their requests leave the queue; a cancellable function is cancelled
 
 Invariant: a request that fails with ``Overloaded``, ``NoProcessError`` or ``LinkBusy`` did not run, and never will.
@@ -20,6 +21,9 @@ from typing import Any
 
 from zmqcluster.bus.failure_log import FailureLog
 from zmqcluster.bus.services.function import OUTCOMES, Outcome, ServiceFunction
+from zmqcluster.bus.services.offers import Offers
+from zmqcluster.bus.services.tickets import TICKET, UPDATE, Demand, LineId
+from zmqcluster.cluster.groups.handle import Groups
 from zmqcluster.core import (
     LOAD_PROBE,
     WITHDRAWAL,
@@ -51,13 +55,20 @@ USE_STREAM = (
 USE_REQUEST = "the service {0!r} is no generator, so it did not run: write `bus.request({0!r}, ...)`"
 
 
+def _other_members(groups: Groups, name: str, member: Pid) -> list[Pid]:
+    try:
+        return [each for each in groups.get_members(name) if each != member]
+    except UsageError:  # the node stops, and its groups have ended first
+        return []
+
+
 class ServiceMember(SystemServer):
     """Answers requests with ``function``."""
 
     _sheds_load = True
     _starts_spans = True  # around the function, and not around ``handle_call``
 
-    def init(self, function: ServiceFunction) -> None:
+    def init(self, function: ServiceFunction, groups: Groups) -> None:
         never_pause()  # a caller that reads no replies must not delay the others
         self.failed_count = 0
         self._function = function
@@ -74,6 +85,7 @@ class ServiceMember(SystemServer):
             call_on_loop=self._call_on_loop,
             on_abandoned=self._cancel if function.is_cancellable else None,
         )
+        self._offers = Offers(self._queue, partial(_other_members, groups, function.name, current_pid()))
         self._tasks: dict[asyncio.Task[None], ServiceTask] = {}
         self._replies: list[tuple[Call, Outcome]] = []  # of threads, until the loop takes them
         self._replies_lock = threading.Lock()
@@ -87,10 +99,15 @@ class ServiceMember(SystemServer):
         if self._function.takes_requests and self._queue.add(caller):
             return NO_REPLY
         if type(request) is str and request == LOAD_PROBE:
-            return self._queue.load()
+            return self._offers.load()
         match request:
             case (str() as word, int() as number) if word == WITHDRAWAL and 0 <= number < 2**64:
                 return self._queue.withdraw(caller, number)
+            case (str() as word, str() as name, int() as number, *demand) if word == TICKET:
+                self._offers.on_ticket(LineId(name, number), Demand(*demand), caller)
+                return NO_REPLY
+            case (str() as word, str() as name, int() as number, *demand) if word == UPDATE:
+                return self._offers.on_update(LineId(name, number), Demand(*demand))
             case (Pid(), *_) if not self._function.takes_streams:
                 raise Refusal(UsageError(USE_REQUEST.format(self._function.name)))
             case (Pid(), *_) if self._queue.add(caller, is_stream=True):
@@ -103,6 +120,7 @@ class ServiceMember(SystemServer):
     def handle_info(self, message: Any) -> None:
         if isinstance(message, NodeDown):
             self._queue.sweep()
+            self._offers.on_node_down(message.node)
         elif not isinstance(message, NodeUp):
             super().handle_info(message)
 
@@ -117,6 +135,10 @@ class ServiceMember(SystemServer):
     def queue(self) -> ServiceQueue:
         """For tools/monitoring/traffic, which reads its counts."""
         return self._queue
+
+    def waiting_count(self) -> int:
+        """In any thread: return the requests in its queue, and its share of those that wait at their callers."""
+        return len(self._queue) + self._offers.share_count()
 
     def runner_of(self, request: QueuedRequest) -> object:
         """Return the coroutine, or the ident of the thread, in which the function handles a running request."""
@@ -141,6 +163,7 @@ class ServiceMember(SystemServer):
     def _on_end(self, _: Pid) -> None:
         self._has_ended = True
         self._queue.clear()
+        self._offers.close()
         for task in self._tasks:
             task.cancel()
         self._function.close()
@@ -150,8 +173,13 @@ class ServiceMember(SystemServer):
 
     def _start_waiting(self) -> None:
         """One task or thread gets a head start, because it may be enough for a quick function."""
-        if self._start_next() and len(self._queue):
-            self._loop.call_soon(self._start_all, context=self._context)
+        has_started = self._start_next()
+        if len(self._queue):
+            self._offers.watch_queue()
+            if has_started:
+                self._loop.call_soon(self._start_all, context=self._context)
+        if self._offers.tickets:
+            self._offers.offer_room()
 
     def _start_all(self) -> None:
         while self._start_next():
@@ -193,6 +221,8 @@ class ServiceMember(SystemServer):
         if later:
             self._loop.call_soon(self._reply_to_each, later, context=self._context)
         self._reply(*first)
+        if self._offers.tickets:
+            self._offers.offer_room()
 
     def _reply_to_each(self, replies: list[tuple[Call, Outcome]]) -> None:
         for caller, outcome in replies:

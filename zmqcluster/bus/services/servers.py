@@ -1,6 +1,6 @@
 """The services of a Bus: a service is a group, and each ``serve`` adds a member to it.
 
-Invariant: a member that stops gracefully answers each request that was sent to it.
+Invariant: a member that stops gracefully answers each request that was sent to it, or hands it back to its caller.
 """
 
 from __future__ import annotations
@@ -198,7 +198,7 @@ class Services:
         served_class = ServiceGenerator if may_be_generator(function) else ServiceFunction
         served = served_class(name, function, concurrency, loop, cancellable)
         await start_for_node(self._groups)
-        member = await start_server(ServiceMember, (served,), {})
+        member = await start_server(ServiceMember, (served, self._groups), {})
         server = Server(self._scope, self._groups, served, member, self._stop_s)
         self._servers[server] = None
         server.call_when_stopped(self._servers.pop)

@@ -10,12 +10,17 @@
 #    concurrent requests         share the answers of the last LOAD_FRESH_S, which are renewed before they expire. A
 #                                member that hangs keeps its open requests, and therefore gets no more than its share
 #
+# If even the shortest wait is long, the request stays with its caller: see bus/services/waiting_line.py.
+#
 # Rules: a member has one probe at a time. A probe that is overdue delays nobody. The only member is never probed.
 # Source: the probes of Sparrow, and their reuse in Prequal.
 
 LOAD_PROBE = "load"                     # the request of a probe; ServiceQueue.load answers it
 WITHDRAWAL = "withdraw"                 # with the number of a call, a request for ServiceQueue.withdraw
+HANDED_BACK = "handed back"             # the reply to a request that has not begun, and has left the member's queue
+PREFETCH_S = 0.01                       # the work that may wait at one of several members, to hide the round trips
 
+cdef double SHORT_WAIT_S_MAX = PREFETCH_S
 cdef Py_ssize_t PROBES_MAX = 8          # for one choice
 cdef double PROBE_OVERDUE_S = 0.05
 cdef double LOAD_FRESH_S = 0.01
@@ -43,6 +48,10 @@ cdef class MemberLoad:
         cdef double ahead_count = <double>self.others_count + self.own_count + 1 - self.concurrency
         return max(ahead_count, 0.0) * max(self.duration_s, DURATION_S_MIN) / self.concurrency
 
+    cdef inline bint has_long_wait(self) noexcept:
+        cdef double ahead_count = <double>self.others_count + self.own_count + 1 - self.concurrency
+        return ahead_count * self.duration_s > SHORT_WAIT_S_MAX * self.concurrency
+
     cdef inline bint is_less_busy(self, MemberLoad other) noexcept:
         if self.expected_wait_s() == other.expected_wait_s():
             return self.own_count < other.own_count
@@ -53,7 +62,10 @@ cdef class MemberLoad:
 cdef class Balancer:
     """Chooses members of the service ``name`` for the requests of one ServiceCaller, which it asks for the members."""
     cdef readonly str name
-    cdef readonly dict waiting          # the requests that have no member yet
+    cdef readonly dict waiting          # the requests that have no member yet, and are not in the line
+    cdef readonly object line           # the WaitingLine; None until a request needs it
+    cdef Py_ssize_t in_line_count
+    cdef uint64_t started_count
     cdef Scheduler scheduler
     cdef object caller
     cdef Tallies tallies
@@ -91,6 +103,11 @@ cdef class Balancer:
         """Let the waiting requests choose again, after all that has arrived in this turn."""
         for request in self.waiting:
             enqueue(<PendingRequest>request)
+
+    def members_by_pid(self):
+        """Return the current members, for ``PendingRequest.send_to``."""
+        cdef MemberLoad member
+        return {member.pid: member for member in self.current_members()}
 
     cdef inline list current_members(self):
         if self.entry is None or self.candidates.get(self.name) is not self.entry:

@@ -5,7 +5,10 @@
 #               │ └── an answer, a timer ─┘                                               │
 #               └──────────────────────────── it surely did not run: retry ───────────────┘
 #
-# Invariant: a request has one call at a time, and only ``retry`` leads to another. So it runs at most once.
+# While several members are all busy, it waits in the *line* of bus/services/waiting_line.py, which then sends it.
+#
+# Invariant: a request has one call at a time. Only ``retry`` and the reply HANDED_BACK lead to another, so it runs at
+# most once.
 # Rule: the look at the group and the call are one step, because the drain of a member relies on that.
 # What is rare is in bus/services/caller.py: changes of the group, and errors.
 
@@ -45,6 +48,12 @@ cdef class PendingRequest(Runnable):
     cdef double answer_due_s            # when the next answer that it waits for is overdue
     cdef double pause_s
     cdef bint is_waiting
+
+    # for the line
+    cdef readonly uint64_t number       # in the order of the starts
+    cdef readonly double started_s
+    cdef readonly Py_ssize_t handed_back_count
+    cdef bint is_in_line
 
     def __init__(self, str name not None, tuple arguments not None, timeout_s, span=None):
         self.name = name
@@ -103,6 +112,9 @@ cdef class PendingRequest(Runnable):
         self.deadline_s = INFINITY if self.timeout_s is None else now_s + <double>self.timeout_s
         self.balancer = balancer
         balancer.requests_count += 1
+        balancer.started_count += 1
+        self.number = balancer.started_count
+        self.started_s = now_s
         self.begin_choice(now_s)
         context = PyContext_Copy(self.scheduler.context)    # the call is the node's, whichever task has asked
         PyContext_Enter(context)
@@ -152,8 +164,24 @@ cdef class PendingRequest(Runnable):
         if self.refusals is None:
             self.refusals = {}
         self.refusals[member] = refusal
+        self.choose_again()
+
+    cpdef choose_again(self):
+        self.stop_waiting()
         self.begin_choice(clock_s(self.scheduler))
         enqueue(self)
+
+    def send_to(self, MemberLoad member not None):
+        """Leave the line for a member that has room."""
+        cdef double now_s = clock_s(self.scheduler)
+        self.stop_waiting()
+        if self.is_settled or now_s >= self.deadline_s:
+            enqueue(self)
+            return
+        try:
+            self.send(member, now_s)
+        except Exception as error:
+            self.finish(error)
 
     cdef int run(self) except -1:
         self.stop_waiting()
@@ -181,7 +209,11 @@ cdef class PendingRequest(Runnable):
                 members = [member for member in members if member.pid not in self.refusals]
             if now_s >= self.deadline_s:
                 raise self.balancer.caller.timeout_error(self, len(members) > 0)
+            if self.balancer.in_line_count > 0 and self.join_line(now_s):
+                return 0
             member = self.balancer.choose(members, self, now_s)
+            if len(members) > 1 and self.are_all_busy(member) and self.join_line(now_s):
+                return 0
             if member is None:
                 self.wait_until(self.next_attempt_s(members, now_s), now_s)
             else:
@@ -189,6 +221,12 @@ cdef class PendingRequest(Runnable):
         except Exception as error:
             self.finish(error)
         return 0
+
+    cdef inline bint are_all_busy(self, MemberLoad chosen) noexcept:
+        """After a choice. A member that does not answer counts as busy."""
+        if chosen is None:
+            return self.answer_due_s == INFINITY
+        return chosen.has_long_wait()
 
     cdef int send(self, MemberLoad member, double now_s) except -1:
         timeout_s = None if self.deadline_s == INFINITY else self.deadline_s - now_s
@@ -220,6 +258,8 @@ cdef class PendingRequest(Runnable):
             return 0
         try:
             failure = call.value if call.state == REPLIED else call.failure()
+            if type(failure) is str and failure == HANDED_BACK:
+                return self.on_handed_back()
             if isinstance(failure, CallTimeout):    # a blocked server counts the timeout only from when it reads again
                 self.balancer.caller.withdraw(self.member.pid, call.number)
             self.balancer.caller.on_failure(self, self.member.pid, failure)
@@ -227,7 +267,28 @@ cdef class PendingRequest(Runnable):
             self.finish(error)
         return 0
 
+    cdef int on_handed_back(self) except -1:
+        self.handed_back_count += 1
+        self.refusals = None
+        if not self.join_line(clock_s(self.scheduler)):
+            self.choose_again()
+        return 0
+
     # --- waiting
+
+    cdef bint join_line(self, double now_s) except -1:
+        """Return whether it now waits there. After a refusal it does not, because that member may offer room again."""
+        if self.refusals is not None:
+            return False
+        if self.balancer.line is None:
+            self.balancer.line = self.balancer.caller.new_line(self.balancer)
+        if not self.balancer.line.add(self):
+            return False
+        self.is_in_line = True
+        self.balancer.in_line_count += 1
+        if self.deadline_s < INFINITY:
+            arm(self, max(self.deadline_s - now_s, 0.0))
+        return True
 
     cdef double next_attempt_s(self, list members, double now_s) except? -1:
         """Return when to try again, if nothing happens before. Raises the Overloaded of a member if none is left."""
@@ -260,4 +321,9 @@ cdef class PendingRequest(Runnable):
             self.is_waiting = False
             disarm(self)
             del self.balancer.waiting[self]
+        elif self.is_in_line:
+            self.is_in_line = False
+            disarm(self)
+            self.balancer.in_line_count -= 1
+            self.balancer.line.remove(self)
         return 0

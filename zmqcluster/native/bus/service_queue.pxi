@@ -23,7 +23,7 @@ REQUEST_DURATIONS_S = tuple([REQUEST_S_MIN * 2 ** bucket for bucket in range(REQ
 @cython.final
 cdef class QueuedRequest:
     cdef readonly Call caller
-    cdef str sender                     # the caller's node; None for this one
+    cdef readonly str sender            # the caller's node; None for this one
     cdef readonly tuple arguments
     cdef readonly bint is_stream
     cdef readonly bint is_abandoned     # as far as a sweep has found
@@ -31,7 +31,7 @@ cdef class QueuedRequest:
     cdef readonly object span           # of its function, if the program traces
     cdef uint64_t number
     cdef Py_ssize_t size_bytes
-    cdef double arrived_s
+    cdef readonly double arrived_s
     cdef readonly double deadline_s
     cdef readonly double began_s
     cdef readonly object thread         # the ident of the one that calls a plain function, for tools/monitoring/traffic
@@ -102,6 +102,7 @@ cdef class ServiceQueue(Runnable):
     cdef Py_ssize_t waiting_bytes
     cdef uint64_t added_count
     cdef uint64_t released_count
+    cdef readonly bint has_finished_any
     cdef readonly double mean_s         # how long the function has run lately
     cdef readonly double longest_s      # and at most
     cdef uint64_t buckets[REQUEST_BUCKETS_COUNT]    # the finished requests, by the time since their arrival
@@ -226,6 +227,7 @@ cdef class ServiceQueue(Runnable):
         self.lock.acquire()
         try:
             del self.running[request]
+            self.has_finished_any = True
             self.mean_s += DURATION_SMOOTHING * (duration_s - self.mean_s)
             self.longest_s = max(self.longest_s, duration_s)
             self.count_duration(request.began_s - request.arrived_s + duration_s)
@@ -250,6 +252,24 @@ cdef class ServiceQueue(Runnable):
         """In any thread: return those that have begun, the oldest first."""
         with self.lock:
             return list(self.running)
+
+    def newest_running(self):
+        """Return the running request that has begun last, or None."""
+        with self.lock:
+            return next(reversed(self.running), None)
+
+    def longest_wait_s(self):
+        """Return for how long the oldest request has waited, or 0 if it lacks no task or thread."""
+        with self.lock:
+            if len(self.running) < self.concurrency or len(self.waiting) == 0:
+                return 0.0
+            return clock_s(self.scheduler) - (<QueuedRequest>self.waiting[0]).arrived_s
+
+    def senders(self):
+        """Return the nodes whose requests run or wait. None stands for this one."""
+        cdef QueuedRequest request
+        with self.lock:
+            return {request.sender for request in [*self.running, *self.waiting]}
 
     def load(self):
         """Return the answer to a probe: the requests that run or wait, the concurrency, and the duration of one."""

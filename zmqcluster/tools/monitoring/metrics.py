@@ -583,7 +583,7 @@ METRICS: tuple[Metric, ...] = (
     _of_traffic(
         "zmqcluster_service_backlog_requests",
         ("service",),
-        "Requests that wait at the servers of this node.",
+        "Requests that wait for the servers of this node.",
         series.waiting_requests,
     ),
     _of_series(

@@ -112,7 +112,7 @@ class ScopeCounts:
         return () if self.bus is None else self._busiest(self.bus.tallies.timeouts)
 
     def served(self) -> tuple[Served, ...]:
-        return tuple(Served(name, len(member.queue), member.failed_count) for name, member in self.members())
+        return tuple(Served(name, member.waiting_count(), member.failed_count) for name, member in self.members())
 
     def members(self) -> list[tuple[str, Any]]:
         """Return the service and the ServiceMember of each server."""

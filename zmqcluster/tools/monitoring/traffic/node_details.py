@@ -58,6 +58,7 @@ LINE_LENGTH_MAX = 256
 class ServerView(Protocol):
     @property
     def queue(self) -> ServiceQueue: ...
+    def waiting_count(self) -> int: ...
     def runner_of(self, request: QueuedRequest) -> object: ...
 
 
@@ -169,6 +170,7 @@ class DetailCounts:
 
     def _hung_requests(self, name: str, member: ServerView) -> Iterator[HungCall]:
         queue = member.queue
+        waiting_count = member.waiting_count()
         finished_counts, _ = queue.durations()
         longest_s = queue.longest_s if any(finished_counts) else None
         for request in queue.running_requests():
@@ -179,10 +181,10 @@ class DetailCounts:
             else:
                 left_s = left_s if request.has_caller() else 0.0
                 evidence = evidence_of_hang(
-                    age_s, longest_s=longest_s, waiting_count=len(queue), left_s=left_s, mean_s=queue.mean_s
+                    age_s, longest_s=longest_s, waiting_count=waiting_count, left_s=left_s, mean_s=queue.mean_s
                 )
             if evidence is not None:
-                hang = Hang(name, None, age_s, evidence, longest_s, waiting=len(queue), line=None)
+                hang = Hang(name, None, age_s, evidence, longest_s, waiting=waiting_count, line=None)
                 yield HungCall(hang, partial(member.runner_of, request))
 
     def _hung_handlers(self) -> Iterator[HungCall]:

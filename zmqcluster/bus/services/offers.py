@@ -1,0 +1,173 @@
+"""A member's offers of room to the callers whose requests wait, the oldest first. tickets.py has the protocol.
+
+Its *room* is its free concurrency, and as many further requests as it has lately finished in ``PREFETCH_S``. Requests
+may still get stuck in its queue: a function takes longer than expected, two callers find it free at once, or it was the
+only member. It *hands them back*, and they wait at their callers.
+
+Invariant: a request that is handed back has left the queue, and has not begun.
+Rule: while it has requests of 0.6, it hands none back, because those would overtake the others again and again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
+from math import inf
+
+from zmqcluster.bus.services.tickets import Demand, LineId, knows_tickets
+from zmqcluster.core import HANDED_BACK, PREFETCH_S, Call, ServiceQueue, current_scheduler
+from zmqcluster.ids import Pid
+
+__all__ = ["Offers"]
+
+PREFETCH_COUNT_MAX = 1_000
+STUCK_S = 2 * PREFETCH_S
+RECHECK_S = 0.1  # for another member, while stuck requests cannot move
+
+
+@dataclass(slots=True)
+class WaitingTicket:
+    call: Call
+    demand: Demand
+    since_s: float  # when its oldest request began to wait, by this node's clock
+
+
+@dataclass(slots=True)
+class HeldRoom:
+    count: int
+    expiry: asyncio.TimerHandle
+
+
+class Offers:
+    """It is used only on the node's loop. ``other_members`` returns the rest of the group."""
+
+    def __init__(self, queue: ServiceQueue, other_members: Callable[[], list[Pid]]) -> None:
+        self.tickets: dict[LineId, WaitingTicket] = {}  # by waiting line
+        self._queue = queue
+        self._other_members = other_members
+        self._scheduler = current_scheduler()
+        self._loop = self._scheduler.loop
+        self._context = self._scheduler.context.copy()
+        self._holds: dict[LineId, HeldRoom] = {}
+        self._overtaken_s = -inf  # the arrival of the last request of 0.6 that has begun
+        self._next_check: asyncio.TimerHandle | None = None
+
+    def load(self) -> tuple[int, int, float]:
+        """Return the answer to a probe. It shows a long wait to a request that would overtake a ticket."""
+        count, concurrency, duration_s = self._own_load()
+        if self.tickets:
+            return max(count, concurrency) + len(self.tickets), concurrency, max(duration_s, STUCK_S * concurrency)
+        return count, concurrency, duration_s
+
+    def share_count(self) -> int:
+        """In any thread: return this member's share of the requests that wait at callers."""
+        return sum(ticket.demand.share_count for ticket in self.tickets.copy().values())
+
+    def close(self) -> None:
+        self.tickets.clear()
+        for line in list(self._holds):
+            self._end_hold(line)
+        if self._next_check is not None:
+            self._next_check.cancel()
+
+    # --- tickets
+
+    def on_ticket(self, line: LineId, demand: Demand, call: Call) -> None:
+        self._forget(line)
+        if not self.tickets:
+            self._note_overtaking()  # what runs already has not overtaken this one
+        self.tickets[line] = WaitingTicket(call, demand, self._loop.time() - demand.age_s)
+        self.offer_room()
+
+    def on_update(self, line: LineId, demand: Demand) -> None:
+        if demand.requests_count == 0:
+            self._forget(line)
+            self.offer_room()
+        elif line in self.tickets:
+            self.tickets[line].demand = demand
+            self.tickets[line].since_s = self._loop.time() - demand.age_s
+
+    def on_node_down(self, node: str) -> None:
+        for line in [*self.tickets, *self._holds]:
+            if line.node == node:
+                self._forget(line)
+        self.offer_room()
+
+    def _forget(self, line: LineId) -> None:
+        if line in self._holds:
+            self._end_hold(line)
+        if line in self.tickets:
+            self.tickets.pop(line).call.reply(0)
+
+    # --- offers
+
+    def offer_room(self) -> None:
+        while self.tickets:
+            room_count = self._room_count()
+            if room_count <= 0 and not self._note_overtaking():
+                return
+            line = min(self.tickets, key=lambda each: self.tickets[each].since_s)
+            ticket = self.tickets.pop(line)
+            count = min(max(room_count, 1), ticket.demand.requests_count)
+            expiry = self._loop.call_later(ticket.demand.hold_s, self._on_hold_expired, line, context=self._context)
+            self._holds[line] = HeldRoom(count, expiry)
+            ticket.call.reply(count)
+
+    def _own_load(self) -> tuple[int, int, float]:
+        count, concurrency, duration_s = self._queue.load()
+        for hold in self._holds.values():
+            count += hold.count
+        if not self._queue.has_finished_any:  # no prefetch until the function has shown that it is quick
+            duration_s = max(duration_s, STUCK_S * concurrency)
+        return count, concurrency, duration_s
+
+    def _room_count(self) -> int:
+        count, concurrency, duration_s = self._own_load()
+        prefetch_count = PREFETCH_S * concurrency / duration_s if duration_s > 0 else inf
+        return concurrency + int(min(prefetch_count, PREFETCH_COUNT_MAX)) - count
+
+    def _note_overtaking(self) -> bool:
+        """Whether another request of 0.6 has begun. Its callers may never leave room, so tickets take turns with it."""
+        newest = self._queue.newest_running()
+        if newest is None or knows_tickets(self._scheduler, newest.sender):
+            return False
+        if newest.arrived_s <= self._overtaken_s:
+            return False
+        self._overtaken_s = newest.arrived_s
+        return True
+
+    def _end_hold(self, line: LineId) -> None:
+        self._holds.pop(line).expiry.cancel()
+
+    def _on_hold_expired(self, line: LineId) -> None:
+        self._end_hold(line)
+        self.offer_room()
+
+    # --- stuck requests
+
+    def watch_queue(self) -> None:
+        """Requests are in the queue: check it until it is empty."""
+        if self._next_check is None:
+            self._next_check = self._loop.call_later(STUCK_S, self._check_queue, context=self._context)
+
+    def _check_queue(self) -> None:
+        self._next_check = None
+        pause_s = PREFETCH_S
+        if self._queue.longest_wait_s() >= STUCK_S:
+            if self._may_hand_back():
+                self._hand_back()
+            else:
+                pause_s = RECHECK_S
+        self.offer_room()
+        if len(self._queue):
+            self._next_check = self._loop.call_later(pause_s, self._check_queue, context=self._context)
+
+    def _may_hand_back(self) -> bool:
+        others = [member.node for member in self._other_members()]
+        return bool(others) and all(knows_tickets(self._scheduler, each) for each in (*others, *self._queue.senders()))
+
+    def _hand_back(self) -> None:
+        for caller in self._queue.clear():
+            caller.reply(HANDED_BACK)
+        self._queue.sweep()  # sets the timer for the deadlines of the running requests again

@@ -1,0 +1,53 @@
+"""Late binding: while all members of a service are busy, its requests wait at their callers.
+
+    caller                                              each member
+      │ ── a ticket: a call with its Demand ────────────────> │  waits among those of other callers
+      │ ── an update, if the Demand has changed ────────────> │
+      │ <─ the offer: the reply, how many requests it takes ─ │  when it has room, and this Demand is the oldest
+      │ ── so many requests ────────────────────────────────> │  it *holds* that room for a short time
+      │ ── the next ticket, or an update without requests ──> │  which ends the hold
+
+A member that hangs makes no offer. These messages only decide where a request is sent, so no loss or delay of them can
+make it run twice. waiting_line.py is the caller's end, and offers.py the member's.
+Source: the late binding of Sparrow.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from zmqcluster.core import Scheduler
+from zmqcluster.runtime.broadcasts.addressing import addressing_of
+
+__all__ = ["NO_DEMAND", "TICKET", "UPDATE", "Demand", "LineId", "knows_tickets"]
+
+# Each begins a tuple, which continues with the fields of a LineId and of a Demand.
+TICKET = "ticket"
+UPDATE = "update"
+
+
+class LineId(NamedTuple):
+    """Names the waiting line of one Bus for one service."""
+
+    node: str
+    number: int
+
+
+class Demand(NamedTuple):
+    """The requests that wait at one caller."""
+
+    requests_count: int
+    share_count: int  # those that this member reports as waiting, so that the sum over all members is right
+    age_s: float  # of the oldest
+    hold_s: float  # how long the member holds the room that it offers
+
+
+NO_DEMAND = Demand(0, 0, 0.0, 0.0)
+
+
+def knows_tickets(scheduler: Scheduler, node: str | None) -> bool:
+    """Whether ``node`` has this protocol, which came with the capability ``ends``. None stands for this node."""
+    if node is None or node == scheduler.node:
+        return True
+    link = addressing_of(scheduler).links.get(node)
+    return link is not None and link.reports_ends

@@ -1,0 +1,176 @@
+"""The requests of one Bus that wait for a free member of a service, the oldest first. tickets.py has the protocol.
+
+Invariant: a request in the line is at no member. It has its own timer, and leaves the line when it ends.
+Rules: a member has one ticket and one update at a time, so nothing piles up for one that is frozen. While a member of
+0.6 is in the group, the line stays empty, because that member would make no offers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+import itertools
+from collections.abc import Callable, Collection, Iterator
+from dataclasses import dataclass
+from functools import partial
+
+from zmqcluster.bus.services.tickets import NO_DEMAND, TICKET, UPDATE, Demand, LineId, knows_tickets
+from zmqcluster.core import Balancer, Call, MemberLoad, PendingRequest, Scheduler
+from zmqcluster.errors import ClusterError, Overloaded, UsageError
+from zmqcluster.ids import Pid
+from zmqcluster.support.node_local import NodeKey
+
+__all__ = ["WaitingLine"]
+
+REQUESTS_PER_MEMBER_MAX = 10_000
+REVIEW_S = 0.02  # while requests wait: so soon a new member gets a ticket, and the others an update
+HOLD_S = 0.05  # so long a frozen caller idles a member, once
+HOLD_DOUBLINGS_MAX = 5
+
+LINE_NUMBERS: NodeKey[Iterator[int]] = NodeKey("bus.line_numbers")
+
+
+@dataclass(slots=True)
+class SentTicket:
+    """A ticket that has no reply yet."""
+
+    told: tuple[int, int] | None  # what its member knows: see ``WaitingLine._summary``
+    is_updating: bool = False
+
+
+class WaitingLine:
+    """It is used only on the node's loop. A PendingRequest adds and removes itself. ``now_s`` is the core's clock."""
+
+    def __init__(self, scheduler: Scheduler, balancer: Balancer, now_s: Callable[[], float]) -> None:
+        self._scheduler = scheduler
+        self._context = scheduler.context.copy()
+        self._balancer = balancer
+        self._now_s = now_s
+        self._id = LineId(scheduler.node, next(scheduler.node_local.setdefault(LINE_NUMBERS, itertools.count())))
+        self._requests: dict[int, PendingRequest] = {}  # by number
+        self._numbers: list[int] = []  # a heap, which may still have those of removed requests
+        self._members: dict[Pid, MemberLoad] = {}
+        self._tickets: dict[Pid, SentTicket] = {}
+        self._next_review: asyncio.Handle | None = None
+
+    def add(self, request: PendingRequest) -> bool:
+        """Return False if the members take no tickets. Raises Overloaded for a new request if the line is full."""
+        if not self._requests:
+            self._look_up_members()
+            if not self._members:
+                return False
+            self._review_soon()
+        is_full = len(self._requests) >= REQUESTS_PER_MEMBER_MAX * len(self._members)
+        if is_full and not request.handed_back_count:
+            service = f"the service {request.name!r}"
+            raise Overloaded(service, request.timeout_s, len(self._requests), "its queue is full")
+        self._requests[request.number] = request
+        heapq.heappush(self._numbers, request.number)
+        return True
+
+    def remove(self, request: PendingRequest) -> None:
+        del self._requests[request.number]
+        if len(self._numbers) > 2 * len(self._requests):
+            self._numbers = sorted(self._requests)
+        if not self._requests:
+            self._review_soon()
+
+    def dissolve(self) -> None:
+        """Let all requests choose again."""
+        for number in sorted(self._requests):
+            self._requests[number].choose_again()
+
+    def _oldest(self) -> PendingRequest:
+        while self._numbers[0] not in self._requests:
+            heapq.heappop(self._numbers)
+        return self._requests[self._numbers[0]]
+
+    # --- members
+
+    def _look_up_members(self) -> None:
+        try:
+            self._members = self._balancer.members_by_pid()
+        except UsageError:  # the Bus is closed, which each request raises when it chooses again
+            self._members = {}
+        if not self._take_tickets(self._members):
+            self._members = {}
+            self.dissolve()
+
+    def _take_tickets(self, members: Collection[Pid]) -> bool:
+        return bool(members) and all(knows_tickets(self._scheduler, member.node) for member in members)
+
+    def _review_soon(self) -> None:
+        if self._next_review is not None:
+            self._next_review.cancel()
+        self._next_review = self._scheduler.loop.call_soon(self._review, context=self._context)
+
+    def _review(self) -> None:
+        """Tell each member what waits now."""
+        self._next_review = None
+        if self._requests:
+            self._next_review = self._scheduler.loop.call_later(REVIEW_S, self._review, context=self._context)
+            self._look_up_members()
+        for member in list(self._tickets):
+            self._update(member)
+        for member in self._members:
+            if self._requests and member not in self._tickets:
+                self._send_ticket(member)
+
+    # --- tickets
+
+    def _summary(self, member: Pid) -> tuple[int, int] | None:
+        """Return the number of the oldest request and the length of the line, or None if ``member`` is not needed."""
+        if self._requests and member in self._members:
+            return self._oldest().number, len(self._requests)
+        return None
+
+    def _demand(self, member: Pid) -> Demand:
+        if self._summary(member) is None:
+            return NO_DEMAND
+        oldest = self._oldest()
+        share_count = (len(self._requests) + list(self._members).index(member)) // len(self._members)
+        # The request of a distant caller arrives after its hold, and would lose to nearer callers for ever.
+        hold_s = HOLD_S * 2 ** min(oldest.handed_back_count, HOLD_DOUBLINGS_MAX)
+        age_s = self._now_s() - oldest.started_s
+        return Demand(len(self._requests), share_count, age_s, hold_s)
+
+    def _call(self, member: Pid, word: str) -> Call | None:
+        """Return None if the member is gone."""
+        try:
+            return self._scheduler.call_internal(member, (word, *self._id, *self._demand(member)), None, None)
+        except ClusterError:
+            return None
+
+    def _send_ticket(self, member: Pid) -> None:
+        if call := self._call(member, TICKET):
+            self._tickets[member] = SentTicket(self._summary(member))
+            call.add_done_callback(partial(self._on_offer, member), context=self._context)
+
+    def _on_offer(self, member: Pid, call: Call) -> None:
+        del self._tickets[member]
+        if call.cancelled() or call.exception() is not None:  # the next review asks again, if it is still a member
+            return
+        offered_count = call.result()
+        if self._requests:
+            self._look_up_members()  # in one step with the calls, because the drain of a member relies on that
+        if member in self._members:
+            for _ in range(min(offered_count, len(self._requests))):
+                self._oldest().send_to(self._members[member])
+        if self._summary(member) is not None:
+            self._send_ticket(member)
+        elif offered_count and (update := self._call(member, UPDATE)):
+            update.close()
+
+    def _update(self, member: Pid) -> None:
+        ticket = self._tickets[member]
+        if ticket.is_updating or ticket.told == self._summary(member):
+            return
+        if call := self._call(member, UPDATE):
+            ticket.told = self._summary(member)
+            ticket.is_updating = True
+            call.add_done_callback(partial(self._on_updated, ticket), context=self._context)
+
+    def _on_updated(self, ticket: SentTicket, _: Call) -> None:
+        ticket.is_updating = False
+        if ticket.told is not None and not self._requests:  # the last review had to leave it out
+            self._review_soon()
