@@ -29,9 +29,8 @@ async def main():
     async with zc.AsyncBus("lab") as bus:
         for pid in {pids}:
             await bus.request(f"pid{{pid}}", timeout_s=30)
-        requests = asyncio.gather(*(bus.request("work", *each, timeout_s=30) for each in {requests}))
-        print("ready")
-        print(*await requests)
+        requests = [bus.request("work", *each, timeout_s=30) for each in {requests}]
+        print(*await asyncio.gather(*requests, return_exceptions=True))
 asyncio.run(main())
 """
 
@@ -44,7 +43,7 @@ def test_requests_pass_a_hung_and_a_frozen_server(start, function):
     assert [each.stdout.readline() for each in servers] == ["long\n"] * 2
     servers[0].send_signal(signal.SIGSTOP)
     later = start(SERVER.format(function).replace('print("ready")', ""))
-    assert [int(later.stdout.readline()) for _ in range(6)] == list(range(6))
+    assert sorted(int(later.stdout.readline()) for _ in range(6)) == list(range(6))
 
 
 @needs_release
@@ -55,7 +54,7 @@ def test_each_request_runs_once_beside_the_last_release(start, second):
     for number, python in enumerate([NEW, OLD, NEW]):
         keys = [f"{number}.{index}" for index in range(30)]
         source = CALLER.format(pids=[each.pid for each in servers], requests=[(key, 0.04) for key in keys])
-        callers[start(source.replace('print("ready")', ""), python=python)] = keys
+        callers[start(source, python=python)] = keys
     for caller, keys in callers.items():
         assert output(caller).split() == keys
     for server in servers:

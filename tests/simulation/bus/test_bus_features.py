@@ -11,7 +11,7 @@ import zmqcluster as zc
 from tests.simulation.bus import broadcast_faults
 from tests.simulation.bus.bus_faults import BusCampaign, with_features
 from tests.simulation.planted_bugs import search_from
-from tests.support.bus.services import hands_back_what_runs
+from tests.support.bus.services import keeps_what_it_hands_back
 from zmqcluster.bus.handlers.callbacks import BusCallback
 from zmqcluster.bus.handlers.message_handler import MessageHandler
 from zmqcluster.bus.services.caller import ServiceCaller
@@ -78,7 +78,7 @@ def counts_each_program_once(inquiries, question, own_attendees=Inquiries._own_a
         ("services", TaskSteps, "close", closes_late, "outlived"),
         ("services", ServiceCaller, "withdraw", lambda *_: None, "not withdrawn|outlived"),
         ("services", ServiceMember, "_cancel", lambda *_: None, "outlived"),
-        ("services", Offers, "_hand_back", hands_back_what_runs, "ran twice"),
+        ("services", Offers, "_hand_back", keeps_what_it_hands_back, "ran twice"),
         ("presence", Inquiries, "on_down", lambda *_: None, "missed end"),
         ("presence", Inquiries, "_own_attendees", counts_each_program_once, "wrong subscribers"),
     ],

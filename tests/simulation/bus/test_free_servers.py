@@ -165,6 +165,41 @@ def test_distant_caller_does_not_starve_beside_near_ones():
         assert [pool.ask("x", -1, timeout_s=4) for _ in range(3)] == [-1] * 3
 
 
+@pytest.mark.parametrize("latency_ms", [1, 30])
+def test_quick_requests_keep_the_servers_busy(latency_ms):
+    with started("abx", conditions=Conditions(latency_ms=(latency_ms, latency_ms))) as pool:
+        for name in "ab":
+            pool.serve(name, work_s=0.004)
+        pool.cluster.run_ms(500)
+        pool.ask_in_background("x", 1_200, timeout_s=None)
+        pool.cluster.run_ms(1_000)
+        pool.shares.clear()
+        pool.cluster.run_ms(1_000)
+        assert pool.shares.total() >= 0.95 * 500
+
+
+def test_running_request_of_a_lost_caller_keeps_no_other_from_moving(shop):
+    shop.occupy(a=FOR_EVER_S)
+    number = shop.ask("x", 0)
+    shop.cluster.crash("c")
+    shop.cluster.run_ms(5_000)
+    shop.serve("b")
+    assert shop.outcomes_after(200, [number]) == ["done"]
+
+
+def test_callers_without_tickets_do_not_starve_the_others(shop, monkeypatch):
+    """As a node of 0.6 does, c sends each request at once, and takes none back."""
+    old = shop.cluster.full_name("c")
+    for module in (offers, waiting_line):
+        monkeypatch.setattr(module, "knows_tickets", lambda scheduler, node: old not in (scheduler.node, node))
+    for name in "ab":
+        shop.pool.serve(name, work_s=0.05)
+    for _ in range(8):
+        shop.pool.keep_asking("c")
+    shop.cluster.run_ms(500)
+    assert shop.pool.ask_at_once("x", [-1] * 6, timeout_s=1) == [-1] * 6
+
+
 def test_line_is_bounded(shop, monkeypatch):
     monkeypatch.setattr(waiting_line, "REQUESTS_PER_MEMBER_MAX", 2)
     shop.occupy(a=1, b=1)
@@ -223,6 +258,5 @@ def test_waits_are_those_of_a_central_queue(shop):
         shop.ask(draw.choice("cxy"), work_s, then_ms=1_000 * draw.expovariate(3 * 0.7 / 0.118))
     shop.cluster.eventually(lambda: len(shop.waits_s) == len(ideal_s), 10_000)
     waits_s = shop.waits_s.values()
-    print("FIG", mean(waits_s), mean(ideal_s), quantiles(waits_s, n=100)[-1], quantiles(ideal_s, n=100)[-1])
     assert mean(waits_s) < 1.1 * mean(ideal_s)
     assert quantiles(waits_s, n=100)[-1] < 1.1 * quantiles(ideal_s, n=100)[-1]

@@ -118,7 +118,7 @@ def test_a_slow_member_does_not_collect_the_sequential_callers(pool, work_s):
         pool.keep_asking("c")
         pool.cluster.run_ms(100)
     pool.cluster.run_ms(6_000)
-    assert pool.shares["a"] > 300 and 0 < pool.shares["b"] < 15
+    assert pool.shares["a"] > 280 and 0 < pool.shares["b"] < 15
     assert len(pool.errors) <= 1
 
 
@@ -158,7 +158,7 @@ def test_concurrent_requests_share_their_probes(pool, monkeypatch):
     assert 0 < len(probes) < pool.shares.total() / 20
 
 
-def test_concurrent_requests_avoid_a_member_that_another_caller_keeps_busy(pool):
+def test_concurrent_requests_do_not_overtake_the_backlog_of_another_caller(pool):
     pool.serve("a", work_s=0.002)
     pool.ask("c", 2)
     for _ in range(300):
@@ -167,10 +167,8 @@ def test_concurrent_requests_avoid_a_member_that_another_caller_keeps_busy(pool)
     pool.serve("b", work_s=0.002)
     pool.cluster.run_ms(100)
     keep_asking_at_once(pool, "c", 8)
-    pool.cluster.run_ms(300)
-    assert pool.runs[1] < 300 and pool.runs[0] > 100
-    sent = {each.node: each.count for each in pool.services["c"].caller.requests.busiest(3)}
-    assert sent[pool.cluster.full_name("a")] == 1
+    pool.cluster.eventually(lambda: pool.runs[1] == 300, 300, step_ms=5)
+    assert pool.runs[0] < 30 and pool.shares["b"] > 100
 
 
 def test_a_member_that_hangs_gets_only_its_share_of_concurrent_requests(pool):

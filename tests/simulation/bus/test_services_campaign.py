@@ -8,7 +8,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.simulation.planted_bugs import search_from
-from tests.support.bus.services import hands_back_what_runs, started
+from tests.support.bus.services import keeps_what_it_hands_back, started
 from zmqcluster.bus.services import caller as service_caller
 from zmqcluster.bus.services.offers import Offers
 from zmqcluster.cluster.groups.handle import GroupsServer
@@ -77,8 +77,8 @@ def test_it_finds_a_retry_after_a_lost_connection(monkeypatch):
 
 
 @pytest.mark.always
-def test_it_finds_a_request_that_moves_after_it_has_begun(monkeypatch):
-    monkeypatch.setattr(Offers, "_hand_back", hands_back_what_runs)
+def test_it_finds_a_moved_request_that_also_stays(monkeypatch):
+    monkeypatch.setattr(Offers, "_hand_back", keeps_what_it_hands_back)
     with pytest.raises(AssertionError, match="ran twice"):
         for seed in search_from(0):
             run(seed, GRACEFUL)

@@ -10,7 +10,7 @@ from itertools import count
 import zmqcluster as zc
 from zmqcluster.bus.services.servers import Services
 from zmqcluster.bus.values import Decoder, encode_value
-from zmqcluster.core import HANDED_BACK
+from zmqcluster.core import HANDED_BACK, current_scheduler
 from zmqcluster.testing import Simulation
 
 
@@ -18,10 +18,13 @@ async def ask(services, *arguments, timeout_s=5):
     return Decoder().decode(await services.caller.request("work", tuple(map(encode_value, arguments)), timeout_s))
 
 
-def hands_back_what_runs(offers):
-    """A planted bug, in place of ``Offers._hand_back``."""
-    for request in offers._queue.running_requests():
-        request.caller.reply(HANDED_BACK)
+def keeps_what_it_hands_back(offers):
+    """A planted bug, in place of ``Offers._hand_back``: it queues a copy of each request."""
+    scheduler = current_scheduler()
+    _, _, member = offers._other_members.args
+    for caller in offers._queue.clear():
+        scheduler.call_internal(member, caller.request, None, None).close()
+        caller.reply(HANDED_BACK)
 
 
 class Pool:

@@ -1,6 +1,6 @@
 """A member's offers of room to the callers whose requests wait, the oldest first. tickets.py has the protocol.
 
-Its *room* is its free concurrency, and as many further requests as it has lately finished in ``PREFETCH_S``. Requests
+Its *room* is its free concurrency, and as many further requests as it finishes within its ``Prefetch``. Requests
 may still get stuck in its queue: a function takes longer than expected, two callers find it free at once, or it was the
 only member. It *hands them back*, and they wait at their callers.
 
@@ -11,6 +11,7 @@ Rule: while it has requests of 0.6, it hands none back, because those would over
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from math import inf
@@ -22,6 +23,7 @@ from zmqcluster.ids import Pid
 __all__ = ["Offers"]
 
 PREFETCH_COUNT_MAX = 1_000
+ROUND_TRIP_S_MAX = 0.5  # an offer without an answer by then went to a frozen caller
 STUCK_S = 2 * PREFETCH_S
 RECHECK_S = 0.1  # for another member, while stuck requests cannot move
 
@@ -39,6 +41,27 @@ class HeldRoom:
     expiry: asyncio.TimerHandle
 
 
+class Prefetch:
+    """How much work may wait in the queue. It grows if the callers are distant, for which it times some offers."""
+
+    def __init__(self) -> None:
+        self.work_s = PREFETCH_S
+        self._round_trips_s = deque([0.0], maxlen=4)
+        self._timed_line: LineId | None = None
+        self._offered_s = 0.0
+
+    def on_offer(self, line: LineId, now_s: float) -> None:
+        if self._timed_line is None or now_s - self._offered_s > ROUND_TRIP_S_MAX:
+            self._timed_line = line
+            self._offered_s = now_s
+
+    def on_answer(self, line: LineId, now_s: float) -> None:
+        if line == self._timed_line and now_s - self._offered_s <= ROUND_TRIP_S_MAX:
+            self._timed_line = None
+            self._round_trips_s.append(now_s - self._offered_s)
+            self.work_s = max(PREFETCH_S, 2 * min(self._round_trips_s))
+
+
 class Offers:
     """It is used only on the node's loop. ``other_members`` returns the rest of the group."""
 
@@ -50,6 +73,7 @@ class Offers:
         self._loop = self._scheduler.loop
         self._context = self._scheduler.context.copy()
         self._holds: dict[LineId, HeldRoom] = {}
+        self._prefetch = Prefetch()
         self._overtaken_s = -inf  # the arrival of the last request of 0.6 that has begun
         self._next_check: asyncio.TimerHandle | None = None
 
@@ -95,6 +119,7 @@ class Offers:
         self.offer_room()
 
     def _forget(self, line: LineId) -> None:
+        self._prefetch.on_answer(line, self._loop.time())
         if line in self._holds:
             self._end_hold(line)
         if line in self.tickets:
@@ -112,6 +137,7 @@ class Offers:
             count = min(max(room_count, 1), ticket.demand.requests_count)
             expiry = self._loop.call_later(ticket.demand.hold_s, self._on_hold_expired, line, context=self._context)
             self._holds[line] = HeldRoom(count, expiry)
+            self._prefetch.on_offer(line, self._loop.time())
             ticket.call.reply(count)
 
     def _own_load(self) -> tuple[int, int, float]:
@@ -124,7 +150,7 @@ class Offers:
 
     def _room_count(self) -> int:
         count, concurrency, duration_s = self._own_load()
-        prefetch_count = PREFETCH_S * concurrency / duration_s if duration_s > 0 else inf
+        prefetch_count = self._prefetch.work_s * concurrency / duration_s if duration_s > 0 else inf
         return concurrency + int(min(prefetch_count, PREFETCH_COUNT_MAX)) - count
 
     def _note_overtaking(self) -> bool:
@@ -154,7 +180,7 @@ class Offers:
     def _check_queue(self) -> None:
         self._next_check = None
         pause_s = PREFETCH_S
-        if self._queue.longest_wait_s() >= STUCK_S:
+        if self._queue.longest_wait_s() >= 2 * self._prefetch.work_s:
             if self._may_hand_back():
                 self._hand_back()
             else:

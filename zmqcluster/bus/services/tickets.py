@@ -50,4 +50,6 @@ def knows_tickets(scheduler: Scheduler, node: str | None) -> bool:
     if node is None or node == scheduler.node:
         return True
     link = addressing_of(scheduler).links.get(node)
-    return link is not None and link.reports_ends
+    if link is None:  # a lost node must not keep requests from moving between the others
+        return scheduler.connection_to(node) is None
+    return link.reports_ends
