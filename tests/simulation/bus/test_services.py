@@ -165,7 +165,7 @@ def test_concurrent_requests_do_not_overtake_the_backlog_of_another_caller(pool)
         pool.cluster.spawn("a", lambda: ask(pool.services["a"], 1))
     pool.cluster.run_ms(10)
     pool.serve("b", work_s=0.002)
-    pool.cluster.run_ms(100)
+    pool.cluster.run_ms(150)  # until a has noticed b
     keep_asking_at_once(pool, "c", 8)
     pool.cluster.eventually(lambda: pool.runs[1] == 300, 300, step_ms=5)
     assert pool.runs[0] < 30 and pool.shares["b"] > 100

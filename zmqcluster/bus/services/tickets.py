@@ -51,5 +51,6 @@ def knows_tickets(scheduler: Scheduler, node: str | None) -> bool:
         return True
     link = addressing_of(scheduler).links.get(node)
     if link is None:  # a lost node must not keep requests from moving between the others
-        return scheduler.connection_to(node) is None
+        connection = scheduler.connection_to(node)
+        return connection is None or connection.state != "up"
     return link.reports_ends
