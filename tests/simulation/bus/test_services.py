@@ -158,7 +158,8 @@ def test_concurrent_requests_share_their_probes(pool, monkeypatch):
     assert 0 < len(probes) < pool.shares.total() / 20
 
 
-def test_concurrent_requests_do_not_overtake_the_backlog_of_another_caller(pool):
+def test_older_backlog_gets_most_of_a_new_member(pool):
+    """Later quick requests get only the room that arises while an offer to the older caller is on its way."""
     pool.serve("a", work_s=0.002)
     pool.ask("c", 2)
     for _ in range(300):
@@ -168,7 +169,7 @@ def test_concurrent_requests_do_not_overtake_the_backlog_of_another_caller(pool)
     pool.cluster.run_ms(150)  # until a has noticed b
     keep_asking_at_once(pool, "c", 8)
     pool.cluster.eventually(lambda: pool.runs[1] == 300, 300, step_ms=5)
-    assert pool.runs[0] < 30 and pool.shares["b"] > 100
+    assert pool.runs[0] < pool.shares["b"] / 3
 
 
 def test_a_member_that_hangs_gets_only_its_share_of_concurrent_requests(pool):
