@@ -13,12 +13,12 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
 from math import inf
 
 from zmqcluster.bus.services.tickets import Demand, LineId, knows_tickets
 from zmqcluster.core import HANDED_BACK, PREFETCH_S, Call, ServiceQueue, current_scheduler
 from zmqcluster.ids import Pid
+from zmqcluster.support.frozen import mutable
 
 __all__ = ["Offers"]
 
@@ -28,14 +28,14 @@ STUCK_S = 2 * PREFETCH_S
 RECHECK_S = 0.1  # for another member, while stuck requests cannot move
 
 
-@dataclass(slots=True)
+@mutable
 class WaitingTicket:
     call: Call
     demand: Demand
     since_s: float  # when its oldest request began to wait, by this node's clock
 
 
-@dataclass(slots=True)
+@mutable
 class HeldRoom:
     count: int
     expiry: asyncio.TimerHandle

@@ -11,13 +11,13 @@ import asyncio
 import heapq
 import itertools
 from collections.abc import Callable, Collection, Iterator
-from dataclasses import dataclass
 from functools import partial
 
 from zmqcluster.bus.services.tickets import NO_DEMAND, TICKET, UPDATE, Demand, LineId, knows_tickets
 from zmqcluster.core import Balancer, Call, MemberLoad, PendingRequest, Scheduler
 from zmqcluster.errors import ClusterError, Overloaded, UsageError
 from zmqcluster.ids import Pid
+from zmqcluster.support.frozen import mutable
 from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["WaitingLine"]
@@ -30,7 +30,7 @@ HOLD_DOUBLINGS_MAX = 5
 LINE_NUMBERS: NodeKey[Iterator[int]] = NodeKey("bus.line_numbers")
 
 
-@dataclass(slots=True)
+@mutable
 class SentTicket:
     """A ticket that has no reply yet."""
 
