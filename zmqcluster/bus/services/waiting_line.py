@@ -17,6 +17,7 @@ from zmqcluster.bus.services.tickets import NO_DEMAND, TICKET, UPDATE, Demand, L
 from zmqcluster.core import Balancer, Call, MemberLoad, PendingRequest, Scheduler
 from zmqcluster.errors import ClusterError, Overloaded, UsageError
 from zmqcluster.ids import Pid
+from zmqcluster.runtime.lifecycle.shutdown import LAST_CALLS
 from zmqcluster.support.frozen import mutable
 from zmqcluster.support.node_local import NodeKey
 
@@ -88,6 +89,12 @@ class WaitingLine:
     # --- members
 
     def _look_up_members(self) -> None:
+        if LAST_CALLS in self._scheduler.node_local:
+            # The node ends its processes. A look-up would start the replica of the groups again, and delay that.
+            self._members = {}
+            for request in list(self._requests.values()):
+                request.finish(UsageError(f"the node stops; the request to {request.name!r} did not run"))
+            return
         try:
             self._members = self._balancer.members_by_pid()
         except UsageError:  # the Bus is closed, which each request raises when it chooses again
