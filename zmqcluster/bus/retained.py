@@ -35,6 +35,7 @@ class RetainedValues:
     def __init__(self) -> None:
         self._values: dict[str, Retained] = {}
         self._index = TopicIndex()
+        self._by_owner: dict[object, set[str]] = {}
         self._size_bytes = 0
 
     def __contains__(self, topic: object) -> bool:
@@ -53,7 +54,7 @@ class RetainedValues:
     def put(self, published: Delivery, sender: int, owner: object) -> None:
         topic = published.topic
         if topic in self._values:
-            self._size_bytes -= len(self._values[topic].message.payload)
+            self._discount(self._values[topic])
         else:
             self._index.add(topic)
         payload = bytes(published.payload)  # in no shared slot
@@ -61,16 +62,22 @@ class RetainedValues:
             topic, payload, published.publisher, is_retained=True, number=published.number, time_ns=published.time_ns
         )
         self._values[topic] = Retained(message, sender, owner)
+        self._by_owner.setdefault(owner, set()).add(topic)
         self._size_bytes += len(payload)
 
     def remove(self, topic: str) -> None:
         if topic in self._values:
-            self._size_bytes -= len(self._values.pop(topic).message.payload)
+            self._discount(self._values.pop(topic))
             self._index.remove(topic)
 
+    def _discount(self, value: Retained) -> None:
+        self._size_bytes -= len(value.message.payload)
+        self._by_owner[value.owner].remove(value.message.topic)
+
     def remove_those_of(self, owner: object) -> None:
-        for topic in [topic for topic, value in self._values.items() if value.owner is owner]:
+        for topic in list(self._by_owner.get(owner, ())):
             self.remove(topic)
+        self._by_owner.pop(owner, None)
 
     def matching(self, text: str, *, is_pattern: bool) -> dict[str, Retained]:
         """Return the values of a topic or pattern, the oldest first."""

@@ -272,3 +272,26 @@ def test_script_that_only_enqueues_closes_quietly_beside_a_suspended_subscriber(
     """)
     assert [line for line in script.communicate()[1].splitlines() if "a new, empty store" not in line] == []
     assert output(healthy) == "1"
+
+
+def test_close_does_not_review_a_program_that_was_killed_earlier(start):
+    victim = start("""
+    with zc.Bus("f") as bus:
+        bus.publish("n", 1, retain=True)
+        print("ready")
+        threading.Event().wait()
+    """)
+    script = start(f"""
+    from unittest.mock import patch
+    from zmqcluster.runtime.broadcasts.bus_close import BusClose
+
+    has_crashed = threading.Event()
+    with zc.Bus("f") as bus:
+        bus.on("n", lambda _: os.kill({victim.pid}, 9), on_lagged=lambda _: has_crashed.set())
+        has_crashed.wait()
+        with patch.object(BusClose, "_may_return", autospec=True, side_effect=BusClose._may_return) as may_return:
+            with zc.Bus("f") as inner:
+                inner.publish("other", 1)
+        print(may_return.call_count)
+    """)
+    assert output(script) == "0"

@@ -49,8 +49,9 @@ async def handle(bus, number):
         await handler.stop()
 
 
-async def keep_bus():
-    async with zc.AsyncBus(SCOPE):
+async def keep_bus(number):
+    async with zc.AsyncBus(SCOPE) as bus:
+        await bus.publish(f"state.{number}", number, retain=True)
         await forever()
 
 
@@ -63,8 +64,30 @@ KINDS = {
     "handlers": handle,
     "requests": lambda bus, number: bus.request("forever", timeout_s=None),
     "streams": lambda bus, number: read(bus.stream("tokens", timeout_s=None)),
-    "buses": lambda bus, number: keep_bus(),
+    "buses": lambda bus, number: keep_bus(number),
 }
+
+
+@contextmanager
+def counting_lines(packages):
+    """Count the lines that run in these packages, by function."""
+    lines = Counter()
+
+    def count_line(frame, _event, _argument):
+        lines[frame.f_code.co_qualname] += 1
+        return count_line
+
+    def on_call(frame, _event, _argument):
+        return count_line if frame.f_globals.get("__name__", "").startswith(packages) else None
+
+    gc.disable()  # or the finalizers of earlier simulations would count
+    tracer = sys.gettrace()
+    sys.settrace(on_call)
+    try:
+        yield lines
+    finally:
+        sys.settrace(tracer)
+        gc.enable()
 
 
 class Crowd:
@@ -75,6 +98,7 @@ class Crowd:
         self._world = world
         self._cluster = world.cluster
         self._keep = KINDS[kind]
+        self._is_reader = kind not in ("requests", "streams", "buses")
         self._count = count
         self._tasks = []
 
@@ -103,6 +127,8 @@ class Crowd:
         self._start_peer("user.0")
         with self._counting("their publisher crashes, each", count):
             cluster.crash("c")
+        if self._is_reader:
+            self._reconnect()
         with self._counting("end all, each", count):
             self._end(count)
         cluster.run_ms(LINGER_MS)
@@ -115,6 +141,15 @@ class Crowd:
         with self._counting("close the Bus, each", count):
             world.run("b", world.buses["b"].close)
             self._end(count)
+
+    def _reconnect(self):
+        """Each topic has one message to replay."""
+        self._world.cut()
+        self._cluster.run_ms(5_000)
+        for number in range(self._count):
+            self._world.publish(0, topic=f"user.{number}")
+        with self._counting("reconnect, each", self._count):
+            self._world.heal()
 
     def _start_peer(self, topic):
         self._world.start("c")
@@ -140,24 +175,9 @@ class Crowd:
 
     @contextmanager
     def _counting(self, event, shared_by=1):
-        lines = Counter()
-
-        def count_line(frame, _event, _argument):
-            lines[frame.f_code.co_qualname] += 1
-            return count_line
-
-        def on_call(frame, _event, _argument):
-            return count_line if frame.f_globals.get("__name__", "").startswith(COUNTED) else None
-
-        gc.disable()  # or the finalizers of earlier simulations would count
-        tracer = sys.gettrace()
-        sys.settrace(on_call)
-        try:
+        with counting_lines(COUNTED) as lines:
             yield
             self._cluster.run_ms(100)
-        finally:
-            sys.settrace(tracer)
-            gc.enable()
         self.costs[event] = Counter({name: count / shared_by for name, count in lines.items()})
 
 

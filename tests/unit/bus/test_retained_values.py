@@ -67,3 +67,13 @@ def test_pattern_finds_what_a_scan_finds_the_oldest_first(
     expected = [(topic, value) for topic, value in model.items() if matches(beginning + pattern, topic)]
     found = values.matching(beginning + pattern, is_pattern=True)
     assert [(topic, value.message.payload) for topic, value in found.items()] == expected
+
+
+def test_value_ends_with_the_owner_that_has_published_it_last() -> None:
+    values = RetainedValues()
+    for topic, owner in [("own", "first"), ("shared", "first"), ("shared", "second")]:
+        values.put(Delivery(topic, b"value"), 0, owner)
+    values.remove_those_of("first")
+    assert list(values.matching("*", is_pattern=True)) == ["shared"]
+    values.remove_those_of("second")
+    assert "shared" not in values

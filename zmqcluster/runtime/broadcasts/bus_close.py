@@ -22,6 +22,7 @@ from math import inf
 from typing import NamedTuple
 
 from zmqcluster.network.discovery.local_nodes import LocalNodes
+from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.runtime.broadcasts.addressing import Addressing
 from zmqcluster.runtime.broadcasts.link import Link
@@ -266,6 +267,15 @@ class BusClose:
                     self._connections.connect(node, endpoints)
 
     # --- who lives
+
+    def forget_dead_clients(self) -> list[str]:
+        """Forget and return those of this host. Their names are never used again, so no close need test their locks."""
+        named = self._named_nodes()
+        dead = [node for node, lost in self._lost.items() if lost.is_of_this_host and lost.account.has_died]
+        clients = [node for node in dead if is_client_name(node) and node not in named and not self._holds_lock(node)]
+        for node in clients:
+            del self._lost[node]
+        return clients
 
     def _holds_lock(self, node: str) -> bool:
         local_nodes = self._local_nodes()

@@ -181,6 +181,8 @@ class Stopping:
         close = self._close
         if close is None:
             return []
+        for node in close.forget_dead_clients():
+            self._lost.pop(node, None)
         self._send_held()
         wait = close.begin(scope, is_interrupted, opened_s)
         unreached = []

@@ -156,7 +156,7 @@ class PeerConnections:
 
     def awaited_nodes(self) -> list[str]:
         """Return the nodes to which a first attempt to connect is under way, or due because a peer has named them."""
-        dialled = [peer.name for peer in self.peers.all() if not peer.is_idle]
+        dialled = [peer.name for peer in self.peers.active_except(self.up)]
         candidates = sorted({*dialled, *self.relay.named_nodes()} - self.up.keys() - self.problems.keys())
         return [node for node in candidates if not self.has_had_session(node)]
 
@@ -331,7 +331,7 @@ class PeerConnections:
         """Return the peers that have not acknowledged all data, and how many bytes each has acknowledged."""
         return {
             peer.name: connection.acked_bytes
-            for peer in self.peers.all()
+            for peer in self.peers.active_except(())
             if (connection := peer.connection) is not None and connection.unacked_count
         }
 
@@ -387,7 +387,7 @@ class PeerConnections:
             pause_s = self._timing.tick_ms / 1000
 
     def _with_unsent_messages(self) -> list[str]:
-        connections = [peer.connection for peer in self.peers.all() if peer.name in self.up]
+        connections = [peer.connection for peer in self.peers.active_except(()) if peer.name in self.up]
         return [connection.node for connection in connections if connection and connection.buffered_bytes]
 
     async def _say_goodbye(self, bystanders: Set[str]) -> None:

@@ -25,6 +25,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
+from itertools import takewhile
 from math import inf
 from typing import Any, Literal, NamedTuple
 
@@ -345,9 +346,10 @@ class Ledger:
             return self._begin_first_session(account, self.latest_s.copy(), now_s)
         if not account.peer.is_meshed:
             return []
+        recent = list(takewhile(lambda each: each.noted_s >= account.started_s, reversed(self._departures.values())))
         return [
             Tell(node, each.notice(now_s))
-            for each in self._departures.values()
+            for each in reversed(recent)
             if each.ended_s >= account.started_s and each.noted_s >= account.lost_s - UNNOTICED_S_MAX
         ]
 
