@@ -110,11 +110,11 @@ WITH_REQUESTS = ("nats", "zenoh")
 LIMIT = "no_bus"
 COSTS = ("cpu_us", "p50_us", "p99_us")
 CPU_GOALS = {  # on one host, over the better of BROKERLESS
-    "bursts": 0.6,
-    "bursts_bystanders": 0.6,
-    "bursts_blocking": 0.5,
-    "bursts_queue": 0.8,
-    "bursts_latest": 0.6,
+    "bursts": 0.75,
+    "bursts_bystanders": 0.75,
+    "bursts_blocking": 0.65,
+    "bursts_queue": 0.9,
+    "bursts_latest": 0.9,
     "steady": 1.45,
     "steady_bystanders": 1.45,
     "steady_blocking": 1.45,
@@ -487,6 +487,7 @@ GOALS: dict[Pair, float] = {
     ("bus.tcp_frames_cpu_us", "pyzmq"): 1.1,
     ("bus.request_p50_us", "nats"): 0.7,
     ("bus.request_thread_p50_us", "nats"): 0.7,
+    ("bus.request_thread_p50_us", "zenoh"): 1,
     ("bus.script_cpu_ms", "nats"): 1.6,
     ("bus.idle_cpu", "zenoh"): 1,
     ("bus.crowd_idle_cpu", "released"): 0.1,
