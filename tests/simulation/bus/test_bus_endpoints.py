@@ -298,6 +298,42 @@ def test_latest_stays_fresh_behind_a_slow_link_and_ends_with_the_last(world, cap
     assert "slow" not in caplog.text
 
 
+def test_burst_of_one_topic_sends_only_its_last_value_and_is_no_gap(world):
+    world.start("a", "b")
+    newest = world.subscribe("b", latest=True)
+    burst = [*("x" * (number % 300) for number in range(1_000)), "last"]
+    world.cluster.at("a", lambda: [publish(world.of["a"], "t", value) for value in burst])
+    world.cluster.run_ms(50)
+    world.cluster.stop("a")
+    world.cluster.run_ms(3_000)
+    assert world.read(newest) == ["last"]
+    assert newest.put_count == 1
+
+
+def test_burst_overwrites_no_other_topic(world):
+    world.start("a", "b")
+    newest, complete = world.subscribe("b", "latest.*", latest=True), world.subscribe("b", "complete")
+    world.publish(0, topic="latest.a")
+    burst = [("complete", 1), ("latest.a", 2), ("complete", 3), ("latest.a", 4), ("latest.a", bytes(3_000))]
+    burst += [("latest.a", 5), ("latest.b", 6), ("latest.b", 7)]
+    world.cluster.at("a", lambda: [publish(world.of["a"], topic, value) for topic, value in burst])
+    assert world.read(newest) == [5, 7] and world.read(complete) == [1, 3]
+    assert newest.put_count == 6
+
+
+def test_promised_value_does_not_overwrite_a_best_effort_one(world):
+    def publish_burst():
+        world.of["a"].topics.publish_best_effort(Delivery("t", zc.encode(0)))
+        publish(world.of["a"], "t", 1)
+        publish(world.of["a"], "t", 2)
+
+    world.start("a", "b")
+    newest = world.subscribe("b", latest=True)
+    world.cluster.at("a", publish_burst)
+    assert world.read(newest) == [2]
+    assert newest.put_count == 2
+
+
 def test_held_value_that_is_lost_with_its_session_is_sent_again(world):
     world.start("a", "b")
     frames = world.subscribe("b", latest=True)

@@ -5,6 +5,9 @@
 #
 # When the window is full, the sender asks for a mark. Once the node has reached that, the held broadcasts follow, each
 # topic in turn. So little is ever on its way, and what arrives is fresh however slow the node is.
+#
+# A short broadcast also overwrites the one before it, if that has the same topic and its frame is still being written.
+# So a burst of one topic does not fill the window.
 
 cdef object ALL_LATEST = 0              # their address. Any other subscription would see gaps between these broadcasts
 
@@ -53,6 +56,8 @@ cdef class Conflation:
     cdef readonly uint64_t held_number
     cdef dict held                      # by head, in the order of their turns
     cdef size_t held_bytes, held_bytes_max
+    cdef Held written                   # the last short one that was written into a frame without being held, or None
+    cdef EnvelopePlace place            # of that one
 
     def __init__(self, size_t held_bytes_max=HELD_BYTES_MAX, *, uint64_t held_number=0):
         self.held_number = held_number
@@ -114,6 +119,7 @@ cdef class Conflation:
 
     def on_mark_reached(self):
         self.unmarked_bytes = 0
+        self.written = None
         if not self.held:
             self.held_number = 0
 
@@ -121,10 +127,12 @@ cdef class Conflation:
 cdef int send_latest(BroadcastLink link, Held broadcast) except -1:
     """Send a broadcast when the node is ready for it, unless a newer one of its topic comes first."""
     cdef Conflation conflation = link.conflation
+    if may_overwrite(link, broadcast):
+        return overwrite_latest(link, broadcast)
     if not conflation.holds(broadcast):
         link.totals.add_one(broadcast.scope)    # now, so that it is reported if the session is lost
     if conflation.pass_through(broadcast):
-        send_held(link, broadcast)
+        write_latest(link, broadcast)
         if conflation.unmarked_bytes >= LATEST_WINDOW_BYTES:
             link.mark_window(broadcast.sender)
         return 0
@@ -132,6 +140,46 @@ cdef int send_latest(BroadcastLink link, Held broadcast) except -1:
         send_held(link, broadcast)
     if conflation.unmarked_bytes < LATEST_WINDOW_BYTES:
         link.send_due()
+    return 0
+
+
+cdef inline bint is_short_message(Delivery message) noexcept:
+    return 0 < message.size_bytes < FRAME_BYTES_FIRST
+
+
+cdef int write_latest(BroadcastLink link, Held broadcast) except -1:
+    """Send a broadcast, and remember where it is written. A full link might write a notice in its place."""
+    cdef Conflation conflation = link.conflation
+    cdef PeerConnection connection = link.connection
+    cdef bint is_replaceable = is_short_message(broadcast.message) and not may_be_full(link)
+    conflation.written = None
+    conflation.place.frame = current_frame(connection)
+    conflation.place.start = max(connection.out.used, <size_t>HEADER_BYTES)
+    send_held(link, broadcast)
+    conflation.place.end = connection.out.used
+    if is_replaceable and conflation.place.end > conflation.place.start:    # otherwise it was sent or queued
+        conflation.written = broadcast
+    return 0
+
+
+cdef inline bint may_overwrite(BroadcastLink link, Held broadcast) except -1:
+    """Heads are compared by identity. A best-effort message has its own, because its loss is counted apart."""
+    cdef Conflation conflation = link.conflation
+    cdef Held older = conflation.written
+    if older is None or older.head is not broadcast.head or older.sender != broadcast.sender:
+        return False
+    if conflation.held or conflation.unmarked_bytes + broadcast.size_bytes >= LATEST_WINDOW_BYTES:
+        return False
+    return is_short_message(broadcast.message) and is_last_unsent(link.connection, &conflation.place)
+
+
+cdef int overwrite_latest(BroadcastLink link, Held broadcast) except -1:
+    """The two count as one broadcast, as when a held one is replaced."""
+    cdef Conflation conflation = link.conflation
+    cdef Content content = content_of(broadcast.head, broadcast.message)
+    overwrite_broadcast(link.connection, &conflation.place, &content)
+    conflation.unmarked_bytes += broadcast.size_bytes - conflation.written.size_bytes
+    conflation.written = broadcast
     return 0
 
 

@@ -18,9 +18,17 @@ cdef uint64_t HUGE_BROADCAST_BYTES = constants.HUGE_BROADCAST_BYTES
 # Broadcasts in shared frames count as direct messages. This is little enough never to keep a sender of those paused.
 cdef uint64_t SHARED_BROADCAST_BYTES_MAX = constants.BUSY_BYTES // 2 - constants.LONG_ENVELOPE_BYTES
 
+# A frame of short broadcasts is sent at this length. It stays short enough for ``out`` to keep its memory.
+cdef uint64_t BROADCASTS_BYTES_FLUSH = constants.LONG_ENVELOPE_BYTES - constants.FRAME_BYTES_FIRST
+
 cdef enum:
     QUEUE_BYTES = 1024                  # the memory of an empty SenderQueue, with its deque
     BATCH_BYTES_MAX = 16 * 1024         # short broadcasts share a frame up to this size, which is never sent in parts
+
+
+cdef struct EnvelopePlace:
+    uint64_t frame                      # see ``current_frame``
+    size_t start, end                   # offsets in that frame
 
 
 @cython.final
@@ -83,12 +91,42 @@ cdef bint send_broadcast(PeerConnection connection, uint64_t sender, Content* co
 
 cdef inline int end_shared_broadcast(PeerConnection connection, uint64_t sender, Py_ssize_t mark) except -1:
     """Nobody awaits an answer, so short ones cause no early frame: each frame wakes three threads."""
-    if connection.out.used >= FRAME_BYTES_FLUSH or connection.out.used - mark >= FRAME_BYTES_FIRST:
+    if is_full_of_broadcasts(connection) or connection.out.used - mark >= FRAME_BYTES_FIRST:
         return connection.end_envelope_of(sender, mark, None)
     store32(connection.out.bytes + mark, <uint32_t>(connection.out.used - mark - 4))
     connection.writing = 0
     connection.sent_count += 1
     return connection.mark_dirty()
+
+
+cdef inline bint is_full_of_broadcasts(PeerConnection connection) noexcept:
+    """Only within one host are the parts long enough for BROADCASTS_BYTES_FLUSH. Any other link may be slow."""
+    if connection.out.used < FRAME_BYTES_FLUSH:
+        return False
+    return connection.out.used >= min(BROADCASTS_BYTES_FLUSH, connection.frame_sender.part_bytes_max // 4)
+
+
+cdef inline uint64_t current_frame(PeerConnection connection) except? 0:
+    """Return the number of shared frames before the one in ``out``."""
+    return connection.shared_count + len(connection.shared_frames)
+
+
+cdef inline bint is_last_unsent(PeerConnection connection, EnvelopePlace* place) except -1:
+    """Whether an envelope is still in ``out``, and nothing has followed it."""
+    if connection.status != UP or connection.writing or connection.flushing or connection.sender_queues is not None:
+        return False
+    return connection.out.used == place.end and current_frame(connection) == place.frame
+
+
+cdef int overwrite_broadcast(PeerConnection connection, EnvelopePlace* place, Content* content) except -1:
+    """Replace the envelope for which ``is_last_unsent`` holds. If there is no memory for that, it stays."""
+    reserve(&connection.out, STAMP_BYTES + content.head_bytes + content.payload_bytes)
+    connection.out.used = place.start
+    write_broadcast(connection, content)
+    place.end = connection.out.used
+    store32(connection.out.bytes + place.start, <uint32_t>(place.end - place.start - 4))
+    connection.writing = 0
+    return 0
 
 
 cdef int send_broadcast_notice(PeerConnection connection, bytes head, uint64_t sender) except -1:

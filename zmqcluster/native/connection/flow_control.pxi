@@ -8,7 +8,7 @@
 #
 # ``out`` is sent at the end of the turn, or earlier when it is long: from 2 KiB on, so that the peer can start while
 # the turn continues. While the peer has work, ``out`` may grow to three times the bytes that are not acknowledged, up
-# to 64 KiB, or to 512 KiB of payloads if the window is large.
+# to 64 KiB, or to 512 KiB of payloads if the window is large. Short broadcasts fill 126 KiB within one host.
 #
 # An envelope above LONG_ENVELOPE_BYTES goes into a queue of its sender, and is sent in parts between the frames of
 # others, so it does not delay them. The order of its sender holds: the queue begins when the shared frames that were
