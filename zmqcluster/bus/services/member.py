@@ -15,7 +15,6 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -33,6 +32,7 @@ from zmqcluster.core import (
     ServiceQueue,
     ServiceTask,
     at_end,
+    call_and_send,
     current_scheduler,
     never_pause,
 )
@@ -220,7 +220,10 @@ class ServiceMember(SystemServer):
             self._replies.clear()
         if later:
             self._loop.call_soon(self._reply_to_each, later, context=self._context)
-        self._reply(*first)
+        if later or self._offers.tickets:  # more may follow in the same frame
+            self._reply(*first)
+        else:
+            call_and_send(self._scheduler, self._reply, *first)
         if self._offers.tickets:
             self._offers.offer_room()
 
@@ -229,8 +232,10 @@ class ServiceMember(SystemServer):
             self._reply(caller, outcome)
 
     def _call_on_loop(self, function: Callable[..., None], *arguments: Any) -> None:
-        with suppress(RuntimeError):  # the loop is closed, so the callers have lost this node
+        try:
             self._loop.call_soon_threadsafe(function, *arguments, context=self._context)
+        except RuntimeError:  # the loop is closed, so the callers have lost this node
+            return
 
     def _start_task(self, request: QueuedRequest, begun: Awaitable[Any] | None) -> None:
         if not self._has_ended:

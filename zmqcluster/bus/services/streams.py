@@ -10,15 +10,14 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from copy import copy
 from functools import partial
-from math import inf
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.portal import PortalCall
 from zmqcluster.bus.services.reading import ServiceReading
-from zmqcluster.bus.services.requester import GRACE_S, REQUESTER
-from zmqcluster.core import PendingRequest
+from zmqcluster.bus.services.requester import REQUESTER
+from zmqcluster.core import REQUEST_GRACE_S, PendingRequest
 from zmqcluster.errors import CallTimeout, UsageError
 from zmqcluster.support.constants import CLEANUP_S_MAX
 from zmqcluster.support.interrupts import GuardedBlock
@@ -36,7 +35,7 @@ class StreamBlock:
         self.portal = attachment.portal
         self.items: deque[bytes] = deque()
         self.is_complete = False
-        self._limit_s = inf if request.timeout_s is None else request.timeout_s + GRACE_S
+        self._limit_s = REQUESTER.limit_s(request)
         self._request = request
         self._reading = ServiceReading(request)
         self._readers: dict[object, None] = {}  # a token for each call that waits
@@ -185,7 +184,7 @@ class ServiceStream(GuardedBlock, BaseServiceStream):
             return None
         closed = block.close(error_type)
         self._block = None
-        return None if closed is None else partial(block.portal.wait_for, closed, CLEANUP_S_MAX + GRACE_S)
+        return None if closed is None else partial(block.portal.wait_for, closed, CLEANUP_S_MAX + REQUEST_GRACE_S)
 
     def __iter__(self) -> Self:
         return self
@@ -219,7 +218,7 @@ class AsyncServiceStream(BaseServiceStream):
         block = self._end_block()
         closed = block.close(error_type)
         if closed is not None:
-            await block.portal.until_done(closed, CLEANUP_S_MAX + GRACE_S)
+            await block.portal.until_done(closed, CLEANUP_S_MAX + REQUEST_GRACE_S)
 
     def __aiter__(self) -> Self:
         return self

@@ -1,9 +1,11 @@
 # The caller's side of ``request``: it checks and encodes in its own thread, and later decodes there.
 #
-# A task on the node's loop starts its request itself, if the outbox is empty. bus/services/requester.py takes over for
-# all other callers.
+# A task on the node's loop starts its request itself, if the outbox is empty. All other callers go through the outbox.
+# They keep the time too, because their request may wait behind messages, or for a blocked loop.
 
 from zmqcluster.native.codec import encode_declaring
+
+REQUEST_GRACE_S = 0.25                  # the node's own timeout should come first, because its error says more
 
 cdef enum:
     VALID_NAMES_MAX = 4096              # then the cache is emptied
@@ -24,6 +26,14 @@ cdef class BaseRequester:
         """Raises ConfigError and EncodeError."""
         return checked_request(self, name, arguments, timeout_s)
 
+    def request(self, lifetime, name, tuple arguments not None, timeout_s):
+        """The body of ``Bus.request``."""
+        cdef PendingRequest request = checked_request(self, name, arguments, timeout_s)
+        if request.span is None:
+            return wait_through_outbox(self, request, lifetime)
+        with request.span:
+            return wait_through_outbox(self, request, lifetime)
+
     def prepare(self, lifetime, name, tuple arguments not None, timeout_s):
         """The body of ``AsyncBus.request``: take the arguments as they are now, and return the coroutine."""
         require_await(self.await_checks, "bus.request(name, ...)")
@@ -34,6 +44,26 @@ cdef class BaseRequester:
             coroutine.next_step = begin_request_in_span
         coroutine.explains_misuse = True
         return coroutine
+
+    # --- for callers that go through the outbox
+
+    cpdef put_in_outbox(self, PendingRequest request, attachment, wake):
+        """Return a future if the outbox is full, and else None."""
+        portal = attachment.portal
+        request.wake = wake
+        portal.requests[request] = None
+        return (<BaseOutbox?>portal.outbox).put(attachment.start_request, (request,))
+
+    cpdef double limit_s(self, PendingRequest request) except -1:
+        return INFINITY if request.timeout_s is None else request.timeout_s + REQUEST_GRACE_S
+
+    cpdef withdraw(self, PendingRequest request, portal, queued):
+        """The wait has ended. ``queued`` is what ``put_in_outbox`` has returned."""
+        (<dict?>portal.requests).pop(request, None)
+        if request.withdraw():
+            if queued is not None:
+                queued.cancel()
+            portal.call_soon(request.cancel)
 
 
 cdef PendingRequest checked_request(BaseRequester requester, object name, tuple arguments, object timeout_s):
@@ -77,6 +107,34 @@ cdef class RequestRoute:
     cdef inline bint may_skip_outbox(self) except -1:
         """This does not ask for the running loop, which is a system call in Python 3.11."""
         return is_usable(self.outbox) and not is_other_thread(self.outbox.scheduler) and is_clear_for_task(self.outbox)
+
+
+# --- ``Bus.request``
+
+cdef object wait_through_outbox(BaseRequester requester, PendingRequest request, object lifetime):
+    attachment = lifetime.current
+    if runs_in_other_thread(attachment):
+        check = attachment.portal.check
+    else:
+        attachment = lifetime.attachment()
+        check = attachment.portal.check_of_wait()
+    cdef ThreadWaiter waiter = ThreadWaiter.__new__(ThreadWaiter)
+    queued = None
+    try:
+        queued = requester.put_in_outbox(request, attachment, waiter.wake)
+        waiter.wait(requester.limit_s(request), check)
+    finally:
+        requester.withdraw(request, attachment.portal, queued)
+    return decode_payload(requester.decoder, request.result())
+
+
+cdef bint runs_in_other_thread(object attachment) except -1:
+    """A quick test for the usual case: the Bus has made a request before, and the caller does not block its loop."""
+    cdef RequestRoute route = None if attachment is None else attachment.request_route
+    if route is None or not is_usable(route.outbox) or not attachment.is_open or sys.is_finalizing():
+        return False
+    cdef Scheduler scheduler = route.outbox.scheduler
+    return route.outbox.has_own_thread and not scheduler.virtual and is_other_thread(scheduler)
 
 
 # --- the steps of ``AsyncBus.request``

@@ -53,6 +53,16 @@ cdef int send_without_turn(Scheduler scheduler) except -1:
     return 0
 
 
+def call_and_send(Scheduler scheduler not None, function, *arguments):
+    """In a callback of the loop: call ``function``, and send what it has written without a further iteration."""
+    cdef bint has_deferred = defer_turn(scheduler)
+    try:
+        function(*arguments)
+    finally:
+        if has_deferred:
+            send_without_turn(scheduler)
+
+
 cdef int drain(Scheduler scheduler) except -1:
     """Run one turn, then send what the processes wrote to other nodes.
 
