@@ -83,3 +83,14 @@ async def test_sync_consumer_may_wait_for_the_loop_of_the_test(node) -> None:
     to_browser = asyncio.Queue()
     await AsInChannels(lambda: sync.async_to_sync(to_browser.put)("hello"))()
     assert to_browser.get_nowait() == "hello"
+
+
+async def test_client_may_be_the_lifespan_of_the_application_that_it_wraps(node) -> None:
+    client = zc.client(zc.PubSub("news"))
+    replies = []
+
+    async def on_reply(reply):
+        replies.append(reply)
+
+    await run_lifespan(client.wrap(client.wrap(raises)), on_reply)
+    assert replies == COMPLETE
