@@ -144,7 +144,8 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
             needed.append((self._serve, channel))
         while True:
             for work, name in needed:
-                await self._until_ready(work, name)
+                if (work, name) not in self._tasks:  # one that is still starting wakes this channel if it fails
+                    await self._until_ready(work, name)
             with self._lock:
                 local = self._channels[channel]
                 if local.has_messages():
