@@ -166,8 +166,8 @@ class NodeEntries:
     def is_running(self, node: str) -> bool:
         try:
             return any(is_name_held(directory, node) for directory in self._directories)
-        except OSError:  # no descriptors left
-            return False
+        except OSError:  # no descriptors left. To take a living subscriber for dead would hide its loss
+            return any(os.path.exists(directory / f"{node}{SUFFIX}") for directory in self._directories)
 
     def is_bystander(self, node: str) -> bool:
         if self._bus_cluster is None or not self._scope_hashes:
@@ -197,7 +197,11 @@ class NodeEntries:
 
     def sought_nodes(self, skipped: Collection[str]) -> list[str]:
         own_name = self._file_name.removesuffix(SUFFIX)
-        names = {path.stem for directory in self._directories for path in directory.glob(f"*{SUFFIX}")}
+        try:
+            names = {path.stem for directory in self._directories for path in directory.glob(f"*{SUFFIX}")}
+        except OSError as error:  # no descriptors left. The close must still wait for the programs that it knows
+            log.warning("%s cannot list the programs of this host, so new ones may miss messages: %s", own_name, error)
+            return []
         entries = (live_entry(self._directories, name) for name in sorted(names - {own_name, *skipped}))
         return [each.name for each in entries if each is not None and self._is_sought(each)]
 

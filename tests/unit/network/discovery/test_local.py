@@ -11,6 +11,7 @@ import os
 import shutil
 from dataclasses import dataclass
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -121,6 +122,23 @@ def test_lock_held_for_a_moment_then_announce_waits_for_it(tmp_path: Path) -> No
 
     asyncio.run(announce())
     assert len(find(strategy)) == 1
+
+
+def test_no_descriptors_left_then_a_node_with_an_entry_counts_as_running(tmp_path: Path) -> None:
+    entries = announced(tmp_path, A)
+    announced(tmp_path, B)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(os, "open", Mock(side_effect=OSError(errno.EMFILE, "Too many open files")))
+        assert entries.is_running(B)
+        assert not entries.is_running("elsewhere@192.0.2.1")
+
+
+def test_no_descriptors_left_then_the_search_of_a_close_warns(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    entries = announced(tmp_path)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Path, "glob", Mock(side_effect=OSError(errno.EMFILE, "Too many open files")))
+        assert entries.sought_nodes(skipped=()) == []
+    assert "cannot list the programs of this host" in caplog.text
 
 
 def test_list_entries_then_all_fields_of_the_node(tmp_path: Path) -> None:
