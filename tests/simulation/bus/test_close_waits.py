@@ -365,6 +365,25 @@ def test_offers_leave_room_in_a_link_and_the_rest_is_a_gap(world, kind):
     assert len(reader.messages) < 20
 
 
+@only_listening
+@pytest.mark.parametrize("is_promised", [False, True])
+@pytest.mark.parametrize("options", [{}, {"queue": "workers"}])
+def test_close_ignores_a_gap_in_a_topic_that_has_only_offers(world, options, is_promised):
+    reader = world.start_reader()
+    copies = world.subscribe("copies", name="b", **options)
+    world.start_job(history_bytes=2_000)
+    world.meet(15)
+    end_fault = world.begin_fault("cut")
+    world.meet(4)
+    if is_promised:
+        world.publish(0, topic="copies")
+    offer(world, *range(100), topic="copies")
+    world.send(1)
+    assert world.close(end_fault, after_s=1) == (["b"] if is_promised else [])
+    assert reader.read() == [1]
+    assert "lost" in copies.read()
+
+
 # --- a Bus that is not the last of its scope
 
 

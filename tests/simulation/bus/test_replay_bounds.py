@@ -161,7 +161,7 @@ def test_subscription_that_begins_in_a_cut_brings_no_replay_of_what_another_has_
     pair.heal()
     assert old.read() == ["had", "missed"]
     assert new.read() == (["missed"] if new_topic == "t" else [])
-    assert not publishing_of(pair).links[pair.name_of("b")].has_loss
+    assert not publishing_of(pair).links[pair.name_of("b")].losses
 
 
 def test_commands_do_not_wait_for_a_survey_of_many_topics(pair):

@@ -214,7 +214,7 @@ class Addressing(BaseAddressing):
             has_skipped = self._losses.claim_skipped(notice, since_s) and not first.is_complete(notice.scope)
             if self._losses.claim_unreported(notice, since_s) or has_skipped:
                 self._due_gaps.append(member)
-                self.links[member.node].on_loss_reported()
+                self.links[member.node].on_loss_reported(notice.scope, Filter(notice.topic, notice.is_pattern))
         if first.has_any(notice.scope) and not self.has_unassigned:
             self.has_unassigned = True
             self._poll_later(round(JOINING_S_MAX / POLL_S))

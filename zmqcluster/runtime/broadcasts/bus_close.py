@@ -220,7 +220,8 @@ class BusClose:
 
     def _review_links(self, wait: CloseWait) -> list[Link]:
         """Return those that may lack a message. A mark spares the wait for the acknowledgement at the peer's tick."""
-        wait.beyond_repair.update(node for node, link in self._links.items() if link.has_loss and node in wait.absent)
+        returned = [link for node, link in self._links.items() if node in wait.absent]
+        wait.beyond_repair.update(link.node for link in returned if self._has_lost_promised(link, wait.owed))
         if wait.scope is None or self._addressing.has_unassigned:  # further messages may follow a mark
             wait.confirmed = set()
         replays = self._publishing.replays
@@ -335,13 +336,16 @@ class BusClose:
 
     def _has_work(self, members: list[QueueTableMember], owed: Owed) -> bool:
         busy = [each for each in members if each.has_unfinished_work and each.notice.scope in owed]
-        return not all(self._has_only_offers(each, owed) for each in busy)
+        return not all(self._has_only_offers(each.notice.scope, each.matches, owed) for each in busy)
 
-    def _has_only_offers(self, member: QueueTableMember, owed: Owed) -> bool:
-        scope = member.notice.scope
+    def _has_lost_promised(self, link: Link, owed: Owed) -> bool:
+        return not all(self._has_only_offers(scope, lost.matches, owed) for scope, lost in link.losses.items())
+
+    def _has_only_offers(self, scope: str, matches: Callable[[str], bool], owed: Owed) -> bool:
+        """Return whether none of the topics that match has a promised message."""
         if scope not in self._publishing.offering_scopes or scope in self._publishing.handed_over_s:
             return False
-        return not any(topic is None or member.matches(topic) for topic in owed[scope])
+        return not any(topic is None or matches(topic) for topic in owed.get(scope, ()))
 
     def _may_subscribe(self, node: str, owed: Owed) -> bool:
         local_nodes = self._local_nodes()

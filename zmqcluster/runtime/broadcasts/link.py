@@ -112,7 +112,7 @@ class Link(ConflatingLink):
         self.safe_bytes = min(PUBLISHER_BYTES_MAX, EXCUSED_BYTES_MAX, PACING_BYTES_MAX)
         self.totals = account.sent
         self.gaps: dict[int | None, Unreported] = {}  # by publisher
-        self.has_loss = False  # the node was told that messages from before this session cannot be sent again
+        self.losses: dict[str, Filters] = {}  # by scope: see ``on_loss_reported``
         self.interest = PeerInterest()
         self.pace = LinkPace(connection, is_hidden=self.is_hidden)
         self.promises = LinkPromises(self.marks)
@@ -208,8 +208,11 @@ class Link(ConflatingLink):
             self.notify(Dropped(scope, counted_key, 1), publisher)
         return True
 
-    def on_loss_reported(self) -> None:
-        self.has_loss = True
+    def on_loss_reported(self, scope: str, topics: Filter) -> None:
+        """The node was told that messages of ``topics`` from before this session cannot be sent again."""
+        if scope not in self.losses:
+            self.losses[scope] = Filters()
+        _add_bounded(self.losses[scope], topics, self.up_s)
 
     def report_unsent(self, publisher: int, scope: str, key: Key | None, count: int) -> None:
         """Report broadcasts that have no bytes to send. These notices have the bounds of the broadcasts themselves."""
@@ -244,8 +247,7 @@ class Link(ConflatingLink):
     def on_narrowed(self, removed: Iterable[Filter], now_s: float) -> None:
         if self.is_behind:
             for each in removed:
-                is_full = len(self._unwanted.topics) + len(self._unwanted.patterns) >= GAP_KEYS_MAX
-                self._unwanted.add(ALL_TOPICS if is_full else each, now_s)
+                _add_bounded(self._unwanted, each, now_s)
 
     def on_skipped_directly(self, scope: str, now_s: float) -> None:
         self.skipped_directly_s[scope] = now_s
@@ -255,3 +257,8 @@ class Link(ConflatingLink):
         if skipped_s >= self._unwanted.since_s(topic):
             for publisher in self.connection.queued_senders():
                 self.notify(Dropped(scope, topic, 0), publisher)
+
+
+def _add_bounded(filters: Filters, added: Filter, since_s: float) -> None:
+    is_full = len(filters.topics) + len(filters.patterns) >= GAP_KEYS_MAX
+    filters.add(ALL_TOPICS if is_full else added, since_s)

@@ -45,6 +45,9 @@ class Filters:
                 since_s = min(since_s, self.patterns[pattern])
         return since_s
 
+    def matches(self, topic: str) -> bool:
+        return self.count(topic) > 0
+
     def count(self, topic: str) -> int:
         return (topic in self.topics) + len(self.index.matching(topic))
 

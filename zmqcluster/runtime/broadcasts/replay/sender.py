@@ -20,6 +20,7 @@ from math import inf
 from zmqcluster.core import Histories, History, Scheduler
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.ledger import UNNOTICED_S_MAX
+from zmqcluster.runtime.broadcasts.protocol.notices import ALL_TOPICS, Filter
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
     ANSWER,
     CONFIRMATION,
@@ -198,8 +199,8 @@ class ReplaySender:
         parts, is_complete = _next_window(replay.items, replay.window.size_bytes)
         is_survey = replay.wanted.oldest_s == SURVEY
         for part in parts:
-            if not is_survey and any(type(content) is int or not content for _, _, _, _, content in part):
-                self._link.on_loss_reported()
+            if not is_survey:
+                self._note_losses(kind.scope, part)
             self._link.notify(Replayed(kind.scope, kind.latest, part, False), BUS_SENDER)
         if is_complete:
             self._replays.pop(kind, None)
@@ -209,6 +210,11 @@ class ReplaySender:
             self._link.marks.send(partial(self._end_round, kind, replay.window, self._now_s()), after=BUS_SENDER)
         else:
             self._step_later(0.0, kind)
+
+    def _note_losses(self, scope: str, items: Iterable[Item]) -> None:
+        for topic, _, _, _, content in items:
+            if type(content) is int or not content:
+                self._link.on_loss_reported(scope, Filter(topic, is_pattern=False) if topic else ALL_TOPICS)
 
     def _end_round(self, kind: ReplayKind, window: ReplayWindow, began_s: float) -> None:
         # What exceeds the window of the connection only waits, but a little more lets that grow.
