@@ -12,6 +12,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.bus.services import ask, started
 from zmqcluster.bus.services import offers, waiting_line
+from zmqcluster.bus.services.member import WAITING_MAX
 from zmqcluster.testing import Conditions
 
 FOR_EVER_S = 1_000
@@ -205,6 +206,14 @@ def test_line_is_bounded(shop, monkeypatch):
     shop.occupy(a=1, b=1)
     numbers = [shop.ask("x", 0) for _ in range(5)]
     assert shop.outcomes_after(1_000, numbers) == ["done"] * 4 + ["Overloaded"]
+
+
+def test_burst_of_quick_requests_may_exceed_the_queues_of_all_servers(shop):
+    for name in "ab":
+        shop.pool.serve(name, work_s=0)
+    shop.cluster.run_ms(100)
+    numbers = list(range(2 * WAITING_MAX + 100))
+    assert set(shop.pool.ask_at_once("x", numbers)) == set(numbers)
 
 
 def test_thousands_of_waiting_requests_share_their_tickets(shop, monkeypatch):

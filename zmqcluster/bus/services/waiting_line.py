@@ -23,7 +23,8 @@ from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["WaitingLine"]
 
-REQUESTS_PER_MEMBER_MAX = 10_000
+# Far more than a member's queue takes, because a whole ``gather`` enters the line before any offer can be read.
+REQUESTS_PER_MEMBER_MAX = 100_000
 REVIEW_S = 0.02  # while requests wait: so soon a new member gets a ticket, and the others an update
 HOLD_S = 0.05  # so long a frozen caller idles a member, once
 HOLD_DOUBLINGS_MAX = 5
