@@ -95,12 +95,13 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         channel_capacity: Mapping[str | re.Pattern[str], int] | None = None,
         **settings: Unpack[BusOptions],
     ) -> None:
-        capacities = channel_capacity or {}
+        capacities = dict(channel_capacity or {})
         limits = [("expiry", expiry), ("group_expiry", group_expiry), ("capacity", capacity)]
         for name, limit in limits + [("each channel_capacity", each) for each in capacities.values()]:
             if not (isinstance(limit, int | float) and limit > 0):
                 raise ConfigError(f"{name} must be a positive number, not {limit!r:.100}")
-        super().__init__(expiry, capacity, self.compile_capacities(capacities))
+        compiled = self.compile_capacities(capacities)
+        super().__init__(expiry, capacity, compiled)  # pyright: ignore[reportArgumentType]  # its stubs are too narrow
         self.group_expiry = group_expiry
         self.bus = AsyncBus(scope, **settings)
         use_across_loops(self.bus)

@@ -191,7 +191,8 @@ class SimulatedStore(MemoryStore):
         return await self._request(partial(super().check, changes))
 
     async def run_on_queues(self, transact: Callable[[Any], T]) -> T:
-        return await self._request(partial(super().run_on_queues, transact))
+        run: Callable[..., Any] = super().run_on_queues
+        return await self._request(partial[Coroutine[Any, Any, T]](run, transact))
 
     async def change_stage(self, old: Stage, new: Stage) -> Stage:
         return await self._request(partial(super().change_stage, old, new))

@@ -159,7 +159,7 @@ class Publishing(Publisher):
         routes = self._scheduler.routes.get(scope)
         promised_s = self._closed_promises.get(scope) if routes is None else routes.promised_topics()
         if promised_s is None:
-            promised_s = {None: self.promised_s.get(scope, -inf)}
+            return _bounded_since({None: self.promised_s.get(scope, -inf)}, since_s)
         return _bounded_since(promised_s, since_s)
 
     @property
