@@ -59,7 +59,7 @@ T = TypeVar("T")
 
 log = logging.getLogger("zmqcluster.node")
 
-BLOCKS = "{} waits, and would block the node that it is called on: write {} there"
+BLOCKS = "{} waits, and would block the node that it is called on: write {}"
 PRELOADED = (
     "start() runs this node in gunicorn's master, because of --preload, and each worker will start another one: "
     "call it in the hook post_worker_init of gunicorn.conf.py instead"
@@ -113,7 +113,7 @@ class Background:
             UsageError: it was called on the node itself, where it would deadlock, or threads are greenlets.
         """
         call = self._bound_to_node("run", function, arguments, keywords)
-        loop = self._other_loop("run", "await arun(...)")
+        loop = self._other_loop("run", "await there, as in await arun(...)")
         try:
             result, end = asyncio.run_coroutine_threadsafe(_called(call), loop).result()
         finally:
@@ -148,7 +148,7 @@ class Background:
         Closing the generator, as ``break`` does, closes the source. Raises as ``run``, during the iteration.
         """
         call = self._bound_to_node("iterate", function, arguments, keywords)
-        iteration = Iteration[T](self._other_loop("iterate", "async for with aiterate(...)"), call)
+        iteration = Iteration[T](self._other_loop("iterate", "async for there, with aiterate(...)"), call)
         try:
             yield from iteration
             iteration.ended.result()
@@ -288,7 +288,7 @@ class Background:
             raise UsageError(BLOCKS.format(method, instead))
         return loop
 
-    def _start(self, method: str = "start", instead: str = "await arun(zc.node)") -> asyncio.AbstractEventLoop:
+    def _start(self, method: str = "start", instead: str = "await arun(zc.node) there") -> asyncio.AbstractEventLoop:
         running = asyncio._get_running_loop()
         if HOST.is_own_thread() or (running is not None and running is HOST.loop_of_program()):
             raise UsageError(BLOCKS.format(method, instead))

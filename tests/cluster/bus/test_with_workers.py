@@ -126,7 +126,7 @@ def test_finishing_handler_can_call_a_worker_at_the_end_of_its_loop(start):
 
 SERVE = "bus = zc.Bus('f'); bus.serve('s', main); bus.request('s')"
 REFUSED = {  # each advice is a row of the tables above
-    "run in an async service": (in_main("client.run(get)", SERVE), "write await arun"),
+    "run in an async service": (in_main("client.run(get)", SERVE), "as in await arun"),
     "direct call before the start": (in_main("await get()", SERVE), "write await cluster.arun"),
     "start on the loop": (in_main("async with zc.AsyncBus('f'): client.start()"), "write await arun"),
     "Bus, run": ("with zc.Bus('f'): zc.run(meters)", "zc.Background in place of zc.run"),

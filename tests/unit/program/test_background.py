@@ -130,7 +130,7 @@ def test_call_in_the_arguments_of_run_then_the_error_says_how_to_write_it(shop: 
 
 
 def test_run_on_the_node_itself_then_usage_error(shop: zc.Background) -> None:
-    with pytest.raises(zc.UsageError, match="write await arun"):
+    with pytest.raises(zc.UsageError, match="write await there, as in await arun"):
         shop.run(lambda: shop.run(zc.nodes))
     with pytest.raises(zc.ConfigError, match=r"write run\(ask, 1\), not run\(ask\(1\)\)"):
         shop.run([])  # type: ignore[call-overload]
