@@ -192,7 +192,8 @@ class SimulatedStore(MemoryStore):
 
     async def run_on_queues(self, transact: Callable[[Any], T]) -> T:
         run: Callable[..., Any] = super().run_on_queues
-        return await self._request(partial[Coroutine[Any, Any, T]](run, transact))
+        result: T = await self._request(partial(run, transact))
+        return result
 
     async def change_stage(self, old: Stage, new: Stage) -> Stage:
         return await self._request(partial(super().change_stage, old, new))
