@@ -88,7 +88,8 @@ def test_traced_work_survives_a_rollback_and_an_upgrade(tmp_path: Path) -> None:
         """Kill the node when it has been in these places, and return the trace id of each."""
         command = [python, "shop.py", phase, *places]
         done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=40)
-        assert (done.returncode, done.stderr) == (0, "")
+        logged = [line for line in done.stderr.splitlines() if "migrations, of a later release" not in line]
+        assert (done.returncode, logged) == (0, [])
         return dict(json.loads(done.stdout))
 
     trace_id = run(NEW, "new")["view"]
