@@ -1,4 +1,4 @@
-"""What an operator changes in stored queues, while their programs may be running.
+"""Repairs of stored queues: the changes that an operator makes while their programs may be running.
 
 Rule: bulk work goes in short transactions, and may be interrupted and repeated. It passes once over the messages that
 existed at its start, so it ends even while messages keep failing.

@@ -1,4 +1,4 @@
-"""What an operator reads of stored queues: their counts, and the messages that have had an error.
+"""The summary of stored queues: their counts, and the messages that have had an error.
 
 Rule: the cost does not grow with a backlog. A count reads only an index, and stops at QUEUE_COUNT_MAX. Each queue has
 a transaction of its own, so that the other users of the connection wait only briefly.

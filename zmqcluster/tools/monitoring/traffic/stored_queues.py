@@ -1,4 +1,4 @@
-"""What nodes report of stored queues, and the sum of these reports. No I/O and no clock.
+"""Reports of nodes on stored queues, and the sum of these reports. No I/O and no clock.
 
 Each node counts all queues of its store, so the newest count of a store is taken. Members are not stored: each node
 names its own.
