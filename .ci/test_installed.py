@@ -23,7 +23,7 @@ import zmqcluster
 ROOT = Path(__file__).parents[1]
 PACKAGE = Path(zmqcluster.__file__).parent
 PROGRAMS = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(encoding="utf-8"), re.DOTALL)
-FEED, DESK, PRICER, DONOR = PROGRAMS
+FEED, DESK, SETTLE, PRICER = PROGRAMS
 COMMAND = str(Path(sysconfig.get_path("scripts"), "zmqcluster"))
 TIMEOUT_S = 600
 
@@ -90,9 +90,17 @@ def test_pricer_of_the_readme_survives_the_kill_of_its_node() -> None:
 
 
 @pytest.mark.program
-def test_worker_of_the_readme_keeps_its_total() -> None:
-    Path("donor.py").write_text(DONOR, encoding="utf-8")
-    assert [output_of(sys.executable, "donor.py") for _ in range(2)] == ["30\n", "60\n"]
+def test_orders_of_the_readme_are_settled_after_a_kill() -> None:
+    Path("settle.py").write_text(SETTLE, encoding="utf-8")
+    with terminal("settle.py", "gold", "silver", "tin") as killed:
+        assert killed.stdout is not None
+        assert killed.stdout.readline() == "settled gold\n"
+    unsettled = {"silver", "tin"}
+    with terminal("settle.py") as restarted:
+        assert restarted.stdout is not None
+        while unsettled and (line := restarted.stdout.readline()):
+            unsettled.discard(line.split()[1])
+    assert unsettled == set()
 
 
 @pytest.mark.program
@@ -116,9 +124,9 @@ def test_pages_are_served_with_all_their_files() -> None:
 
 
 def test_type_checker_sees_the_stubs() -> None:
-    wrong = 'async def wrong() -> None:\n    await donors["aisha"].give("ten")\n    zc.encode()\n'
-    Path("donor.py").write_text(f"{DONOR}\n{wrong}", encoding="utf-8")
-    found = output_of(sys.executable, "-m", "mypy", "donor.py", exit_code=1)
+    wrong = 'async def wrong() -> None:\n    await zc.joined(min_nodes="ten")\n    zc.encode()\n'
+    Path("pricer.py").write_text(f"{PRICER}\n{wrong}", encoding="utf-8")
+    found = output_of(sys.executable, "-m", "mypy", "pricer.py", exit_code=1)
     assert re.findall(r"error: .*\[([\w-]+)\]$", found, re.MULTILINE) == ["arg-type", "call-arg"], found
 
 

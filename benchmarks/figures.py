@@ -39,21 +39,17 @@ CHARTED = {  # name: the title of its panel, and what the figure is
     "bus.idle_cpu": ("16 idle programs", "% of a core"),
     "bus.script_cpu_ms": ("A short script", "ms of CPU, with one request"),
 }
-ON_ONE_HOST = "ours a Unix socket, the others plain TCP"
-FROM_A_CLIENT = "ours a Unix socket, Restate HTTP; DBOS has no client"
-HEADLINES = {  # name: its text, the format of a figure, and the transports
-    "pubsub.broadcast": (
-        "broadcasts of a `PubSub` to another node",
-        "{}/s",
-        "ours encrypted TCP, the others plain TCP",
-    ),
-    "genserver.call_100": ("calls to a `GenServer` on another node, by 100 callers", "{}/s", "encrypted TCP for both"),
-    "link.one_way": ("messages to a node of the same host", "{}/s", ON_ONE_HOST),
-    "link.call_p50_us": ("a single call to such a node, median", "{} µs", ON_ONE_HOST),
-    "served.transfers": ("exactly-once transfers between workers, on PostgreSQL", "{}/s", FROM_A_CLIENT),
-    "served.jobs": ("jobs of three steps", "{}/s", "as for the transfers"),
-    "tasks.backlog": ("Django tasks, ten at once", "{}/s", "a Unix socket to PostgreSQL; Celery plain TCP"),
-    "workers.failover_ms": ("from a `kill -9` of its node to a worker's next answer", "{} ms", "a Unix socket"),
+HEADLINES = {  # name: the class and the load that it measures, and the format of a figure
+    "bus.flood_rate": ("`Bus`: a flood of messages", "{}/s"),
+    "bus.request_100_rate": ("`AsyncBus`: requests of 100 callers", "{}/s"),
+    "bus.request_p50_us": ("`Bus`: one request, median", "{} µs"),
+    "queues.sqlite_enqueue": ("`Bus`: `enqueue` to SQLite, each synced to disk", "{}/s"),
+    "genserver.call_100": ("`GenServer`: calls of 100 callers, over encrypted TCP", "{}/s"),
+    "link.call_p50_us": ("`GenServer`: one call from another node, median", "{} µs"),
+    "served.transfers": ("`Workers`: exactly-once transfers, on PostgreSQL", "{}/s"),
+    "served.jobs": ("`Workers`: jobs of three steps", "{}/s"),
+    "tasks.backlog": ("`Workers`: Django tasks, ten at once", "{}/s"),
+    "workers.failover_ms": ("`Workers`: from a `kill -9` to the next answer", "{} ms"),
 }
 QUOTED = CHARTED.keys() | HEADLINES.keys()
 PEERS = {  # title: its baselines, each with what the README says about its method
@@ -71,6 +67,7 @@ PEERS = {  # title: its baselines, each with what the README says about its meth
         "pyzmq": "",
     },
     "NATS": {"nats": ""},
+    "JetStream": {"jetstream": ""},
     "Redis": {"redis": ""},
 }
 COST_MAX = 1.05  # see releases.py
@@ -170,11 +167,11 @@ def chart_and_alt_text(rows: list[Row]) -> tuple[str, str]:
 
 
 def headline_table(rows: list[Row]) -> str:
-    lines = [["", our_title([row for row in rows if row["name"] in HEADLINES]), "others", "transport"]]
-    for name, (text, form, transport) in HEADLINES.items():
+    lines = [["", our_title([row for row in rows if row["name"] in HEADLINES]), "others"]]
+    for name, (text, form) in HEADLINES.items():
         if own := [row for row in rows if row["name"] == name]:
             others = "; ".join(quoted_peers(own, form))
-            lines.append([text, form.format(rounded(own[0]["value"])), others, transport])
+            lines.append([text, form.format(rounded(own[0]["value"])), others])
     return table(*lines)
 
 

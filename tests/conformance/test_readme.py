@@ -1,4 +1,4 @@
-"""The programs, figures and links of the README and the examples are right."""
+"""The figures and links of the README and the examples are right."""
 
 from __future__ import annotations
 
@@ -10,20 +10,10 @@ from xml.etree import ElementTree
 
 import pytest
 
-from tests.support.readme import README, ROOT, blocks, run_python, shown_output
+from tests.support.readme import README, ROOT, run_python
 
 FOLDERS = ("examples", "docs", "benchmarks", "deploy")
 PAGES = sorted([*ROOT.glob("*.md"), *(page for folder in FOLDERS for page in (ROOT / folder).rglob("*.md"))])
-
-
-def test_durable_program_keeps_its_total_between_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    _, _, _, program = blocks("python")
-    (tmp_path / "donor.py").write_text(program, encoding="utf-8")
-    monkeypatch.chdir(tmp_path)  # where it creates its SQLite file
-    for output in (shown_output(program), "60\n"):
-        ran = run_python("donor.py")
-        assert (ran.stdout, ran.stderr, ran.returncode) == (output, "", 0)
-    assert "it prints 60" in README
 
 
 def test_figures_are_those_last_recorded() -> None:
@@ -38,7 +28,7 @@ def measured(name: str, unit: str, **baselines: float) -> list[dict[str, object]
 
 def test_a_peer_is_quoted_with_its_highest_rate_and_its_shortest_time() -> None:
     figures = runpy.run_path(str(ROOT / "benchmarks/figures.py"))
-    rates = measured("link.one_way", "messages/s", zmq_asyncio=10, zmq_blocking_batched=30, zmq_blocking=20)
+    rates = measured("bus.flood_rate", "messages/s", zmq_asyncio=10, zmq_blocking_batched=30, zmq_blocking=20)
     times = measured("link.call_p50_us", "us", zmq_asyncio=70, raw_echo=50, zmq_blocking=60, nats=80)
     headlines = figures["headline_table"](rates + times)
     assert "| pyzmq 30/s (in batches) |" in headlines
@@ -47,7 +37,7 @@ def test_a_peer_is_quoted_with_its_highest_rate_and_its_shortest_time() -> None:
 
 def test_figures_are_labelled_with_each_version_that_recorded_one() -> None:
     headline_table = runpy.run_path(str(ROOT / "benchmarks/figures.py"))["headline_table"]
-    rows = measured("link.one_way", "messages/s", nats=10, beam=20)
+    rows = measured("bus.flood_rate", "messages/s", nats=10, beam=20)
     assert headline_table(rows).startswith("| | zmqcluster 0.4.0 | others |")
     rows[1]["versions"] = {"zmqcluster": "0.3.0"}
     assert headline_table(rows).startswith("| | zmqcluster 0.3.0 and 0.4.0 | others |")

@@ -58,8 +58,21 @@ def test_desk_of_the_readme_prints_the_ticks_of_its_feed(tmp_path: Path) -> None
         assert desk.stdout.readline() == shown_output(subscriber)
 
 
-def test_pricer_of_the_readme_survives_the_kill_of_its_node(tmp_path: Path) -> None:
+def test_orders_of_the_readme_are_settled_after_a_kill(tmp_path: Path) -> None:
     _, _, program, _ = blocks("python")
+    settle = tmp_path / "settle.py"
+    settle.write_text(program, encoding="utf-8")
+    with terminal(settle, "gold", "silver", "tin") as killed:
+        assert killed.stdout.readline() == "settled gold\n"
+    unsettled = {"silver", "tin"}
+    with terminal(settle) as restarted:
+        while unsettled and (line := restarted.stdout.readline()):
+            unsettled.discard(line.split()[1])
+    assert unsettled == set()
+
+
+def test_pricer_of_the_readme_survives_the_kill_of_its_node(tmp_path: Path) -> None:
+    _, _, _, program = blocks("python")
     pricer = tmp_path / "pricer.py"
     pricer.write_text(program, encoding="utf-8")
     with terminal(pricer, "a") as a, terminal(pricer, "b") as b:
