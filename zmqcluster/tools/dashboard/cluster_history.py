@@ -129,7 +129,7 @@ class ClusterHistory:
         """Add the traffic of the last poll. A silent node that the others have lost counts as gone."""
         running = {name for name, node in self._nodes.items() if node.state != "down"}
         silent = {name: why for name, why in snapshot.silent.items() if name in running}
-        self.bus.add(Snapshot(snapshot.reports, silent, snapshot.details, queues=snapshot.queues))
+        self.bus.add(replace(snapshot, silent=silent))
 
     def add_stores(self, answers: Mapping[str, Mapping[str, Any]]) -> None:
         """Add what the nodes have said of their stores in the last poll: see tools/monitoring/worker_requests.py."""

@@ -1,4 +1,4 @@
-"""Stored queues in ``topics`` and Prometheus."""
+"""Stored queues in ``topics``, the dashboard and Prometheus."""
 
 from __future__ import annotations
 
@@ -15,10 +15,11 @@ from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.queues import summary
 from zmqcluster.testing import Simulation
 from zmqcluster.tools.commands.topics import Tables
+from zmqcluster.tools.dashboard.cluster_history import ClusterHistory
 from zmqcluster.tools.monitoring import inspect
 from zmqcluster.tools.monitoring.prometheus import exposition
 from zmqcluster.tools.monitoring.queue_readings import may_have_queues, queue_readings
-from zmqcluster.tools.monitoring.traffic.collect import measure, store_at
+from zmqcluster.tools.monitoring.traffic.collect import add_queues, collect, measure, store_at
 from zmqcluster.tools.monitoring.traffic.findings import findings
 from zmqcluster.tools.monitoring.traffic.rows import Summary
 
@@ -122,6 +123,21 @@ def test_publish_to_a_stored_queue_is_reported_where_it_is_certain(
     cluster.run_on("b", send)
     found = findings(measured(cluster))
     assert [each.name for each in found if each.kind == "bypassed_queue" and each.is_problem] == reported
+
+
+def test_dashboard_reports_a_publish_to_a_stored_queue(cluster: Simulation) -> None:
+    history = ClusterHistory("default")
+
+    async def publish_and_poll() -> None:
+        async with zc.AsyncBus("docs") as bus:
+            await bus.publish("new.txt", 1)
+        snapshot = await collect([cluster.full_name("b")])
+        await add_queues(snapshot, {name: await store_at(name, 3.0) for name in snapshot.reports}, 3.0)
+        history.add_traffic(snapshot)
+
+    cluster.run_on("b", publish_and_poll)
+    [text] = [each.more for each in history.bus.view().problems if each.what == "Bypassed queue:"]
+    assert "'new.txt'" in text
 
 
 def test_function_that_hangs_is_reported_with_its_line(cluster: Simulation) -> None:
