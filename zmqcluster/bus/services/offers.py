@@ -1,5 +1,8 @@
 """A member's offers of room to the callers whose requests wait, the oldest first. tickets.py has the protocol.
 
+A *member* is one server of a service. A *ticket* is a call that says how many requests wait in the *line* of one
+caller. The member replies with the number that it takes, and *holds* that room for a short time.
+
 Its *room* is its free concurrency, and as many further requests as it finishes within its ``Prefetch``. Requests
 may still get stuck in its queue: a function takes longer than expected, two callers find it free at once, or it was the
 only member. It *hands them back*, and they wait at their callers.

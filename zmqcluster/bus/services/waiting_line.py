@@ -1,5 +1,8 @@
 """The requests of one Bus that wait for a free member of a service, the oldest first. tickets.py has the protocol.
 
+A *member* is one server of the service. The line sends each a *ticket*: a call that says how many requests wait, and
+whose reply *offers* room for some of them. An *update* corrects a ticket that has no reply yet.
+
 Invariant: a request in the line is at no member. It has its own timer, and leaves the line when it ends.
 Rules: a member has one ticket and one update at a time, so nothing piles up for one that is frozen. While a member of
 0.6 is in the group, the line stays empty, because that member would make no offers.
@@ -10,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import heapq
 import itertools
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 
 from zmqcluster.bus.services.tickets import NO_DEMAND, TICKET, UPDATE, Demand, LineId, knows_tickets
@@ -100,12 +103,9 @@ class WaitingLine:
             self._members = self._balancer.members_by_pid()
         except UsageError:  # the Bus is closed, which each request raises when it chooses again
             self._members = {}
-        if not self._take_tickets(self._members):
+        if not self._members or not all(knows_tickets(self._scheduler, member.node) for member in self._members):
             self._members = {}
             self.dissolve()
-
-    def _take_tickets(self, members: Collection[Pid]) -> bool:
-        return bool(members) and all(knows_tickets(self._scheduler, member.node) for member in members)
 
     def _review_soon(self) -> None:
         if self._next_review is not None:

@@ -6,10 +6,13 @@
                   elsewhere, if it is named or was just lost
     never met     while that lock is held, or a peer names it   always, unless its entry shows no subscription
 
-Meanwhile the node runs as before, so it reconnects and replays. It gives up after ``PATIENCE_S`` without progress.
+Each program of this host holds a *lock* on its name, and has an *entry*: a file that lists its subscribed scopes.
+A program is *named* if a peer has told this node of it. A *mark* asks a peer to confirm all that precedes it.
+
+During the wait the node still reconnects and replays. The close gives up after ``PATIENCE_S`` without progress.
 Once it has waited that long in all, it takes on no further program, or new subscriptions could prolong it without end.
 The last Bus of the node waits for all scopes. Any other waits for what its scope has published while it was open.
-Only promised messages count: see promises.py.
+Only *promised* messages count, which are all but the best-effort copies of ``enqueue``: see promises.py.
 Invariant: each program that it has waited for has its messages, has ended, or is in the result of ``unreached``.
 """
 
@@ -105,7 +108,7 @@ class BusClose:
         self._lost: dict[str, LostProgram] = {}  # the oldest first
         self._named: dict[str, tuple[str, ...]] = {}  # see ``on_named``
         self._named_here: set[str] = set()  # the same, for the programs of this host
-        self._waits: set[CloseWait] = set()
+        self._waits: set[CloseWait] = publishing.closes
         self._failed_s: dict[str, float] = {}  # by scope, the start of the last close that has reported a program
         self._dialled_s = -inf
 
@@ -150,7 +153,6 @@ class BusClose:
             dialled = [*self._connections.awaited_nodes(), *self._connections.problems]  # also by other topologies
             running = {*local_nodes.sought_nodes(skipped=self._links), *filter(self._holds_lock, dialled)}
             wait.of_this_host = {node for node in running if local_nodes.may_subscribe(node, scopes)}
-        self._publishing.closes.add(wait)
         self._waits.add(wait)
         return wait
 
@@ -166,7 +168,6 @@ class BusClose:
 
     def end(self, wait: CloseWait, *, has_failed: bool) -> None:
         """The node goes on. Its stop does not wait again for the messages whose failure was reported."""
-        self._publishing.closes.discard(wait)
         self._waits.discard(wait)
         if has_failed and wait.scope is not None:
             self._failed_s[wait.scope] = max(wait.began_s, self._failed_s.get(wait.scope, -inf))

@@ -1,4 +1,4 @@
-"""``Offer``: the sending of one message that is best effort. See promises.py.
+"""``Offer``: the sending of one best-effort message, the copy of ``bus.enqueue`` for subscribers. See promises.py.
 
 It skips each link that is far behind, and is a gap there. So most of a link's buffer stays free for promised messages.
 """

@@ -1,7 +1,8 @@
 """Promised broadcasts: those that a close waits for. That is all of them, apart from the *offered* ones.
 
-An offered message is best effort. It has the order, the history and the gaps of any other, and shares their
-acknowledgements. So a link counts the offered ones, to tell whether a peer lacks anything else.
+An offered message is the copy that ``bus.enqueue`` sends to subscribers, and is best effort. It has the order, the
+history and the gaps of any other, and shares their acknowledgements. So a link counts the offered ones, to tell whether
+a peer lacks anything else.
 """
 
 from __future__ import annotations

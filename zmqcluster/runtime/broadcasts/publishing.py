@@ -15,6 +15,7 @@ import logging
 import time
 from collections.abc import Callable, Sequence
 from math import inf
+from typing import Any
 
 from zmqcluster.core import Histories, Publisher, Route, Scheduler, encode, running_sender
 from zmqcluster.errors import LinkBusy
@@ -62,9 +63,9 @@ class Publishing(Publisher):
         self.links: dict[str, Link] = {}
         self.replays: dict[str, ReplaySender] = {}  # one for each link
         self.pacing = Pacing()
-        self.closes: set[object] = set()  # while a Bus waits for its subscribers, no history expires
+        self.closes: set[Any] = set()  # each CloseWait of bus_close.py. While there is one, no history expires
         self.offering_scopes: set[str] = set()  # see promises.py
-        self.handed_over_s: dict[str, float] = {}  # by scope, when a member of a queue last did so
+        self.handed_over_s: dict[str, float] = {}  # by scope, when a member of a queue last passed a message on
         self._scheduler = scheduler
         self._unkept_errors: dict[str, str] = {}  # by scope, why a first broadcast could not be encoded
         self._review_timer: asyncio.TimerHandle | None = None
@@ -168,17 +169,13 @@ class Publishing(Publisher):
 
     def latest_of_closed_s(self, scope: str, wanted: Filter) -> float:
         """Return when this node last broadcast to a filter of a scope without routes. It is never too early."""
+        latest_s = self._closed_topics.get(scope, {None: self.latest_s.get(scope, -inf)})
         times_s = [
             time_s
-            for topic, time_s in self._latest_by_topic(scope).items()
+            for topic, time_s in latest_s.items()
             if topic is None or topic == wanted.text or (wanted.is_pattern and matches(wanted.text, topic))
         ]
         return max(times_s, default=-inf)
-
-    def _latest_by_topic(self, scope: str) -> TopicTimes:
-        if scope in self._closed_topics and scope not in self._scheduler.routes:
-            return self._closed_topics[scope]
-        return {None: self.latest_s.get(scope, -inf)}
 
     # --- first broadcasts
 

@@ -9,7 +9,8 @@ one round of connection attempts, in which each of them tries once. It stays bey
 nobody knows how many there are.
 
 Which receivers a node of Buses waits for is decided by bus_close.py. Any other node waits only for those that are
-connected and make progress. A node that has only offered messages waits at most ``OFFERS_S``, and reports nobody.
+connected and make progress. A node that has only *offered* messages, the best-effort copies of ``bus.enqueue``, waits
+at most ``OFFERS_S``, and reports nobody.
 """
 
 from __future__ import annotations

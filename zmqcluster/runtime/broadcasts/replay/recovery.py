@@ -1,5 +1,8 @@
 """``Recovery``: the holes that the subscriptions of this node have with one publisher, across its sessions.
 
+A *hole* is the range of that publisher's messages that one subscription may lack. A *position* is the newest number of
+the publisher's history, at which a hole ends. A *question* asks for a replay, and a *survey* only for its size.
+
     a hole begins ──> its filter is confirmed ──> it has a position ──> asked for ──> closed
 
 A hole begins for each subscription at the start of a session, and for one whose block begins before the publisher has

@@ -1,7 +1,9 @@
 """Clock offset: how far a publisher's clock is ahead of this node's. Source: Cristian's algorithm.
 
-A time was told before it is read, which gives a lower bound. That before an answer was told after the question, which
-gives an upper one. Only the lower bound is applied, because a hole that began too late would lose messages silently.
+A new subscription needs it to find its own beginning in the publisher's history. The publisher sends its time in
+notices. Each was sent before this node reads it, which gives a lower bound. The one that precedes a replay was sent
+after this node asked for that, which gives an upper bound. Only the lower bound is applied, because a replay that began
+too late would lose messages silently.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Shortest job first: the order in which the holes of a scope are filled.
 
-The holes of one *turn* share a question, and hold their live messages until its answer has ended. So a hole shares its
-turn only with those of a similar size.
+A *hole* is the range of a publisher's messages that one subscription may lack. The holes of one *turn* share a replay,
+and hold their live messages until it has ended. So a hole shares its turn only with those of a similar size.
 """
 
 from __future__ import annotations
