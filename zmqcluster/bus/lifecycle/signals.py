@@ -56,4 +56,10 @@ def _restore() -> None:
     _replaced.clear()
 
 
-os.register_at_fork(after_in_child=_restore)
+def _after_fork() -> None:
+    """The waits of the parent never end here, and would keep the handlers of a later wait installed."""
+    _restore()
+    _callbacks.clear()
+
+
+os.register_at_fork(after_in_child=_after_fork)
