@@ -3,7 +3,7 @@
     make test ARGS="-m soak -s tests/cluster/bus/test_crowd.py"
 
 CROWD_COUNT sets their number, and CROWD_STARTING how many start at once. The test prints their troubles, and what they
-use, which docs/bus/limits.md quotes.
+use.
 """
 
 from __future__ import annotations
