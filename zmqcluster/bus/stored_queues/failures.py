@@ -50,11 +50,14 @@ class TryFailures:
         return outcome
 
     def of_ended_leases(self, leases: list[TaskLease], last_beat: int, cause: str) -> list[TaskOutcome]:
-        """These are all that one holder had. Of several, each gets another try, because it may be innocent."""
+        """These are all that one holder had. Only a suspect that ran alone can fail here.
+
+        Any other may be innocent, and may not even have begun, if the store's answer to its holder was lost.
+        """
         outcomes = []
         for lease in leases:
             outcome = TaskOutcome(lease, FAILED, 0, cause, last_beat)
-            if lease.failed_count < self._retries or len(leases) > 1:
+            if lease.failed_count < self._retries or not lease.is_suspect or len(leases) > 1:
                 pause_ms = backoff_ms(lease.failed_count + 1) if lease.is_suspect else 0
                 outcome = outcome._replace(state=PAUSED, pause_ms=pause_ms)
             self._log(outcome, "lease", None)

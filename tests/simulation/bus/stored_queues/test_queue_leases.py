@@ -70,8 +70,27 @@ def test_pause_of_both_members_ends_no_lease(world):
     assert world.store.tasks() == {}
 
 
+def test_lost_answer_and_a_cut_do_not_fail_a_message_that_never_ran(world):
+    world.consume("b", retries=0)
+    world.store.lost_answers["b"] = 1
+    world.store.on_change = lambda node: world.store.away.update({node} & {"b"})
+    world.enqueue("m")
+    world.pass_s(1)
+    assert world.store.tasks() == {"m": "running"}
+    world.consume("c", retries=0)
+    world.pass_s(26)
+    assert world.begun() == [("c", "m", 2)]
+    assert world.store.tasks() == {}
+
+
 def test_holder_whose_token_is_still_stored_finishes_however_late(world):
-    hold(world, takes(1), retries=0)
+    world.consume("a", takes(100))
+    world.enqueue("bad")
+    world.pass_s(0.1)
+    world.cluster.crash("a")  # only the second lost lease fails it
+    world.consume("b", takes(10), retries=0)
+    world.pass_s(26)
+    world.consume("c", retries=0)
     world.cluster.stall("b")
     world.pass_s(40)
     assert world.store.tasks() == {"bad": "failed"}
