@@ -45,6 +45,7 @@ SILENT = (
 OUTAGE = "%s cannot use its store, and keeps trying. No message is lost: %s"
 RECOVERED = "%s can use its store again"
 NO_QUEUE = "%s gets no messages, because its queue is no longer in the store. A member that starts creates it again"
+STUCK = "%s takes no messages, because all its threads have outlasted timeout_s. If they hang, restart this program"
 NO_LOOP = "%s stops, because its event loop has ended"
 RETURNED = "%s has no more time for its stop, and returns its unfinished messages to its queue: %d"
 UNSAVED = "%s has stopped without reaching its store. The messages that it held run again when their leases have ended"
@@ -181,6 +182,8 @@ class StoredQueueMember(BackgroundCalls):
             self._queues.wakeups.wake([turn.queue])
         for message in result.taken:
             self._start_try(message)
+        if self._planner.is_stuck:
+            self._warn(STUCK)
         if result.poll is not None:
             await self._on_poll(result.poll)
 

@@ -55,6 +55,11 @@ class TurnPlanner:
         self._full_turns_count = 0
         self._last_taken = 0
 
+    @property
+    def is_stuck(self) -> bool:
+        """Whether overdue threads occupy all its places."""
+        return len(self._overdue) >= self._concurrency
+
     # --- events
 
     def on_wake(self) -> None:

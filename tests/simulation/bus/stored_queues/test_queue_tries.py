@@ -107,7 +107,7 @@ def test_timeout_cancels_an_async_function_and_fails_the_try(world):
 
 
 @pytest.mark.parametrize("returns", [True, False])
-def test_overdue_thread_fails_its_message_and_keeps_its_place(world, returns):
+def test_overdue_thread_fails_its_message_and_keeps_its_place(world, returns, caplog):
     may_end = threading.Event()
     ids = []
 
@@ -121,6 +121,7 @@ def test_overdue_thread_fails_its_message_and_keeps_its_place(world, returns):
     try:
         world.pass_s(0.1)
         assert world.store.tasks() == {"slow": "failed", "next": "waiting"}
+        assert "takes no messages, because all its threads" in caplog.text
     finally:
         may_end.set()
     world.cluster.eventually(lambda: "next" not in world.store.tasks(), 30_000)
@@ -154,7 +155,7 @@ def test_stop_in_an_outage_ends_and_says_that_messages_run_again(world, caplog):
     world.store.away.add("b")
     world.cluster.stop("b")
     assert "has stopped without reaching its store" in caplog.text
-    world.consume("c")
+    world.consume("c", retries=0)
     world.pass_s(21)
     assert world.handled() == ["m", "m"]
 
