@@ -22,7 +22,7 @@ __all__ = [
     "count_queue",
     "count_unmatched",
     "read_content",
-    "running_tasks",
+    "tasks_in_state",
     "tasks_with_errors",
     "tasks_with_id",
 ]
@@ -42,7 +42,7 @@ UNMATCHED = "FROM zmqcluster_messages WHERE status = 'unmatched' ORDER BY expire
 UNMATCHED_COUNT = f"SELECT count(*) FROM (SELECT 1 {UNMATCHED}) AS messages"
 UNMATCHED_TOPICS = f"SELECT DISTINCT scope, topic FROM (SELECT scope, topic {UNMATCHED}) AS messages"
 TASKS = f"""
-SELECT t.number, id, topic, publisher, time_ms, state, failed_count, error
+SELECT t.number, id, topic, publisher, time_ms, state, failed_count, error, holder
 FROM (SELECT * FROM zmqcluster_tasks WHERE +number = ANY({{numbers}}) AND +queue = :queue) AS t
 {JOIN_MESSAGE}
 """
@@ -79,6 +79,7 @@ class QueuedTask(NamedTuple):
     state: str
     failed_count: int
     error: str
+    holder: str  # of its last lease
 
     @property
     def error_line(self) -> str:
@@ -120,8 +121,10 @@ async def tasks_with_errors(database: QueueDatabase, queue: QueueDefinition, cou
     return [QueuedTask(*row) for rows in answers for row in sorted(rows)][:count_max]
 
 
-async def running_tasks(database: QueueDatabase, queue: QueueDefinition, count_max: int) -> list[QueuedTask]:
-    [rows] = await database.read((IN_STATE, {"queue": queue.id, "count": count_max, "state": RUNNING}))
+async def tasks_in_state(
+    database: QueueDatabase, queue: QueueDefinition, state: str, count_max: int
+) -> list[QueuedTask]:
+    [rows] = await database.read((IN_STATE, {"queue": queue.id, "count": count_max, "state": state}))
     return [QueuedTask(*row) for row in sorted(rows)]
 
 

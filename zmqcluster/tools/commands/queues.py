@@ -16,12 +16,13 @@ from functools import partial
 from typing import Any
 
 from zmqcluster.bus.checks import checked_filters
+from zmqcluster.bus.stored_queues.leases import node_of_holder
 from zmqcluster.errors import ConfigError, DecodeError, UsageError
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
 from zmqcluster.stores.open_store import COPIES
 from zmqcluster.stores.queues import repairs, summary
 from zmqcluster.stores.queues.database import QueueDatabase
-from zmqcluster.stores.queues.records import FAILED, PAUSED, QueueDefinition
+from zmqcluster.stores.queues.records import FAILED, PAUSED, RUNNING, QueueDefinition
 from zmqcluster.stores.queues.store import QueueStore
 from zmqcluster.stores.queues.summary import QueuedTask
 from zmqcluster.stores.store import Store
@@ -141,7 +142,8 @@ async def _list(database: QueueDatabase, options: Options) -> None:
 
 async def _running_lines(database: QueueDatabase, queue: QueueDefinition) -> list[str]:
     """A message that hangs has no error, so only these lines name it."""
-    lines = [f"  {task.id}  {task.topic}" for task in await summary.running_tasks(database, queue, RUNNING_MAX)]
+    tasks = await summary.tasks_in_state(database, queue, RUNNING, RUNNING_MAX)
+    lines = [f"  {task.id}  {task.topic}  on {node_of_holder(task.holder)}" for task in tasks]
     return ["", f"The running messages of {_names([queue])}, the oldest first:", *lines] if lines else []
 
 
@@ -223,6 +225,8 @@ async def _resolve(database: QueueDatabase, options: Options, *, drops: bool) ->
 
     if wanted == ALL:
         queue = await _named_queue(database, options)
+        if await summary.tasks_in_state(database, queue, PAUSED, 1):
+            print_remark("messages that are still retrying are left as they are: each runs again after its pause")
         done_count = sum([await apply(queue, numbers) async for numbers in repairs.failed_pages(database, queue)])
     else:
         done_count = await apply(*await _failed_with_id(database, options, wanted))
@@ -231,14 +235,22 @@ async def _resolve(database: QueueDatabase, options: Options, *, drops: bool) ->
 
 async def _failed_with_id(database: QueueDatabase, options: Options, wanted: str) -> tuple[QueueDefinition, list[int]]:
     numbers: dict[QueueDefinition, list[int]] = {}
-    for queue, task in await _with_id(database, options, wanted):
+    found = await _with_id(database, options, wanted)
+    for queue, task in found:
         if task.state == FAILED:
             numbers.setdefault(queue, []).append(task.number)
     if not numbers:
-        raise UsageError(f"the message {wanted!r} is not failed, so it is delivered or retried anyway")
+        states = [f"In {queue.name!r}, {_progress(task)}" for queue, task in found[:NAMES_MAX]]
+        raise UsageError(". ".join([f"the message {wanted!r} is not failed, so it is left as it is", *states]))
     if len(numbers) > 1:
         raise ConfigError(f"which queue? write --scope and --queue. It has failed in {_names(list(numbers))}")
     return numbers.popitem()
+
+
+def _progress(task: QueuedTask) -> str:
+    if task.state == RUNNING:
+        return f"it is running on {node_of_holder(task.holder)}. If it hangs, give consume a timeout_s, which fails it"
+    return "it runs again after its pause" if task.state == PAUSED else "it waits for a member"
 
 
 async def _drop_unmatched(database: QueueDatabase, options: Options) -> None:
@@ -259,6 +271,7 @@ async def _delete(database: QueueDatabase, options: Options) -> None:
     queue = await _named_queue(database, options)
     deleted_count = await repairs.delete_queue(database, queue)
     print_remark(f"the queue {_names([queue])} was deleted with {deleted_count} message(s)")
+    print_remark("this frees no space yet: a running member of any queue deletes messages after their keep_s")
 
 
 ACTIONS: dict[str, Callable[[QueueDatabase, Options], Awaitable[None]]] = {

@@ -126,6 +126,14 @@ def test_an_unclear_or_wrong_command_changes_nothing(operator: Operator) -> None
     assert operator.counts() == {"audit": (0, 0, 1), "workers": (2, 1, 3)}
 
 
+def test_the_operator_learns_what_becomes_of_messages_that_are_not_failed(operator: Operator) -> None:
+    assert operator.run("--queue workers") == 0 and "e  new.txt  on other" in operator.out
+    assert operator.run("--drop e") == 1 and "running on other" in operator.err and "timeout_s" in operator.err
+    assert operator.run("--retry d") == 1 and "after its pause" in operator.err
+    assert operator.run("--queue workers --drop all") == 0 and "after its pause" in operator.err
+    assert operator.run("--queue audit --retry all") == 0 and operator.err == "1 message(s) retried\n"
+
+
 def test_retry_restores_the_tries_and_ends_while_messages_keep_failing(
     operator: Operator, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -150,6 +158,7 @@ def test_drop_and_delete_free_expired_messages_but_spare_other_queues(operator: 
     assert [each["id"] for each in operator.lines("--queue workers --drop all")] == list("abc")
     assert operator.in_store(kept_ids) == "adef"
     assert operator.run("--queue workers --delete") == 0 and "3 message(s)" in operator.err
+    assert "frees no space yet" in operator.err
     assert operator.in_store(kept_ids) == "a"
     assert operator.counts() == {"audit": (0, 0, 1)}
 
