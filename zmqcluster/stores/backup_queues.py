@@ -7,8 +7,8 @@ read them again before they store another message.
 
 from __future__ import annotations
 
-from collections.abc import Collection
-from typing import Final, NamedTuple
+from collections.abc import Collection, Iterable, Iterator
+from typing import Any, Final, NamedTuple, TypeVar
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.migrations import WITH_QUEUES
@@ -26,7 +26,10 @@ __all__ = [
     "QueueItem",
     "has_queue_tables",
     "not_migrated",
+    "require_queues",
 ]
+
+Item = TypeVar("Item")
 
 
 class BackupMessage(NamedTuple):
@@ -62,6 +65,10 @@ class BackupQueue(NamedTuple):
     backfill_end: int
     topics: str
 
+    @property
+    def definition(self) -> tuple[str, str, str, int]:
+        return self.scope, self.name, self.topics, self.is_ordered
+
 
 QueueItem = BackupMessage | BackupTask | BackupQueue  # a backup has them in this order, and the messages by number
 
@@ -91,6 +98,21 @@ def has_queue_tables(store: object, tables: Collection[str], applied_count: int)
             "'Removing the stored queues' in docs/operation/upgrading.md"
         )
     return not missing
+
+
+def require_queues(store: object, present: Iterable[Any], items: Iterable[Item]) -> Iterator[Item]:
+    """Yield the items of a backup. Then raise ConfigError if they lack one of the ``present`` rows of QUEUES."""
+    lacking = {BackupQueue._make(row).definition for row in present}
+    for item in items:
+        if isinstance(item, BackupQueue):
+            lacking.discard(item.definition)
+        yield item
+    if lacking:
+        scope, name, *_ = min(lacking)
+        raise ConfigError(
+            f"{store} has the stored queue {name!r} in {scope!r}, which the backup lacks or defines differently. "
+            "Nothing was changed: stop the programs of that store, add --replace, and then start them again"
+        )
 
 
 def not_migrated(store: object) -> ConfigError:

@@ -39,6 +39,10 @@ SUMMARY: Final = """
 SELECT coalesce(max(revision), 0), count(CASE WHEN state IS NOT NULL AND substr(kind, 1, 3) <> 'zc.' THEN 1 END)
 FROM zmqcluster_state
 """
+NO_MERGE: Final = (
+    ". A restore does not merge. If both stores have work that must not be lost, run a member on each instead, until "
+    "its queues are empty"
+)
 
 
 def restored_stage(present: Stage, backup: Stage) -> Stage:
@@ -77,7 +81,7 @@ class Restore:
         if found and not may_replace:
             raise ConfigError(
                 f"{store} has {found}, which a restore would replace or delete. Nothing "
-                "was changed: back it up, then add --replace"
+                f"was changed: back it up, then add --replace{NO_MERGE if messages_count else ''}"
             )
         # The last bit keeps it from being a time: a server without a row claims the time as its loaded revision.
         revision = (max(revision_max, now_ms() << REVISION_BITS) + FORGET_STEP) | 1

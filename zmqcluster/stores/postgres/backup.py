@@ -23,6 +23,7 @@ from zmqcluster.stores.backup_queues import (
     QueueItem,
     has_queue_tables,
     not_migrated,
+    require_queues,
 )
 from zmqcluster.stores.backup_rows import ROWS, SUMMARY, BackupItem, LifeRow, Restore, restored_stage
 from zmqcluster.stores.migrations import MIGRATIONS
@@ -127,6 +128,10 @@ def restore_rows(conninfo: str, rows: Iterable[BackupItem], *, may_replace: bool
             connection.execute("SET LOCAL synchronous_commit = on")
         stage = _stage(connection)
         has_queues = _has_queues(connection, url)
+        if has_queues:
+            connection.execute(LOCK_QUEUES)
+            if not may_replace:
+                rows = require_queues(url, connection.execute(QUEUES.encode()).fetchall(), rows)
         restore = _empty(connection, url, stage, has_queues=has_queues, may_replace=may_replace)
         queues = QueueRestore(connection)
         for page in _pages(rows):
@@ -150,7 +155,6 @@ def _empty(connection: Connection, url: PostgresUrl, stage: Stage, *, has_queues
         ((letters_count,),) = connection.execute("SELECT count(*) FROM zmqcluster_mail")
     if has_queues:
         tables += QUEUE_TABLES
-        connection.execute(LOCK_QUEUES)
         ((messages_count,),) = connection.execute(MESSAGES_COUNT)
     (summary,) = connection.execute(SUMMARY)
     restore = Restore.after(

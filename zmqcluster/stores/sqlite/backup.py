@@ -25,6 +25,7 @@ from zmqcluster.stores.backup_queues import (
     QueueItem,
     has_queue_tables,
     not_migrated,
+    require_queues,
 )
 from zmqcluster.stores.backup_rows import ROWS, SUMMARY, BackupItem, LifeRow, Restore, restored_stage
 from zmqcluster.stores.migrations import WITH_QUEUES
@@ -133,6 +134,8 @@ def restore_rows(path: Path, rows: Iterable[BackupItem], *, may_replace: bool) -
         restore = Restore.after(
             path, summary, may_replace=may_replace, letters_count=letters_count, messages_count=messages_count
         )
+        if has_queues and not may_replace:
+            rows = require_queues(path, database.execute(QUEUES).fetchall(), rows)
         database.execute(FORGET, (restore.writer, restore.revision, restore.forgotten_ms))
         database.execute("DELETE FROM zmqcluster_rows")
         database.execute("DELETE FROM zmqcluster_mail")

@@ -159,10 +159,35 @@ def test_messages_are_only_replaced_on_request(store: str, capsys: pytest.Captur
     remove_stored_queues("old.db")
     asyncio.run(enqueue(store, "ab"))
     assert command(["restore", "old.db", "--store", store]) == 2
-    assert "2 message(s) of stored queues" in capsys.readouterr().err
+    refusal = capsys.readouterr().err
+    assert "2 message(s) of stored queues" in refusal
+    assert "does not merge" in refusal
     assert len(execute(store, MESSAGES)) == 2
     assert command(["restore", "old.db", "--store", store, "--replace"]) == 0
     assert execute(store, MESSAGES) == []
+
+
+def test_a_queue_that_the_backup_lacks_is_only_deleted_on_request(
+    store: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """As when a member is started on the new store before the move."""
+
+    async def create(name: str, queue: QueueDefinition) -> None:
+        async with opened(name) as database:
+            await create_queue(database, queue, DAY_MS)
+
+    asyncio.run(create(store, AUDIT))
+    asyncio.run(create("same.db", AUDIT))
+    asyncio.run(create("changed.db", AUDIT._replace(topics=("old",))))
+    asyncio.run(enqueue("without.db", "a"))
+    for backup in ("changed.db", "without.db"):
+        assert command(["restore", backup, "--store", store]) == 2
+        assert "the stored queue 'audit' in 'docs'" in capsys.readouterr().err
+        assert execute(store, "SELECT topics FROM zmqcluster_queues") == [('["new"]',)]
+        assert execute(store, MESSAGES) == []
+    assert command(["restore", "same.db", "--store", store]) == 0
+    assert command(["restore", "without.db", "--store", store, "--replace"]) == 0
+    assert execute(store, "SELECT topics FROM zmqcluster_queues") == []
 
 
 def test_missing_tables_never_lose_queues_silently(store: str, capsys: pytest.CaptureFixture[str]) -> None:
