@@ -30,6 +30,7 @@ __all__ = [
     "checked_seconds",
     "checked_service",
     "checked_service_name",
+    "checked_stored_topic",
     "checked_subscribers",
     "checked_timeout",
     "checked_topic",
@@ -40,6 +41,7 @@ FILTERS_MAX = 1_000  # of one subscription
 HISTORY_BYTES_MAX = 64 * 2**30
 NUMBERS = (float, int)
 MQTT_WILDCARDS = {"+": ONE, "#": REST}
+STORED_EXAMPLE = "write bus.enqueue('mail.send', value), and bus.consume('mail.*', function, queue='workers')"
 
 
 class TopicFilter(NamedTuple):
@@ -144,6 +146,16 @@ def _checked_text(topic: str) -> str:
             "write bus.publish('sensor.oslo', value), and bus.subscribe('sensor.*')"
         )
     return topic
+
+
+def checked_stored_topic(topic: object) -> str:
+    """Return a topic for ``enqueue``. The advice of ``checked_topic`` would lead to a message that is not stored."""
+    if callable(topic) and not isinstance(topic, str):
+        raise ConfigError(f"enqueue takes a topic and a value, not a function: {STORED_EXAMPLE}")
+    text = checked_name(topic, "a topic")
+    if _has_wildcard(text) or _translated_from_mqtt(text) is not None:
+        raise ConfigError(f"the topic {text!r} has a wildcard, but a message has one topic: {STORED_EXAMPLE}")
+    return text
 
 
 def checked_filter(topic: object) -> TopicFilter:

@@ -12,7 +12,7 @@ import time
 from contextlib import nullcontext
 from typing import Any
 
-from zmqcluster.bus.checks import checked_name, checked_seconds, checked_timeout, checked_topic
+from zmqcluster.bus.checks import checked_name, checked_seconds, checked_stored_topic, checked_timeout
 from zmqcluster.bus.headers import checked_headers, encode_headers, with_carrier
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
@@ -58,7 +58,7 @@ class EnqueueCall:
         keep_s: object,
         timeout_s: object,
     ) -> None:
-        topic = checked_topic(topic)
+        topic = checked_stored_topic(topic)
         message_id = _new_id() if message_id is None else checked_name(message_id, "the id of a message")
         check_storable(lifetime.scope, topic, message_id)
         self._lifetime = lifetime

@@ -27,8 +27,8 @@ log = logging.getLogger("zmqcluster.bus")
 
 NAME = "zmqcluster.stored_queues"
 OTHER_STORE = (
-    "Bus(%r): %s uses another store than %r, so the queues of this program do not get its messages. Give all programs "
-    "the same store: a relative path depends on the working directory, and a file serves only one host"
+    "Bus(%r): %s uses another store than %r, so neither program can consume what the other enqueues. Give all "
+    "programs the same store: a relative path depends on the working directory, and a file serves only one host"
 )
 
 
@@ -137,7 +137,6 @@ class Wakeups:
     def _compare_store(self, peer: str, store: str, scopes: list[str]) -> None:
         if store == self._store.identity:
             return
-        own_scopes = {member.definition.scope for member in self._all_members()}
-        for scope in sorted(own_scopes.intersection(scopes) - self._warned_scopes):
+        for scope in sorted(self._scopes.intersection(scopes) - self._warned_scopes):
             self._warned_scopes.add(scope)
             log.warning(OTHER_STORE, scope, peer, self._store)

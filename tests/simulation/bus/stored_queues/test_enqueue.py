@@ -97,6 +97,27 @@ def test_subscribers_see_only_a_new_and_committed_message(world):
     assert reader.messages[0].headers == {"tenant": "x"}
 
 
+@pytest.mark.parametrize(
+    ("topic", "advice"), [("t.*", r"wildcard.*bus\.enqueue.*bus\.consume"), (print, r"not a function.*bus\.consume")]
+)
+def test_advice_for_a_bad_topic_leads_to_a_stored_queue(world, topic, advice):
+    with pytest.raises(zc.ConfigError, match=advice):
+        world.enqueue("m", topic=topic)
+
+
+def test_producer_warns_once_of_a_member_with_another_store(world, caplog, monkeypatch):
+    async def open_own_store(store):
+        store.identity = zc.node().name
+
+    monkeypatch.setattr("zmqcluster.stores.queues.store.QueueStore.open", open_own_store)
+    world.consume("b")
+    world.enqueue("m", "n")
+    world.consume("b", queue="second")
+    world.pass_s(1)
+    named = [each.args[1].partition("@")[0] for each in caplog.records if "uses another store" in each.message]
+    assert sorted(named) == ["a", "b"]
+
+
 def test_published_message_is_not_stored(world):
     world.consume("b")
     world.publish("m")
