@@ -40,8 +40,8 @@ SELECT coalesce(max(revision), 0), count(CASE WHEN state IS NOT NULL AND substr(
 FROM zmqcluster_state
 """
 NO_MERGE: Final = (
-    ". A restore does not merge. If both stores have work that must not be lost, run a member on each instead, until "
-    "its queues are empty"
+    ". A restore does not merge. To keep the messages of both stores, see 'Moving to another store' in "
+    "docs/bus/stored-queues.md"
 )
 
 

@@ -143,6 +143,25 @@ def test_member_warns_once_of_another_store(queues):
     assert logged.count("uses another store") == 1
 
 
+def test_queue_is_forwarded_to_another_store_without_duplicates(queues):
+    """As in "Moving to another store" of the manual."""
+    source = """
+        is_done = threading.Event()
+        def forward(m):
+            new_bus.enqueue(m.topic, m.value, m.headers, id=m.id)
+            if m.id == "late":
+                is_done.set()
+        with zc.Bus("f") as new_bus, zc.Bus("f", store=os.environ["ZMQCLUSTER_STORE"] + "2") as old_bus:
+            new_bus.enqueue("work", 1, id="copied")
+            old_bus.enqueue("work", 1, id="copied")
+            old_bus.enqueue("work", 2, id="late")
+            old_bus.consume("work", forward, int, queue="q")
+            is_done.wait()
+    """
+    output(queues.start(source))
+    assert sorted(queues.ids()) == ["copied", "late"]
+
+
 @needs_release
 def test_bus_of_the_last_release_gets_the_copy_and_logs_nothing(queues, start):
     source = """

@@ -143,8 +143,6 @@ def test_states_move_to_postgresql_and_back(shop: Shop) -> None:
     shop.give("aisha 100 card-1")
     shop.kill()
     assert shop.follow("Move from SQLite to PostgreSQL") == "restored 1 state: 1 donors\n"
-    for file in shop.folder.glob("state.db*"):
-        file.unlink()
     shop.start(url)
     assert [shop.give("aisha 100 card-1"), shop.give("aisha 1")] == [100, 101]
     shop.kill()
