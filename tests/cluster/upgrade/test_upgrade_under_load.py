@@ -1,6 +1,6 @@
 """The steps of the upgrade guide and its rollback, with work of every kind in flight.
 
-That is messages and requests of a Bus, broadcasts, jobs, permits, calls and letters.
+That is messages, a queue group and requests of a Bus, broadcasts, jobs, permits, calls and letters.
 Three nodes and a web server run tests/support/upgrade/orders_node.py. The test's own node stays up, and hosts
 no workers.
 ``make test-upgrade ARGS="-m soak -k hard"`` runs the hard case, which takes minutes.
@@ -13,9 +13,11 @@ import itertools
 import json
 import os
 from collections import Counter, defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from functools import partial
 from pathlib import Path
 from signal import SIGKILL, SIGTERM, Signals
+from subprocess import Popen
 from typing import Any
 
 import pytest
@@ -40,6 +42,7 @@ from tests.support.upgrade.orders_node import (
     on_the_bus,
     repeat,
     request_quote,
+    send_parcel,
 )
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900), needs_release]
@@ -47,6 +50,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900), needs_release]
 site = test_upgrade.site
 WEB, STEPS = "web", ["charge", "ship", "ask"]
 HELD_STAGES = ("call", "retry", "sleep", "signal", "letter")
+BURST_COUNT = 20  # several for each of the five processes
 
 
 class Journal:
@@ -78,12 +82,22 @@ class Journal:
     def killed(self) -> set[int]:
         return {victim for _, victim, _ in self.events["killing"]}
 
+    def held_in(self, pid: int) -> set[str]:
+        return {order for each, order in self.events["held"] if each == pid}
+
+    def unpacked(self) -> set[str]:
+        return {parcel for _, parcel in self.events["sent"]} - {parcel for _, parcel in self.events["packed"]}
+
 
 class Deploy:
     """Replaces one process at a time, each while work of every kind is in flight."""
 
     def __init__(self, site: Site, bus: zc.AsyncBus, purchases: asyncio.TaskGroup, journal: Journal) -> None:
         self.site, self.bus, self.purchases, self.journal = site, bus, purchases, journal
+        self.lost_parcels: set[str] = set()  # those that a killed member may have had
+
+    def pids(self) -> list[int]:
+        return [os.getpid(), *(process.pid for process in self.site.processes.values())]
 
     async def start(self, name: str, python: str) -> None:
         if name == WEB:
@@ -95,7 +109,7 @@ class Deploy:
         """Wait until each process has heard more from each, and the web server has completed more purchases."""
         journal = self.journal
         journal.read()
-        pids = [os.getpid(), *(process.pid for process in self.site.processes.values())]
+        pids = self.pids()
         counts = {path: len(journal.heard[path]) for path in itertools.product(CHANNELS, pids, pids)}
         web_pid = self.site.processes[WEB].pid
 
@@ -126,10 +140,7 @@ class Deploy:
         for order in permits:
             self.purchases.create_task(buy(client, key, order, "held"))
         self.purchases.create_task(buy(client, called_key, call, "tenant 1"))
-
-        def held() -> set[str]:
-            return {order for each, order in journal.events["held"] if each == pid}
-
+        held = partial(journal.held_in, pid)
         await journal.wait_for(lambda: {call, retry, sleep, letter} <= held())
         await journal.wait_for(lambda: [pid, signal, "ask"] in journal.events["step"])
         await journal.wait_for(lambda: len(held().intersection(permits)) >= RUNNING_PER_GROUP)
@@ -146,25 +157,75 @@ class Deploy:
         await self.journal.wait_for(lambda: [pid, order] in self.journal.events["held"])
         return order
 
+    async def hold_servers(self, label: str) -> set[str]:
+        """Hold requests in the servers of the shared service, with more that have not begun. Return all orders.
+
+        If all servers run this release, none stays free, and the other requests wait at their caller.
+        """
+        orders = {f"request {label} {number}" for number in range(BURST_COUNT)}
+        for order in orders:
+            self.purchases.create_task(request_quote(self.bus, "quote", order))
+        is_upgraded = all(process.args[0] == NEW for process in self.site.processes.values())
+        enough = all if is_upgraded else any
+        await self.journal.wait_for(lambda: enough(orders & self.journal.held_in(pid) for pid in self.pids()))
+        return orders
+
+    async def hold_parcels(self, pid: int) -> set[str]:
+        """Send a burst, of which that member of the queue group holds one parcel, and leaves its others unread."""
+        parcels = {f"parcel {pid} {number}" for number in range(BURST_COUNT)}
+        for parcel in parcels:
+            await send_parcel(self.bus, parcel)
+        await self.journal.wait_for(lambda: parcel_gates(parcels, pid) & self.journal.held_in(pid))
+        for other in set(self.pids()) - {pid}:  # only now, or they would have got the whole burst
+            open_gates(parcel_gates(parcels, other))
+        return parcels
+
+    async def wait_for_exit(self, process: Popen[bytes], requests: set[str], parcels: set[str]) -> None:
+        """Let it finish the requests that it begins, and its parcel once it has handed the unread ones over."""
+        async with asyncio.timeout(WITHIN_S):
+            while process.poll() is None:
+                self.journal.read()
+                held = self.journal.held_in(process.pid)
+                open_gates(requests & held)
+                gates = parcel_gates(parcels & self.journal.unpacked(), process.pid)
+                if gates <= held:
+                    open_gates(gates)
+                await asyncio.sleep(0.05)
+
+    async def wait_for_parcels(self) -> None:
+        """Wait until all that have been sent so far are packed."""
+        self.journal.read()
+        parcels = self.journal.unpacked() - self.lost_parcels
+        await self.journal.wait_for(lambda: parcels.isdisjoint(self.journal.unpacked()))
+
     async def replace(self, name: str, python: str, signal: Signals) -> None:
         process = self.site.processes[name]
         host = self.site.processes[self.site.names[0]] if name == WEB else process
         running, waiting = await self.hold_orders(host.pid, str(process.pid))
         running.append(await self.hold_request(process.pid))
+        requests = await self.hold_servers(str(process.pid))
+        await self.wait_for_parcels()
+        parcels = await self.hold_parcels(process.pid)
+        gaps_count = len(self.journal.events["parcels lagged"])
         if signal is SIGKILL:
             note("killing", process.pid, name)
         process.send_signal(signal)
         open_gates(running)  # a graceful shutdown waits for them
-        await until(lambda: process.poll() is not None)
+        await self.wait_for_exit(process, requests, parcels)
         assert process.returncode == (0 if signal is SIGTERM else -SIGKILL)
         await self.start(name, python)
         await self.wait_for_traffic()
-        open_gates(waiting)
+        open_gates([*waiting, *requests])
+        if signal is SIGKILL:  # a queue group loses the messages of a killed member, and reports that
+            await self.journal.wait_for(lambda: len(self.journal.events["parcels lagged"]) > gaps_count)
+            self.lost_parcels = self.journal.unpacked()
+            assert 1 < len(parcels & self.lost_parcels) < BURST_COUNT  # it had unread ones, and so had the others
         self.check()
 
     def check(self) -> None:
         self.journal.read()
         check_broadcasts(self.journal)
+        check_parcels(self.journal)
         check_requests(self.journal)
         check_limit(self.journal)
         check_steps(self.journal)
@@ -179,7 +240,11 @@ class Deploy:
             return bool([letter async for letter in store.letters(KIND)])
 
 
-def open_gates(orders: list[str]) -> None:
+def parcel_gates(parcels: set[str], pid: int) -> set[str]:
+    return {f"{parcel} in {pid}" for parcel in parcels}
+
+
+def open_gates(orders: Iterable[str]) -> None:
     for order in orders:
         Path(order).touch()
 
@@ -194,6 +259,13 @@ def check_broadcasts(journal: Journal) -> None:
 def check_last_broadcasts(journal: Journal) -> None:
     for publisher, channel, count in journal.events["published"]:
         assert journal.heard[channel, os.getpid(), publisher][-1] >= count - 1
+
+
+def check_parcels(journal: Journal) -> None:
+    """No parcel was packed twice, and the queue group has had no gap before the first kill."""
+    counts = Counter(parcel for _, parcel in journal.events["packed"])
+    assert [parcel for parcel, count in counts.items() if count > 1] == []
+    assert journal.killed() or not journal.events["parcels lagged"]
 
 
 def check_requests(journal: Journal) -> None:
@@ -287,7 +359,7 @@ def test_an_upgrade_and_a_rollback_lose_nothing_in_flight(site: Site, monkeypatc
                     await deploy.replace(name, python, SIGKILL if name == killed_name else SIGTERM)
             await site.stop(WEB)
             assert site.processes[WEB].returncode == 0
-            journal.read()
+            await deploy.wait_for_parcels()
             check_last_broadcasts(journal)
         await deploy.wait_for_permits(lambda holders, backlog: holders == backlog == 0)
         async with asyncio.timeout(WITHIN_S):

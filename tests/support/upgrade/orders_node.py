@@ -1,8 +1,8 @@
 """A shop for this release and the last one: nodes that run the jobs of orders, and a web server that places them.
 
 Every process also publishes numbered messages, through a PubSub and through a Bus, and subscribes to those of all. On
-the Bus it serves quotes, and requests them. It appends what it does to one journal in its folder, so the lines of all
-processes are in the order of their events.
+the Bus it serves quotes, and requests them. It sends parcels, and is a member of the queue group that packs them.
+It appends what it does to one journal in its folder, so the lines of all processes are in the order of their events.
 
 An order can be *held* at one stage. It then stays there until the test creates a file, the order's *gate*.
 """
@@ -192,6 +192,16 @@ async def request_quote(bus: zc.AsyncBus, service: str, order: str) -> None:
         note("unquoted", order, repr(error))
 
 
+async def pack(parcel: zc.Message[str]) -> None:
+    await wait_at(f"{parcel.value} in {os.getpid()}", "parcel")  # each member has its own gate
+    note("packed", parcel.value)
+
+
+async def send_parcel(bus: zc.AsyncBus, parcel: str) -> None:
+    await bus.publish("parcels", parcel)
+    note("sent", parcel)
+
+
 @asynccontextmanager
 async def on_the_bus() -> AsyncIterator[zc.AsyncBus]:
     """Publish, subscribe, serve and request during the block. One service is shared, and one is this process's own."""
@@ -205,11 +215,17 @@ async def on_the_bus() -> AsyncIterator[zc.AsyncBus]:
             await request_quote(bus, "quote", f"order {os.getpid()} {number}")
             await asyncio.sleep(BROADCAST_EVERY_S)
 
+    async def keep_sending() -> None:
+        for number in itertools.count():
+            await send_parcel(bus, f"order {os.getpid()} {number}")
+            await asyncio.sleep(BROADCAST_EVERY_S)
+
     async with zc.AsyncBus("shop") as bus:
+        await bus.on("parcels", pack, queue="packers", on_lagged=lambda gap: note("parcels lagged", gap.count))
         await bus.serve("quote", quote)
         await bus.serve(f"quote.{os.getpid()}", quote)
         async with bus.subscribe("numbers", on_lagged=lambda gap: note("lagged", gap.count)) as messages:
-            work = (keep_reading(), keep_requesting(), publish("bus", partial(bus.publish, "numbers")))
+            work = (keep_reading(), keep_requesting(), keep_sending(), publish("bus", partial(bus.publish, "numbers")))
             async with running_beside(*work):
                 yield bus
 
