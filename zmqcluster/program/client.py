@@ -63,7 +63,6 @@ class Client(Background):
         super()._reset()
         self._node_name = ""  # of its latest own node, from before its start
         self._block: tuple[asyncio.AbstractEventLoop, AsyncExitStack] | None = None  # of ``async with``
-        self._lifespan_task: asyncio.Task[Any] | None = None
         self._unreached: list[str] = []  # the nodes that may have missed a broadcast of the node that stopped last
 
     @asynccontextmanager
@@ -75,23 +74,19 @@ class Client(Background):
     @asynccontextmanager
     async def _during_lifespan(self) -> AsyncIterator[None]:
         """As ``async with``, but unsent broadcasts are only logged: nobody could act on an error of the shutdown."""
-        if self._lifespan_task is asyncio.current_task():  # a wrapped application has this client as its lifespan too
-            yield
-            return
         await self.__aenter__()
-        self._lifespan_task = asyncio.current_task()
         try:
             yield
         finally:
-            self._lifespan_task = None
             await self._end_block()
 
     def wrap(self, application: AsgiApplication) -> AsgiApplication:
         """Return the ASGI application with this client as its lifespan, for a framework that has none, such as Django.
 
-        Without a lifespan, uvicorn exits without a graceful shutdown of the client.
+        Without a lifespan, uvicorn exits without a graceful shutdown of the client. The application gets no events of
+        the lifespan, unless it is the result of ``bus.wrap``.
         """
-        return with_lifespan(application, self._during_lifespan)
+        return with_lifespan(application, self._during_lifespan, is_of_bus=False)
 
     async def __aenter__(self) -> Self:
         if self._block is not None or self._lease is not None:

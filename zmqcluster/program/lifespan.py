@@ -2,6 +2,8 @@
 
     startup:   enter the block ──> the application's own startup, if it has a lifespan
     shutdown:  the application's own shutdown ──> leave the block
+
+A client skips the application's own lifespan, as it has in each release, unless that is the lifespan of a Bus.
 """
 
 from __future__ import annotations
@@ -11,6 +13,7 @@ import traceback
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from typing import Any
+from weakref import WeakSet
 
 from zmqcluster.errors import UsageError
 
@@ -23,17 +26,27 @@ Block = Callable[[], AbstractAsyncContextManager[object]]
 
 STARTED = "lifespan.startup.complete"
 
+_wrapped_by_bus: WeakSet[AsgiApplication] = WeakSet()
 
-def with_lifespan(application: AsgiApplication, block: Block) -> AsgiApplication:
+
+def with_lifespan(application: AsgiApplication, block: Block, *, is_of_bus: bool = True) -> AsgiApplication:
     """Return an application that is inside of ``block()`` from the server's startup until its shutdown."""
+    runs_inner = is_of_bus or any(application is each for each in _wrapped_by_bus)  # it need not be hashable
+    inner = application if runs_inner else _no_lifespan
 
     async def wrapped(scope: Any, receive: Any, send: Any) -> None:
         if scope["type"] == "lifespan":
-            await Lifespan(await receive(), receive, send).run(application, scope, block)
+            await Lifespan(await receive(), receive, send).run(inner, scope, block)
         else:
             await application(scope, receive, send)
 
+    if is_of_bus:
+        _wrapped_by_bus.add(wrapped)
     return wrapped
+
+
+async def _no_lifespan(scope: Any, receive: Any, send: Any) -> None:
+    pass
 
 
 class Lifespan:

@@ -85,6 +85,24 @@ async def test_sync_consumer_may_wait_for_the_loop_of_the_test(node) -> None:
     assert to_browser.get_nowait() == "hello"
 
 
+@pytest.mark.parametrize("has_bus", [False, True])
+async def test_client_passes_the_lifespan_on_only_to_a_bus(node, has_bus) -> None:
+    """A program of 0.6.0 may wrap an application that would hang in a lifespan, or take it for a request."""
+    scopes = []
+    replies = []
+
+    async def application(scope, receive, send):
+        scopes.append(scope["type"])
+
+    async def on_reply(reply):
+        replies.append(reply)
+
+    inner = zc.AsyncBus("f").wrap(application) if has_bus else application
+    await run_lifespan(zc.client(zc.PubSub("news")).wrap(inner), on_reply)
+    assert scopes == (["lifespan"] if has_bus else [])
+    assert replies == COMPLETE
+
+
 async def test_client_may_be_the_lifespan_of_the_application_that_it_wraps(node) -> None:
     client = zc.client(zc.PubSub("news"))
     replies = []
