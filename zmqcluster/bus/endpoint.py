@@ -134,10 +134,10 @@ class Endpoint:
 
     # --- the end
 
-    def stop_handlers(self, limit_s: float) -> list[asyncio.Task[None]]:
-        """Drain and stop its handlers, and refuse later ones."""
+    def stop_handlers(self, limit_s: float, *, keeps_own: bool = False) -> list[asyncio.Task[None]]:
+        """Drain and stop its handlers, and refuse later ones. See ``Handlers.stop``."""
         self._are_handlers_closed = True
-        return [] if self.handlers is None else [start_on_node(self.handlers.stop(limit_s))]
+        return [] if self.handlers is None else [start_on_node(self.handlers.stop(limit_s, keeps_own=keeps_own))]
 
     def drain_services(self, limit_s: float) -> list[asyncio.Task[None]]:
         """The node stops. Its servers get time for the requests that have begun."""

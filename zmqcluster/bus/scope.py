@@ -24,6 +24,7 @@ from zmqcluster.core import Gap, Scheduler
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import RetainedWanted
+from zmqcluster.runtime.lifecycle.phase import phase_of
 from zmqcluster.runtime.lifecycle.shutdown import DRAINS
 
 __all__ = ["bus_scope_of"]
@@ -36,7 +37,7 @@ class OpenBus(Protocol):
     history_bytes: int
     subscriptions: OpenSubscriptions
 
-    def stop_handlers(self, limit_s: float) -> list[asyncio.Task[None]]: ...
+    def stop_handlers(self, limit_s: float, *, keeps_own: bool) -> list[asyncio.Task[None]]: ...
 
     def drain_services(self, limit_s: float) -> list[asyncio.Task[None]]: ...
 
@@ -91,8 +92,10 @@ class BusScope:
         self._addressing.on_attendance_changed(self._name)
 
     def _drain(self, limit_s: float) -> asyncio.Future[Any]:
+        # At the exit, a Background with workers stops before this node, and may publish to the handlers meanwhile.
+        outlasts = phase_of(self._scheduler) != "stopping"
         drains = [drain for each in self.endpoints for drain in each.subscriptions.drain_for_node_stop(limit_s)]
-        drains += [drain for each in self.endpoints for drain in each.stop_handlers(limit_s)]
+        drains += [drain for each in self.endpoints for drain in each.stop_handlers(limit_s, keeps_own=outlasts)]
         drains += [drain for each in self.endpoints for drain in each.drain_services(limit_s)]
         if drains:
             return asyncio.gather(*drains)

@@ -340,7 +340,7 @@ def _loop_of_buses() -> asyncio.AbstractEventLoop | None:
 
 
 def _drain_buses_with(scheduler: Scheduler) -> None:
-    """Let the stop of this node begin with the handlers and services of all Buses, as if they were on it."""
+    """Let the stop of this node begin with the work that other programs have given to the functions of all Buses."""
     drains = scheduler.node_local.setdefault(DRAINS, {})
     for node in nodes_on(scheduler.loop):
         if node.is_of_bus:

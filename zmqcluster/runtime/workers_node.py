@@ -7,15 +7,17 @@ finds its node in a context variable, so the Bus's functions would look for the 
 from __future__ import annotations
 
 import os
-from contextvars import Token
+from contextvars import ContextVar, Token
 
 from zmqcluster.core import Scheduler, at_end, current_scheduler
 from zmqcluster.core import self as current_pid
 
-__all__ = ["WORKERS_NODES", "enter_node", "enter_workers_node", "list_workers_node"]
+__all__ = ["WORKERS_NODES", "enter_node", "enter_workers_node", "list_workers_node", "node_for_buses"]
 
 WORKERS_NODES: dict[str, Scheduler] = {}  # by kind. It is empty in a program without workers, which hot paths test
 os.register_at_fork(after_in_child=WORKERS_NODES.clear)
+
+_LEFT_FOR: ContextVar[dict[Scheduler, Scheduler]] = ContextVar("left_for")  # the Bus's node, by the one entered instead
 
 
 def list_workers_node(kind: str) -> None:
@@ -41,5 +43,14 @@ def enter_workers_node(own: Scheduler) -> Token[Scheduler] | None:
     """If a Bus has started the node ``own``, enter the node of its loop that has workers, if there is just one."""
     found = {each for each in list(WORKERS_NODES.values()) if each.loop is own.loop}
     if len(found) == 1 and own.owner.is_of_bus:
-        return enter_node(found.pop())
+        entered = found.pop()
+        if node_for_buses(entered) is not own:
+            _LEFT_FOR.set({entered: own})
+        return enter_node(entered)
     return None
+
+
+def node_for_buses(current: Scheduler) -> Scheduler:
+    """Return the node of the Bus whose function has entered ``current``, which may have other peers; else that one."""
+    own = _LEFT_FOR.get({}).get(current)
+    return current if own is None or own.has_left else own

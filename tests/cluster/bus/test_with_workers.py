@@ -124,6 +124,40 @@ def test_finishing_handler_can_call_a_worker_at_the_end_of_its_loop(start):
     assert output(start(HEAD + in_main(source))) == "7"
 
 
+def test_handler_gets_what_a_background_publishes_at_the_exit(start):
+    source = """
+        bus = zc.Bus("f")
+        bus.on("audit", lambda message: print(message.value))
+        class Last(zc.GenServer):
+            def init(self):
+                zc.trap_exits()
+            async def terminate(self, reason):
+                await asyncio.to_thread(bus.publish, "audit", "stopped")
+        zc.Background([meters, Last], **NODE).start()
+    """
+    assert output(start(HEAD + dedent(source))) == "stopped"
+
+
+def test_further_bus_in_a_function_has_the_peers_of_the_first(start):
+    """The node with the workers has no name, and so no peers."""
+    source = """
+        results = asyncio.Queue()
+        async def relay(_):
+            async with zc.AsyncBus("f") as further:
+                results.put_nowait(await further.request("length", "abc") + await get())
+        async with zc.AsyncBus("f") as bus:
+            await bus.serve("length", len)
+            await bus.serve("relay", relay)
+            await bus.on("n", relay)
+            async with zc.running(meters):
+                await bus.request("relay", 0, timeout_s=20)
+                await bus.publish("n", 1)
+                await bus.publish("n", 2)
+                print([await results.get() for _ in range(3)])
+    """
+    assert output(start(HEAD + in_main(source))) == "[10, 10, 10]"
+
+
 SERVE = "bus = zc.Bus('f'); bus.serve('s', main); bus.request('s')"
 REFUSED = {  # each advice is a row of the tables above
     "run in an async service": (in_main("client.run(get)", SERVE), "as in await arun"),

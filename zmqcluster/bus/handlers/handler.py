@@ -63,11 +63,14 @@ class Handlers:
         """In any thread: return the one whose function is the caller, if any."""
         return [each for each in self.running() if each.is_calling()]
 
-    async def stop(self, limit_s: float) -> None:
+    async def stop(self, limit_s: float, *, keeps_own: bool = False) -> None:
+        """With ``keeps_own``, they go on handling the messages of their own node, unless their time is over."""
         loop = asyncio.get_running_loop()
         until_s = loop.time() + limit_s
         await asyncio.gather(*[each.refuse_other_nodes(limit_s) for each in self._running])
         await self._finish_chains(until_s)
+        if keeps_own and loop.time() < until_s:
+            return
         await asyncio.gather(*[each.start_stopping(max(0.0, until_s - loop.time())) for each in self._running])
 
     async def _finish_chains(self, until_s: float) -> None:
