@@ -25,7 +25,8 @@ def test_later_loops_share_one_node(start: Start, call: str) -> None:
         async def in_block():
             async with zc.running(name="block@127.0.0.1", topologies=[zc.Local()]):
                 return await publisher()
-        asyncio.run(bus.publish('m', 0))
+        for _ in range(2):
+            asyncio.run(bus.publish('m', 0))
         print(len({{{call} for _ in range(5)}}))
         print(zc.run(publisher, name="run@127.0.0.1", topologies=[zc.Local()]))
         {call}
@@ -50,6 +51,11 @@ LATER_LOOPS = {
             async with bus, zc.running():
                 await bus.publish("n", 2)
     """,
+    "further Bus": """
+            await bus.publish("n", 1)
+            async with zc.AsyncBus("g") as further, zc.running():
+                await further.publish("n", 2)
+    """,
 }
 
 
@@ -58,7 +64,8 @@ def test_node_of_the_program_leaves_a_bus_of_a_later_loop_working(start: Start, 
     source = f"""
         bus = zc.AsyncBus("f")
         async def main():{LATER_LOOPS[use]}
-        asyncio.run(bus.publish("n", 0))
+        for _ in range(2):
+            asyncio.run(bus.publish("n", 0))
         asyncio.run(main())
         print("done")
     """
@@ -67,12 +74,48 @@ def test_node_of_the_program_leaves_a_bus_of_a_later_loop_working(start: Start, 
     assert "reaches no other program" not in logged
 
 
+@pytest.mark.parametrize("run", ["asyncio.run(function())", "async_to_sync(function)()"])
+def test_bus_that_has_sent_in_a_setup_keeps_all_at_the_start_of_a_node(start: Start, run: str) -> None:
+    source = f"""
+        from asgiref.sync import async_to_sync
+        bus = zc.AsyncBus("f")
+        async def set_up():
+            await bus.publish("m", 0)
+        async def main():
+            await bus.publish("mode", "on", retain=True)
+            await bus.serve("length", len)
+            async with bus.subscribe("n") as messages, zc.running(), bus.subscribe("mode") as modes:
+                await bus.publish("n", 1)
+                print((await messages.get()).value, (await modes.get()).value, await bus.request("length", "abc"))
+        for function in (set_up, main):
+            {run}
+    """
+    assert output(start(source)) == "1 on 3"
+
+
+def test_kept_node_that_gives_way_names_what_ends(start: Start) -> None:
+    source = """
+        from asgiref.sync import async_to_sync
+        bus = zc.AsyncBus("f")
+        async def main():
+            await bus.serve("length", len)
+            async with zc.running():
+                pass
+        thread = threading.Thread(target=async_to_sync(main))
+        thread.start()
+        thread.join()
+    """
+    assert "That ends the service 'length'" in start(source).communicate()[1]
+
+
 def test_end_of_a_pool_closes_a_bus_that_a_thread_has_started(start: Start) -> None:
     source = """
         import multiprocessing
         from asgiref.sync import async_to_sync
         bus = zc.AsyncBus("f")
         def task():
+            for _ in range(2):
+                async_to_sync(bus.publish)("m", 0)
             async_to_sync(bus.publish)("n", bytes(8_000_000))
             return callable(signal.getsignal(signal.SIGTERM))
         with zc.Bus("f") as reader, reader.subscribe("n") as messages:
@@ -151,6 +194,8 @@ def test_async_service_ends_with_its_loop_on_a_kept_node(start: Start) -> None:
         bus = zc.AsyncBus("f")
         async def old():
             return "old"
+        for _ in range(2):
+            async_to_sync(bus.publish)("n", 0)
         async_to_sync(bus.serve)("age", old)
         zc.Bus("f").serve("age", lambda: "new")
         print({zc.Bus("f").request("age") for _ in range(10)})

@@ -32,6 +32,7 @@ from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.program.host.blocked_loop import waits_for_stop
 from zmqcluster.program.host.futures import SharedFuture, settle
+from zmqcluster.program.host.node_host import HOST
 from zmqcluster.runtime.broadcasts.stopping import ANY_NODE
 from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
 from zmqcluster.runtime.lifecycle.shutdown import LAST_CALLS, ShutdownTime
@@ -49,6 +50,10 @@ PORTALS: NodeKey[set[Portal]] = NodeKey("bus.portals")
 KEPT: NodeKey[dict[object, BusAttachment]] = NodeKey("bus.kept")  # see ``BusAttachment._close_if_redundant``
 CLOSED = "this bus is closed: use it inside its `with` block"
 INHERITED = "this belongs to the parent process: subscribe or serve again after the fork"
+GIVES_WAY = (
+    "Bus(%r) restarts, because the program starts a node in another thread. That ends %.500s: "
+    "start these inside of zc.running or `async with client`"
+)
 
 
 class OwnNode(Protocol):
@@ -251,6 +256,9 @@ class BusAttachment:
         """``close``, which the program has not asked for. So its readers raise at the end."""
         if not self.has_ended and self._closing is None:
             self.failure = self.portal.node_ended()
+            gives_way = self.may_move and self.is_open and not HOST.is_exiting
+            if gives_way and (names := self.endpoint.function_names()):
+                log.warning(GIVES_WAY, self.scope, ", ".join(names))
         self.close()
 
     def _begin_close(self, closer: Consumer, asked_s: float) -> None:

@@ -15,6 +15,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import threading
+from collections import deque
 from contextvars import copy_context
 from functools import partial
 from typing import cast
@@ -25,7 +27,7 @@ from zmqcluster.bus.lifecycle.shared_node import SHARED_NODES, SharedNode
 from zmqcluster.bus.portal import OWN_LOOP
 from zmqcluster.core import Scheduler, current_scheduler
 from zmqcluster.errors import SeveralNodes, UsageError
-from zmqcluster.integrations.django.private_names import is_loop_of_one_call, pid_of_tests
+from zmqcluster.integrations.django.private_names import pid_of_tests, thread_waiting_for
 from zmqcluster.network.discovery.local import LocalBuses
 from zmqcluster.program.host.node_host import HOST
 from zmqcluster.program.node_arguments import NodeArguments
@@ -39,6 +41,7 @@ __all__ = ["NodeChoice"]
 
 log = logging.getLogger("zmqcluster.bus")
 
+OWN_LOOPS_MAX = 2  # a program often has one loop for its setup, and one for its work, which may start further nodes
 NO_NETWORK = (
     "Bus(%r) uses the node of its caller, which has no name, so it reaches no other program: "
     "write zc.run(main, name='app@127.0.0.1', topologies=[zc.Local()]), or give these arguments to zc.Background"
@@ -59,7 +62,7 @@ class NodeChoice:
         self._prefers_thread = False
         self._receives = False
         self._has_outlived_loop = False
-        self._last_loop: asyncio.AbstractEventLoop | None = None  # on which it has had a node without a block
+        self._loops: deque[asyncio.AbstractEventLoop] = deque(maxlen=OWN_LOOPS_MAX)  # of its nodes without a block
 
     def announce_base64(self) -> None:
         self._sends_base64 = True
@@ -109,7 +112,8 @@ class NodeChoice:
             options = _in_cluster_of_tests(options)
         outlives_loop = not self._is_blocking and not has_block and self._outlives_loop()
         needs_thread = self._is_blocking or outlives_loop or (self._prefers_thread and HOST.can_keep_thread())
-        if outlives_loop:
+        joins_kept_thread = not needs_thread and HOST.gives_way()
+        if outlives_loop or joins_kept_thread:
             attachment.allow_move()
             self._has_outlived_loop = True
         if _choose_loop(needs_thread) is None:
@@ -117,7 +121,7 @@ class NodeChoice:
         with HOST.lock:
             loop = _choose_loop(needs_thread)
             if loop is not None and not has_block:
-                self._last_loop = loop
+                self._loops.append(loop)
             if will_block:
                 _check_may_block_for(loop)
             on_loop = [each for each in SHARED_NODES if each.loop_of_program is loop]
@@ -129,9 +133,14 @@ class NodeChoice:
                 run_to_end(shared.start, attachment, equal)
 
     def _outlives_loop(self) -> bool:
-        """Return whether it only sends and has outlived an event loop, or is sure to outlive that of its caller."""
-        has_outlived = not self._receives and self._last_loop is not None and self._last_loop.is_closed()
-        return (has_outlived or is_loop_of_one_call(asyncio.get_running_loop())) and HOST.can_keep_thread()
+        """Return whether its callers seem to have an event loop for each call."""
+        has_outlived = sum(loop.is_closed() for loop in tuple(self._loops)) == OWN_LOOPS_MAX
+        sync_caller = thread_waiting_for(asyncio.get_running_loop())
+        if sync_caller is None:
+            outlives = has_outlived and not self._receives
+        else:  # the calls of several threads overlap, so none of them may take the node with it
+            outlives = has_outlived or self._prefers_thread or sync_caller is not threading.main_thread()
+        return outlives and HOST.can_keep_thread()
 
     def _assign_test_node(self, attachment: BusAttachment, test: CurrentTest, has_block: bool) -> None:
         """Use the test's node. A Bus that no ``with`` block will close is closed at the end of the test."""

@@ -9,6 +9,7 @@ import inspect
 import os
 import sys
 from collections.abc import Callable
+from threading import Thread
 from typing import Any
 
 from zmqcluster.support.private_names import changed_in, private_attribute
@@ -19,11 +20,11 @@ __all__ = [
     "is_django_test",
     "is_in_atomic",
     "is_live_server",
-    "is_loop_of_one_call",
     "is_manual",
     "move_hooks_first",
     "pid_of_tests",
     "set_return_value",
+    "thread_waiting_for",
 ]
 
 DJANGO = "Django"
@@ -62,10 +63,11 @@ def is_live_server() -> bool:
     return server_class is not None and isinstance(sys.modules["multiprocessing"].current_process(), server_class)
 
 
-def is_loop_of_one_call(loop: object) -> bool:
-    """Return whether ``async_to_sync`` has made this event loop, which then ends with that call."""
+def thread_waiting_for(loop: object) -> Thread | None:
+    """Return the caller of the ``async_to_sync`` that has made this event loop, if any. It ends with that call."""
     async_to_sync = getattr(sys.modules.get("asgiref.sync"), "AsyncToSync", None)
-    return async_to_sync is not None and loop in private_attribute("asgiref", async_to_sync, "loop_thread_executors")
+    executors = {} if async_to_sync is None else private_attribute("asgiref", async_to_sync, "loop_thread_executors")
+    return private_attribute("asgiref", executors[loop], "_work_thread") if loop in executors else None
 
 
 def is_in_atomic(connection: object) -> bool:
