@@ -136,6 +136,26 @@ def test_evicted_message_of_a_quiet_topic_is_a_gap(small):
     assert quiet.read() == ["lost"] and quiet.gaps[0].count == 1
 
 
+@pytest.mark.parametrize("missed_topic", ["quiet", "t"])
+def test_live_message_that_is_evicted_before_the_replay_follows_a_gap_without_a_count(small, missed_topic):
+    """The history remembers only the last evicted message of a topic, so it cannot tell these two cases apart."""
+    quiet = small.subscribe("quiet")
+    small.cut()
+    small.cluster.run_ms(3_000)
+    small.publish("missed", topic=missed_topic)
+    questions = []
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(sender.ReplaySender, "on_wanted", lambda *question: questions.append(question))
+        small.heal()
+    small.publish("live", topic="quiet")
+    small.publish(*range(200))
+    (question,) = questions
+    sender.ReplaySender.on_wanted(*question)
+
+    assert quiet.read() == ["lost", "live"]
+    assert quiet.gaps[0].count == 0
+
+
 def test_forgotten_topics_share_one_evicted_number(small):
     quiet = small.subscribe("quiet")
     small.cut()

@@ -444,7 +444,26 @@ class Flow:
         if gap.cause != "slow" and self.has_excuse_of_pubsub(gap):
             return True
         recent = (each for each in self.missing if each.began_s <= gap.read_s <= self.settled_s(each) + READING_S_MAX)
-        return any(gap.cause in self.excuses(each) for each in recent)
+        return any(gap.cause in self.excuses(each) for each in recent) or self.has_unknown_break(gap)
+
+    def has_unknown_break(self, gap: Gap) -> bool:
+        """A live message that is evicted before the replay begins hides whether its topic had one in the break.
+
+        The gap then has no count, and precedes that message.
+        """
+        if gap.cause != "lost" or gap.lost_count or self.subscription.option == "latest":
+            return False
+        publisher = self.publisher
+        read = {each.message for each in self.arrivals if each.read_s < gap.read_s and not each.retained}
+        for from_s, to_s in self.pair.breaks:
+            settled_s = self.pair.settled_s(to_s)
+            if self.subscription.asked_s <= to_s <= gap.read_s <= settled_s + READING_S_MAX:
+                since_s = max(from_s, self.earliest_s)
+                until_s = min(settled_s, gap.read_s)
+                held = (each for each in self.messages if each.done_s >= since_s and each not in read)
+                if any(publisher.published_bytes(each.began_s, until_s) > publisher.history_bytes for each in held):
+                    return True
+        return False
 
     def has_unknown_past(self) -> bool:
         """A history knows only the last evicted message of a topic, so not whether the past has had an earlier one."""
