@@ -97,6 +97,28 @@ def test_message_that_kills_its_program_makes_no_other_fail(world, retries):
     assert [each for each in world.begun()[3:] if "poison" not in each] == [("b", "1", 2), ("b", "2", 2)]
 
 
+@pytest.mark.parametrize(
+    ("retries", "ends"),
+    [(0, "kills kills"), (2, "kills kills kills"), (0, "kills raises"), (2, "kills raises kills kills")],
+)
+def test_message_that_kills_its_program_gets_at_most_one_extra_try(world, retries, ends):
+    async def work(message):
+        if ends.split()[message.tries - 1] == "raises":
+            raise ValueError("which ends the suspicion")
+        world.cluster.loop.call_later(0.5, world.cluster.crash, "b", context=Context())
+        await asyncio.sleep(1)
+
+    world.enqueue("poison")
+    world.consume("b", work, retries=retries)
+    for _ in range(20):
+        world.pass_s(5)
+        if "b" not in world.cluster.running:
+            world.start("b")
+            world.consume("b", work, retries=retries)
+    assert world.store.tasks() == {"poison": "failed"}
+    assert len(world.tries) == len(ends.split())
+
+
 def test_timeout_cancels_an_async_function_and_fails_the_try(world):
     world.consume("b", takes(100), timeout_s=3, retries=1)
     world.enqueue("m")
