@@ -145,6 +145,16 @@ groups:
         annotations:
           summary: "no program consumes the stored queue {{ $labels.queue }} in {{ $labels.scope }}"
           runbook_url: docs/reference/metrics.md#zmqclusterqueuewithoutmember
+      - alert: ZmqclusterQueueBacklog
+        expr: |
+          max by (scope, queue) (max_over_time(zmqcluster_queue_oldest_seconds[2m])) > 1800
+          and on (scope, queue) max_over_time(zmqcluster_queue_messages{status="waiting"}[2m]) > 0
+          and on (scope, queue) max_over_time(zmqcluster_queue_members[2m])
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "the stored queue {{ $labels.queue }} in {{ $labels.scope }} has members, but is {{ $value | humanizeDuration }} behind"
+          runbook_url: docs/reference/metrics.md#zmqclusterqueuebacklog
       - alert: ZmqclusterQueueMessagesUnmatched
         expr: max by (job) (max_over_time(zmqcluster_queue_unmatched_messages[2m])) > 0
         for: 15m

@@ -350,6 +350,19 @@ def test_work_that_cannot_start_raises_an_alert_and_work_that_waits_does_not(tmp
 
 
 @needs_promtool
+def test_a_stalled_queue_raises_an_alert_and_a_long_function_does_not(tmp_path: Path) -> None:
+    def case(oldest_s: int, waiting_count: int, alert: str | None) -> dict[str, Any]:
+        made = alert_case('zmqcluster_queue_oldest_seconds{queue="q"}', f"{oldest_s}+30x30", 6, alert)
+        made["input_series"] += [
+            {"series": 'zmqcluster_queue_members{queue="q"}', "values": "1x30"},
+            {"series": 'zmqcluster_queue_messages{queue="q", status="waiting"}', "values": f"{waiting_count}x30"},
+        ]
+        return made
+
+    check_alerts([case(2_000, 3, "QueueBacklog"), case(2_000, 0, None), case(600, 3, None)], tmp_path)
+
+
+@needs_promtool
 def test_one_event_of_any_reason_raises_one_alert_and_pauses_only_when_they_last(tmp_path: Path) -> None:
     def case(reason: str, values: str, minute: int, alert: str | None) -> dict[str, Any]:
         return alert_case(f'zmqcluster_overload_total{{reason="{reason}"}}', values, minute, alert)
