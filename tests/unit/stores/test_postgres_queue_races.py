@@ -15,6 +15,7 @@ from zmqcluster.stores.postgres import PostgresStore
 from zmqcluster.stores.queues.database import MessageBatch, NotCommitted
 from zmqcluster.stores.queues.definitions import backfill_step, create_queue, read_scope
 from zmqcluster.stores.queues.records import HANDLED, PAUSED, NewMessage, QueueDefinition, TaskOutcome
+from zmqcluster.stores.queues.repairs import drop_failed
 from zmqcluster.stores.queues.retention import delete_step
 from zmqcluster.stores.queues.store import QueueStore
 from zmqcluster.stores.queues.turns import MemberTurn, run_turn
@@ -261,3 +262,17 @@ async def test_id_that_is_enqueued_during_its_deletion_is_new(race):
     await race.prepare(finish(PLAIN, lease))
     await race.run(delete_step, append("m"))
     assert race.stored() == (["m"], ["m"])
+
+
+@either_is_late
+@on_real_loop
+async def test_paused_task_is_either_taken_or_dropped(race, is_swapped):
+    await race.prepare(create(PLAIN), append("m"))
+    numbers = race.column("UPDATE zmqcluster_tasks SET state = 'paused' RETURNING number")
+    result, dropped = await race.run(
+        lambda database: run_turn(database, MemberTurn(PLAIN.id, "member", 1, False, [], 1, PAUSED)),
+        lambda database: drop_failed(database, PLAIN, numbers, fails_paused=True),
+        is_swapped,
+    )
+    assert (len(result.taken), len(dropped)) == ((0, 1) if is_swapped else (1, 0))
+    assert race.stored() == (["m"], [] if is_swapped else ["m"])

@@ -23,6 +23,7 @@ EXPECTED = {
     "LAST_NUMBER": "messages.last",
     "FAILED_PAGE": "messages.number tasks.queue",
     "STILL_FAILED": "messages.number tasks.number",
+    "FAIL_PAUSED": "tasks.number",
     "RETRY": "tasks.number",
     "DROP": "tasks.number",
     "EXAMINE_AGAIN": "messages.number",

@@ -27,6 +27,10 @@ FAILED_PAGE = f"{OF_QUEUE} AND state = 'failed' AND due_ms = 0 AND {PAGE}"
 CHOSEN = "+number = ANY(:numbers) AND +queue = :queue"
 IS_FAILED = "state NOT IN ('paused', 'running', 'waiting')"  # which fits no index
 STILL_FAILED = TASKS.format(numbers=":numbers") + f"WHERE {IS_FAILED}"
+# It locks the tasks, so no member takes one between STILL_FAILED and the change.
+FAIL_PAUSED = f"""
+UPDATE zmqcluster_tasks SET state = 'failed' WHERE {CHOSEN} AND state NOT IN ('failed', 'running', 'waiting')
+"""
 RETRY = f"UPDATE zmqcluster_tasks SET state = 'paused', due_ms = 0, failed_count = 0 WHERE {CHOSEN} AND {IS_FAILED}"
 DROP = f"DELETE FROM zmqcluster_tasks WHERE {CHOSEN} AND {IS_FAILED}"
 # It follows each deletion of tasks, or their expired messages would stay for ever: see retention.py.
@@ -53,22 +57,28 @@ async def failed_pages(database: QueueDatabase, queue: QueueDefinition) -> Async
         yield [number for number, _ in page]
 
 
-async def retry_failed(database: QueueDatabase, queue: QueueDefinition, numbers: list[int]) -> list[QueuedTask]:
+async def retry_failed(
+    database: QueueDatabase, queue: QueueDefinition, numbers: list[int], *, fails_paused: bool = False
+) -> list[QueuedTask]:
     """Give those that are failed all their tries again, and return them as they were."""
-    return await _change_failed(database, queue, numbers, RETRY)
+    return await _change_failed(database, queue, numbers, [RETRY], fails_paused)
 
 
-async def drop_failed(database: QueueDatabase, queue: QueueDefinition, numbers: list[int]) -> list[QueuedTask]:
+async def drop_failed(
+    database: QueueDatabase, queue: QueueDefinition, numbers: list[int], *, fails_paused: bool = False
+) -> list[QueuedTask]:
     """Remove those that are failed from this queue, and return them."""
-    return await _change_failed(database, queue, numbers, DROP, EXAMINE_AGAIN)
+    return await _change_failed(database, queue, numbers, [DROP, EXAMINE_AGAIN], fails_paused)
 
 
 async def _change_failed(
-    database: QueueDatabase, queue: QueueDefinition, numbers: list[int], *statements: str
+    database: QueueDatabase, queue: QueueDefinition, numbers: list[int], changes: list[str], fails_paused: bool
 ) -> list[QueuedTask]:
+    """With ``fails_paused``, the transaction first fails those that are between two tries."""
     values = {"queue": queue.id, "numbers": numbers}
-    _, rows, *_ = await database.write(MAINTENANCE, (STILL_FAILED, values), *[(text, values) for text in statements])
-    return [QueuedTask(*row) for row in sorted(rows)]
+    statements = [FAIL_PAUSED, STILL_FAILED, *changes] if fails_paused else [STILL_FAILED, *changes]
+    _, *answers = await database.write(MAINTENANCE, *[(text, values) for text in statements])
+    return [QueuedTask(*row) for row in sorted(answers[statements.index(STILL_FAILED)])]
 
 
 async def change_queue(

@@ -213,9 +213,11 @@ async def _resolve(database: QueueDatabase, options: Options, *, drops: bool) ->
     """Print each message that is changed, so that a dropped one is on record."""
     wanted = options.drop if drops else options.retry
     repair = repairs.drop_failed if drops else repairs.retry_failed
+    # Without --queue, a repeated --drop would go on to another queue, which still retries that message.
+    fails_paused = wanted != ALL and options.queue is not None
 
     async def apply(queue: QueueDefinition, numbers: list[int]) -> int:
-        tasks = await repair(database, queue, numbers)
+        tasks = await repair(database, queue, numbers, fails_paused=fails_paused)
         for task in tasks:
             if options.json:
                 print(to_json(_fields(queue, task)))
@@ -229,15 +231,17 @@ async def _resolve(database: QueueDatabase, options: Options, *, drops: bool) ->
             print_remark("messages that are still retrying are left as they are: each runs again after its pause")
         done_count = sum([await apply(queue, numbers) async for numbers in repairs.failed_pages(database, queue)])
     else:
-        done_count = await apply(*await _failed_with_id(database, options, wanted))
+        done_count = await apply(*await _failed_with_id(database, options, wanted, fails_paused))
     print_remark(f"{done_count} message(s) {'dropped' if drops else 'retried'}")
 
 
-async def _failed_with_id(database: QueueDatabase, options: Options, wanted: str) -> tuple[QueueDefinition, list[int]]:
+async def _failed_with_id(
+    database: QueueDatabase, options: Options, wanted: str, fails_paused: bool
+) -> tuple[QueueDefinition, list[int]]:
     numbers: dict[QueueDefinition, list[int]] = {}
     found = await _with_id(database, options, wanted)
     for queue, task in found:
-        if task.state == FAILED:
+        if task.state == FAILED or (task.state == PAUSED and fails_paused):
             numbers.setdefault(queue, []).append(task.number)
     if not numbers:
         states = [f"In {queue.name!r}, {_progress(task)}" for queue, task in found[:NAMES_MAX]]
@@ -250,7 +254,9 @@ async def _failed_with_id(database: QueueDatabase, options: Options, wanted: str
 def _progress(task: QueuedTask) -> str:
     if task.state == RUNNING:
         return f"it is running on {node_of_holder(task.holder)}. If it hangs, give consume a timeout_s, which fails it"
-    return "it runs again after its pause" if task.state == PAUSED else "it waits for a member"
+    if task.state == PAUSED:
+        return "it runs again after its pause. To retry or drop it now, add --queue"
+    return "it waits for a member"
 
 
 async def _drop_unmatched(database: QueueDatabase, options: Options) -> None:

@@ -134,12 +134,20 @@ def test_the_operator_learns_what_becomes_of_messages_that_are_not_failed(operat
     assert operator.run("--queue audit --retry all") == 0 and operator.err == "1 message(s) retried\n"
 
 
+def test_a_message_between_its_tries_is_retried_or_dropped_by_queue_and_id(operator: Operator) -> None:
+    assert [each["id"] for each in operator.lines("--queue workers --retry d")] == ["d"]
+    assert operator.in_store(fail, WORKERS, 9, PAUSED, PAUSED) == [0]
+    assert [each["id"] for each in operator.lines("--queue workers --drop d")] == ["d"]
+    assert operator.run("--queue workers --drop e") == operator.run("--queue workers --drop f") == 1
+    assert operator.counts()["workers"] == (1, 1, 3)
+
+
 def test_retry_restores_the_tries_and_ends_while_messages_keep_failing(
     operator: Operator, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     retry = repairs.retry_failed
 
-    async def retry_and_fail(database: QueueDatabase, queue: QueueDefinition, numbers: list[int]) -> object:
+    async def retry_and_fail(database: QueueDatabase, queue: QueueDefinition, numbers: list[int], **_: bool) -> object:
         tasks = await retry(database, queue, numbers)
         assert await fail(database, queue, 9, PAUSED) == [0] * len(numbers)
         await append(database, "new.txt", next(new_ids))
