@@ -93,6 +93,7 @@ def test_prometheus_shares_the_cached_count_and_an_outage_is_reported(
     assert "uncounted_queues" not in problems(cluster)
     cluster.run_ms(10_000)
     assert "the disk is gone" in problems(cluster)["uncounted_queues"]
+    assert {each.kind for each in findings(measured(cluster))} == {"uncounted_queues"}
     cluster.run_ms(1_000)
     assert "zmqcluster_queue_messages{" not in scraped() and "count_late_seconds 0.0" not in scraped()
 

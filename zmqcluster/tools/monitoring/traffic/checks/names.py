@@ -35,6 +35,8 @@ def unheard_topics(summary: Summary) -> Iterator[Finding]:
 def _is_unheard(summary: Summary, topic: TopicRow) -> bool:
     if topic.scope in summary.partial_scopes and any(topic.received_per_s.values()):
         return False  # its subscription may be one of those that are not listed
+    if all(node in summary.stored_queues.uncounted for node in topic.publishers):
+        return False  # a stored queue may match it
     return bool(topic.publishers) and not (topic.subscribers or topic.stored_queues or topic.is_retained)
 
 
