@@ -41,6 +41,7 @@ FILTERS_MAX = 1_000  # of one subscription
 HISTORY_BYTES_MAX = 64 * 2**30
 NUMBERS = (float, int)
 MQTT_WILDCARDS = {"+": ONE, "#": REST}
+SUBSCRIBE_EXAMPLE = "bus.subscribe({!r})"
 STORED_EXAMPLE = "write bus.enqueue('mail.send', value), and bus.consume('mail.*', function, queue='workers')"
 
 
@@ -158,26 +159,27 @@ def checked_stored_topic(topic: object) -> str:
     return text
 
 
-def checked_filter(topic: object) -> TopicFilter:
+def checked_filter(topic: object, example: str = SUBSCRIBE_EXAMPLE) -> TopicFilter:
+    """An error advises ``example``, with the corrected topic in its braces."""
     if isinstance(topic, str) and not topic:
-        raise ConfigError("the empty topic is no prefix of the others. For all topics, write bus.subscribe('>')")
+        raise ConfigError(f"the empty topic is no prefix of the others. For all topics, write {example.format(REST)}")
     text = checked_name(topic, "a topic")
     translated = _translated_from_mqtt(text)
     if translated is not None:
         raise ConfigError(
             f"'#' and '+' are not wildcards here. Between dots, '*' stands for one token and a final '>' for the "
-            f"rest: write bus.subscribe({translated!r})"
+            f"rest: write {example.format(translated)}"
         )
     if _has_wildcard(text):
         return TopicFilter(check_pattern(text), is_pattern=True)
     return TopicFilter(text, is_pattern=False)
 
 
-def checked_filters(topics: object) -> tuple[TopicFilter, ...]:
+def checked_filters(topics: object, example: str = SUBSCRIBE_EXAMPLE) -> tuple[TopicFilter, ...]:
     """Return ``checked_filter`` of one topic, or of each of several."""
     if isinstance(topics, (str, bytes)) or not isinstance(topics, Iterable):
-        return (checked_filter(topics),)
-    filters = [checked_filter(each) for each in islice(topics, FILTERS_MAX + 1)]
+        return (checked_filter(topics, example),)
+    filters = [checked_filter(each, example) for each in islice(topics, FILTERS_MAX + 1)]
     if not filters:
         raise ConfigError("a subscription needs at least one topic, but the list is empty")
     if len(filters) > FILTERS_MAX:

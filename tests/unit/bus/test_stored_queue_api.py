@@ -118,6 +118,12 @@ def test_consume_refuses_a_bad_argument_and_stores_no_queue(node, bad):
         bus.consume("other", print, queue="q")
 
 
+@pytest.mark.parametrize(("topic", "meant"), [("e.#", "e.>"), (["t", ""], ">")])
+def test_consume_corrects_a_wildcard_without_advising_subscribe(node, topic, meant):
+    with zc.Bus("docs") as bus, pytest.raises(zc.ConfigError, match=rf"write bus.consume\('{meant}', "):
+        bus.consume(topic, print, queue="q")
+
+
 class OwnStore:
     def __init__(self):
         self._store = MemoryStore()

@@ -46,7 +46,7 @@ class MemberPlan:
         timeout_s: object,
         past_s: object,
     ) -> None:
-        topics = sorted(each.text for each in checked_filters(topic))
+        topics = sorted(each.text for each in checked_filters(topic, "bus.consume({!r}, ...)"))
         queue = checked_name(queue, "the name of a queue")
         check_storable(scope, queue, *topics)
         check_callback(function, "consume", ("message",))

@@ -262,13 +262,13 @@ def _progress(task: QueuedTask) -> str:
 async def _drop_unmatched(database: QueueDatabase, options: Options) -> None:
     if options.scope is None or options.queue is not None:
         raise ConfigError("--drop-unmatched needs --scope, and takes no --queue")
-    [pattern] = checked_filters(options.drop_unmatched)
+    [pattern] = checked_filters(options.drop_unmatched, "--drop-unmatched {!r}")
     dropped_count = await repairs.drop_unmatched(database, options.scope, partial(matches, pattern.text))
     print_remark(f"{dropped_count} message(s) dropped")
 
 
 async def _change(database: QueueDatabase, options: Options) -> None:
-    topics = None if options.topic is None else [each.text for each in checked_filters(options.topic)]
+    topics = None if options.topic is None else [each.text for each in checked_filters(options.topic, "--topic {!r}")]
     await repairs.change_queue(database, await _named_queue(database, options), topics, options.ordered)
     await _list(database, options)
 
