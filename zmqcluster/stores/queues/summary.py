@@ -67,6 +67,10 @@ class UnmatchedMessages(NamedTuple):
     total: int
     topics: list[tuple[str, str]]
 
+    def may_include(self, scope: str) -> bool:
+        has_all_topics = self.total <= SAMPLE_ROWS and len(self.topics) < TOPICS_MAX
+        return not has_all_topics or any(its_scope == scope for its_scope, _ in self.topics)
+
 
 class QueuedTask(NamedTuple):
     """A message in one queue. ``error`` is that of its last failed try, usually a traceback."""

@@ -155,7 +155,7 @@ def _row(queue: QueueDefinition, counts: summary.QueueCounts) -> list[str]:
 
 
 def _print_unmatched(unmatched: summary.UnmatchedMessages, options: Options) -> None:
-    if not unmatched.total:
+    if not unmatched.total or (options.scope is not None and not unmatched.may_include(options.scope)):
         return
     if options.json:
         print(to_json({"unmatched": unmatched.total, "topics": unmatched.topics}))

@@ -9,6 +9,7 @@ from dataclasses import asdict, replace
 from typing import Any
 
 from zmqcluster.errors import ConfigError, UsageError
+from zmqcluster.stores.queues.summary import UnmatchedMessages
 from zmqcluster.tools.commands.command import (
     Command,
     Options,
@@ -24,6 +25,7 @@ from zmqcluster.tools.monitoring.text_table import columns, count, listed, short
 from zmqcluster.tools.monitoring.traffic.collect import INTERVAL_S, TIMEOUT_S, measure
 from zmqcluster.tools.monitoring.traffic.findings import Finding, findings
 from zmqcluster.tools.monitoring.traffic.rows import Flow, LinkRow, ServiceRow, SubscriptionRow, Summary, TopicRow
+from zmqcluster.tools.monitoring.traffic.stored_queues import QueueOverview
 
 __all__ = ["TOPICS"]
 
@@ -56,6 +58,7 @@ def _perform(options: Options) -> None:
     if options.scope is not None:
         summary = _of_scope(summary, options.scope)
         found = [each for each in found if each.scope in (None, options.scope) or each.kind == "mistyped_scope"]
+        found = [each for each in found if each.kind != "unmatched_messages" or summary.stored_queues.unmatched]
     if sys.stdout.isatty():
         print_text(*Tables(summary).lines(), *_sentences(found))
     else:
@@ -77,7 +80,6 @@ def _of_scope(summary: Summary, scope: str) -> Summary:
     if scope not in summary.scopes and not summary.silent:
         raise ConfigError(f"no program uses the scope {scope!r}; the scopes are {list(summary.scopes)}")
     nodes = summary.scopes.get(scope, [])
-    queues = [each for each in summary.stored_queues.rows if each.queue.scope == scope]
     return replace(
         summary,
         scopes={scope: nodes},
@@ -87,8 +89,16 @@ def _of_scope(summary: Summary, scope: str) -> Summary:
         services=[each for each in summary.services if each.scope == scope],
         hangs=[each for each in summary.hangs if each.scope == scope],
         links=[each for each in summary.links if each.sender in nodes or each.receiver in nodes],
-        stored_queues=replace(summary.stored_queues, rows=queues),
+        stored_queues=_queues_of_scope(summary.stored_queues, scope),
     )
+
+
+def _queues_of_scope(overview: QueueOverview, scope: str) -> QueueOverview:
+    """Unmatched messages are counted for a whole store, so they stay unless all are known to be of other scopes."""
+    rows = [each for each in overview.rows if each.queue.scope == scope]
+    if not UnmatchedMessages(overview.unmatched, overview.unmatched_topics).may_include(scope):
+        return replace(overview, rows=rows, unmatched=0, unmatched_topics=[])
+    return replace(overview, rows=rows)
 
 
 def _document(summary: Summary, found: list[Finding]) -> dict[str, Any]:

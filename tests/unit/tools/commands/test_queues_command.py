@@ -187,6 +187,7 @@ def test_only_the_named_unmatched_messages_are_dropped(operator: Operator) -> No
         operator.in_store(append, *arguments)
     topics = [["docs", "nwe.txt"], ["docs", "old"], ["shop", "nwe.txt"]]
     assert operator.lines()[-1] == {"unmatched": 5, "topics": topics}
+    assert operator.lines("--scope shop") and not operator.lines("--scope other")
     assert operator.run("--scope docs --drop-unmatched *.txt") == 0 and operator.err == "3 message(s) dropped\n"
     assert operator.in_store(kept_ids) == "abcdefxy"
 

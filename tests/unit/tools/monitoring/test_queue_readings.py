@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 import zmqcluster as zc
 from tests.support.postgres_server import new_database
+from zmqcluster.__main__ import main as run_command
 from zmqcluster.core import STATE_WRITER
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.queues import summary
@@ -74,6 +76,22 @@ def test_a_topic_that_a_stored_queue_matches_is_heard(cluster: Simulation) -> No
     traffic = measured(cluster)
     assert [each.name for each in findings(traffic) if each.kind == "no_subscriber"] == ["old"]
     assert any(line.endswith("workers (stored queue)") for line in Tables(traffic).lines())
+
+
+def test_a_scope_is_spared_the_unmatched_messages_of_others(
+    cluster: Simulation, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def is_reported(scope: str, total: int) -> bool:
+        shown = replace(traffic, stored_queues=replace(traffic.stored_queues, unmatched=total))
+        monkeypatch.setattr("zmqcluster.tools.commands.topics._measure", lambda _: shown)
+        assert run_command(["topics", scope]) == 0
+        return "no stored queue has matched" in capsys.readouterr().out
+
+    traffic = measured(cluster)
+    traffic.scopes["shop"] = []
+    assert is_reported("docs", 1)
+    assert not is_reported("shop", 1)
+    assert is_reported("shop", summary.SAMPLE_ROWS + 1)  # some may be its own
 
 
 def test_prometheus_shares_the_cached_count_and_an_outage_is_reported(
