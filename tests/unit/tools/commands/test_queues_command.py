@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import json
 import shlex
+import sqlite3
 from collections.abc import Awaitable, Callable
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -169,6 +171,21 @@ def test_drop_and_delete_free_expired_messages_but_spare_other_queues(operator: 
     assert "frees no space yet" in operator.err
     assert operator.in_store(kept_ids) == "a"
     assert operator.counts() == {"audit": (0, 0, 1)}
+
+
+def test_the_documented_statement_deletes_only_finished_messages(operator: Operator) -> None:
+    page = (Path(__file__).parents[4] / "docs/bus/stored-queues-on-call.md").read_text()
+    statement = page.partition("```sql")[2].partition("```")[0]
+    operator.in_store(append, "unmatched", "u")
+    assert operator.run("--queue workers --drop all") == 0
+    if "://" in operator.store:
+        sql(operator.store, statement)
+        sql(operator.store, "VACUUM FULL zmqcluster_messages")
+    else:
+        with closing(sqlite3.connect(operator.store)) as connection:
+            connection.executescript(f"PRAGMA secure_delete=OFF; {statement} VACUUM")
+    [rows] = operator.in_store(lambda database: database.read(("SELECT id FROM zmqcluster_messages", {})))
+    assert sorted(each for (each,) in rows) == list("adefu")
 
 
 def test_an_interrupted_delete_gets_no_further_messages(operator: Operator, monkeypatch: pytest.MonkeyPatch) -> None:
