@@ -25,28 +25,28 @@ def in_node(body):
 
 WITH_HUB = {
     "Bus, client": "with client, zc.Bus('f') as bus: check(bus)",
-    "client, Bus": "client.start(); check(zc.Bus('f'))",
+    "client, Bus": "client.start(); check(zc.Bus('f'), is_direct=True)",
     "client, named Bus": "client.start(); check(zc.Bus('f', name='own'))",
     "AsyncBus, client": in_main("async with zc.AsyncBus('f') as bus: await acheck(bus)"),
-    "client, AsyncBus": in_main("client.start()\nasync with zc.AsyncBus('f') as bus: await acheck(bus, client, False)"),
+    "client, AsyncBus": in_main("client.start()\nasync with zc.AsyncBus('f') as bus: await acheck(bus)"),
     "AsyncBus, block of client": in_main("async with zc.AsyncBus('f') as bus, client: await acheck(bus)"),
     "block of client, AsyncBus": in_main("async with client, zc.AsyncBus('f') as bus: await acheck(bus)"),
     "block of client, Bus": in_main("async with client: await asyncio.to_thread(check, zc.Bus('f'))"),
     "run, AsyncBus, block of client": in_main(
-        "async with zc.AsyncBus('f') as bus, client: await acheck(bus, client, False)", "zc.run(main, **NODE)"
+        "async with zc.AsyncBus('f') as bus, client: await acheck(bus)", "zc.run(main, **NODE)"
     ),
 }
 ALONE = {
     "Bus, Background": "with background, zc.Bus('f') as bus: check(bus, background)",
-    "Background, Bus": "background.start(); check(zc.Bus('f'), background)",
+    "Background, Bus": "background.start(); check(zc.Bus('f'), background, is_direct=True)",
     "Background, named Bus, client": "background.start(); check(zc.Bus('f', name='own'))",
     "AsyncBus, Background": in_main("async with zc.AsyncBus('f') as bus: await acheck(bus, background)"),
     "Background, AsyncBus": in_main(
-        "background.start()\nasync with zc.AsyncBus('f') as bus: await acheck(bus, background, False)"
+        "background.start()\nasync with zc.AsyncBus('f') as bus: await acheck(bus, background)"
     ),
     "AsyncBus, running": in_main("async with zc.AsyncBus('f') as bus, zc.running(meters, **NODE): await acheck(bus)"),
     "running, AsyncBus": in_main("async with zc.running([meters], **NODE), zc.AsyncBus('f') as bus: await acheck(bus)"),
-    "run, AsyncBus": in_node("async with zc.AsyncBus('f') as bus: await acheck(bus)"),
+    "run, AsyncBus": in_node("async with zc.AsyncBus('f') as bus: await acheck(bus, is_direct=True)"),
     "run, named AsyncBus": in_node("async with zc.AsyncBus('f', name='own') as bus: await acheck(bus)"),
     "run, Bus": in_node("await asyncio.to_thread(check, zc.Bus('f'))"),
 }
@@ -144,7 +144,7 @@ def test_further_bus_in_a_function_has_the_peers_of_the_first(start):
         results = asyncio.Queue()
         async def relay(_):
             async with zc.AsyncBus("f") as further:
-                results.put_nowait(await further.request("length", "abc") + await get())
+                results.put_nowait(await further.request("length", "abc") + await client.arun(get))
         async with zc.AsyncBus("f") as bus:
             await bus.serve("length", len)
             await bus.serve("relay", relay)
@@ -158,10 +158,34 @@ def test_further_bus_in_a_function_has_the_peers_of_the_first(start):
     assert output(start(HEAD + in_main(source))) == "[10, 10, 10]"
 
 
+def test_service_keeps_its_own_servers_beside_a_node_with_workers(start):
+    source = """
+        class Cache(zc.GenServer):
+            @zc.call
+            def get(self):
+                return 5
+        caches = []
+        async def read():
+            if not caches:
+                caches.append(await Cache.start())
+            return await caches[0].get()
+        async with zc.AsyncBus("f") as bus:
+            await bus.serve("read", read)
+            before = await bus.request("read")
+            async with zc.running(meters):
+                print(before, await bus.request("read"))
+    """
+    assert output(start(HEAD + in_main(source))) == "5 5"
+
+
 SERVE = "bus = zc.Bus('f'); bus.serve('s', main); bus.request('s')"
 REFUSED = {  # each advice is a row of the tables above
     "run in an async service": (in_main("client.run(get)", SERVE), "as in await arun"),
     "direct call before the start": (in_main("await get()", SERVE), "write await cluster.arun"),
+    "direct call from the node of a Bus": (
+        in_main("await background.arun(get); await get()", SERVE),
+        "write await cluster.arun",
+    ),
     "start on the loop": (in_main("async with zc.AsyncBus('f'): client.start()"), "write await arun"),
     "Bus, run": ("with zc.Bus('f'): zc.run(meters)", "zc.Background in place of zc.run"),
     "Bus, block of client": (in_main("with zc.Bus('f'):\n async with client: pass"), "without `async with client`"),

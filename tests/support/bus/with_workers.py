@@ -48,8 +48,8 @@ async def survey():
     return await meters["a"].survey.result(await meters["a"].begin())
 
 
-def functions_of(cluster, results, is_on_loop):
-    """Return services, streams and handlers. Those that call the worker directly need the loop of its node."""
+def functions_of(cluster, results, is_direct):
+    """Return services, streams and handlers. Those that call the worker directly need a Bus on its node, and its loop."""
 
     def plain():
         return cluster.run(get)
@@ -80,12 +80,12 @@ def functions_of(cluster, results, is_on_loop):
         results.put(await get())
 
     rows = [(plain, plain_items, on_plain), (awaiting, awaited_items, on_awaiting)]
-    return [*rows, (direct, direct_items, on_direct)] if is_on_loop else rows
+    return [*rows, (direct, direct_items, on_direct)] if is_direct else rows
 
 
-def check(bus, cluster=client):
+def check(bus, cluster=client, *, is_direct=False):
     results = queue.Queue()
-    for service, stream, handler in functions_of(cluster, results, is_on_loop=True):
+    for service, stream, handler in functions_of(cluster, results, is_direct):
         bus.serve(service.__name__, service)
         assert bus.request(service.__name__, timeout_s=20) == 7
         bus.serve(stream.__name__, stream)
@@ -100,9 +100,9 @@ def check(bus, cluster=client):
     print(cluster.run(survey))
 
 
-async def acheck(bus, cluster=client, is_on_loop=True):
+async def acheck(bus, cluster=client, *, is_direct=False):
     results = queue.Queue()
-    for service, stream, handler in functions_of(cluster, results, is_on_loop):
+    for service, stream, handler in functions_of(cluster, results, is_direct):
         await bus.serve(service.__name__, service)
         assert await bus.request(service.__name__, timeout_s=20) == 7
         await bus.serve(stream.__name__, stream)

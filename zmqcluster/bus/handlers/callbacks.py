@@ -22,7 +22,6 @@ from typing import Any, NamedTuple
 from zmqcluster.bus.failure_log import FailureLimit
 from zmqcluster.bus.portal import Portal
 from zmqcluster.core import THREAD_POOL, current_scheduler
-from zmqcluster.runtime.workers_node import WORKERS_NODES, enter_workers_node
 from zmqcluster.support.daemon_threads import DaemonThreads, wait_in_virtual_time
 from zmqcluster.support.secret_text import masked_text
 
@@ -114,9 +113,6 @@ class BusCallback:
         began_s = self.clock()
         self.running = Running(began_s, task)
         token = RUNNING_CALL.set(self.running)
-        entered = None
-        if WORKERS_NODES and self.loop is self._scheduler.loop:  # that node may be newer than this task
-            entered = enter_workers_node(self._scheduler)
         try:
             result = function(*arguments)
             if inspect.isawaitable(result):
@@ -130,8 +126,6 @@ class BusCallback:
         finally:
             self.on_call_ended(began_s)
         RUNNING_CALL.reset(token)  # an exception that is passed on ends the task, and so its variables
-        if entered is not None:
-            entered.var.reset(entered)
 
     def start_on_loop(self, function: Callable[[], object]) -> concurrent.futures.Future[None]:
         """In any thread: start a task for ``await_call``."""
@@ -139,12 +133,7 @@ class BusCallback:
 
     def task_context(self) -> Context:
         """Return the variables for a task on ``loop``. The node's are only for its own loop and threads."""
-        if self.loop is not self._scheduler.loop:
-            return Context()
-        context = self._context.copy()
-        if WORKERS_NODES:
-            context.run(enter_workers_node, self._scheduler)
-        return context
+        return self._context.copy() if self.loop is self._scheduler.loop else Context()
 
     def on_call_ended(self, began_s: float) -> None:
         self.running = None

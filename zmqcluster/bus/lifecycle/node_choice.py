@@ -34,7 +34,6 @@ from zmqcluster.program.node_arguments import NodeArguments
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.current_test import CurrentTest, current_test
 from zmqcluster.runtime.node_loop import loop_of_nodes, nodes_on
-from zmqcluster.runtime.workers_node import node_for_buses
 from zmqcluster.support.interrupts import run_to_end
 
 __all__ = ["NodeChoice"]
@@ -195,7 +194,7 @@ def _scheduler_in_context() -> Scheduler | None:
     """Return the node of a process, or of a task or a thread that a process has started."""
     for each in copy_context().values():
         if type(each) is Scheduler and not each.has_left and each.owner in nodes_on(each.loop):
-            return node_for_buses(each)
+            return each
     return None
 
 

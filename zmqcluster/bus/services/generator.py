@@ -28,7 +28,6 @@ from zmqcluster.errors import Refusal
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.otp.streams.source import Source
-from zmqcluster.runtime.workers_node import enter_workers_node
 
 __all__ = ["ServiceGenerator"]
 
@@ -116,9 +115,7 @@ class ServiceGenerator(ServiceFunction):
             return ThreadSteps(generator, thread)
         thread.end()
         context = thread.context.copy()  # the thread may still be in it
-        if self._loop is self._scheduler.loop:
-            context.run(enter_workers_node, self._scheduler)
-        else:
+        if self._loop is not self._scheduler.loop:
             context = Context()
             context.run(RUNNING_FUNCTION.set, self)
             if request.span is not None:

@@ -42,7 +42,6 @@ from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.otp.server.system_server import SystemServer
 from zmqcluster.runtime.current_node import node
-from zmqcluster.runtime.workers_node import WORKERS_NODES, enter_workers_node
 
 __all__ = ["ServiceMember"]
 
@@ -258,8 +257,6 @@ class ServiceMember(SystemServer):
     async def _run_in_task(self, work: ServiceTask, begun: Awaitable[Any] | None) -> None:
         if asyncio.current_task() not in self._tasks:  # an eager task: ``_start_all`` would never let the loop run
             await asyncio.sleep(0)
-        if WORKERS_NODES and (self._function.is_async or begun is not None):
-            enter_workers_node(self._scheduler)
         await work.run(self._function, begun, self._reply)
 
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
