@@ -51,4 +51,6 @@ def _importable(module: str) -> str:
     spec, file = getattr(main, "__spec__", None), getattr(main, "__file__", None)
     if spec is not None:  # python -m shop.worker
         return str(spec.name)
+    if file is None and not hasattr(sys, "ps1"):  # Python deletes a script's __file__ before the nodes stop
+        file = getattr(getattr(main, "__loader__", None), "path", None)
     return os.path.splitext(os.path.basename(file))[0] if file else module

@@ -51,3 +51,14 @@ def test_class_of_a_module_that_is_run_has_the_name_with_its_package(tmp_path: P
 
 def test_class_that_cannot_be_imported_stays_in_main(tmp_path: Path) -> None:
     assert output_of(tmp_path, "-c", JOBS) == ["__main__:Job"]
+
+
+def test_class_of_a_script_keeps_its_name_during_the_exit(tmp_path):
+    script = tmp_path / "shop.py"
+    script.write_text(
+        "import atexit\n"
+        "from zmqcluster.native.wire_names import wire_name\n"
+        "class Cart: pass\n"
+        "atexit.register(lambda: print(wire_name(Cart)))\n"
+    )
+    assert subprocess.check_output([sys.executable, script], text=True, timeout=60) == "shop:Cart\n"
