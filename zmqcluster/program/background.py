@@ -340,12 +340,28 @@ def _loop_of_buses() -> asyncio.AbstractEventLoop | None:
 
 
 def _drain_buses_with(scheduler: Scheduler) -> None:
-    """Let the stop of this node begin with the work that other programs have given to the functions of all Buses."""
-    drains = scheduler.node_local.setdefault(DRAINS, {})
-    for node in nodes_on(scheduler.loop):
+    """Keep the workers of this stopping node for the work that other programs have given to the functions of Buses."""
+    drains = scheduler.node_local[DRAINS]
+
+    def begin(limit_s: float) -> asyncio.Future[None]:
+        del drains["buses"]  # a node drains again after its tree, when a handler's ``run`` may be waiting for its end
+        return scheduler.loop.create_task(_drain_buses_after(drains["jobs"](limit_s), limit_s))
+
+    drains["buses"] = begin
+
+
+async def _drain_buses_after(steps: asyncio.Future[None], limit_s: float) -> None:
+    """The steps come first, because they may need a handler. A Bus keeps its whole time, as it outlasts this node."""
+    loop = asyncio.get_running_loop()
+    until_s = loop.time() + limit_s
+    await steps
+    ends: list[asyncio.Future[None]] = []
+    for node in nodes_on(loop):
         if node.is_of_bus:
-            for owner, begin in node.scheduler.node_local.get(DRAINS, {}).items():
-                drains[f"{owner} of {node.name}"] = partial(node.scheduler.context.copy().run, begin)
+            for begin in list(node.scheduler.node_local.get(DRAINS, {}).values()):
+                ends.append(node.scheduler.context.copy().run(begin, limit_s))
+    if ends:
+        await asyncio.wait(ends, timeout=until_s - loop.time())
 
 
 async def use_this_node(client: Background) -> None:

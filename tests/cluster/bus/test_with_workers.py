@@ -112,7 +112,7 @@ def test_finishing_handler_can_call_a_worker_at_the_end_of_its_loop(start):
         has_begun = asyncio.Event()
         async def handle(_):
             has_begun.set()
-            while not is_stopping():
+            while not await background.arun(is_stopping):
                 await asyncio.sleep(0.01)
             print(await background.arun(get))
         bus = zc.AsyncBus("f")
@@ -136,6 +136,57 @@ def test_handler_gets_what_a_background_publishes_at_the_exit(start):
         zc.Background([meters, Last], **NODE).start()
     """
     assert output(start(HEAD + dedent(source))) == "stopped"
+
+
+def test_background_does_not_wait_for_a_handler_that_waits_for_its_end(start):
+    source = """
+        bus = zc.Bus("f")
+        has_begun = threading.Event()
+        def handle(_):
+            has_begun.set()
+            print(cluster.run(len, "abc"))
+        class Last(zc.GenServer):
+            def init(self):
+                zc.trap_exits()
+            async def terminate(self, reason):
+                if not has_begun.is_set():
+                    await asyncio.to_thread(bus.publish, "audit", "stopped")
+                    await asyncio.to_thread(has_begun.wait)
+        bus.on("audit", handle)
+        cluster = zc.Background([meters, Last], **NODE)
+        cluster.start()
+    """
+    assert output(start(HEAD + dedent(source))) == "3"
+
+
+def test_handlers_hear_other_programs_until_the_steps_have_finished(start):
+    start('bus = zc.Bus("f"); bus.on("ask", lambda _: bus.publish("answer", 1)); print("ready"); bus.wait()')
+    source = """
+        from zmqcluster.runtime.lifecycle.first_process import is_stopping
+        has_begun = threading.Event()
+        answers = queue.Queue()
+        def ask_during_stop():
+            has_begun.set()
+            while not cluster.run(is_stopping):
+                time.sleep(0.01)
+            bus.on("answer", answers.put)
+            bus.publish("ask", 1)
+            print(answers.get().value, answers.get().value)
+        class Asker(zc.GenServer, durable="askers"):
+            @zc.call
+            def begin(self) -> str:
+                return self.work.start()
+            @zc.job
+            async def work(asker) -> None:
+                await zc.step("ask", ask_during_stop)
+        askers = zc.Workers(Asker)
+        bus = zc.Bus("f")
+        bus.on("answer", answers.put)
+        cluster = zc.Background(askers, **NODE)
+        cluster.run(askers["a"].begin)
+        has_begun.wait()
+    """
+    assert output(start(HEAD + dedent(source))) == "1 1"
 
 
 def test_further_bus_in_a_function_has_the_peers_of_the_first(start):
