@@ -12,7 +12,7 @@ from tests.support.repository.ownership import foreign_assignments
 ROOT = Path(__file__).parents[2]
 # What the syntax does not show. Most are objects of other libraries, with an attribute that one of our classes has too.
 EXCEPTIONS = {
-    "bus/handlers/callbacks.py: task.cancel",  # a task of asyncio, which that module has made
+    "support/end_of_loop.py: task.cancel",  # a task of asyncio, which that module has made
     "network/discovery/kubernetes.py: direct.extensions",  # a request of httpx, like the next
     "network/discovery/kubernetes.py: direct.stream",
     "django/management/commands/runnode.py: options.local",  # argparse's namespace, like the next two

@@ -50,6 +50,7 @@ from zmqcluster.runtime.node_loop import nodes_on
 from zmqcluster.runtime.node_options import NodeOptions
 from zmqcluster.runtime.workers_node import WORKERS_NODES, enter_node
 from zmqcluster.support.daemon_threads import in_own_thread
+from zmqcluster.support.end_of_loop import outlast_end_of_loop
 from zmqcluster.support.lazy_imports import uses_durable
 
 __all__ = ["Background", "aevents", "use_this_node"]
@@ -132,7 +133,7 @@ class Background:
         call = self._bound_to_node("arun", function, arguments, keywords)
         loop = await self._loop_soon()
         try:
-            result, end = await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(_called(call), loop))
+            result, end = await _called_on(loop, call)
         finally:
             if HOST.has_exited:
                 await in_own_thread("zmqcluster-stop", self.stop)
@@ -420,6 +421,18 @@ async def _called(function: Callable[[], Any]) -> tuple[Any, BaseException | Non
         return await result if inspect.isawaitable(result) else result, None
     except (SystemExit, KeyboardInterrupt) as end:
         return None, end
+
+
+async def _called_on(loop: asyncio.AbstractEventLoop, function: Callable[[], Any]) -> tuple[Any, BaseException | None]:
+    """``_called`` in a task on ``loop``. A handler of a Bus outlasts the end of its loop, and so does its call."""
+    if loop is not asyncio.get_running_loop() or not any(each.is_of_bus for each in nodes_on(loop)):
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(_called(function), loop))
+    task = loop.create_task(_called(function))
+    outlast_end_of_loop(task)
+    try:
+        return await asyncio.shield(task)  # any other caller is still cancelled then
+    finally:
+        task.cancel()
 
 
 def _after_fork() -> None:

@@ -118,6 +118,7 @@ def test_finishing_handler_can_call_a_worker_at_the_end_of_its_loop(start):
         bus = zc.AsyncBus("f")
         await bus.on("n", handle)
         await background.arun(zc.node)
+        endless = asyncio.create_task(background.arun(asyncio.Event().wait))  # it must not hold up the end
         await bus.publish("n", 1)
         await has_begun.wait()
     """

@@ -49,7 +49,7 @@ async def survey():
 
 
 def functions_of(cluster, results, is_direct):
-    """Return services, streams and handlers. Those that call the worker directly need a Bus on its node, and its loop."""
+    """Return services, streams and handlers. A direct call needs the node of the worker, and its loop."""
 
     def plain():
         return cluster.run(get)

@@ -34,7 +34,7 @@ ROWS = [
     ],
     ["private_names", "interrupts"],
     ["core", "daemon_threads"],
-    ["ids", "host_lookup", "values"],
+    ["ids", "host_lookup", "end_of_loop", "values"],
     ["protocol", "transport", "etcd"],
     ["wire", "stores", "integrations", "node_identity"],
     ["discovery"],

@@ -25,7 +25,7 @@ from zmqcluster.core import THREAD_POOL, current_scheduler
 from zmqcluster.support.daemon_threads import DaemonThreads, wait_in_virtual_time
 from zmqcluster.support.secret_text import masked_text
 
-__all__ = ["BusCallback", "Running", "outlast_end_of_loop"]
+__all__ = ["BusCallback", "Running"]
 
 log = logging.getLogger("zmqcluster.bus")
 
@@ -152,16 +152,3 @@ class BusCallback:
             log.error(FAILED, self.name, exc_info=error)
         else:
             log.error(FAILED_WITH_TRACE, self.name, masked)
-
-
-def outlast_end_of_loop(task: asyncio.Task[Any]) -> None:
-    """Let it ignore ``asyncio.run``, which cancels all tasks between two runs of the loop, and then waits for them.
-
-    A subclass of Task would bypass the loop's task factory, with which Sentry gives each task its own scope.
-    """
-
-    def cancel(msg: Any = None) -> bool:
-        return task.get_loop().is_running() and type(task).cancel(task, msg)
-
-    task.cancel = cancel  # type: ignore[method-assign]
-    task.add_done_callback(lambda _: delattr(task, "cancel"))  # it is a reference cycle

@@ -17,7 +17,6 @@ from typing import Any
 
 from zmqcluster.bus.checks import check_callback
 from zmqcluster.bus.handlers.background_calls import BackgroundCalls, WaitingWork
-from zmqcluster.bus.handlers.callbacks import outlast_end_of_loop
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.message import Message
 from zmqcluster.bus.reruns import origin_of
@@ -27,6 +26,7 @@ from zmqcluster.bus.subscriptions.plan import SubscriptionOptions, SubscriptionP
 from zmqcluster.core import Reader, TaskReader, ThreadReader, current_tracer
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.totals import OF_HANDLERS, totals_of
+from zmqcluster.support.end_of_loop import outlast_end_of_loop
 
 __all__ = ["prepare_handler"]
 

@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from itertools import islice
 
-from zmqcluster.bus.handlers.callbacks import outlast_end_of_loop
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.stored_queues.node_queues import acquire_queues, retry_pause_s
 from zmqcluster.core import Delivery
@@ -22,6 +21,7 @@ from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.stores.queues.database import MessageBatch, NotCommitted
 from zmqcluster.stores.queues.definitions import read_scope
 from zmqcluster.stores.queues.records import NewMessage, QueueDefinition
+from zmqcluster.support.end_of_loop import outlast_end_of_loop
 
 __all__ = ["Appender", "PendingMessage", "QueueMatcher", "appender_of"]
 

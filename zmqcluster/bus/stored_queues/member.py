@@ -15,7 +15,7 @@ from math import inf
 from typing import Any
 
 from zmqcluster.bus.handlers.background_calls import BackgroundCalls, WaitingWork
-from zmqcluster.bus.handlers.callbacks import Running, outlast_end_of_loop
+from zmqcluster.bus.handlers.callbacks import Running
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.reruns import origin_of
 from zmqcluster.bus.stored_queues.appender import appender_of
@@ -30,6 +30,7 @@ from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.stores.queues.records import HANDLED, TakenMessage, TaskOutcome
 from zmqcluster.stores.queues.turns import MemberTurn, PollResult, leases_of, run_turn
 from zmqcluster.support.daemon_threads import DaemonThreads
+from zmqcluster.support.end_of_loop import outlast_end_of_loop
 from zmqcluster.support.node_log import RateLimit
 
 __all__ = ["prepare_member"]

@@ -17,13 +17,14 @@ from contextvars import Context, ContextVar
 from functools import partial
 from typing import Any, NamedTuple
 
-from zmqcluster.bus.handlers.callbacks import BusCallback, outlast_end_of_loop
+from zmqcluster.bus.handlers.callbacks import BusCallback
 from zmqcluster.bus.message import Message
 from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.values import Decoder
 from zmqcluster.core import THREAD_POOL, Scheduler, current_tracer
 from zmqcluster.stores.queues.records import TakenMessage
 from zmqcluster.support.daemon_threads import DaemonThreads, wait_in_virtual_time
+from zmqcluster.support.end_of_loop import outlast_end_of_loop
 
 __all__ = ["CURRENT_TRY", "MemberFunction", "MessageTry"]
 

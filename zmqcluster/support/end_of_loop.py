@@ -1,0 +1,21 @@
+"""Tasks that finish their work at the end of ``asyncio.run``."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+__all__ = ["outlast_end_of_loop"]
+
+
+def outlast_end_of_loop(task: asyncio.Task[Any]) -> None:
+    """Let it ignore ``asyncio.run``, which cancels all tasks between two runs of the loop, and then waits for them.
+
+    A subclass of Task would bypass the loop's task factory, with which Sentry gives each task its own scope.
+    """
+
+    def cancel(msg: Any = None) -> bool:
+        return task.get_loop().is_running() and type(task).cancel(task, msg)
+
+    task.cancel = cancel  # type: ignore[method-assign]
+    task.add_done_callback(lambda _: delattr(task, "cancel"))  # it is a reference cycle
