@@ -35,8 +35,13 @@ from zmqcluster.durable.jobs.record import records_in
 from zmqcluster.durable.jobs.unstarted import cancel_unstarted, find_letter, unstarted_work
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import SimulatedStore, Simulation
-from zmqcluster.tools.commands import repair_letters
-from zmqcluster.tools.dashboard import watch
+
+if zc.__version__ == "0.4.0":  # a test runs this campaign on that release
+    from zmqcluster.commands import repair_letters
+    from zmqcluster.dashboard import watch
+else:
+    from zmqcluster.tools.commands import repair_letters
+    from zmqcluster.tools.dashboard import watch
 
 __all__ = ["ACTIONS", "problems_of", "run_seed"]
 

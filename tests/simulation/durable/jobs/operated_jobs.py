@@ -17,7 +17,11 @@ from typing import Any, NamedTuple
 
 import zmqcluster as zc
 from zmqcluster.testing import Simulation
-from zmqcluster.tools.monitoring import inspect
+
+if zc.__version__ == "0.4.0":  # a test runs the campaign on that release
+    from zmqcluster.monitoring import inspect
+else:
+    from zmqcluster.tools.monitoring import inspect
 
 __all__ = ["KIND", "SLOTS", "Job", "Ledger", "build_release"]
 
