@@ -625,7 +625,7 @@ class Flow:
             assert count == 1, f"not the latest: {subscription} got {count} old ones of {topic}"
         for message, settled_s in self.newest_messages():
             until_s = settled_s + self.pair.calm_s
-            if until_s < min(subscription.left_s, subscription.life.ended_s, self.checks.end_s):
+            if until_s < min(subscription.left_s, subscription.life.open_until_s, self.checks.end_s):
                 is_current = self.has_value_since(message) or self.has_gap_since(message)
                 assert is_current, f"not current: {subscription} lacks {message}"
 
