@@ -3,7 +3,7 @@
     Cython: the core, and beside it the other modules in turn ──> compact() ──> the C compiler, on all cores
 
 ``ZMQCLUSTER_BUILD=development`` compiles without optimisation: quick to build, slow to run. ``make develop`` does that.
-``ZMQCLUSTER_BUILD_JOBS`` sets the number of compilers. docs/internals/decisions/compiled-code.md has the measurements.
+``ZMQCLUSTER_BUILD_JOBS`` sets the number of compilers. docs/internals/decisions/compiled-code.md has the reasons.
 """
 
 import gc
