@@ -34,6 +34,7 @@ def pytest_configure() -> None:
 def pytest_addhooks(pluginmanager: pytest.PytestPluginManager) -> None:
     pluginmanager.import_plugin("tests.support.plugins.default_port")
     pluginmanager.import_plugin("tests.support.plugins.durations")
+    pluginmanager.import_plugin("tests.support.plugins.named_methods")
     pluginmanager.import_plugin("tests.support.plugins.rare_collections")
     pluginmanager.import_plugin("tests.support.plugins.selection")
     pluginmanager.import_plugin("tests.support.plugins.short_paths")

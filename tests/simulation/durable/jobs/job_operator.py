@@ -37,7 +37,7 @@ from zmqcluster.stores.store import Key
 from zmqcluster.testing import SimulatedStore, Simulation
 
 if zc.__version__ == "0.4.0":  # a test runs this campaign on that release
-    from zmqcluster.commands import repair_letters
+    from zmqcluster.commands import repair_letters  # noqa: I001  ruff does not know the old paths
     from zmqcluster.dashboard import watch
 else:
     from zmqcluster.tools.commands import repair_letters
