@@ -48,10 +48,10 @@ def test_command_in_the_log_lists_the_failed_and_the_running_messages(tmp_path, 
             await bus.enqueue("t", 1, id="hanging")
 
     zc.run(main, store=store)
-    execute(store, "UPDATE zmqcluster_tasks SET state = 'running' WHERE state = 'waiting'")
+    execute(store, "UPDATE zmqcluster_tasks SET state = 'running', holder = 'ocr@host 1 1' WHERE state = 'waiting'")
     assert command(advised_arguments(caplog.text)) == 0
     printed = capsys.readouterr().out
-    assert "bad  failed" in printed and "the oldest first:\n  hanging  t\n" in printed
+    assert "bad  failed" in printed and "the oldest first:\n  hanging  t  on ocr@host\n" in printed
 
 
 def test_close_ends_the_retries_of_consume(tmp_path):

@@ -8,8 +8,8 @@ from __future__ import annotations
 import inspect
 import os
 import sys
+import threading
 from collections.abc import Callable
-from threading import Thread
 from typing import Any
 
 from zmqcluster.support.private_names import changed_in, private_attribute
@@ -63,7 +63,7 @@ def is_live_server() -> bool:
     return server_class is not None and isinstance(sys.modules["multiprocessing"].current_process(), server_class)
 
 
-def thread_waiting_for(loop: object) -> Thread | None:
+def thread_waiting_for(loop: object) -> threading.Thread | None:
     """Return the caller of the ``async_to_sync`` that has made this event loop, if any. It ends with that call."""
     async_to_sync = getattr(sys.modules.get("asgiref.sync"), "AsyncToSync", None)
     executors = {} if async_to_sync is None else private_attribute("asgiref", async_to_sync, "loop_thread_executors")
