@@ -36,7 +36,7 @@ async def endless(key):
         yield "first"
         await asyncio.Event().wait()
     finally:
-        print("stopped", key, flush=True)
+        print(f"stopped {key}", flush=True)  # in one write, because another thread may log a traceback now
 
 def stream_wsgi(request, key):
     events = cluster.events(endless, key)
