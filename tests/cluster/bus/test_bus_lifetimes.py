@@ -8,7 +8,6 @@ from textwrap import dedent
 import pytest
 
 from tests.support.bus.scripts import Start, output
-from zmqcluster.program.host.node_host import HAS_GENERATIONS
 
 
 @pytest.mark.parametrize(
@@ -149,19 +148,6 @@ def test_bus_for_each_call_leaves_nothing_behind(start: Start) -> None:
         print(zc.Bus("f").request("second", "abc"))
     """
     assert output(start(source)) == "3"
-
-
-@pytest.mark.skipif(not HAS_GENERATIONS, reason="needs a collector with generations")
-def test_stopped_nodes_do_not_wait_for_a_full_collection(start: Start) -> None:
-    source = """
-        import gc
-        def call():
-            with zc.Bus("f") as bus:
-                bus.publish("n", 1)
-            return sum(type(each).__name__ == "SharedNode" for each in gc.get_objects())
-        print(max(call() for _ in range(20)))
-    """
-    assert int(output(start(source))) <= 3
 
 
 @pytest.mark.parametrize("method", ["fork", "forkserver"])

@@ -53,7 +53,6 @@ class NodeChoice:
     def __init__(self, scope: str, options: BusOptions, *, is_blocking: bool) -> None:
         check_options(options)
         HOST.expect_use()
-        HOST.collect_stopped_nodes()
         self._sends_base64 = False  # what a new node announces
         self._scope = scope
         self._given = NodeArguments(options)

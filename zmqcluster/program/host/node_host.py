@@ -22,9 +22,7 @@ from __future__ import annotations
 import asyncio
 import atexit
 import concurrent.futures
-import gc
 import os
-import sys
 import threading
 import time
 from concurrent.futures import Future
@@ -39,11 +37,9 @@ from zmqcluster.program.host.lease import Lease
 from zmqcluster.runtime.current_test import BACKGROUNDS
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.node_loop import loop_of_nodes
-from zmqcluster.support.system.threads import is_running
 
 __all__ = ["HOST", "SECOND_NODE", "NodeHost"]
 
-HAS_GENERATIONS = "t" not in sys.abiflags  # in a free-threaded Python, each collection is a full one
 SECOND_NODE = (
     "this process has a node already, and cannot start one in another thread. Give all Workers to the first one, in "
     "its tree or its zc.client(...): a further client with only those Workers, and no settings, then uses that node"
@@ -215,21 +211,6 @@ class NodeHost:
                 break
         if self._ending is thread:
             self._ending = None
-
-    def collect_stopped_nodes(self) -> None:
-        """If the host's thread has ended, free its loop and its nodes, which are cyclic garbage, while they are young.
-
-        Python's own collections tend to start while a node runs, and move it to the oldest generation. A program that
-        opens a Bus for each call would then keep dozens of stopped nodes until a full collection. Call this before any
-        object exists that will refer to the next node, because whatever survives here becomes old.
-        """
-        if not HAS_GENERATIONS or not gc.isenabled() or sys.is_finalizing():
-            return
-        with self.lock:
-            if self._thread is None or not self._thread.is_ending or is_running(self._thread.thread):
-                return
-            self._thread = None
-        gc.collect(1)
 
     # --- the exit
 
