@@ -41,7 +41,7 @@ library_tests := tests/unit/network/transport tests/unit/network/wire tests/unit
 	tests/cluster/runtime/test_uvloop.py tests/unit/runtime/test_other_loop.py tests/unit/integrations/test_sentry.py tests/cluster/web/test_event_servers.py \
 	tests/unit/tools/monitoring tests/cluster/commands/test_top_command.py tests/cluster/dashboard/test_prometheus_alerts.py \
 	tests/unit/tools/dashboard tests/unit/tools/web tests/cluster/dashboard/test_mounted_dashboard.py tests/cluster/dashboard/test_lab_page.py \
-	tests/cluster/web/test_socketio.py \
+	tests/cluster/web/test_socketio.py tests/cluster/web/test_channel_layer.py tests/cluster/web/test_channels_site.py \
 	tests/unit/network/etcd tests/cluster/nodes/test_etcd_access.py tests/cluster/names/test_strong_registry_etcd.py \
 	tests/unit/network/discovery tests/cluster/nodes/test_discovery.py tests/conformance/test_deploy.py \
 	tests/unit/stores $(wildcard tests/netlab/test_postgres*.py) \
