@@ -124,7 +124,7 @@ def test_pages_are_served_with_all_their_files() -> None:
 
 
 def test_type_checker_sees_the_stubs() -> None:
-    wrong = 'async def wrong() -> None:\n    await zc.joined("ten")\n    zc.encode()\n'
+    wrong = 'async def wrong() -> None:\n    await zc.joined("ten", timeout_s=1)\n    zc.encode()\n'
     Path("pricer.py").write_text(f"{PRICER}\n{wrong}", encoding="utf-8")
     found = output_of(sys.executable, "-m", "mypy", "pricer.py", exit_code=1)
     assert re.findall(r"error: .*\[([\w-]+)\]$", found, re.MULTILINE) == ["arg-type", "call-arg"], found
