@@ -41,7 +41,7 @@ library_tests := tests/unit/network/transport tests/unit/network/wire tests/unit
 	tests/cluster/runtime/test_uvloop.py tests/unit/runtime/test_other_loop.py tests/unit/integrations/test_sentry.py tests/cluster/web/test_event_servers.py \
 	tests/unit/tools/monitoring tests/cluster/commands/test_top_command.py tests/cluster/dashboard/test_prometheus_alerts.py \
 	tests/unit/tools/dashboard tests/unit/tools/web tests/cluster/dashboard/test_mounted_dashboard.py tests/cluster/dashboard/test_lab_page.py \
-	tests/cluster/web/test_socketio.py tests/cluster/web/test_channel_layer.py tests/cluster/web/test_channels_site.py \
+	tests/cluster/web/test_channel_layer.py tests/cluster/web/test_channels_site.py \
 	tests/unit/network/etcd tests/cluster/nodes/test_etcd_access.py tests/cluster/names/test_strong_registry_etcd.py \
 	tests/unit/network/discovery tests/cluster/nodes/test_discovery.py tests/conformance/test_deploy.py \
 	tests/unit/stores $(wildcard tests/netlab/test_postgres*.py) \
@@ -146,6 +146,7 @@ test-upgrade: $(venv)/.built releases  ## upgrade from the last release under lo
 	@$(with_released) $(with_earlier) $(pytest) -rs $(upgrade_tests) $(ARGS)
 
 # In a copy of this folder, which has its own venv and extension, and on the oldest Python: old releases have wheels for it.
+# Pydantic AI and the tests' client of Socket.IO need newer versions of other libraries, so their tests run afterwards.
 test-lowest:  ## install the lowest versions that pyproject.toml allows, and run the tests that use them
 	@mkdir -p $(lowest) && find $(lowest) -name '*.py' -not -path '$(lowest)/.venv*' -delete
 	@tar -c -f - --exclude '*.so' --exclude __pycache__ --exclude $(notdir $(development)) \
@@ -153,8 +154,9 @@ test-lowest:  ## install the lowest versions that pyproject.toml allows, and run
 	@$(MAKE) --no-print-directory -C $(lowest) develop PYTHON=python3.11 LOWEST=yes
 	@cd $(lowest) && $(call pytest_of,.venv-python3.11/bin/python) -n auto $(or $(ARGS),$(library_tests))
 	@$(if $(ARGS),,cd $(lowest) && rm .venv-python3.11/.test && python=.venv-python3.11/bin/python \
-		&& $$python -m pip install --quiet $$($$python .ci/requirements --lowest pydantic-ai) \
-		&& $(call pytest_of,$$python) -n auto tests/unit/pydantic_ai tests/conformance/test_pydantic_ai_engine.py)
+		&& $$python -m pip install --quiet $$($$python .ci/requirements --lowest pydantic-ai) 'python-engineio[asyncio-client]' \
+		&& $(call pytest_of,$$python) -n auto tests/unit/pydantic_ai tests/conformance/test_pydantic_ai_engine.py \
+		tests/cluster/web/test_socketio.py)
 	@$(if $(ARGS),,cd $(lowest) && PYTHONPATH=. .venv-python3.11/bin/python docs/site/build.py build/docs)
 
 # In a copy of this folder. Python and Cython must return each object to malloc, or the sanitizer misses its later use.

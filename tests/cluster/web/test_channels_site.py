@@ -95,4 +95,7 @@ def test_chat_in_a_browser_outlasts_a_kill_and_a_reload(site, monkeypatch):
         pid_of(bilal, other_than=killed)
         converse("after the kill")
         assert outsider.locator("li").count() == 0
-    assert "Traceback" not in site.log("daphne") + site.log("uvicorn")
+    # In the reload, the page may reconnect to the worker that stops next. uvicorn then refuses the consumer's accept.
+    logs = site.log("daphne") + site.log("uvicorn")
+    refused_accepts = re.findall(r"^RuntimeError: .*ASGI message .*'websocket\.accept'", logs, re.MULTILINE)
+    assert logs.count("Traceback") == len(refused_accepts), logs
