@@ -16,8 +16,7 @@ pytestmark = pytest.mark.cluster
 
 GUNICORN = "gunicorn threaded_chat:app --workers 2 --threads 20 --bind fd://{} --log-level warning"
 SERVERS = {
-    # If uvicorn pings a worker as it is killed, it replaces it only after this timeout, which must be below WITHIN_S.
-    "uvicorn": "uvicorn async_chat:app --workers 2 --fd {} --log-level warning --timeout-worker-healthcheck 15",
+    "uvicorn": "uvicorn async_chat:app --workers 2 --fd {} --log-level warning",
     "gunicorn": GUNICORN,
     "preload": GUNICORN + " --preload",
 }
@@ -76,7 +75,9 @@ class Member(socketio.AsyncClient):
 
 
 @pytest.fixture
-def site(tmp_path):
+def site(tmp_path, monkeypatch):
+    # If uvicorn pings a worker as it is killed, it replaces it only after this timeout, which must be below WITHIN_S.
+    monkeypatch.setenv("UVICORN_TIMEOUT_WORKER_HEALTHCHECK", "15")  # older ones lack the option
     with ExitStack() as stack:
         site = Site(tmp_path, stack)
         with (tmp_path / "async_chat.py").open("a") as program:
