@@ -116,7 +116,7 @@ develop: $(venv)/.required $(venv)/.test  ## compile without optimisation, quick
 docs: $(venv)/.built $(venv)/.docs  ## write the documentation site to build/docs/html
 	@PYTHONPATH=. $(python) docs/site/build.py build/docs
 
-bench: $(venv)/.built  ## measure the headline rows against their baselines, in about two minutes: [ARGS="--only link"]
+bench: $(venv)/.built  ## measure the headline rows against their baselines: [ARGS="--only link"]
 	@$(python) -m benchmarks.run $(ARGS)
 
 clean:  ## remove the venvs and everything that was built
@@ -206,7 +206,7 @@ lint-workflows: $(venv)/.dist  ## check .github/workflows with actionlint, and t
 
 ### More benchmarks
 
-bench-all: $(venv)/.built  ## measure all rows, within 45 minutes: ARGS=--check judges the floors, ARGS=--record writes the figures
+bench-all: $(venv)/.built  ## measure all rows: ARGS=--check judges the floors, ARGS=--record writes the figures
 	@$(python) -m benchmarks.run --all $(ARGS)
 
 bench-scale: $(venv)/.built  ## measure up to 8 nodes and a million workers: ARGS=--record writes the figures
