@@ -49,23 +49,23 @@ def test_collections_are_rare(start: Start, preparation: str, collections_max: i
     assert int(output(start(source))) <= collections_max
 
 
-def test_finalizer_may_wait_for_a_lock_of_the_caller(start: Start) -> None:
+def test_finalizer_may_wait_for_a_lock_of_the_caller_and_ends_before_the_exit(start: Start) -> None:
     source = """
         import gc, threading
         gc.set_threshold(1_000_000)
-        lock, has_begun, has_ended = threading.Lock(), threading.Event(), threading.Event()
+        lock, has_begun = threading.Lock(), threading.Event()
         class Cycle:
             def __init__(self):
                 self.itself = self
             def __del__(self):
                 has_begun.set()
                 with lock:
-                    has_ended.set()
+                    time.sleep(0.5)
+                print("finalized")
         with lock:
             Cycle()
             while not has_begun.is_set():
                 with zc.Bus("f") as bus:
                     bus.publish("n", 1)
-        print(has_ended.wait(10))
     """
-    assert output(start(source)) == "True"
+    assert output(start(source)) == "finalized"

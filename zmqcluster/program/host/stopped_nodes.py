@@ -53,7 +53,7 @@ def _collect_in_thread() -> None:
     In the main thread, a finalizer would swallow a Ctrl-C. On the loop, it could wait forever for a lock of the caller
     that waits for the start, such as that of a handler of logging.
     """
-    thread = Thread(target=_collect, name="zmqcluster-collector", daemon=True)
+    thread = Thread(target=_collect, name="zmqcluster-collector", daemon=False)  # the exit must not cut a finalizer off
     try:
         thread.start()
     except RuntimeError:  # the program exits, or has too many threads. Python's own collections remain
