@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -119,3 +120,23 @@ def test_stop_joins_the_thread_although_the_end_of_its_lease_is_handled_late(pro
         print(threading.active_count())
     """
     assert program.run(sys.executable, "-c", source).stdout == "1\n"
+
+
+def test_sigterm_of_a_pool_waits_for_the_stop_that_it_interrupts(program: Program) -> None:
+    """The signal arrives while the exit holds the lock of a future, which the loop needs to report the node's end."""
+    source = """if True:
+        import multiprocessing, signal, zmqcluster as zc
+        from zmqcluster.program.host.lease import Lease
+        def release_with_sigterm(lease, release=Lease.release):
+            Lease.release = release
+            with lease.ended._condition:
+                release(lease)
+                signal.raise_signal(signal.SIGTERM)
+        multiprocessing.current_process().daemon = True
+        zc.Background(shutdown_s=5).start()
+        Lease.release = release_with_sigterm
+    """
+    command = (sys.executable, "-c", source)
+    ran = subprocess.run(command, cwd=ROOT, env=program.environment, capture_output=True, text=True, timeout=100)
+    assert ran.returncode == -signal.SIGTERM, ran.stderr
+    assert "abandoned" not in ran.stderr

@@ -27,8 +27,8 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Callable
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from functools import cache, partial
 from typing import Any, NoReturn
 
@@ -36,7 +36,7 @@ from zmqcluster.integrations.django.private_names import is_live_server
 from zmqcluster.support.system.processes import process_status
 from zmqcluster.support.system.threads import Thread
 
-__all__ = ["call_at_child_exit"]
+__all__ = ["call_at_child_exit", "deferred_sigterm"]
 
 log = logging.getLogger("zmqcluster.node")
 
@@ -64,6 +64,22 @@ def call_at_child_exit(callback: Callable[[], None]) -> None:
         _handle_sigterm()
     elif is_daemonic:
         _call_in_main_thread(_handle_sigterm)
+
+
+@contextmanager
+def deferred_sigterm() -> Iterator[None]:
+    """Run our handler of SIGTERM only after the block, which may hold a lock that the stop of a node needs."""
+    if not _is_main_thread() or signal.getsignal(signal.SIGTERM) is not _on_sigterm:
+        yield
+        return
+    received: list[int] = []
+    try:
+        signal.signal(signal.SIGTERM, lambda number, _: received.append(number))
+        yield
+    finally:
+        signal.signal(signal.SIGTERM, _on_sigterm)
+        if received:
+            _on_sigterm(signal.SIGTERM, None)
 
 
 def _handle_sigterm() -> None:

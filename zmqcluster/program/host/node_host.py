@@ -30,7 +30,7 @@ from functools import partial
 
 from zmqcluster.errors import UsageError
 from zmqcluster.program.host.blocked_loop import waits_for_stop
-from zmqcluster.program.host.child_exit import call_at_child_exit
+from zmqcluster.program.host.child_exit import call_at_child_exit, deferred_sigterm
 from zmqcluster.program.host.futures import settle
 from zmqcluster.program.host.host_thread import HostThread, LoopWatcher, check_threads
 from zmqcluster.program.host.lease import Lease
@@ -233,14 +233,15 @@ class NodeHost:
             self._has_exit_hook = True
 
     def _stop_at_exit(self) -> None:
-        self.has_exit_begun = True
-        for lease in list(self._leases):
-            if not lease.is_of_bus:
-                self.stop(lease)
-        self.is_exiting = True
-        self.stop(*self._leases)
-        self.has_exited = True
-        self.stop()  # a service may have used a client meanwhile
+        with deferred_sigterm():  # a pool also terminates a spawned child that has come to ``atexit``
+            self.has_exit_begun = True
+            for lease in list(self._leases):
+                if not lease.is_of_bus:
+                    self.stop(lease)
+            self.is_exiting = True
+            self.stop(*self._leases)
+            self.has_exited = True
+            self.stop()  # a service may have used a client meanwhile
 
     def end_daemon_thread(self) -> None:
         """At the program's exit, end a daemon thread whose Bus was closed, without a traceback or another node."""
