@@ -12,6 +12,7 @@ import logging
 import sys
 from collections import Counter
 from contextlib import contextmanager
+from unittest.mock import patch
 
 import zmqcluster as zc
 from tests.support.bus.bus_world import SCOPE, BusWorld
@@ -84,7 +85,9 @@ def counting_lines(packages):
     tracer = sys.gettrace()
     sys.settrace(on_call)
     try:
-        yield lines
+        # Whether this bounded search runs depends on earlier tests, and it would walk the simulation itself.
+        with patch("zmqcluster.runtime.remote.lost_callers.values_within", lambda _: ()):
+            yield lines
     finally:
         sys.settrace(tracer)
         gc.enable()
