@@ -140,3 +140,22 @@ def test_sigterm_of_a_pool_waits_for_the_stop_that_it_interrupts(program: Progra
     ran = subprocess.run(command, cwd=ROOT, env=program.environment, capture_output=True, text=True, timeout=100)
     assert ran.returncode == -signal.SIGTERM, ran.stderr
     assert "abandoned" not in ran.stderr
+
+
+@pytest.mark.parametrize("ending", ["sys.exit(0)", "os._exit(0)"])
+def test_process_that_is_forked_during_the_stop_of_a_child_obeys_sigterm(program: Program, ending: str) -> None:
+    source = f"""if True:
+        import multiprocessing, os, signal, sys, zmqcluster as zc
+        class Forking(zc.GenServer):
+            async def init(self):
+                zc.trap_exits()
+            async def terminate(self, reason):
+                if os.fork() == 0:
+                    signal.raise_signal(signal.SIGTERM)
+                    os._exit(0)
+                print(os.waitstatus_to_exitcode(os.wait()[1]), flush=True)
+        multiprocessing.current_process().daemon = True
+        zc.Background([Forking]).start()
+        {ending}
+    """
+    assert int(program.run(sys.executable, "-c", source).stdout) == -signal.SIGTERM

@@ -50,6 +50,7 @@ NO_HANDLER = (
 
 _callbacks: list[Callable[[], None]] = []
 _pipe: list[int] = []  # both ends of our wake-up descriptor
+_has_deferred_sigterm = False
 
 
 def call_at_child_exit(callback: Callable[[], None]) -> None:
@@ -72,14 +73,18 @@ def deferred_sigterm() -> Iterator[None]:
     if not _is_main_thread() or signal.getsignal(signal.SIGTERM) is not _on_sigterm:
         yield
         return
-    received: list[int] = []
     try:
-        signal.signal(signal.SIGTERM, lambda number, _: received.append(number))
+        signal.signal(signal.SIGTERM, _defer_sigterm)
         yield
     finally:
         signal.signal(signal.SIGTERM, _on_sigterm)
-        if received:
+        if _has_deferred_sigterm:
             _on_sigterm(signal.SIGTERM, None)
+
+
+def _defer_sigterm(*_: object) -> None:
+    global _has_deferred_sigterm
+    _has_deferred_sigterm = True
 
 
 def _handle_sigterm() -> None:
@@ -152,7 +157,7 @@ def _run_callbacks() -> None:
     if _callbacks:
         # Pools also send it to a child that is ending already. With SIG_IGN, Python would print an error for a signal
         # that arrives during this call.
-        signal.signal(signal.SIGTERM, lambda *_: None)
+        signal.signal(signal.SIGTERM, _defer_sigterm)
     with ExitStack() as stack:
         for callback in _callbacks:
             stack.callback(callback)
@@ -204,9 +209,11 @@ def _forget_waker() -> None:
 
 
 def _after_fork() -> None:
+    global _has_deferred_sigterm
+    _has_deferred_sigterm = False
     _callbacks.clear()
     _forget_waker()
-    if signal.getsignal(signal.SIGTERM) is _on_sigterm:
+    if signal.getsignal(signal.SIGTERM) in (_on_sigterm, _defer_sigterm):
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
