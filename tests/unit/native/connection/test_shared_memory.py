@@ -27,6 +27,7 @@ from zmqcluster.network.transport.shared_memory.arena import SLOT_BYTES_MAX, SLO
 from zmqcluster.network.transport.shared_memory.segments import IS_SUPPORTED, SEGMENT_BYTES, open_segment
 from zmqcluster.network.transport.shared_memory.sharing import PROCESS, Sharing
 from zmqcluster.support.constants import WINDOW_BYTES_MAX
+from zmqcluster.support.system.clocks import real_monotonic_s
 
 pytestmark = pytest.mark.skipif(not IS_SUPPORTED, reason="needs Linux")
 
@@ -161,9 +162,21 @@ def test_a_slot_is_not_reused_until_both_ends_have_lost_the_session(
     shared.deliver("a", "b", delayed)
     assert late.messages == [long(1)]
     shared.cut("a", "b")
-    monkeypatch.setattr("time.monotonic", lambda: float("inf"))
     shared.sleep(0.01)
     skip_unless_pages_are_freed()
+    assert used_bytes() == 0
+
+
+def test_a_slot_is_kept_while_it_is_used_and_returned_after_an_idle_period(shared: SharingNetwork) -> None:
+    skip_unless_pages_are_freed()
+    period_s = sharing.IDLE_MS / 1000
+    shared.warmed_up("b")
+    shared.sleep(period_s / 2)
+    for _ in range(3):
+        assert allocate_shared(LONG_BYTES) is not None
+        shared.sleep(period_s)
+        assert used_bytes() > LONG_BYTES
+    shared.sleep(period_s)
     assert used_bytes() == 0
 
 
@@ -276,9 +289,12 @@ def test_the_socket_takes_over_when_the_system_has_no_pages(shared: SharingNetwo
     assert receiver.messages == [long(1) * 2]
 
 
-def test_no_python_code_runs_while_a_plain_value_is_encoded(shared: SharingNetwork) -> None:
+def test_no_python_code_runs_while_a_plain_value_is_encoded(
+    shared: SharingNetwork, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """It would let other threads change the value, and free the string that is being written."""
     shared.warmed_up("b")
+    monkeypatch.setattr("time.monotonic", real_monotonic_s)  # interpreted, like the clock of freezegun
     value = ["text" * LONG_BYTES] * 3
     called: list[str] = []
     thresholds = gc.get_threshold()
@@ -348,6 +364,6 @@ def test_payloads_have_the_usual_bytes_wherever_they_grow() -> None:
     assert [bytes(payload) for payload in payloads] == [encode_noted(value)[0] for value in values]
     assert [decode(payload) for payload in payloads] == values
     payloads.clear()
-    arena.trim(0)
+    arena.trim(keep_recent=False)
     skip_unless_pages_are_freed()
     assert os.fstat(arena.segment.fileno()).st_blocks == 0

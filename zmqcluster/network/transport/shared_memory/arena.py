@@ -10,14 +10,14 @@ A slot is written only while it is free, and it is free when nobody can read it 
 The kernel keeps the locks, so they outlast a session, and end with a process that is killed.
 
 Compiled, because the encoder calls ``allocate`` in the middle of a value. It must keep the GIL and call no interpreted
-code, or other threads and signal handlers could change that value.
+code, or other threads and signal handlers could change that value. So it reads no clock: libraries such as freezegun
+replace those with interpreted code.
 """
 
 from __future__ import annotations
 
 import secrets
 import threading
-import time
 import weakref
 
 from zmqcluster.native.long_payload import LongPayload
@@ -41,7 +41,7 @@ class Slot:
         self.offset = offset
         self.size_bytes = size_bytes
         self.payload: weakref.ref[LongPayload] | None = None
-        self.used_s = 0.0
+        self.is_recent = False  # allocated since the last ``trim``
 
 
 class Arena:
@@ -72,7 +72,7 @@ class Arena:
                 return None
             payload = self.segment.payload(slot.offset, slot.size_bytes)
             slot.payload = weakref.ref(payload)
-            slot.used_s = time.monotonic()
+            slot.is_recent = True
             return payload
         finally:
             self._lock.release()
@@ -82,11 +82,13 @@ class Arena:
         if payloads:
             self._unacked[session_lock] = payloads
 
-    def trim(self, idle_s: float) -> None:
-        """Return the memory of the free slots that were last written this long ago."""
+    def trim(self, *, keep_recent: bool) -> None:
+        """Return the memory of the free slots. ``keep_recent`` spares those allocated since the previous call."""
         if self._lock.acquire(blocking=False):
             try:
-                self._trim(idle_s)
+                self._trim(keep_recent=keep_recent)
+                for slot in self._slots:
+                    slot.is_recent = False
             finally:
                 self._lock.release()
 
@@ -98,13 +100,14 @@ class Arena:
     def resume(self) -> None:
         self.is_paused = False
 
-    def _trim(self, idle_s: float) -> None:
+    def _trim(self, *, keep_recent: bool) -> None:
         for session_lock in list(self._unacked):
             if not self.segment.is_locked(session_lock, 1):
                 del self._unacked[session_lock]
-        before_s = time.monotonic() - idle_s
         for slot in list(self._slots):
-            if slot.used_s <= before_s and self._is_free(slot) and self.segment.discard(slot.offset, slot.size_bytes):
+            if keep_recent and slot.is_recent:
+                continue
+            if self._is_free(slot) and self.segment.discard(slot.offset, slot.size_bytes):
                 self._slots.remove(slot)
 
     def _is_free(self, slot: Slot) -> bool:
@@ -118,7 +121,7 @@ class Arena:
             if slot.size_bytes == size_bytes and self._is_free(slot):
                 return slot
         if self._find_gap(size_bytes) is None:
-            self._trim(0)
+            self._trim(keep_recent=False)
         offset = self._find_gap(size_bytes)
         if offset is None or not self.segment.reserve(offset, size_bytes):
             return None

@@ -62,7 +62,7 @@ class ProcessMemory:
     def _trim(self, arena: Arena, loop: asyncio.AbstractEventLoop) -> None:
         with self._lock:
             self._stop_trimming()
-            arena.trim(IDLE_MS / 1000)
+            arena.trim(keep_recent=True)
             arena.pause_if_empty()
             if not arena.is_paused:
                 self.keep_trimming(loop)
@@ -83,7 +83,7 @@ class ProcessMemory:
             self._sessions.discard(session)
             if self.arena is not None and not self._sessions:
                 self._stop_trimming()
-                self.arena.trim(0)
+                self.arena.trim(keep_recent=False)
                 self.arena = None  # its slots are never reused, so peers can still read what they were sent
 
 
