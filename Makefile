@@ -23,8 +23,9 @@ commit_0_2 := d605f86e
 commit_0_3 := 766d7015
 commit_0_4 := b57d7293
 commit_0_5 := 2c7c1638
-released := c50cb55c
-earlier := 0_1 0_2 0_3 0_4 0_5
+commit_0_6 := c50cb55c
+released := 802a2752
+earlier := 0_1 0_2 0_3 0_4 0_5 0_6
 # A checkout without a release, such as a shallow clone, can still run all other tests: $(call if_present,COMMIT,TEXT)
 if_present = $(if $(shell git cat-file -e $(1) 2>/dev/null && echo yes),$(2))
 # The Python that has a release, and the file that stands for its build: $(call python_of,COMMIT)

@@ -123,13 +123,15 @@ def test_new_frame_to_an_old_node_then_dropped_and_the_session_stays(
     assert old.counters["control_malformed"] == 1 and old.nodes() == [B]
 
 
-@pytest.mark.parametrize("lacking", ["indexes", "broadcasts", "greets", "stamps"], ids=["0.2", "0.3", "0.4", "0.5"])
+@pytest.mark.parametrize(
+    "lacking", ["indexes", "broadcasts", "greets", "stamps", "texts ends"], ids=["0.2", "0.3", "0.4", "0.5", "0.6"]
+)
 @pytest.mark.parametrize("dialler", ["old", "new", "both"])
 def test_node_before_the_last_release_then_refused_with_the_release_to_pass_through(
     cluster: MemoryCluster, dialler: str, lacking: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     old = Node(A, transport=cluster.network.transport(A), timing=TIMING)
-    old.capabilities = tuple(each for each in old.capabilities if each != lacking)
+    old.capabilities = tuple(each for each in old.capabilities if each not in lacking.split())
     cluster.start(old)
     new = cluster.node(B)
     dials = {"old": [(old, B)], "new": [(new, A)], "both": [(old, B), (new, A)]}[dialler]
@@ -137,13 +139,29 @@ def test_node_before_the_last_release_then_refused_with_the_release_to_pass_thro
         assert not cluster.run(asyncio.wait_for(attempt, 10))
     cluster.loop.run_ms(50)
     advice = (
-        f"{A} runs a release before 0.6.0: upgrade the cluster to zmqcluster 0.6.0 first, "
+        f"{A} runs a release before 0.7.0: upgrade the cluster to zmqcluster 0.7.0 first, "
         "or stop all nodes of the older release before you start this one"
     )
     assert {f"{B} refused {A}: {advice}", f"{A} was refused by {B}: {advice}"} <= set(caplog.messages)
     node, peer = dials[0]
     assert advice in str(node.last_problem(peer)) and old.nodes() == new.nodes() == []
     assert is_too_old(str(node.last_problem(peer))) and not is_too_old("nobody listens there")
+
+
+@pytest.mark.parametrize(
+    ("lacking", "added"),
+    [
+        pytest.param("mesh watch ends", [], id="0.7 without mesh"),
+        pytest.param("texts", ["quiet"], id="0.7 gateway"),
+        pytest.param("mesh watch ends texts", ["quiet"], id="0.7 gateway without mesh"),
+        pytest.param("", [f"feature{number}" for number in range(500)], id="later release"),
+    ],
+)
+def test_node_of_a_neighbouring_release_is_accepted(cluster: MemoryCluster, lacking: str, added: list[str]) -> None:
+    other = Node(A, transport=cluster.network.transport(A), timing=TIMING)
+    other.capabilities = (*(each for each in other.capabilities if each not in lacking.split()), *added)
+    cluster.start(other)
+    assert cluster.run(cluster.node(B).connect(A))
 
 
 def test_unknown_envelope_then_only_it_is_dropped() -> None:

@@ -7,8 +7,7 @@ last release, and with each third seed the hub does too. The checks are the file
 They judge by the sessions, stalls and delays that the programs have seen, so a busy machine only makes them lenient.
 
 Besides these *members* there are *visitors*: the scripts, jobs and pools of campaign_script.py, which end during a
-fault. Programs of this release promise more than those of 0.6: a close that succeeds has delivered, and their calls may
-be interrupted at any moment.
+fault. A close that succeeds must have delivered, and the calls of all programs may be interrupted at any moment.
 
 Before each fault all programs rest, so that ``left`` and ``right`` stop watching each other. No session may end in a
 rest, and no warning be logged. The long rests of the soak test outlast every silence that a node tolerates.
@@ -92,11 +91,10 @@ def merged(spans: list[Span]) -> list[Span]:
 class Program:
     """One Bus, with its journal. The workers of a pool have the process of their parent."""
 
-    def __init__(self, life: Life, process: subprocess.Popen[bytes], journal: JournalReader, python: str) -> None:
+    def __init__(self, life: Life, process: subprocess.Popen[bytes], journal: JournalReader) -> None:
         self.life = life
         self.process = process
         self.journal = journal
-        self.is_released = python != NEW
 
     def read_journal(self) -> None:
         self.journal.read()
@@ -124,8 +122,7 @@ class Program:
         if unreached is None:
             warnings = [text for _, _, text in self.journal.find("warning") if NOT_REACHED in text]
             unreached = [name for text in warnings for name in text.partition(NOT_REACHED)[2].split(", ")]
-        if not self.is_released:
-            self.life.unreached = unreached
+        self.life.unreached = unreached
 
     def end(self) -> None:
         with self.process:
@@ -178,12 +175,10 @@ class Campaign:
         life.program = self.hub.partition("@")[0] if is_hub else label
         style = STYLES.get(member) or self.chance.choice(("blocking", "async"))
         arguments = [label, self.seed, style, life.history_bytes, self.hub if is_hub else label, self.hub]
-        if python == NEW:
-            arguments.append("interrupts")
         (self.running[member],) = self.launch([life], HOSTS[member], python, "campaign_program", arguments)
 
     def start_visitors(self, member: str, *, is_outage: bool) -> list[Program]:
-        """Each fault has one on any host. An outage has another beside its member, which is never of 0.6."""
+        """Each fault has one on any host. An outage has another beside its member."""
         choice = self.chance.choice
         visitors = self.start_visitor(choice(list(self.lab.hosts)), choice((NEW, NEW, NEW, OLD)))
         if is_outage:
@@ -208,7 +203,7 @@ class Campaign:
             stdin=subprocess.PIPE,
             process_group=0,  # with the workers of a pool
         )
-        programs = [Program(life, process, JournalReader(self.folder / life.label), python) for life in lives]
+        programs = [Program(life, process, JournalReader(self.folder / life.label)) for life in lives]
         self.programs += programs
         self.stack.callback(programs[0].end)
         return programs
@@ -251,7 +246,7 @@ class Campaign:
     def check_settled(self) -> None:
         self.read_journals()
         for member, program in self.running.items():
-            callers = set(CALLERS) if program.is_released else {*CALLERS, INTERRUPTED_CALLER}
+            callers = {*CALLERS, INTERRUPTED_CALLER}
             assert {caller for _, _, caller in program.journal.find("settled")} == callers, f"{member} still publishes"
 
     # --- faults

@@ -64,8 +64,8 @@ def start_time_s(incarnation: int) -> float:
 def capabilities_of(*, hidden: bool, connect_all: bool) -> tuple[str, ...]:
     """Return the capabilities of a node with these options, without those of its store."""
     if hidden:
-        return (HIDDEN, *REQUIRED, TEXTS)
-    return (MESH, *REQUIRED, TEXTS, ENDS, WATCH) if connect_all else (*REQUIRED, TEXTS)
+        return (HIDDEN, *REQUIRED, TEXTS, ENDS)
+    return (MESH, *REQUIRED, TEXTS, ENDS, WATCH) if connect_all else (*REQUIRED, TEXTS, ENDS)
 
 
 def of_client(capabilities: tuple[str, ...]) -> tuple[str, ...]:

@@ -45,17 +45,13 @@ def receiver(site: Site) -> subprocess.Popen[str]:
     return process
 
 
-@pytest.mark.parametrize(
-    ("python", "line"), [pytest.param(OLD, DECODED, marks=needs_release), (NEW, UNCHANGED)], ids=["released", "current"]
-)
-def test_text_of_a_program_is_base64_only_in_0_6(
-    site: Site, receiver: subprocess.Popen[str], python: str, line: str
-) -> None:
+@pytest.mark.parametrize("python", [pytest.param(OLD, marks=needs_release), NEW], ids=["released", "current"])
+def test_text_of_a_program_is_not_base64(site: Site, receiver: subprocess.Popen[str], python: str) -> None:
     environment = site.host.environment()
     if python == OLD:
         environment.pop("PYTHONPATH", None)
     subprocess.run([python, "-c", SENDER], env=environment, cwd=site.folder if python == OLD else None, check=True)
-    assert receiver.communicate("\n")[0] == 2 * line
+    assert receiver.communicate("\n")[0] == 2 * UNCHANGED
 
 
 @pytest.mark.parametrize(

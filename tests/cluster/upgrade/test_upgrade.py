@@ -32,12 +32,14 @@ from tests.support.releases import (
     PYTHON_0_3,
     PYTHON_0_4,
     PYTHON_0_5,
-    from_0_2_to_0_5,
+    PYTHON_0_6,
+    from_0_2_to_0_6,
     needs_0_1,
     needs_0_2,
     needs_0_3,
     needs_0_4,
     needs_0_5,
+    needs_0_6,
     needs_release,
 )
 from tests.support.running import run_real
@@ -275,7 +277,7 @@ def test_a_store_is_not_migrated_beside_a_node_that_is_too_old(site: Site, pytho
     asyncio.run(main())
 
 
-@from_0_2_to_0_5
+@from_0_2_to_0_6
 @pytest.mark.parametrize("site", ["sqlite"], indirect=True)
 def test_a_rolling_upgrade_that_skips_a_release_stops_before_it_loses_the_copies(site: Site, python: str) -> None:
     site.store = "copies"
@@ -417,6 +419,7 @@ def test_shards_stay_through_an_upgrade_and_a_rollback(site: Site) -> None:
         pytest.param(NEW, OLD, id="rollback", marks=needs_release),
         pytest.param(OLD, NEW, id="upgrade", marks=needs_release),
         pytest.param(PYTHON_0_5, NEW, id="0.5.0", marks=needs_0_5),
+        pytest.param(PYTHON_0_6, NEW, id="0.6.0", marks=needs_0_6),
         pytest.param(PYTHON_0_4, NEW, id="0.4.0", marks=needs_0_4),
         pytest.param(PYTHON_0_3, NEW, id="0.3.0", marks=needs_0_3),
     ],

@@ -17,9 +17,11 @@ from tests.support.releases import (
     PYTHON_0_3,
     PYTHON_0_4,
     PYTHON_0_5,
+    PYTHON_0_6,
     needs_0_3,
     needs_0_4,
     needs_0_5,
+    needs_0_6,
     needs_release,
 )
 
@@ -59,6 +61,7 @@ def check_listed(node: Any, tasks: dict[str, tuple[bool, bool]]) -> None:
         pytest.param(PYTHON_0_3, COMMITS_OF_0_3, id="0.3.0", marks=needs_0_3),
         pytest.param(PYTHON_0_4, COMMITS, id="0.4.0", marks=needs_0_4),
         pytest.param(PYTHON_0_5, COMMITS, id="0.5.0", marks=needs_0_5),
+        pytest.param(PYTHON_0_6, COMMITS, id="0.6.0", marks=needs_0_6),
     ],
 )
 @pytest.mark.parametrize("start", ["sqlite"], indirect=True)

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 import zmqcluster as zc
-from tests.support.bus.broadcast_world import list_only_nodes, start_with
+from tests.support.bus.broadcast_world import list_only_nodes
 from tests.support.bus.bus_world import BusWorld
 from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.core import Delivery, encode
@@ -211,13 +211,10 @@ def test_pause_is_not_taken_for_the_end_of_a_named_client(world, paused):
 
 
 @only_listening
-@pytest.mark.parametrize("hub", ["of 0.6", "stopped"])
-def test_script_only_warns_of_a_client_whose_end_no_peer_would_report(world, monkeypatch, caplog, hub):
-    lacking = "ends" if hub == "of 0.6" else None
-    start_with(world, "c", monkeypatch, lambda capabilities: tuple(each for each in capabilities if each != lacking))
+def test_script_only_warns_of_a_client_whose_end_no_peer_would_report(world, caplog):
+    world.cluster.start("c")
     script_that_web_cannot_dial(world)
-    if hub == "stopped":
-        world.cluster.stop("c")
+    world.cluster.stop("c")
     assert world.close() == []
     assert world.took_s < 3
     assert f"may not have reached {world.name_of('web')}" in caplog.text

@@ -13,6 +13,7 @@ import zmqcluster as zc
 from tests.support.bus.services import ask, started
 from zmqcluster.bus.services import offers, waiting_line
 from zmqcluster.bus.services.member import WAITING_MAX
+from zmqcluster.network.node_identity import capabilities_of
 from zmqcluster.testing import Conditions
 
 FOR_EVER_S = 1_000
@@ -88,6 +89,17 @@ def test_hung_server_collects_no_requests(shop, fault):
         getattr(shop.cluster, fault)("a")
     numbers += [shop.ask(name, 0.05) for name in "cxyb"]
     assert shop.outcomes_after(1_400, numbers) == ["done"] * 8
+
+
+def test_hung_server_collects_no_requests_without_a_full_mesh(monkeypatch):
+    capabilities = capabilities_of(hidden=False, connect_all=False)
+    monkeypatch.setattr("zmqcluster.runtime.node.capabilities_of", lambda **options: capabilities)
+    with started("abc") as pool:
+        shop = Shop(pool)
+        shop.ask("c", 0, timeout_s=0.05, then_ms=100)
+        shop.occupy(a=FOR_EVER_S, b=1)
+        numbers = [shop.ask("c", 0.05) for _ in range(8)]
+        assert shop.outcomes_after(1_400, numbers) == ["done"] * 8
 
 
 @pytest.mark.parametrize("busy", ["a", "ab"])
@@ -186,19 +198,6 @@ def test_running_request_of_a_lost_caller_keeps_no_other_from_moving(shop):
     shop.cluster.run_ms(5_000)
     shop.serve("b")
     assert shop.outcomes_after(200, [number]) == ["done"]
-
-
-def test_callers_without_tickets_do_not_starve_the_others(shop, monkeypatch):
-    """As a node of 0.6 does, c sends each request at once, and takes none back."""
-    old = shop.cluster.full_name("c")
-    for module in (offers, waiting_line):
-        monkeypatch.setattr(module, "knows_tickets", lambda scheduler, node: old not in (scheduler.node, node))
-    for name in "ab":
-        shop.pool.serve(name, work_s=0.05)
-    for _ in range(8):
-        shop.pool.keep_asking("c")
-    shop.cluster.run_ms(500)
-    assert shop.pool.ask_at_once("x", [-1] * 6, timeout_s=1) == [-1] * 6
 
 
 def test_line_is_bounded(shop, monkeypatch):

@@ -1,6 +1,6 @@
 """A member of the Bus's campaign between real processes, for this release and the last one.
 
-    python -m tests.support.bus.campaign_program LABEL SEED blocking|async HISTORY_BYTES NAME HUB [interrupts]
+    python -m tests.support.bus.campaign_program LABEL SEED blocking|async HISTORY_BYTES NAME HUB
 
 Several callers publish from its first instant: threads with a Bus, and tasks with an AsyncBus. Some subscriptions last,
 and others keep changing. Messages have headers, and some subscriptions have several topics or are handlers.
@@ -54,9 +54,8 @@ HELD_S = 1.5  # for so long before its stop, a handler lets its messages wait
 class Member:
     """What the blocking program and the async one share."""
 
-    def __init__(self, label: str, seed: str, *, has_interrupts: bool = False) -> None:
+    def __init__(self, label: str, seed: str) -> None:
         self.label = label
-        self.has_interrupts = has_interrupts
         self.chance = random.Random(f"{label} {seed}")
         self.features = random.Random(f"features {label} {seed}")  # so they take no draw from ``chance``
         self.is_settled = False
@@ -296,8 +295,7 @@ def run_blocking(member: Member, options: dict[str, Any]) -> None:
         threads.append(threading.Thread(target=obey_input, args=(member,)))
         for thread in threads:
             thread.start()
-        if member.has_interrupts:
-            with exiting_at_error():
+        with exiting_at_error():
                 interrupt()
         for thread in threads:
             thread.join()
@@ -376,7 +374,7 @@ async def run_async(member: Member, options: dict[str, Any]) -> None:
             serve(),
             watch(),
             count(),
-            *([interrupt()] if member.has_interrupts else []),
+            interrupt(),
             asyncio.to_thread(obey_input, member),
         )
         with exiting_at_error():
@@ -398,12 +396,12 @@ def exit_at_once(failure: threading.ExceptHookArgs) -> None:
     os._exit(1)
 
 
-def main(label: str, seed: str, style: str, history_bytes: str, name: str, hub: str, *loads: str) -> None:
+def main(label: str, seed: str, style: str, history_bytes: str, name: str, hub: str) -> None:
     threading.excepthook = exit_at_once
     options: dict[str, Any] = {"name": name, "history_bytes": int(history_bytes)}
     if name != hub:
         options["topologies"] = [zc.Static([hub])]
-    member = Member(label, seed, has_interrupts="interrupts" in loads)
+    member = Member(label, seed)
     with member.noting_close():
         if style == "blocking":
             run_blocking(member, options)

@@ -21,7 +21,7 @@ of a program is no exception. Each check begins its error with the words on the 
     late call         and no longer once its stop has returned
 
 The end of a publisher is no excuse if its close has *vouched* for the subscriber: that program was known to live, and
-the close has not named it as unreached. A crash, a Bus of 0.6 and the stop of ``zc.run`` vouch for nobody.
+the close has not named it as unreached. A crash and the stop of ``zc.run`` vouch for nobody.
 
 A handler is owed the same, although its function raises. Its graceful stop loses nothing that had arrived.
 

@@ -8,7 +8,6 @@ may still get stuck in its queue: a function takes longer than expected, two cal
 only member. It *hands them back*, and they wait at their callers.
 
 Invariant: a request that is handed back has left the queue, and has not begun.
-Rule: while it has requests of 0.6, it hands none back, because those would overtake the others again and again.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from collections import deque
 from collections.abc import Callable
 from math import inf
 
-from zmqcluster.bus.services.tickets import Demand, LineId, knows_tickets
+from zmqcluster.bus.services.tickets import Demand, LineId
 from zmqcluster.core import HANDED_BACK, PREFETCH_S, Call, ServiceQueue, current_scheduler
 from zmqcluster.ids import Pid
 from zmqcluster.support.frozen import mutable
@@ -72,12 +71,11 @@ class Offers:
         self.tickets: dict[LineId, WaitingTicket] = {}  # by waiting line
         self._queue = queue
         self._other_members = other_members
-        self._scheduler = current_scheduler()
-        self._loop = self._scheduler.loop
-        self._context = self._scheduler.context.copy()
+        scheduler = current_scheduler()
+        self._loop = scheduler.loop
+        self._context = scheduler.context.copy()
         self._holds: dict[LineId, HeldRoom] = {}
         self._prefetch = Prefetch()
-        self._overtaken_s = -inf  # the arrival of the last request of 0.6 that has begun
         self._next_check: asyncio.TimerHandle | None = None
 
     def load(self) -> tuple[int, int, float]:
@@ -102,8 +100,6 @@ class Offers:
 
     def on_ticket(self, line: LineId, demand: Demand, call: Call) -> None:
         self._forget(line)
-        if not self.tickets:
-            self._note_overtaking()  # what runs already has not overtaken this one
         self.tickets[line] = WaitingTicket(call, demand, self._loop.time() - demand.age_s)
         self.offer_room()
 
@@ -133,11 +129,11 @@ class Offers:
     def offer_room(self) -> None:
         while self.tickets:
             room_count = self._room_count()
-            if room_count <= 0 and not self._note_overtaking():
+            if room_count <= 0:
                 return
             line = min(self.tickets, key=lambda each: self.tickets[each].since_s)
             ticket = self.tickets.pop(line)
-            count = min(max(room_count, 1), ticket.demand.requests_count)
+            count = min(room_count, ticket.demand.requests_count)
             expiry = self._loop.call_later(ticket.demand.hold_s, self._on_hold_expired, line, context=self._context)
             self._holds[line] = HeldRoom(count, expiry)
             self._prefetch.on_offer(line, self._loop.time())
@@ -155,16 +151,6 @@ class Offers:
         count, concurrency, duration_s = self._own_load()
         prefetch_count = self._prefetch.work_s * concurrency / duration_s if duration_s > 0 else inf
         return concurrency + int(min(prefetch_count, PREFETCH_COUNT_MAX)) - count
-
-    def _note_overtaking(self) -> bool:
-        """Whether another request of 0.6 has begun. Its callers may never leave room, so tickets take turns with it."""
-        newest = self._queue.newest_running()
-        if newest is None or knows_tickets(self._scheduler, newest.sender):
-            return False
-        if newest.arrived_s <= self._overtaken_s:
-            return False
-        self._overtaken_s = newest.arrived_s
-        return True
 
     def _end_hold(self, line: LineId) -> None:
         self._holds.pop(line).expiry.cancel()
@@ -184,17 +170,13 @@ class Offers:
         self._next_check = None
         pause_s = PREFETCH_S
         if self._queue.longest_wait_s() >= 2 * self._prefetch.work_s:
-            if self._may_hand_back():
+            if self._other_members():
                 self._hand_back()
             else:
                 pause_s = RECHECK_S
         self.offer_room()
         if len(self._queue):
             self._next_check = self._loop.call_later(pause_s, self._check_queue, context=self._context)
-
-    def _may_hand_back(self) -> bool:
-        others = [member.node for member in self._other_members()]
-        return bool(others) and all(knows_tickets(self._scheduler, each) for each in (*others, *self._queue.senders()))
 
     def _hand_back(self) -> None:
         for caller in self._queue.clear():

@@ -16,10 +16,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from zmqcluster.core import Scheduler
-from zmqcluster.runtime.broadcasts.addressing import addressing_of
-
-__all__ = ["NO_DEMAND", "TICKET", "UPDATE", "Demand", "LineId", "knows_tickets"]
+__all__ = ["NO_DEMAND", "TICKET", "UPDATE", "Demand", "LineId"]
 
 # Each begins a tuple, which continues with the fields of a LineId and of a Demand.
 TICKET = "ticket"
@@ -43,14 +40,3 @@ class Demand(NamedTuple):
 
 
 NO_DEMAND = Demand(0, 0, 0.0, 0.0)
-
-
-def knows_tickets(scheduler: Scheduler, node: str | None) -> bool:
-    """Whether ``node`` has this protocol, which came with the capability ``ends``. None stands for this node."""
-    if node is None or node == scheduler.node:
-        return True
-    link = addressing_of(scheduler).links.get(node)
-    if link is None:  # a lost node must not keep requests from moving between the others
-        connection = scheduler.connection_to(node)
-        return connection is None or connection.state != "up"
-    return link.reports_ends

@@ -4,8 +4,7 @@ A *member* is one server of the service. The line sends each a *ticket*: a call 
 whose reply *offers* room for some of them. An *update* corrects a ticket that has no reply yet.
 
 Invariant: a request in the line is at no member. It has its own timer, and leaves the line when it ends.
-Rules: a member has one ticket and one update at a time, so nothing piles up for one that is frozen. While a member of
-0.6 is in the group, the line stays empty, because that member would make no offers.
+Rules: a member has one ticket and one update at a time, so nothing piles up for one that is frozen.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ import itertools
 from collections.abc import Callable, Iterator
 from functools import partial
 
-from zmqcluster.bus.services.tickets import NO_DEMAND, TICKET, UPDATE, Demand, LineId, knows_tickets
+from zmqcluster.bus.services.tickets import NO_DEMAND, TICKET, UPDATE, Demand, LineId
 from zmqcluster.core import Balancer, Call, MemberLoad, PendingRequest, Scheduler
 from zmqcluster.errors import ClusterError, Overloaded, UsageError
 from zmqcluster.ids import Pid
@@ -59,7 +58,7 @@ class WaitingLine:
         self._next_review: asyncio.Handle | None = None
 
     def add(self, request: PendingRequest) -> bool:
-        """Return False if the members take no tickets. Raises Overloaded for a new request if the line is full."""
+        """Return False if the service has no members. Raises Overloaded for a new request if the line is full."""
         if not self._requests:
             self._look_up_members()
             if not self._members:
@@ -103,8 +102,7 @@ class WaitingLine:
             self._members = self._balancer.members_by_pid()
         except UsageError:  # the Bus is closed, which each request raises when it chooses again
             self._members = {}
-        if not self._members or not all(knows_tickets(self._scheduler, member.node) for member in self._members):
-            self._members = {}
+        if not self._members:
             self.dissolve()
 
     def _review_soon(self) -> None:

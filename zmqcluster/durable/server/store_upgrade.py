@@ -5,7 +5,7 @@
 
 Nodes of 0.1 and 0.2 cannot join this one, so both sides would run the same workers. With ``store="copies"`` the program
 fails too: the states are in the memory of the old nodes, and a rolling upgrade that went on would lose them.
-Nodes of 0.3 to 0.5 cannot join either. Their SQL stores look like ours, so only a node with copies searches for them.
+Nodes of 0.3 to 0.6 cannot join either. Their SQL stores look like ours, so only a node with copies searches for them.
 
 The node serves after START_S at the latest, with the schema that the store has then. Clients and the hidden nodes of
 commands change nothing. The *stage* of a store says which releases may write to it; UPGRADED locks out release 0.1.0.

@@ -28,7 +28,7 @@ class NodeEntry:
         joins: other nodes with ``Local`` connect to it.
         bus_cluster, cookie_ids: of a node that a Bus has started. Other Buses with the same connect to it.
         scope_hashes: of all scopes of broadcasts that it has run; None if they are not known, or too many.
-        subscribed_hashes: of those in which it has ever subscribed. An entry of release 0.6 counts all its scopes.
+        subscribed_hashes: of those in which it has ever subscribed.
     """
 
     name: str
@@ -114,7 +114,7 @@ def _read(path: Path) -> NodeEntry | None:
             bus_cluster=fields.get("bus_cluster"),
             cookie_ids=tuple(str(each) for each in fields.get("cookie_ids", ())),
             scope_hashes=_hashes(fields.get("scope_hashes")),
-            subscribed_hashes=_hashes(fields.get("subscribed_hashes", fields.get("scope_hashes"))),
+            subscribed_hashes=_hashes(fields.get("subscribed_hashes")),
         )
     except (OSError, ValueError, KeyError, TypeError, ConfigError):
         return None

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable, Mapping
-from functools import lru_cache
+from functools import lru_cache, partial
 from operator import attrgetter
 from typing import Any
 
@@ -53,7 +53,8 @@ __all__ = ["decode_control", "encode_control"]
 Check = Callable[[Any], Any]  # converts a field, or raises a ValueError that says what was expected
 
 TEXT_CHARACTERS_MAX = 1_000
-TEXTS_MAX = 32
+ENDPOINTS_MAX = 32
+CAPABILITIES_MAX = 1_000  # nodes of 0.7 accept only 32, so this release must not announce more than that
 NEIGHBOURS_MAX = 1_000
 
 
@@ -90,9 +91,9 @@ def _text(value: Any) -> str:
     return value
 
 
-def _texts(value: Any) -> tuple[str, ...]:
-    if not isinstance(value, list | tuple) or len(value) > TEXTS_MAX:
-        raise ValueError(f"a list of at most {TEXTS_MAX} texts")
+def _texts(value: Any, count_max: int = ENDPOINTS_MAX) -> tuple[str, ...]:
+    if not isinstance(value, list | tuple) or len(value) > count_max:
+        raise ValueError(f"a list of at most {count_max} texts")
     return tuple(_text(text) for text in value)
 
 
@@ -118,7 +119,7 @@ NODE_DESCRIPTION: Mapping[str, Check] = {  # in the order of the fields of NodeD
     "incarnation": _u64,
     "cluster": _text,
     "versions": _versions,
-    "capabilities": _texts,
+    "capabilities": partial(_texts, count_max=CAPABILITIES_MAX),
     "links": _texts,
     "gossip": _texts,
 }

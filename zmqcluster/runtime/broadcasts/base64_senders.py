@@ -1,4 +1,4 @@
-"""The peers whose texts for ``bytes`` are Base64: gateways with JSON, and all programs of 0.6.
+"""The peers whose texts for ``bytes`` are Base64: gateways with JSON.
 
 The text "STOP" is also Base64, so only its sender tells what it means for a class that reads texts as UTF-8. A peer is
 remembered after its session, because its messages may still wait for their readers.

@@ -3,7 +3,7 @@
     a peer ──Greeting(clients)──> this node expects them ──> each dials it, or the peer sends ClientEnded
 
 A node cannot dial a client to learn whether it lives. So it relies on a *witness*: a peer that has named the client,
-and will report its end. A peer of 0.6 is no witness, and neither is one that has ended itself.
+and will report its end. A peer that has ended is no longer a witness.
 A lost session is no end, because a pause causes that too.
 """
 
@@ -32,7 +32,7 @@ class NamedClients:
         self._told: dict[Link, set[str]] = {}
 
     def on_greeting_sent(self, link: Link, clients: tuple[str, ...]) -> None:
-        if clients and link.reports_ends:
+        if clients:
             self._told[link] = set(clients)
 
     def on_greeting(self, link: Link, clients: Iterable[str], due_s: float) -> None:
@@ -40,8 +40,7 @@ class NamedClients:
         self._remove_witness(link.node)
         for client in clients:
             expected = self.expected.setdefault(client, ExpectedClient(due_s, set()))
-            if link.reports_ends:
-                expected.witnesses.add(link.node)
+            expected.witnesses.add(link.node)
             forget_oldest(self.expected, LOST_NODES_MAX)
 
     def on_client_ended(self, link: Link, client: str) -> None:

@@ -454,10 +454,6 @@ class Inspector(SystemServer):
             case ("stored queues", float(wait_s)):
                 spawn(_reply_about_queues, wait_s, caller)
                 return NoReply()
-            case ("traffic",):  # from a tool of 0.6 that was not connected when it asked
-                from zmqcluster.tools.monitoring.traffic.node_counts import node_traffic  # slow to import
-
-                return node_traffic(own_node())
             case ("detailed traffic",):
                 from zmqcluster.tools.monitoring.traffic.node_details import detailed_traffic
 

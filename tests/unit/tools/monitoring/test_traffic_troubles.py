@@ -14,7 +14,6 @@ import pytest
 
 import zmqcluster as zc
 from tests.unit.tools.monitoring.test_traffic import cluster, exported, look, publish, read
-from zmqcluster.otp.gen_server import call
 from zmqcluster.testing import Simulation
 from zmqcluster.tools.commands.topics import Tables
 from zmqcluster.tools.monitoring.top_traffic import traffic_lines
@@ -69,14 +68,6 @@ def told(summary: Summary) -> list[tuple[str, bool]]:
 
 def top(cluster: Simulation, node: str) -> str:
     return "\n".join(traffic_lines(*cluster.run_on("c", lambda: traffic_at(cluster.full_name(node)))))
-
-
-def test_report_alone_is_given_to_a_tool_of_0_6_that_was_not_connected(cluster: Simulation) -> None:
-    cluster.spawn("a", serve)
-    cluster.run_ms(1_000)
-    inspector = (zc.inspect.NAME, cluster.full_name("a"))
-    report = cluster.run_on("c", lambda: call(inspector, ("traffic",)))
-    assert [[server.name for server in scope.served] for scope in report.scopes] == [["move"]]
 
 
 def test_service_that_hangs_is_named_with_its_age_and_line(cluster: Simulation) -> None:

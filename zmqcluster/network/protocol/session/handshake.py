@@ -52,7 +52,7 @@ VERSION_MAX = 1
 
 # The oldest release whose nodes may join, and its capabilities. A peer that lacks one of them is refused, so no code
 # checks for them. They are still announced, because nodes of that release look for them.
-OLDEST_RELEASE = "0.6.0"
+OLDEST_RELEASE = "0.7.0"
 REQUIRED = (  # see docs/internals/wire-format.md
     *("failures", "signed", "metadata", "hosts", "strong", "trace"),
     *("errors", "receipts", "notes", "deadlines", "pressure", "mail", "shards", "indexes"),
@@ -109,7 +109,7 @@ class NodeDescription:
     incarnation: int
     cluster: str
     versions: tuple[int, int] = (VERSION_MIN, VERSION_MAX)
-    capabilities: tuple[str, ...] = REQUIRED
+    capabilities: tuple[str, ...] = (*REQUIRED, TEXTS)
     endpoints: tuple[str, ...] = ()
     gossip: tuple[str, ...] = ()
 
@@ -206,8 +206,15 @@ def local_endpoints(endpoints: Iterable[str]) -> tuple[str, ...]:
 
 
 def has_required(node: NodeDescription) -> bool:
-    """Return whether a node has the capabilities of OLDEST_RELEASE."""
-    return set(REQUIRED) <= set(node.capabilities)
+    """Return whether a node has the capabilities of OLDEST_RELEASE.
+
+    No single capability distinguishes 0.7 from 0.6. A node of 0.7 announces TEXTS unless it is a JSON gateway, and ENDS
+    if it has MESH. A JSON gateway without MESH announces neither, so any Bus without MESH is accepted.
+    """
+    capabilities = set(node.capabilities)
+    may_be_unmeshed_gateway = QUIET in capabilities and MESH not in capabilities
+    is_after_0_6 = TEXTS in capabilities or ENDS in capabilities or may_be_unmeshed_gateway
+    return is_after_0_6 and capabilities.issuperset(REQUIRED)
 
 
 def is_too_old(problem: str) -> bool:

@@ -42,7 +42,7 @@ async def store_at(name: str, timeout_s: float) -> dict[str, Any]:
 
 
 async def add_queues(snapshot: Snapshot, stores: dict[str, dict[str, Any]], timeout_s: float) -> None:
-    """Ask the nodes whose answer to ``store_at`` offers stored queues. Those of 0.6 do not know the request."""
+    """Ask the nodes whose answer to ``store_at`` offers stored queues."""
 
     async def ask(name: str) -> None:
         request = ("stored queues", timeout_s / 2)
@@ -54,8 +54,8 @@ async def add_queues(snapshot: Snapshot, stores: dict[str, dict[str, Any]], time
             snapshot.queues[name] = QueueReport(None, 0.0, str(error), "", ())
 
     for name, store in stores.items():
-        topics = store.get("enqueued", ())  # a node of 0.6 cannot enqueue
-        if store and topics is not None:
+        topics = store.get("enqueued")
+        if topics is not None:
             snapshot.enqueued[name] = set(topics)
     await asyncio.gather(*(ask(name) for name, store in stores.items() if store.get("counts_queues")))
 
@@ -112,7 +112,7 @@ async def _add_unreached(snapshot: Snapshot, timeout_s: float) -> None:
 async def _unreached_by(name: str, timeout_s: float) -> dict[str, str]:
     try:
         return await inspect.at(name).unreached.within(timeout_s)()
-    except ClusterError:  # it has ended since its report, or runs 0.6, which lacks the method
+    except ClusterError:  # it has ended since its report
         return {}
 
 

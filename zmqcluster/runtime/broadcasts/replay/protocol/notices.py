@@ -37,7 +37,7 @@ ANSWER = "answer"
 FILTERS_MAX = 64  # in one question
 
 # The ``oldest_s`` of a *survey*: a question whose answer counts bytes, for all topics that match the same filters
-# together. A publisher of 0.6 counts the messages of each topic instead.
+# together.
 SURVEY = inf
 
 # A topic, a number, the time of ``publish`` in nanoseconds, the time of routing, and one of these:
@@ -76,7 +76,7 @@ class HistoryPosition:
 class Positions:
     """Sent at the start of a session, before the confirmation of a wider interest, and as an answer.
 
-    A ``CONFIRMATION`` without positions only tells the time. A subscriber of 0.6 ignores it.
+    A ``CONFIRMATION`` without positions only tells the time.
 
     Attributes:
         sent_number: the wanted messages up to this one have been sent before this notice; 0 if that is not known.
