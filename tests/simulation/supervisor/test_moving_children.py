@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
+from functools import partial
 from operator import attrgetter
 from typing import Any
 
@@ -41,14 +42,15 @@ class Slow(Worker):
         await asyncio.sleep(3.0)
 
 
-def started(seed: int, nodes: int, workers: zc.ClusterSupervisor, running: int | None = None) -> Simulation:
-    async def main() -> None:
-        await zc.Supervisor.start_link([names, workers])
-        await zc.forever()
+async def run_workers(workers: zc.ClusterSupervisor) -> None:
+    await zc.Supervisor.start_link([names, workers])
+    await zc.forever()
 
+
+def started(seed: int, nodes: int, workers: zc.ClusterSupervisor, running: int | None = None) -> Simulation:
     simulation = Simulation(seed, nodes, timing=TIMING)
     for name in simulation.names[:running]:
-        simulation.start(name, main)
+        simulation.start(name, partial(run_workers, workers))
     simulation.run_ms(3_000)
     return simulation
 
@@ -115,6 +117,35 @@ def test_node_stops_then_a_child_that_ends_slowly_does_not_delay_the_others() ->
         simulation.stop("c")
         assert {seen[0][each] for each in IDS} == {"a", "b"}
         assert "c" in seen[0].values()
+
+
+@pytest.mark.parametrize("has_name", [True, False])
+def test_one_retry_after_ensure_is_enough_while_children_are_redistributed(has_name: bool) -> None:
+    workers = zc.ClusterSupervisor("workers", redistribute=True)
+    retries: list[object] = []
+
+    async def ask(child: str) -> str:
+        worker = await workers.ensure(child, Slow, child, name=names.via(child) if has_name else None)
+        return await worker.ask()
+
+    async def call_until_it_moves(child: str) -> None:
+        worker = await workers.ensure(child, Slow, child, name=names.via(child) if has_name else None)
+        try:
+            while await worker.ask():
+                await asyncio.sleep(0.2)
+        except RETRIED:
+            (answer,) = await asyncio.gather(ask(child), return_exceptions=True)
+            retries.append(answer)
+
+    with started(1, 3, workers, running=2) as simulation:
+        for child in IDS[:12]:
+            for name in "ab":
+                simulation.spawn(name, partial(call_until_it_moves, child))
+        simulation.run_ms(500)
+        simulation.start("c", partial(run_workers, workers))
+        simulation.run_ms(15_000)
+        moved = [child for child, host in hosts(simulation).items() if host == "c"]
+        assert moved and Counter(retries) == dict.fromkeys(moved, 2)
 
 
 def test_all_nodes_but_one_stop_at_once_then_it_runs_all_children() -> None:

@@ -296,7 +296,7 @@ def run_blocking(member: Member, options: dict[str, Any]) -> None:
         for thread in threads:
             thread.start()
         with exiting_at_error():
-                interrupt()
+            interrupt()
         for thread in threads:
             thread.join()
 

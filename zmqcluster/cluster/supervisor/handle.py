@@ -252,7 +252,7 @@ class ClusterSupervisor:
         if name is None or isinstance(name, str):
             return server.at(pid)
         found = name.whereis()
-        if found != pid and _is_behind(found, pid, supervisor):
+        if found != pid and _is_behind(found, child_id, pid, supervisor):
             await _wait_for_name(name, child_id, pid, supervisor)
         return server.at(name)
 
@@ -484,10 +484,10 @@ def _alive(pid: Pid | None) -> Pid | None:
     return None if pid is None or (pid.node == scheduler.node and not scheduler.is_alive(pid)) else pid
 
 
-def _is_behind(found: object, pid: Pid, supervisor: ReplicatedSupervisor) -> bool:
-    """Whether the lookup ``found`` is stale: the name has no holder, or one on a node that is shutting down."""
-    if isinstance(found, Pid):
-        return found != pid and found.node not in supervisor.members.accepting
+def _is_behind(found: object, child_id: str, pid: Pid, supervisor: ReplicatedSupervisor) -> bool:
+    """Whether the lookup ``found`` is stale: the name has no holder, or one on a node that the child has left."""
+    if isinstance(found, Pid) and found != pid:
+        return found.node not in supervisor.members.accepting or supervisor.requests.may_move_from(found.node, child_id)
     return found is None
 
 
@@ -517,7 +517,10 @@ async def _wait_for_name(name: Via, child_id: str, pid: Pid, supervisor: Replica
     began_s, pause_s = loop.time(), NAME_PAUSE_S
     watcher: Pid | None = None
     try:
-        while _is_behind(name.whereis(), pid, supervisor) and (waited_s := loop.time() - began_s) < NAME_S_MAX:
+        while _is_behind(name.whereis(), child_id, pid, supervisor):
+            waited_s = loop.time() - began_s
+            if waited_s >= NAME_S_MAX:
+                return
             if waited_s >= NAME_FETCH_S:
                 if supervisor.requests.has_ended(child_id):  # maybe in the life before, so the process is asked too
                     watcher = watcher or spawn(_watch, pid)

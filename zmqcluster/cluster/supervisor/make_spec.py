@@ -33,13 +33,14 @@ def make_spec(
     child_id: str,
     server: type[GenServer],
     args: tuple[Any, ...],
-    kwargs: Mapping[str, Any] | None,
-    name: Via | str | None,
-    restart: Any,
-    shutdown_s: float,
-    max_restarts: int,
-    max_seconds: float,
+    kwargs: Mapping[str, Any] | None = None,
+    name: Via | str | None = None,
+    restart: Any = "permanent",
+    shutdown_s: float = 5.0,
+    max_restarts: int = 3,
+    max_seconds: float = 5.0,
 ) -> ReplicatedChildSpec:
+    """Return the spec for these arguments of ``ClusterSupervisor.ensure``, which has the same defaults."""
     settings = _last_settings.get(server) if isinstance(server, type) else None
     if settings is None or not settings.are(restart, shutdown_s, max_restarts, max_seconds):
         settings = ChildSettings(child_id, server, restart, shutdown_s, max_restarts, max_seconds)

@@ -52,6 +52,12 @@ from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
     TableDigest,
     UpdateAcknowledged,
 )
+from zmqcluster.cluster.supervisor.singleton_listings import (
+    CheckListings,
+    ListingChanged,
+    SingletonListings,
+    own_listings,
+)
 from zmqcluster.cluster.supervisor.waiting_starts import WaitingStarts
 from zmqcluster.core import (
     STATE_WRITER,
@@ -185,7 +191,9 @@ class SupervisorServer(Replica):
             revives=host.revives,
             may_spread=host.max_children is None,  # only a first start tells its caller that all nodes are full
             is_busy=lambda number: self._processes.is_busy(number),  # ``_processes`` is made below
+            listings=own_listings(scope),
         )
+        self._singletons = SingletonListings(scope, self._supervisor)
         self._max_children = host.max_children
         self._revives = host.revives
         self._stale_after_s = timing.suspect_ms / 1000
@@ -318,6 +326,7 @@ class SupervisorServer(Replica):
                 self._loop.call_soon(self._node.scheduler.deliver, self._me, ReconcileStep())
             case ReplicaJoined(replica):
                 monitor(replica)
+                self._singletons.announce_to(replica)
             case ChildFailed(child_id, reason, is_repeated):
                 text = "no node can start it; retrying" if is_repeated else "it exceeded its restart limit"
                 if self._revives and not is_repeated:
@@ -380,6 +389,13 @@ class SupervisorServer(Replica):
                 self.perform(self._supervisor.vacate(self.now_ms(), has_successor=has_successor))
             case RetryFailed(record=record) if not self._has_just_woken():
                 self.perform(self._supervisor.reconciler.retry_failed(record, self.now_ms()))
+            case ListingChanged(child_id=child_id):
+                self.perform(self._supervisor.reconciler.apply_listing(child_id, self.now_ms()))
+                self._singletons.announce()
+            case ("singletons", Pid() as replica, dict(checksums)):
+                self._singletons.on_announcement(replica, checksums)
+            case CheckListings():
+                self._singletons.check()
             case ReconcileStep():
                 self.perform(self._supervisor.continue_reconciling(self.now_ms()))
             case Down(_, replica, reason) if not isinstance(reason, NoConnection):  # else NodeDown follows

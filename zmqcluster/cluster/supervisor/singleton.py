@@ -3,7 +3,8 @@
     children = [names, workers, zc.Singleton(workers, "scheduler", Scheduler, name=names.via("scheduler"))]
 
 When a node starts, it ensures the child, and retries until that succeeds. From then on the cluster supervisor keeps
-it running on some node. Source: the ``highlander`` library for Elixir.
+it running on some node, with the class and arguments that this node lists: see singleton_listings.py.
+Source: the ``highlander`` library for Elixir.
 
 No caller would start a singleton again after it has exceeded its restart limit, so it is retried with a backoff. The
 nodes that list it do that, and not its owner, which may be lost: a child's record does not say that it is a singleton.
@@ -13,16 +14,19 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from contextlib import suppress
 from typing import Any, Unpack
 
 from zmqcluster.cluster.replica_keys import SUPERVISORS
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor, EnsureOptions
-from zmqcluster.cluster.supervisor.make_spec import checked_id
-from zmqcluster.cluster.supervisor.protocol.child_record import FAILED
+from zmqcluster.cluster.supervisor.make_spec import checked_id, make_spec
+from zmqcluster.cluster.supervisor.protocol.child_record import FAILED, ReplicatedChildSpec
 from zmqcluster.cluster.supervisor.server import RetryFailed
-from zmqcluster.core import Continue, LocalMessage, current_scheduler
+from zmqcluster.cluster.supervisor.singleton_listings import ListingChanged, own_listings
+from zmqcluster.core import Continue, LocalMessage, at_end, current_scheduler
 from zmqcluster.core import self as current_pid
-from zmqcluster.errors import ClusterError, ConfigError, RestartsExceeded
+from zmqcluster.errors import ClusterError, ConfigError, EncodeError, RestartsExceeded
+from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.restart_policy import PAUSE_MS_MAX
 from zmqcluster.otp.backoff import Backoff
 from zmqcluster.otp.child_spec import ChildSpec
@@ -50,7 +54,26 @@ class SingletonStarter(GenServer):
         self._scope = scope
         self._pause_s: float | None = None
         self._healthy_s = 0.0  # since the last failure
+        with suppress(ConfigError, EncodeError):  # ``ensure`` reports these
+            self._list(singleton._spec())
         return Continue(singleton)
+
+    def _list(self, spec: ReplicatedChildSpec) -> None:
+        """List the singleton on this node for as long as this process lives."""
+        scheduler = current_scheduler()
+        listings = own_listings(self._scope)
+
+        def tell_replica() -> None:
+            if (supervisor := scheduler.node_local.get(SUPERVISORS[self._scope])) is not None:
+                scheduler.deliver(supervisor.me, ListingChanged(self._child_id))
+
+        def unlist(_: Pid) -> None:
+            listings.pop(self._child_id, None)
+            tell_replica()
+
+        listings[self._child_id] = spec
+        at_end(current_pid(), "singleton", unlist)
+        tell_replica()
 
     async def handle_continue(self, value: Any) -> None:
         await _ensure_until_it_exists(value)
@@ -113,6 +136,11 @@ class Singleton:
     async def ensure(self) -> Any:
         """Start the server unless it runs; return a handle to it. Raises as ``ClusterSupervisor.ensure``."""
         return await self._workers.ensure(self.id, *self._arguments, **self._options)
+
+    def _spec(self) -> ReplicatedChildSpec:
+        server, *args = self._arguments
+        options: dict[str, Any] = {name: value for name, value in self._options.items() if name != "timeout_s"}
+        return make_spec(self.id, server, tuple(args), **options)
 
     def child_spec(self) -> ChildSpec:
         scope = self._workers.scope

@@ -57,7 +57,10 @@ class CallerRequests:
         hosted: HostedChildren,
         reconciler: ChildReconciler,
         problems: dict[str, str],
+        *,
+        redistributes: bool,
     ) -> None:
+        self._redistributes = redistributes
         self._me = members.me
         self._table = table
         self._members = members
@@ -134,9 +137,21 @@ class CallerRequests:
         record = self._table.children.get(child_id)
         if record is None or record.state != RUNNING or not self._members.is_alive(record.owner):
             return None
-        if self._members.is_leaving(record.owner.node):
+        if self.may_move_from(record.owner.node, child_id):
             return None
         return record.pid if self._updates.is_known(child_id) else None
+
+    def may_move_from(self, node: str, child_id: str) -> bool:
+        """Whether ``node`` may be stopping the child in order to move it. The child's record does not show that."""
+        if self._members.is_leaving(node):
+            return True
+        if self._selection.fallbacks:
+            is_misplaced = self._selection.is_away(child_id, None, node)
+        elif self._redistributes and self._selection.is_steady:
+            is_misplaced = self._selection.placed(child_id, None) not in (None, node)
+        else:
+            return False
+        return is_misplaced and node in self._members.by_node
 
     def node_to_ask(self, child_id: str) -> str:
         """Return the node whose replica starts the child if it is new; else this one, which knows where it is."""
@@ -194,8 +209,8 @@ class CallerRequests:
         if not self._members.is_alive(record.owner):
             chosen = self._selection.chosen(record.id)
             return Redirect(chosen) if chosen not in (None, self._me.node) and hops < HOPS_MAX else RetryLater()
-        # Only a node that is leaving knows whether the process is ending, or still finishes its work there.
-        if record.pid is not None and not self._members.is_leaving(record.owner.node):
+        # Only the owner knows whether a child that is to move is already stopping, or still finishes its work there.
+        if record.pid is not None and not self.may_move_from(record.owner.node, record.id):
             return ChildFound(record.pid)
         return Redirect(record.owner.node) if record.owner != self._me and hops < HOPS_MAX else RetryLater()
 

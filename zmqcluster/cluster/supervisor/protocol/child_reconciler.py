@@ -65,6 +65,7 @@ from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
     FirstStartFailed,
     RetryLater,
 )
+from zmqcluster.core import encode
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.effects import Effect, Emit
@@ -79,6 +80,7 @@ STEP_ENDS_MAX = 300  # stopping this many children takes a few milliseconds
 
 LEAVING, NO_QUORUM = Shutdown("leaving"), Shutdown("no quorum")  # shared by thousands of children that end together
 TERMINATION = Shutdown("terminated")
+REPLACED = Shutdown("replaced")
 
 
 class ChildReconciler:
@@ -357,6 +359,15 @@ class ChildReconciler:
         return effects
 
     # --- one child
+
+    def apply_listing(self, child_id: str, now_ms: int) -> list[Effect]:
+        """Restart a singleton that came to this node with another spec, before this node had listed it."""
+        run = self.runs.by_id.get(child_id)
+        listed = self._hosted.listings.get(child_id)
+        if run is None or listed is None or encode(listed) == encode(spec_of(run.record)):
+            return []
+        effects = self._hosted.stop(run, REPLACED)
+        return effects if child_id in self.runs.by_id else [*effects, *self.reconcile(child_id, now_ms)]
 
     def retry_failed(self, failed: ChildRecord, now_ms: int) -> list[Effect]:
         """Give a failed child to a node that can run it, unless its record has changed.

@@ -14,7 +14,7 @@ ChildRestarts, ChildMoves and ChildReconciler decide what else happens to a run.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from zmqcluster.cluster.supervisor.protocol.child_record import RUNNING, ChildRecord, ReplicatedChildSpec, revokes
@@ -31,9 +31,20 @@ __all__ = ["HostedChildren"]
 
 
 class HostedChildren:
-    """The runs on the node of ``members.me``."""
+    """The runs on the node of ``members.me``.
 
-    def __init__(self, table: ReplicatedTable, members: SupervisorMembers, updates: UpdateSender) -> None:
+    Attributes:
+        listings: the specs of the singletons that this node lists, by child id. They replace the specs in the records.
+    """
+
+    def __init__(
+        self,
+        table: ReplicatedTable,
+        members: SupervisorMembers,
+        updates: UpdateSender,
+        listings: Mapping[str, ReplicatedChildSpec],
+    ) -> None:
+        self.listings = listings
         self.runs = ChildRuns()
         self.me = members.me
         self._table = table
@@ -86,6 +97,8 @@ class HostedChildren:
     def start(self, run: ChildRun) -> Emit:
         """Start the next process of this run."""
         record = run.record
+        if record.id in self.listings:  # the other replicas get this spec with the next version of the record
+            record = run.record = record.__replace__(spec=self.listings[record.id])
         return Emit(StartProcess(self.runs.start(run), record.id, spec_of(record), record.rank))
 
     def on_started(self, number: int, pid: Pid, now_ms: int) -> list[Effect]:

@@ -21,7 +21,7 @@ Source: Horde.DynamicSupervisor, whose children have random ids, so that both si
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from itertools import chain
 from typing import Any
 
@@ -29,7 +29,12 @@ from zmqcluster.cluster.supervisor.protocol.absent_members import AbsentMembers
 from zmqcluster.cluster.supervisor.protocol.caller_requests import CallerRequests, follow
 from zmqcluster.cluster.supervisor.protocol.child_moves import ChildMoves
 from zmqcluster.cluster.supervisor.protocol.child_reconciler import ChildReconciler
-from zmqcluster.cluster.supervisor.protocol.child_record import TERMINATED, ChildRecord, check_records
+from zmqcluster.cluster.supervisor.protocol.child_record import (
+    TERMINATED,
+    ChildRecord,
+    ReplicatedChildSpec,
+    check_records,
+)
 from zmqcluster.cluster.supervisor.protocol.child_restarts import ChildRestarts, RestartBackoff
 from zmqcluster.cluster.supervisor.protocol.child_updates import updates_to
 from zmqcluster.cluster.supervisor.protocol.digest_exchange import DigestExchange
@@ -79,6 +84,7 @@ class ReplicatedSupervisor:
         revives: whether ``ensure`` starts a child again that exceeded its restart limit.
         may_spread: whether shards may be spread evenly, if the strategy is the hash ring.
         is_busy: whether an exit signal would interrupt the process of a run, given its number.
+        listings: the specs of the singletons that this node lists, by child id. The driver may change them.
     """
 
     def __init__(
@@ -96,6 +102,7 @@ class ReplicatedSupervisor:
         revives: bool = False,
         may_spread: bool = True,
         is_busy: Callable[[int], bool] = lambda _: False,
+        listings: Mapping[str, ReplicatedChildSpec] | None = None,
     ) -> None:
         self.me = me
         self.table = ReplicatedTable()
@@ -109,7 +116,7 @@ class ReplicatedSupervisor:
         self._recent_ends = RecentUpdates(recent_ms)  # relayed if their senders are gone soon
         self.selection = HostSelection(placement, self.members, self.table, may_spread=may_spread)
         self.selection.profiles[me.node] = profile
-        self._hosted = HostedChildren(self.table, self.members, self._updates)
+        self._hosted = HostedChildren(self.table, self.members, self._updates, {} if listings is None else listings)
         self.restarts = ChildRestarts(self._hosted, self.selection, backoff, revives)
         self.moves = ChildMoves(self._hosted, self.table, self.selection, is_busy)
         majority = quorum_of(placement)
@@ -136,6 +143,7 @@ class ReplicatedSupervisor:
             self._hosted,
             self.reconciler,
             self.restarts.problems,
+            redistributes=redistributes,
         )
         self.ensure, self.terminate = self.requests.ensure, self.requests.terminate
         self._redistributes = redistributes
