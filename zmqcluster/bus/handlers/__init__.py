@@ -3,4 +3,6 @@
     message_handler.py    ``on``; program_watch.py has ``watch_programs``
     handler.py            what both return, and the stop of all at a close
     background_calls.py   how both stop; callbacks.py calls their functions
+    runner.py             runs a handler in a thread or task, also for ``serve`` and ``consume``
+    server_errors.py      how the call of a server's method has failed
 """

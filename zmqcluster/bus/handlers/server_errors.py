@@ -1,0 +1,25 @@
+"""The errors by which a handler that calls a server's method tells the Bus what became of the call.
+
+They are internal. The cause of each is the error of the call itself.
+"""
+
+from __future__ import annotations
+
+__all__ = ["HandlerNotStarted", "ServerFailure"]
+
+
+class HandlerNotStarted(Exception):
+    """The server's method did not start, and never will. The request or stored message can safely go elsewhere."""
+
+
+class ServerFailure(Exception):
+    """The server crashed or became unreachable while its method may have been running.
+
+    Attributes:
+        pause_s: How long this program must fetch nothing from the stored queue, in seconds. The pause keeps a few bad
+            messages from exhausting the restart limit of the server's supervisor.
+    """
+
+    def __init__(self, text: str, pause_s: float = 0.0) -> None:
+        super().__init__(text)
+        self.pause_s = pause_s
