@@ -50,7 +50,7 @@ T = TypeVar("T")
 
 
 class AsyncService:
-    """What ``AsyncBus.serve`` returns."""
+    """A running service instance, as returned by ``AsyncBus.serve``."""
 
     def __init__(self, portal: Portal, server: Server) -> None:
         self._portal = portal
@@ -58,7 +58,10 @@ class AsyncService:
 
     @mark_async
     def stop(self) -> Coroutine[Any, Any, None]:
-        """Take no more requests, and wait for those that have begun."""
+        """Stop accepting requests, and wait for the requests and streams in progress to finish.
+
+        When awaited in the service's own function, ``stop`` does not wait for them.
+        """
         require_await("service.stop()")
         return self._stop()
 

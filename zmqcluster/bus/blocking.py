@@ -44,14 +44,17 @@ T = TypeVar("T")
 
 
 class Service:
-    """What ``Bus.serve`` returns."""
+    """A running service instance, as returned by ``Bus.serve``. It runs until ``stop`` is called or the bus closes."""
 
     def __init__(self, portal: Portal, server: Server) -> None:
         self._portal = portal
         self._server = server
 
     def stop(self) -> None:
-        """Take no more requests, and wait for those that have begun."""
+        """Stop accepting requests, and wait for the requests and streams in progress to finish.
+
+        When called from the service's own function, ``stop`` does not wait for them.
+        """
         refuse_await("service.stop()")
         self._portal.check_may_block()
         stop = self._server.leave if self._server.is_calling() else self._server.stop
@@ -59,23 +62,35 @@ class Service:
 
 
 class Bus(GuardedBlock):
-    """A message bus among the programs that use the same scope: ``with zc.Bus("factory") as bus:``.
+    """A brokerless message bus with publish/subscribe, request/reply and stored queues.
 
-    On one host it needs no settings. It is safe in threads, and starts at its first use, and again after a fork. The
-    end of its block is as ``close``. Without a block it closes when the program exits, and only logs a failure.
+    Programs that use the same scope share its topics and services. On one host they find each other without any
+    configuration. A Bus is thread-safe. In async code, use ``AsyncBus``.
+
+    The bus starts when it is first used, and starts again in a forked child. Leaving its ``with`` block calls
+    ``close``. Without a block, the bus closes when the program exits, and logs a failure to close instead of raising
+    it.
+
+    Example::
+
+        with zc.Bus("factory") as bus, bus.subscribe("sensor.*") as readings:
+            bus.publish("sensor.oslo", 4.5)
+            assert readings.get(timeout_s=5).value == 4.5
 
     Args:
-        scope: the name of the bus. It shares its topics with a ``PubSub`` of that scope.
-        shutdown_s: the deadline of ``close``, by default 60 s.
-        history_bytes: it keeps so much of its recent messages, to send them again after a cut or a pause. Each counts
-            130 bytes more than its topic and its value. The Buses of a scope on one node share the largest history.
-        node: as for ``zc.client``. Without ``node``, it uses the caller's node if there is one. Buses with
-            equal arguments share a node. ``name="camera"`` is what tools show. With ``name="camera@10.0.0.5"`` it
-            listens, so that other hosts can connect to it. ``health="127.0.0.1:9180"`` serves probes and metrics.
-            ``store="docs.db"``, or the URL of PostgreSQL, keeps the messages of ``enqueue``.
+        scope: The name of the bus. A ``PubSub`` with the same scope shares its topics.
+        shutdown_s: Maximum time that ``close`` may take, in seconds. The default, None, means 60 seconds.
+        history_bytes: Memory for recently published messages, in bytes. They are replayed to subscribers that missed
+            them during a network outage or a pause. Defaults to 8 MiB. Each message counts as its topic and value plus
+            130 bytes. Buses with the same scope on one node share one history, with the largest size.
+        **node: Settings of the node that holds the connections, as for ``zc.client``. Without any, the bus uses the
+            caller's node if there is one. Buses with equal settings share a node. ``name="camera"`` names the program
+            in tools and logs, and ``name="camera@10.0.0.5"`` also accepts connections from other hosts.
+            ``health="127.0.0.1:9180"`` serves health probes and metrics. ``store="docs.db"``, or a PostgreSQL URL,
+            selects the database for stored queues.
     Raises:
-        ConfigError: an argument is malformed.
-        UsageError: it is used on its node's event loop, which needs ``AsyncBus``, or after it was closed.
+        ConfigError: An argument is invalid.
+        UsageError: The bus is used after it was closed, or a blocking ``Bus`` is used on its node's event loop.
     """
 
     def __init__(
@@ -111,20 +126,28 @@ class Bus(GuardedBlock):
         return wait
 
     def wrap(self, application: AsgiApplication) -> AsgiApplication:
-        """Return the ASGI application with a lifespan, which closes this bus when the server stops gracefully.
+        """Add a lifespan to an ASGI application, so that the bus closes when the web server shuts down gracefully.
 
-        Without it, uvicorn exits before the bus is closed, and subscribers are told of a crash. The bus still starts
-        at its first use, and a lifespan of ``application`` still runs. Unsent messages are only logged.
+        Without the lifespan, uvicorn exits before the bus is closed, and subscribers see a crash. The bus still starts
+        when it is first used. Messages that cannot be sent at shutdown are logged, and raise no error.
+
+        Args:
+            application: The ASGI application. Its own lifespan, if it has one, still runs.
+        Returns:
+            The ASGI application to pass to the web server.
         """
         return with_lifespan(application, self._lifetime.closing)
 
     def close(self) -> None:
-        """Finish the work of its handlers and servers, send what waits, and end its subscriptions and retained values.
+        """Shut the bus down gracefully, within ``shutdown_s``.
 
-        In a handler or a served function it returns at once, and the bus closes after that call.
+        Handlers and services finish their work, pending messages are sent, subscriptions end, and retained values are
+        dropped. When called from a handler or a service, ``close`` returns immediately, and the bus closes after that
+        function has returned.
 
         Raises:
-            NoConnectionError: it has not reached a known receiver, or any configured address.
+            NoConnectionError: Messages may be undelivered, because the bus could not reach a known subscriber, or could
+                not reach any of its configured addresses.
         """
         refuse_await("bus.close()")
         self._finish(run_to_end(self._lifetime.begin_close), may_raise=True)
@@ -138,23 +161,41 @@ class Bus(GuardedBlock):
     def publish(
         self, topic: str, value: object, headers: Mapping[str, str] | None = None, retain: bool = False
     ) -> None:
-        """Send ``value``, as it is now, to the subscribers of ``topic``, if any. Waits while a connection is full.
+        """Send a message to the subscribers of a topic.
 
-        It never waits in a handler of logging, or on its node's event loop. There it drops what exceeds a reserve,
-        and the subscribers get a gap.
+        The topic need not have subscribers, and nothing is written to disk; use ``enqueue`` for messages that must
+        survive a crash. The call does not wait for delivery, but it does wait while the outgoing buffers are full.
+
+        In a logging handler or on the node's event loop, ``publish`` never blocks. There it drops the messages that
+        exceed a reserve buffer, and subscribers are notified of the gap.
+
+        Example::
+
+            bus.publish("orders.new", {"item": "bolt", "count": 3}, headers={"tenant": "acme"})
 
         Args:
-            topic: at most 256 characters, without wildcards.
-            headers: texts that subscribers find in ``message.headers``; at most 16 KiB in all.
-            retain: also give it to later subscribers, until it is replaced, ``unretain``, or the end of this bus.
+            topic: The topic, such as ``"sensor.oslo"``: at most 256 characters, without wildcards.
+            value: The payload. It is encoded during the call, so later changes to it do not affect the message.
+            headers: Optional strings that subscribers find in ``message.headers``, at most 16 KiB in total.
+            retain: If True, also deliver the value to later subscribers, until another retained value replaces it,
+                ``unretain`` is called, or this bus closes. Defaults to False.
         Raises:
-            ConfigError, EncodeError, FrameTooLarge: nothing was sent. UsageError: too much is retained.
+            ConfigError: The topic or the headers are invalid. Nothing was sent.
+            EncodeError: The value cannot be encoded. Nothing was sent.
+            FrameTooLarge: The encoded value is too large. Nothing was sent.
+            UsageError: The retained values of this scope would exceed 50,000 topics or 16 MiB.
         """
         # The options are not keyword-only, because each such default would add 1.5 % to the cost of a message.
         self._publisher.publish(topic, value, retain, headers)
 
     def unretain(self, topic: str) -> None:
-        """Drop the value that this bus retains for ``topic``, if any."""
+        """Drop a retained value, so that later subscribers no longer receive it.
+
+        Args:
+            topic: The topic that this bus published with ``retain=True``. If it has no retained value, nothing happens.
+        Raises:
+            ConfigError: The topic is invalid.
+        """
         refuse_await("bus.unretain(topic)")
         topic = checked_topic(topic)
         attachment = self._lifetime.attachment()
@@ -203,24 +244,41 @@ class Bus(GuardedBlock):
         past_s: float = 0.0,
         copy: bool = True,
     ) -> Subscription[Any]:
-        """Return a subscription, which is in effect during its block: ``with bus.subscribe("sensor.>") as readings:``.
+        """Subscribe to one or more topics for the duration of a ``with`` block.
+
+        A subscription never loses messages silently: each loss is reported as a *gap*, through ``on_lagged`` or the
+        log. To receive messages in the background, use ``on``.
+
+        Example::
+
+            with bus.subscribe("sensor.>", float) as readings:
+                bus.publish("sensor.oslo", 4.5)
+                message = readings.get(timeout_s=5)  # or: for message in readings:
 
         Args:
-            topic: a topic or a pattern. Between dots, ``*`` stands for one token, and a final ``>`` for the rest.
-                A list of several gives one loop, in which the messages of each publisher keep their order.
-            kind: the type of the values. A message that does not fit is logged, and is a gap.
-            latest: keep only the newest unread message of each topic.
-            queue: each message goes to only one of the subscriptions with this name.
-            on_lagged: the reader calls it with a ``Lagged`` at each gap. By default a warning is logged.
-            backlog_max: with more unread messages, the oldest are lost.
-            replay_s: a message that could not be sent at once is sent later, if it is at most this old. Otherwise it
-                is a gap. This is no deadline: a message that waits in a connection or in the backlog arrives late.
-            past_s: begin this long in the past, as far as the running publishers have kept it.
-            copy: with False, each numpy array is read-only, and where possible a view of the memory in which it has
-                arrived. It never changes, and stays valid for as long as it is referenced.
+            topic: A topic, a pattern, or a list of them. Dots divide a topic into tokens; in a pattern, ``*`` matches
+                one token and a final ``>`` matches one or more. The messages of each publisher arrive in order, also
+                across the topics of a list.
+            kind: The type of the values, such as a dataclass. A message that does not match the type is skipped,
+                logged, and reported as a gap. The default, None, accepts any value.
+            latest: If True, keep only the newest unread message of each topic. Defaults to False.
+            queue: The name of a queue group. Each message goes to only one consumer of the group. By default the
+                subscription receives every message.
+            on_lagged: A function that is called with a ``Lagged`` when reading reaches a gap. By default a warning is
+                logged.
+            backlog_max: Maximum number of unread messages, beyond which the oldest are dropped. Defaults to 250,000.
+            replay_s: Maximum age, in seconds, of missed messages that are replayed after an outage. Older messages are
+                reported as a gap. Defaults to 10. This is not an expiry time: a message that waits in a connection or
+                in the backlog still arrives, however late.
+            past_s: Start with the messages of the last ``past_s`` seconds, as far as running publishers still have them
+                in their history. Defaults to 0.
+            copy: If False, NumPy arrays are read-only and, where possible, views of the receive buffer. Such an array
+                never changes, and stays valid for as long as it is referenced. Defaults to True.
+        Returns:
+            The subscription, which starts receiving when its block is entered.
         Raises:
-            ConfigError: an argument is malformed, or ``queue`` is combined with several topics, ``latest``,
-                ``replay_s`` or ``past_s``.
+            ConfigError: An argument is invalid, or ``queue`` is combined with several topics, ``latest``, ``replay_s``
+                or ``past_s``.
         """
         if inspect.iscoroutinefunction(on_lagged):
             raise ConfigError("zc.Bus cannot await on_lagged: define it with `def`, or use zc.AsyncBus")
@@ -261,10 +319,26 @@ class Bus(GuardedBlock):
         kind: Any = None,
         **options: Unpack[SubscriptionOptions],
     ) -> Handler:
-        """Call ``function`` with each message, in the background and one at a time, until ``stop`` or ``close``.
+        """Call a handler in the background for each message of a topic, one message at a time.
 
-        A plain function runs in a thread, and an async one on the node's loop. An exception is logged, and the next
-        message is handled. The other arguments are those of ``subscribe``. In a notebook it is replaced as a server is.
+        A plain function runs in a thread, and an async function on the node's event loop. If the handler raises an
+        exception, the traceback is logged and the message is not retried. In a notebook, running the cell again
+        replaces the earlier handler.
+
+        Example::
+
+            handler = bus.on("orders.*", lambda message: print(message.value), queue="packers")
+            handler.stop()
+
+        Args:
+            topic: A topic, a pattern such as ``"sensor.*"``, or a list of them.
+            function: The handler, which is called with a ``Message``. Its first call may begin before ``on`` returns.
+            kind: The type of the values, as for ``subscribe``. The default, None, accepts any value.
+            **options: Any keyword arguments of ``subscribe``, such as ``queue`` or ``latest``.
+        Returns:
+            The running handler. It runs until you call its ``stop`` method or the bus closes.
+        Raises:
+            ConfigError: An argument is invalid.
         """
         refuse_await("bus.on(topic, function)")
         start = prepare_handler(self.scope, topic, function, kind, options)
@@ -281,17 +355,33 @@ class Bus(GuardedBlock):
         keep_s: float = ENQUEUE_KEEP_S,
         timeout_s: float | None = ENQUEUE_TIMEOUT_S,
     ) -> str:
-        """Store ``value`` for each stored queue that matches ``topic``, and return its id when it is on disk.
+        """Store a message durably, for at-least-once delivery to every stored queue that matches its topic.
 
-        Subscribers get a copy if they can take it at once. The other arguments are those of ``publish``.
+        The call returns once the message is committed to the database given as ``store``. No consumer needs to be
+        running. Ordinary subscribers also get a copy if they can receive it immediately.
+
+        Example::
+
+            bus.enqueue("documents.new", "invoice.pdf", id="invoice-17")
 
         Args:
-            id: by default a new one. A second message with this id and topic is dropped while the first is kept.
-            keep_s: it is kept so long, and at least for ``timeout_s``. It stays until all its queues have handled it.
-            timeout_s: for so long it retries while the store is unreachable.
+            topic: The topic: at most 256 characters, without wildcards.
+            value: The payload, at most 128 MiB when encoded.
+            headers: Optional strings that consumers find in ``message.headers``, at most 16 KiB in total.
+            id: The message id, which serves as an idempotency key: a second message with the same id and topic is
+                dropped while the first is retained. By default a unique id is generated.
+            keep_s: Minimum time to retain the message, in seconds. Defaults to one day, and is never less than
+                ``timeout_s``. A message is not deleted until every matching queue has acknowledged it.
+            timeout_s: How long to keep retrying while the store is unreachable, in seconds. Defaults to 30. None means
+                no limit.
+        Returns:
+            The id of the message.
         Raises:
-            ConfigError, EncodeError, FrameTooLarge: nothing was stored.
-            EnqueueError: the store has not confirmed it in time. It is safe to repeat the call with the error's ``id``.
+            ConfigError: An argument is invalid, or the bus has no store. Nothing was stored.
+            EncodeError: The value cannot be encoded. Nothing was stored.
+            FrameTooLarge: The encoded value is too large. Nothing was stored.
+            EnqueueError: The store did not confirm the message in time. It is safe to repeat the call with
+                ``id=error.id``.
         """
         with fork_lock:  # a child would wait forever for an import that is half done
             from zmqcluster.bus.stored_queues.enqueue import EnqueueCall  # slow to import
@@ -340,19 +430,43 @@ class Bus(GuardedBlock):
         timeout_s: float | None = None,
         past_s: float | None = None,
     ) -> Handler:
-        """Join the stored queue ``queue``, which gives each enqueued message to a free member until one has handled it.
+        """Start a consumer of a stored queue in the background, and create the queue if it does not exist.
 
-        The function runs as that of ``on`` does. After a fault it may run twice for one ``message.id``.
+        Each enqueued message goes to the next free consumer of the queue. The message is acknowledged when the handler
+        returns, and retried with exponential backoff if the handler raises an exception. Delivery is at-least-once, so
+        make the handler idempotent, with ``message.id`` as the key.
+
+        A plain function runs in a thread, and an async function on the node's event loop.
+
+        Example::
+
+            def process(message: zc.Message[str]) -> None:
+                print("processed", message.value)
+
+            bus.consume("documents.*", process, str, queue="workers", concurrency=4)
 
         Args:
-            ordered: one message is in progress among all members, in the order of ``enqueue``.
-            concurrency: this member runs so many messages at a time.
-            retries: after so many further tries a message is failed, and waits for ``zmqcluster queues``.
-            timeout_s: then an async function is cancelled and retried. The message of a plain function is failed.
-            past_s: a new queue begins with the kept messages that are at most this old; by default with all.
+            topic: The topic, pattern, or list of them whose messages the queue receives.
+            function: The handler, which is called with a ``Message``.
+            kind: The type of the values. A value that does not match the type fails the attempt. The default, None,
+                accepts any value.
+            queue: The name of the queue. Consumers of one queue share its messages, and each queue gets its own copy.
+            ordered: If True, the queue handles one message at a time across all consumers, in the order of ``enqueue``,
+                and a dead letter blocks the queue. Defaults to False.
+            concurrency: Maximum number of messages that this consumer handles at the same time. Defaults to 1, and must
+                be 1 for an ordered queue.
+            retries: Number of attempts after the first. Defaults to 10. When all have failed, the message becomes a
+                dead letter (state ``failed``), which you can retry or drop with ``zmqcluster queues``.
+            timeout_s: Time limit for one attempt, in seconds. The default, None, means no limit. At the limit, an async
+                handler is cancelled and the message is retried. A plain function cannot be cancelled, so its message
+                becomes a dead letter.
+            past_s: A new queue starts with the stored messages of the last ``past_s`` seconds. The default, None,
+                includes all stored messages that match. Ignored if the queue already exists.
+        Returns:
+            The running consumer. It runs until you call its ``stop`` method or the bus closes.
         Raises:
-            ConfigError: an argument is malformed, or the queue is stored with other topics or another ``ordered``.
-            NoConnectionError: the store was unreachable for 30 s.
+            ConfigError: An argument is invalid, or the queue exists with different topics or a different ``ordered``.
+            NoConnectionError: The store was unreachable for 30 seconds.
         """
         with fork_lock:  # a child would wait forever for an import that is half done
             from zmqcluster.bus.stored_queues.member import prepare_member  # slow to import
@@ -366,14 +480,28 @@ class Bus(GuardedBlock):
     def serve(
         self, name: str, function: Callable[..., object], *, concurrency: int = 1, cancellable: bool = False
     ) -> Service:
-        """Answer the requests to ``name`` in the background, at most ``concurrency`` at a time.
+        """Start a service instance, which answers requests in the background.
 
-        A plain function runs in a thread, and an async one on the node's loop. Servers of one name share the requests.
-        In a notebook, it replaces the server that an earlier run has started with a function of the same name.
+        Requests are balanced across all instances with the same name. A plain function runs in a thread, and an async
+        function on the node's event loop. In a notebook, running the cell again replaces the earlier instance, provided
+        that the function has kept its name.
+
+        Example::
+
+            bus.serve("add", lambda a, b: a + b, concurrency=4)
+            assert bus.request("add", 1, 2) == 3
 
         Args:
-            function: for ``request``, or a generator function for ``stream``.
-            cancellable: cancel an async function when its caller has cancelled, has timed out, or is lost.
+            name: The name of the service: at most 256 characters, without wildcards.
+            function: Called with the arguments of each ``request``; its result is the reply. A generator function
+                answers ``stream`` instead.
+            concurrency: Maximum number of requests that this instance handles at the same time. Defaults to 1.
+            cancellable: If True, cancel the function, which must be async, when its caller cancels, times out or is
+                disconnected. By default a request that has started runs to completion.
+        Returns:
+            The service instance. It runs until you call its ``stop`` method or the bus closes.
+        Raises:
+            ConfigError: An argument is invalid.
         """
         refuse_await("bus.serve(name, function)")
         name = checked_service(name, function, concurrency, cancellable)
@@ -383,34 +511,73 @@ class Bus(GuardedBlock):
         return call_for_handle(attachment.portal, serve, Service).result()
 
     def request(self, name: str, *arguments: object, timeout_s: float | None = REQUEST_TIMEOUT_S) -> Any:
-        """Call the function of one server of ``name``, and return its result.
+        """Send a request to one instance of a service, and wait for the reply.
 
+        Example::
+
+            bus.serve("price", lambda item, count: 12 * count)
+            assert bus.request("price", "bolt", 3, timeout_s=2) == 36
+
+        Args:
+            name: The name that was passed to ``serve``.
+            *arguments: The positional arguments for the service's function.
+            timeout_s: Maximum time to wait, in seconds, including the wait for an instance to appear. Defaults to 5.
+                None means no limit.
+        Returns:
+            The result of the service's function.
         Raises:
-            NoMember: no server has appeared within ``timeout_s``.
-            RemoteError: the function has raised an exception.
-            CallTimeout: there was no reply in time. The function may still run.
+            NoMember: No instance appeared within ``timeout_s``. The function did not run.
+            Overloaded: Too many requests are already waiting. The function did not run.
+            RemoteError: The function raised an exception, the arguments do not fit it, or its result cannot be encoded.
+            CallTimeout: No reply arrived in time. The function may have run, or may still be running.
+            ClusterError: Another subclass is raised if the instance stopped or was disconnected before it replied. The
+                function may have run.
+            UsageError: The service is a generator, which must be read with ``stream``.
         """
         refuse_await("bus.request(name, ...)")
         return REQUESTER.request(self._lifetime, name, arguments, timeout_s)
 
     def stream(self, name: str, *arguments: object, timeout_s: float | None = REQUEST_TIMEOUT_S) -> ServiceStream:
-        """Return the items of the generator of one server of ``name``: ``with bus.stream("scan", 10) as steps:``.
+        """Call a service that is a generator, and iterate over the items as it yields them.
 
-        Leaving the block closes the generator. The block's start and its loop raise as ``request`` does.
+        Leaving the ``with`` block closes the remote generator. Entering the block and reading an item raise the same
+        errors as ``request``.
+
+        Example::
+
+            def scan(count: int):
+                yield from range(count)
+
+            bus.serve("scan", scan)
+            with bus.stream("scan", 3) as positions:
+                assert list(positions) == [0, 1, 2]
 
         Args:
-            timeout_s: limits the wait for a server to begin, and then the wait for each item.
+            name: The name that was passed to ``serve``.
+            *arguments: The positional arguments for the generator function.
+            timeout_s: Maximum time to wait for the stream to start, and then for each item, in seconds. Defaults to 5.
+                None means no limit.
+        Returns:
+            The stream. The request is sent when its block is entered.
         """
         request = REQUESTER.new_request(name, arguments, timeout_s)
         return ServiceStream(self._lifetime, request)
 
     def subscribers(self, topic: str, *, min_count: int = 0, timeout_s: float | None = 10.0) -> list[str]:
-        """Return the name of the program of each subscription that a message to ``topic`` would now reach, sorted.
+        """List the programs that subscribe to a topic, optionally waiting until there are enough subscriptions.
 
-        Each member of a queue counts, and no tool. It waits until there are at least ``min_count``.
+        Each call queries the other programs, so do not make one for every message.
 
+        Args:
+            topic: A topic without wildcards. Subscriptions to patterns that match it are included.
+            min_count: Wait until there are at least this many subscriptions. Defaults to 0.
+            timeout_s: Maximum time to wait for ``min_count``, in seconds. Defaults to 10. None means no limit.
+        Returns:
+            A sorted list with one program name for each subscription, including each consumer of a queue group. Tools
+            such as ``zmqcluster tap`` are left out.
         Raises:
-            TimeoutError: there are fewer after ``timeout_s``. Its text names them.
+            ConfigError: An argument is invalid.
+            TimeoutError: There are still too few subscriptions after ``timeout_s``. The message lists those found.
         """
         refuse_await("bus.subscribers(topic)")
         wanted = checked_subscribers(topic, min_count, timeout_s)
@@ -418,10 +585,18 @@ class Bus(GuardedBlock):
         return PortalCall(attachment.portal, partial(wait_for_subscribers, attachment.endpoint.topics, wanted)).result()
 
     def watch_programs(self, function: Callable[[str, bool], object]) -> Handler:
-        """Call ``function(name, is_running)`` for each program with a Bus in this scope, and when one comes or goes.
+        """Call a function in the background whenever a program with a Bus in this scope starts or stops.
 
-        This program is among them, and copies with one name count as one. A program that is suspended or cut off counts
-        as gone until it returns. The function runs as that of ``on`` does.
+        The function is first called for each program that is already running, including this one. Programs with the
+        same name count as one. A program that is suspended or unreachable counts as stopped until it returns. A plain
+        function runs in a thread, and an async function on the node's event loop.
+
+        Args:
+            function: Called as ``function(name, is_running)``, with the program's name and a bool.
+        Returns:
+            The running handler. It runs until you call its ``stop`` method or the bus closes.
+        Raises:
+            ConfigError: ``function`` does not accept two arguments.
         """
         refuse_await("bus.watch_programs(function)")
         start = prepare_watch(self.scope, function)
@@ -429,10 +604,12 @@ class Bus(GuardedBlock):
         return call_for_handle(attachment.portal, partial(start, attachment, None), Handler).result()
 
     def wait(self) -> None:
-        """Return when the bus is closed or, in the main thread, at Ctrl-C or SIGTERM, unless that is ignored.
+        """Block until the bus is closed, so that its handlers and services keep running.
+
+        In the main thread, ``wait`` also returns at Ctrl-C or SIGTERM, unless the program ignores that signal.
 
         Raises:
-            NoConnectionError: the bus has lost its node.
+            NoConnectionError: The node on which the bus runs has stopped.
         """
         refuse_await("bus.wait()")
         if self._lifetime.has_closed:

@@ -62,20 +62,22 @@ class Stamped:
 
 @dataclass(slots=True)
 class Message(Stamped, Generic[T]):
-    """One published value, as a subscription of a ``Bus`` yields it.
+    """A message that a subscription yields or a handler receives. In ``Message[T]``, ``T`` is the type of the value.
 
     Attributes:
-        topic: the topic to which it was published, without wildcards.
-        value: this subscription's own copy of the value.
-        publisher: the name of the publisher's node, or of a member of the queue that has passed it on when it left.
-        retained: it was published earlier with ``retain=True``, and is the topic's current value.
-        number: it rises with each message of that publisher, also across its restarts, and may skip.
-        time_s: the publisher's ``time.time()`` at ``publish``. It is None, and so is ``number``, for a broadcast of a
-            PubSub, and for a message that a member of a queue has passed on.
-        headers: this subscription's own copy of the headers that it was published with; empty without any.
-        id: in the function of ``consume``, what ``enqueue`` has returned; elsewhere it is empty. There ``time_s`` is
-            that of the commit by the store's clock, and ``number`` is None.
-        tries: in the function of ``consume``, the number of this try, from 1.
+        topic: The topic to which the message was published, never a pattern.
+        value: The payload. Each subscription gets its own copy.
+        publisher: The name of the publisher's node. If a consumer handed the message over when it left its queue group,
+            this is the name of that consumer's node.
+        retained: True if this is the topic's current value, published earlier with ``retain=True``.
+        number: A sequence number that increases with each message of the publisher, also across restarts, and may skip
+            values. None in a stored queue, and whenever ``time_s`` is None.
+        time_s: When the message was published, as the publisher's ``time.time()``. In a stored queue, the commit time
+            by the store's clock. None for a ``PubSub`` broadcast, and for a message that was handed over in a queue
+            group.
+        headers: The headers as a dict of strings, empty if there are none. Each subscription gets its own copy.
+        id: In a stored queue, the id that ``enqueue`` returned. Otherwise an empty string.
+        tries: In a stored queue, the number of the current attempt, starting at 1. Otherwise 1.
     """
 
     topic: str

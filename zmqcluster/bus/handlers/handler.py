@@ -115,12 +115,13 @@ class BaseHandler:
 
 
 class Handler(BaseHandler):
-    """A function that a ``Bus`` calls in the background, until ``stop`` or the end of the bus."""
+    """A running background handler, as returned by ``Bus.on``, ``Bus.consume`` and ``Bus.watch_programs``."""
 
     def stop(self) -> None:
-        """Take nothing further, and wait until the function has handled what has arrived.
+        """Stop receiving messages, and wait until the handler has processed those that it has already received.
 
-        In the function itself it returns at once, and the present call is the last.
+        A consumer of a queue group hands its unread messages to the other consumers, if there are any. When called from
+        the handler itself, ``stop`` returns immediately, and the current call is the last.
         """
         refuse_await("handler.stop()")
         if not self._calls.is_calling():
@@ -131,11 +132,15 @@ class Handler(BaseHandler):
 
 
 class AsyncHandler(BaseHandler):
-    """``Handler`` for an ``AsyncBus``."""
+    """A running background handler, as returned by ``on``, ``consume`` and ``watch_programs`` of an ``AsyncBus``."""
 
     @mark_async
     def stop(self) -> Coroutine[Any, Any, None]:
-        """As ``Handler.stop``."""
+        """Stop receiving messages, and wait until the handler has processed those that it has already received.
+
+        A consumer of a queue group hands its unread messages to the other consumers, if there are any. When awaited in
+        the handler itself, ``stop`` returns immediately, and the current call is the last.
+        """
         require_await("handler.stop()")
         return self._stop()
 

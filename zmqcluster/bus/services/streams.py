@@ -163,7 +163,11 @@ class BaseServiceStream:
 
 
 class ServiceStream(GuardedBlock, BaseServiceStream):
-    """What ``Bus.stream`` returns. In its ``with`` block, ``for`` yields the items of the server's generator."""
+    """The items of a remote generator, as returned by ``Bus.stream``. Iterate over them inside a ``with`` block.
+
+    Iteration ends normally only if the generator has returned; otherwise it raises one of the errors of
+    ``Bus.request``. Leaving the block closes the generator. A stream can be entered once, and has one reader at a time.
+    """
 
     _PREFIX = ""
 
@@ -200,7 +204,12 @@ class ServiceStream(GuardedBlock, BaseServiceStream):
 
 
 class AsyncServiceStream(BaseServiceStream):
-    """``ServiceStream`` for an ``AsyncBus``, with ``async with`` and ``async for``."""
+    """The items of a remote generator, as returned by ``AsyncBus.stream``. Use ``async for`` inside ``async with``.
+
+    Iteration ends normally only if the generator has returned; otherwise it raises one of the errors of
+    ``AsyncBus.request``. Leaving the block closes the generator. A stream can be entered once, and has one reader at a
+    time. Cancelling a read does not lose an item.
+    """
 
     _PREFIX = "async "
 

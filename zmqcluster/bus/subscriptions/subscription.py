@@ -110,9 +110,10 @@ class BaseSubscription(Generic[R]):
 
 
 class Subscription(GuardedBlock, BaseSubscription[ThreadReader], Generic[T]):
-    """A subscription of a ``Bus``. It is in effect during its ``with`` block, where ``for`` yields its messages.
+    """A subscription, as returned by ``Bus.subscribe``. It receives messages during its ``with`` block.
 
-    The loop ends when the block or the bus is closed, and raises NoConnectionError if the bus has lost its node.
+    Inside the block, iterate over the subscription or call ``get``. Iteration ends when the block is left or the bus
+    closes, and raises ``NoConnectionError`` if the node on which the bus runs has stopped.
     """
 
     _PREFIX = ""
@@ -146,7 +147,14 @@ class Subscription(GuardedBlock, BaseSubscription[ThreadReader], Generic[T]):
         return message
 
     def get(self, timeout_s: float | None = None) -> Message[T]:
-        """Return the next message. Raises TimeoutError after ``timeout_s``, and UsageError once it is closed."""
+        """Wait for the next message, and return it.
+
+        Args:
+            timeout_s: Maximum time to wait, in seconds. The default, None, means no limit.
+        Raises:
+            TimeoutError: No message arrived in time. The subscription remains usable.
+            UsageError: The call is outside the subscription's block, or the bus is closed.
+        """
         refuse_await("messages.get()")
         try:
             message: Message[T] = self._reader_for_caller().read(checked_timeout(timeout_s))
@@ -156,7 +164,11 @@ class Subscription(GuardedBlock, BaseSubscription[ThreadReader], Generic[T]):
 
 
 class AsyncSubscription(BaseSubscription[TaskReader], Generic[T]):
-    """``Subscription`` for an ``AsyncBus``, with ``async with`` and ``async for``."""
+    """A subscription, as returned by ``AsyncBus.subscribe``. It receives messages during its ``async with`` block.
+
+    Inside the block, use ``async for`` or await ``get``. Iteration ends when the block is left or the bus closes, and
+    raises ``NoConnectionError`` if the node on which the bus runs has stopped.
+    """
 
     _PREFIX = "async "
 
@@ -188,7 +200,14 @@ class AsyncSubscription(BaseSubscription[TaskReader], Generic[T]):
 
     @mark_async
     def get(self, timeout_s: float | None = None) -> Coroutine[Any, Any, Message[T]]:
-        """As ``Subscription.get``. Cancelling it loses no message."""
+        """Wait for the next message, and return it. Cancelling the wait does not lose a message.
+
+        Args:
+            timeout_s: Maximum time to wait, in seconds. The default, None, means no limit.
+        Raises:
+            TimeoutError: No message arrived in time. The subscription remains usable.
+            UsageError: The call is outside the subscription's block, or the bus is closed.
+        """
         require_await("messages.get()")
         return MustAwait(self._get(checked_timeout(timeout_s)), "messages.get()")
 
