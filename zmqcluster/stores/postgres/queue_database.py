@@ -55,7 +55,7 @@ class PostgresQueueDatabase:
         self._is_closed = False
 
     async def write(self, *queries: Query) -> list[Rows]:
-        return await self._transact(*[_statement(text, values) for text, values in queries])
+        return await self._transact(*[_statement(getattr(text, "postgres", text), values) for text, values in queries])
 
     read = write
 

@@ -23,22 +23,33 @@ __all__ = [
     "LAST_NUMBER",
     "LOCK",
     "MAINTENANCE",
+    "NOW_MS",
     "VERSION",
     "MessageBatch",
     "NotCommitted",
     "Query",
     "QueueDatabase",
     "Rows",
+    "Sql",
     "scope_lock_key",
     "within_step",
 ]
 
-Query = tuple[str, dict[str, Any]]
+
+class Sql(NamedTuple):
+    """A statement that differs between the databases. An empty text for SQLite does nothing, and has no rows."""
+
+    sqlite: str
+    postgres: str
+
+
+Query = tuple[Sql | str, dict[str, Any]]
 Rows = list[tuple[Any, ...]]
 
 STEP_BYTES_MAX = 16 * 2**20
 
-LOCK = "SELECT pg_advisory_xact_lock(:key)"
+NOW_MS = "(date_part('epoch', statement_timestamp()) * 1000)::bigint"  # for PostgreSQL
+LOCK = Sql(sqlite="", postgres="SELECT pg_advisory_xact_lock(:key)")  # SQLite has only one writer
 # Held by whatever deletes messages, or adds tasks to existing ones. So no task loses its message.
 MAINTENANCE: Query = (LOCK, {"key": queue_id("", "")})
 # All queues of a scope get a new random version when one of them changes.

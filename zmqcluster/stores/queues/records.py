@@ -24,6 +24,7 @@ __all__ = [
     "TakenMessage",
     "TaskLease",
     "TaskOutcome",
+    "cancelled_scope",
     "queue_id",
 ]
 
@@ -38,6 +39,14 @@ HANDLED = "handled"  # only of an outcome
 def queue_id(scope: str, name: str) -> int:
     """Return the number by which the tables know a queue. It is part of the stored format."""
     return int.from_bytes(blake2b(f"{scope}\0{name}".encode(), digest_size=8).digest(), signed=True)
+
+
+def cancelled_scope(scope: str) -> str:
+    """Return the scope of the tombstones of cancelled messages. It is part of the stored format.
+
+    A tombstone is an empty message with the id, topic and expiry of the cancelled one. No queue has its scope.
+    """
+    return f"{scope}\x1fcancelled"
 
 
 class QueueDefinition(NamedTuple):

@@ -48,7 +48,8 @@ def _translated(text: str) -> tuple[str, list[str]]:
 def run_queries(queries: Sequence[Query], connection: sqlite3.Connection, now_ms: int) -> list[Rows]:
     answers = []
     for text, given in queries:
-        statement, lists = _translated(text)
+        statement = _translated(text)[0] if isinstance(text, str) else text.sqlite
+        lists = [name for name, value in given.items() if type(value) is list]
         values = given | {"now_ms": now_ms}
         for name in lists:
             values[name] = json.dumps(given[name])
