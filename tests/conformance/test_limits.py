@@ -41,14 +41,14 @@ def figures() -> dict[str, list[float]]:
         "postponed events": [postponed, round(budget * postponed / 100)],
         "functions that run": [of("support.constants.REMOTE_CALLS_MAX"), budget],
         "requests that wait at one caller": [of("bus.services.waiting_line.REQUESTS_PER_MEMBER_MAX")],
-        "requests that wait for one server": [
+        "requests that wait for one": [
             of("bus.services.member.WAITING_MAX"),
             of("bus.services.member.WAITING_BYTES_MAX") / MIB,
         ],
-        "requests of a server of": [round(100 * of("runtime.lifecycle.shutdown.DRAIN_SHARE"))],
+        "time for a stopping": [round(100 * of("runtime.lifecycle.shutdown.DRAIN_SHARE"))],
         "the value of an enqueued": [of("support.constants.MESSAGE_BYTES_MAX") / MIB],
         "waiting and failed messages": [],
-        "the stored error of a try": [of("bus.stored_queues.failures.ERROR_LENGTH_MAX")],
+        "the stored error of an": [of("bus.stored_queues.failures.ERROR_LENGTH_MAX")],
         "unread items of a": [
             of("otp.streams.source.BUFFERED_ITEMS_MAX"),
             of("otp.streams.source.BUFFERED_BYTES_MAX") / KIB,
@@ -97,7 +97,7 @@ def figures() -> dict[str, list[float]]:
         "topics and patterns of one": [of("bus.checks.FILTERS_MAX")],
         "topics for whose `subscribers`": [of("runtime.broadcasts.attendance.INQUIRIES_MAX")],
         "messages of one Bus": [of("bus.outbox.OUTBOX_MAX"), of("bus.outbox.OUTBOX_BYTES_MAX") / MIB],
-        "the same, from a handler": [of("bus.outbox.RESERVE_MAX"), of("bus.outbox.RESERVE_BYTES_MAX") / MIB],
+        "the send buffer, when": [of("bus.outbox.RESERVE_MAX"), of("bus.outbox.RESERVE_BYTES_MAX") / MIB],
         "unread messages of one sub": [
             of("bus.subscriptions.backlog.BACKLOG_MAX"),
             of("bus.subscriptions.backlog.BACKLOG_BYTES_MAX") / MIB,
@@ -105,8 +105,8 @@ def figures() -> dict[str, list[float]]:
         "unread messages of all Buses": [of("bus.subscriptions.receiver.BUDGET_BYTES") / MIB],
         "the headers of a message": [of("bus.headers.HEADERS_BYTES_MAX") / 1024],
         "retained values of": [of("bus.retained.RETAINED_MAX"), of("bus.retained.RETAINED_BYTES_MAX") / MIB],
-        "the message that a member": [of("bus.subscriptions.queue_receiver.DRAIN_S_MAX")],
-        "queues, each with": [of("runtime.broadcasts.protocol.queue_losses.QUEUES_MAX")],
+        "time for a queue group": [of("bus.subscriptions.queue_receiver.DRAIN_S_MAX")],
+        "combinations of queue": [of("runtime.broadcasts.protocol.queue_losses.QUEUES_MAX")],
         "waiting for a lost node": [of("runtime.connections.peer_connections.WAITING_BYTES_MAX") / KIB],
         "changes of groups": [
             of("network.protocol.replication.reader_window.SLOW_BYTES") / MIB,
