@@ -121,14 +121,14 @@ def server() -> Path:
 
 
 @contextmanager
-def pgbouncer(url: str) -> Iterator[str]:
-    """Run PgBouncer in transaction mode, with one connection to the shared server. Yield ``url`` through it."""
+def pgbouncer(url: str, pool_size: int = 1) -> Iterator[str]:
+    """Run PgBouncer in transaction mode, with so many connections to the shared server. Yield ``url`` through it."""
     if PGBOUNCER is None:
         pytest.skip("no PgBouncer is installed: apt-get install pgbouncer")
     folder = new_folder()
     (folder / "pgbouncer.ini").write_text(
         f"[databases]\n* = host={server()} user=test\n[pgbouncer]\nunix_socket_dir = {folder}\nlisten_port = 5432\n"
-        "auth_type = any\npool_mode = transaction\ndefault_pool_size = 1\n"
+        f"auth_type = any\npool_mode = transaction\ndefault_pool_size = {pool_size}\n"
     )
     process = subprocess.Popen([PGBOUNCER, "-q", "pgbouncer.ini"], cwd=folder, **AS_USER)
     pooled = url.replace(str(server()), str(folder))

@@ -37,7 +37,7 @@ class SubscriptionBlock:
 
     def on_gap(self, gap: Gap) -> Lagged:
         if self._on_lagged is None:  # which learns all that is known about it
-            self._log.add_gap(self.backlog.topic, gap)
+            self._log.add_gap(self.backlog.topic, gap, is_queue_group=self.backlog.queue is not None)
         return self._lagged(gap)
 
     def on_rejected(self, delivery: Delivery, error: DecodeError) -> Lagged:
@@ -46,7 +46,7 @@ class SubscriptionBlock:
         return self._lagged(Gap(1, "invalid", delivery.publisher))
 
     def _lagged(self, gap: Gap) -> Lagged:
-        return lagged_of("pubsub", self.backlog.scope, self.backlog.topic, gap)
+        return lagged_of("pubsub", self.backlog.scope, self.backlog.topic, gap, is_queue_group=self.backlog.queue is not None)
 
     def report(self, gap: Lagged) -> object:
         """Return the result of ``on_lagged``, which a task may have to await."""
