@@ -1,4 +1,4 @@
-"""The two pipelines of docs/bus/pipelines.md, with more data than a queue group could hold, and the warning about it."""
+"""The pipelines of docs/bus/pipelines.md, with more data than a queue group could hold, and the warning about it."""
 
 from __future__ import annotations
 

@@ -46,7 +46,7 @@ class SubscriptionBlock:
         return self._lagged(Gap(1, "invalid", delivery.publisher))
 
     def _lagged(self, gap: Gap) -> Lagged:
-        return lagged_of("pubsub", self.backlog.scope, self.backlog.topic, gap, is_queue_group=self.backlog.queue is not None)
+        return lagged_of("pubsub", self.backlog.scope, self.backlog.topic, gap)
 
     def report(self, gap: Lagged) -> object:
         """Return the result of ``on_lagged``, which a task may have to await."""
