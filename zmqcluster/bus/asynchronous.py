@@ -44,6 +44,9 @@ from zmqcluster.network.transport.fork_cleanup import fork_lock
 from zmqcluster.program.lifespan import AsgiApplication, with_lifespan
 from zmqcluster.support.constants import ENQUEUE_KEEP_S, ENQUEUE_TIMEOUT_S
 
+if TYPE_CHECKING:
+    from zmqcluster.bus.stored_queues.handle import AsyncStoredQueue
+
 __all__ = ["AsyncBus", "AsyncService", "attachment_of", "use_across_loops"]
 
 T = TypeVar("T")
@@ -304,6 +307,13 @@ class AsyncBus:
         return MustAwait(self._start_handler(prepare_member(plan)), "bus.consume(topic, function, queue=...)")
 
     @mark_async
+    def stored_queue(self, name: str) -> AsyncStoredQueue:
+        """As ``Bus.stored_queue``. Do not await this call, but await the methods of its result."""
+        with fork_lock:  # a child would wait forever for an import that is half done
+            from zmqcluster.bus.stored_queues.handle import AsyncStoredQueue  # slow to import
+
+        return AsyncStoredQueue(self._lifetime, name)
+
     def serve(
         self, name: str, function: Callable[..., object], *, concurrency: int = 1, cancellable: bool = False
     ) -> Coroutine[Any, Any, AsyncService]:

@@ -38,6 +38,9 @@ from zmqcluster.program.lifespan import AsgiApplication, with_lifespan
 from zmqcluster.support.constants import ENQUEUE_KEEP_S, ENQUEUE_TIMEOUT_S
 from zmqcluster.support.interrupts import GuardedBlock, run_to_end
 
+if TYPE_CHECKING:
+    from zmqcluster.bus.stored_queues.handle import StoredQueue
+
 __all__ = ["Bus", "Service"]
 
 T = TypeVar("T")
@@ -476,6 +479,22 @@ class Bus(GuardedBlock):
         plan = MemberPlan(self.scope, topic, function, kind, queue, ordered, concurrency, retries, timeout_s, past_s)
         attachment = self._lifetime.attachment()
         return call_for_handle(attachment.portal, partial(prepare_member(plan), attachment, None), Handler).result()
+
+    def stored_queue(self, name: str) -> StoredQueue:
+        """Return an object that counts, waits for, cancels and retries the messages of a stored queue.
+
+        This call does no I/O. The queue must exist by the time that you use the object, as in
+        ``bus.stored_queue("workers").join()``.
+
+        Args:
+            name: The name of the queue, as given to ``consume`` in ``queue``.
+        Raises:
+            ConfigError: The name is malformed.
+        """
+        with fork_lock:  # a child would wait forever for an import that is half done
+            from zmqcluster.bus.stored_queues.handle import StoredQueue  # slow to import
+
+        return StoredQueue(self._lifetime, name)
 
     def serve(
         self, name: str, function: Callable[..., object], *, concurrency: int = 1, cancellable: bool = False

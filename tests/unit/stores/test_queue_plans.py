@@ -9,7 +9,8 @@ import psycopg
 from tests.support.postgres_server import new_database
 from zmqcluster.stores.postgres import queue_database as postgres
 from zmqcluster.stores.postgres.migration_sql import create_store
-from zmqcluster.stores.queues import definitions, repairs, retention, summary, turns
+from zmqcluster.stores.queues import cancelling, definitions, progress, repairs, retention, summary, turns
+from zmqcluster.stores.queues.database import Sql
 from zmqcluster.stores.sqlite import queue_statements as sqlite
 from zmqcluster.stores.sqlite.queue_database import new_memory_connection
 
@@ -36,11 +37,20 @@ EXPECTED = {
     "SET_EXPIRED": "messages.number tasks.number",
     "DELETE": "messages.number tasks.number",
     "FIRST": "tasks.queue",
-    "COUNT_AND_AGE": "messages.number tasks.queue",
+    "STILL_UNMATCHED": "messages.number",
+    "DROP_UNMATCHED": "messages.number",
+    "NUMBERS_OF_ID": "messages.id",
+    "COUNTS": "tasks.queue",
+    "HAS_TASKS": "tasks.queue",
+    "IS_RETAINED": "messages.id",
+    "PURGEABLE": "messages.number tasks.queue",
+    "CANCELLABLE": "messages.id messages.number tasks.number",
+    "BURY": Sql(sqlite="messages.id messages.number tasks.number", postgres=""),
+    "REMOVE": Sql(sqlite="messages.id tasks.number", postgres="messages.number tasks.number"),
+    "COUNT_AND_TIME": "messages.number tasks.queue",
     "UNMATCHED_COUNT": "messages.status",
     "UNMATCHED_TOPICS": "messages.status",
     "IN_STATE": "messages.number tasks.number tasks.queue",
-    "WITH_ERRORS": "messages.number tasks.number tasks.queue",
     "WITH_ID": "messages.id messages.number tasks.number",
     "CONTENT": "messages.number",
     "FINISH": "tasks.number",
@@ -56,9 +66,10 @@ EXPECTED = {
     "BEATS": "tasks.queue",
     "LEASES": "messages.number tasks.queue",
 }
-FRAGMENTS = {"TASKS", "OF_QUEUE"}
+FRAGMENTS = {"TASKS", "SQLITE_TASKS", "POSTGRES_TASKS", "OF_QUEUE", "ADD_TOMBSTONES"}
 TYPES = {
     **dict.fromkeys(["holder", "state", "error", "scope", "name", "topics", "id"], "text"),
+    **dict.fromkeys(["kept_state", "tombstone_scope"], "text"),
     **dict.fromkeys(["numbers", "running"], "bigint[]"),
 }
 POSTGRES_INDEXES = {  # with their first columns
@@ -78,17 +89,19 @@ SQLITE_INDEXES = {
 LAST_ROW = "messages.last"
 
 
-def statements():
-    for module in (definitions, repairs, retention, summary, turns):
-        for name, text in vars(module).items():
-            is_statement = isinstance(text, str) and re.match(r"\s*(SELECT|UPDATE|DELETE|INSERT)", text)
+def statements(database):
+    for module in (cancelling, definitions, progress, repairs, retention, summary, turns):
+        for name, value in vars(module).items():
+            text = getattr(value, database) if isinstance(value, Sql) else value
+            is_statement = isinstance(text, str) and re.match(r"\s*(SELECT|UPDATE|DELETE|INSERT|WITH)", text)
             if is_statement and name not in FRAGMENTS and re.search("zmqcluster_(tasks|messages)", text):
                 yield name, text
 
 
-def assert_plans(reads_of):
-    found = {(name, " ".join(sorted(set(reads_of(text))))) for name, text in statements()}
-    assert found == set(EXPECTED.items())
+def assert_plans(reads_of, database="postgres"):
+    found = {(name, " ".join(sorted(set(reads_of(text))))) for name, text in statements(database)}
+    expected = {name: getattr(reads, database, reads) for name, reads in EXPECTED.items()}
+    assert found == {(name, reads) for name, reads in expected.items() if reads}
 
 
 def reads_in(plan):
@@ -132,4 +145,4 @@ def test_plans_of_sqlite():
                 yield next((index for words, index in SQLITE_INDEXES.items() if words in step), step)
 
     with closing(new_memory_connection()) as connection:
-        assert_plans(reads_of)
+        assert_plans(reads_of, "sqlite")

@@ -14,5 +14,7 @@ Correctness depends on the store alone. Without a wake-up, a member finds its wo
     failures.py     decides what follows a failed try
     leases.py       decides when the lease of another member has ended
     wakeups.py      tells the members on other nodes of new work
+    handle.py       what ``bus.stored_queue`` returns
+    control.py      counts, joins, cancels and retries for that handle
     node_queues.py  what the Buses of one node share
 """

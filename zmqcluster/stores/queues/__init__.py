@@ -11,6 +11,8 @@
     turns.py        the transaction of a member: finish, renew and take
     retention.py    deletes the messages that have expired
     summary.py      counts the messages, and reads those with errors
+    progress.py     exact counts of a queue, the status of one message, and whether the queue is finished
+    cancelling.py   removes one message, or all waiting ones, from a queue
     repairs.py      retries and drops messages, and changes and deletes queues
 
 The connections are in stores/sqlite and stores/postgres.

@@ -9,12 +9,20 @@ from __future__ import annotations
 import json
 from collections.abc import AsyncIterator, Callable, Iterable
 
-from zmqcluster.stores.queues.database import LAST_NUMBER, MAINTENANCE, Query, QueueDatabase, Rows, within_step
+from zmqcluster.stores.queues.database import LAST_NUMBER, MAINTENANCE, Query, QueueDatabase, Rows, Sql, within_step
 from zmqcluster.stores.queues.definitions import change_scope
 from zmqcluster.stores.queues.records import QueueDefinition
-from zmqcluster.stores.queues.summary import TASKS, QueuedTask
+from zmqcluster.stores.queues.summary import POSTGRES_TASKS, SQLITE_TASKS, QueuedTask
 
-__all__ = ["change_queue", "delete_queue", "drop_failed", "drop_unmatched", "failed_pages", "retry_failed"]
+__all__ = [
+    "EXAMINE_AGAIN",
+    "change_queue",
+    "delete_queue",
+    "drop_failed",
+    "drop_unmatched",
+    "failed_pages",
+    "retry_failed",
+]
 
 STEP_ROWS = 500
 
@@ -24,31 +32,59 @@ SELECT number, (SELECT length(value) FROM zmqcluster_messages m WHERE m.number =
 FROM zmqcluster_tasks t WHERE queue = :queue
 """
 FAILED_PAGE = f"{OF_QUEUE} AND state = 'failed' AND due_ms = 0 AND {PAGE}"
-CHOSEN = "+number = ANY(:numbers) AND +queue = :queue"
-IS_FAILED = "state NOT IN ('paused', 'running', 'waiting')"  # which fits no index
-STILL_FAILED = TASKS.format(numbers=":numbers") + f"WHERE {IS_FAILED}"
-# It locks the tasks, so no member takes one between STILL_FAILED and the change.
-FAIL_PAUSED = f"""
-UPDATE zmqcluster_tasks SET state = 'failed' WHERE {CHOSEN} AND state NOT IN ('failed', 'running', 'waiting')
-"""
-RETRY = f"UPDATE zmqcluster_tasks SET state = 'paused', due_ms = 0, failed_count = 0 WHERE {CHOSEN} AND {IS_FAILED}"
-DROP = f"DELETE FROM zmqcluster_tasks WHERE {CHOSEN} AND {IS_FAILED}"
+SQLITE_NUMBERS = "SELECT value FROM json_each(:numbers)"
+SQLITE_CHOSEN = f"number IN ({SQLITE_NUMBERS}) AND +queue = :queue"
+POSTGRES_CHOSEN = "+number = ANY(:numbers) AND +queue = :queue"
+# These conditions fit no index, so the rows are found by their numbers.
+IS_FAILED = "state NOT IN ('paused', 'running', 'waiting')"
+IS_PAUSED = "state NOT IN ('failed', 'running', 'waiting')"
+IS_EXPIRED = "status NOT IN ('unmatched', 'matched')"
+IS_UNMATCHED = "status NOT IN ('matched', 'expired')"
+
+STILL_FAILED = Sql(
+    sqlite=SQLITE_TASKS.format(numbers=SQLITE_NUMBERS) + f"WHERE {IS_FAILED}",
+    postgres=POSTGRES_TASKS.format(numbers="SELECT unnest(:numbers)") + f"WHERE {IS_FAILED}",
+)
+# It locks the tasks, so no consumer fetches one between STILL_FAILED and the change.
+FAIL_PAUSED = Sql(
+    sqlite=f"UPDATE zmqcluster_tasks SET state = 'failed' WHERE {SQLITE_CHOSEN} AND {IS_PAUSED}",
+    postgres=f"UPDATE zmqcluster_tasks SET state = 'failed' WHERE {POSTGRES_CHOSEN} AND {IS_PAUSED}",
+)
+START_OVER = "SET state = 'paused', due_ms = 0, failed_count = 0"
+RETRY = Sql(
+    sqlite=f"UPDATE zmqcluster_tasks {START_OVER} WHERE {SQLITE_CHOSEN} AND {IS_FAILED}",
+    postgres=f"UPDATE zmqcluster_tasks {START_OVER} WHERE {POSTGRES_CHOSEN} AND {IS_FAILED}",
+)
+DROP = Sql(
+    sqlite=f"DELETE FROM zmqcluster_tasks WHERE {SQLITE_CHOSEN} AND {IS_FAILED}",
+    postgres=f"DELETE FROM zmqcluster_tasks WHERE {POSTGRES_CHOSEN} AND {IS_FAILED}",
+)
 # It follows each deletion of tasks, or their expired messages would stay for ever: see retention.py.
-EXAMINE_AGAIN = """
-UPDATE zmqcluster_messages SET status = 'matched'
-WHERE number = ANY(:numbers) AND status NOT IN ('unmatched', 'matched')
-"""
+EXAMINE_AGAIN = Sql(
+    sqlite=f"UPDATE zmqcluster_messages SET status = 'matched' WHERE number IN ({SQLITE_NUMBERS}) AND {IS_EXPIRED}",
+    postgres=f"UPDATE zmqcluster_messages SET status = 'matched' WHERE number = ANY(:numbers) AND {IS_EXPIRED}",
+)
 
 SET_TOPICS = "UPDATE zmqcluster_queues SET topics = :topics WHERE id = :queue"
 SET_ORDERED = "UPDATE zmqcluster_queues SET is_ordered = :is_ordered WHERE id = :queue"
 CLOSE = "UPDATE zmqcluster_queues SET topics = '[]', backfilled = backfill_end WHERE id = :queue"
 CLOSED = "FROM zmqcluster_queues WHERE id = :queue AND topics = '[]'"
 REMAINING = f"{OF_QUEUE} AND EXISTS (SELECT 1 {CLOSED}) ORDER BY state, due_ms, number LIMIT :count"
-DELETE_TASKS = f"DELETE FROM zmqcluster_tasks WHERE {CHOSEN} AND EXISTS (SELECT 1 {CLOSED})"
+DELETE_TASKS = Sql(
+    sqlite=f"DELETE FROM zmqcluster_tasks WHERE {SQLITE_CHOSEN} AND EXISTS (SELECT 1 {CLOSED})",
+    postgres=f"DELETE FROM zmqcluster_tasks WHERE {POSTGRES_CHOSEN} AND EXISTS (SELECT 1 {CLOSED})",
+)
 DELETE_QUEUE = f"DELETE {CLOSED} AND NOT EXISTS (SELECT 1 FROM zmqcluster_tasks WHERE queue = :queue)"
 
 MESSAGE_PAGE = f"SELECT number, scope, topic, status, length(value) FROM zmqcluster_messages WHERE {PAGE}"
-STILL_UNMATCHED = "FROM zmqcluster_messages WHERE number = ANY(:numbers) AND status NOT IN ('matched', 'expired')"
+STILL_UNMATCHED = Sql(
+    sqlite=f"SELECT number FROM zmqcluster_messages WHERE number IN ({SQLITE_NUMBERS}) AND {IS_UNMATCHED}",
+    postgres=f"SELECT number FROM zmqcluster_messages WHERE number = ANY(:numbers) AND {IS_UNMATCHED}",
+)
+DROP_UNMATCHED = Sql(
+    sqlite=f"DELETE FROM zmqcluster_messages WHERE number IN ({SQLITE_NUMBERS}) AND {IS_UNMATCHED}",
+    postgres=f"DELETE FROM zmqcluster_messages WHERE number = ANY(:numbers) AND {IS_UNMATCHED}",
+)
 
 
 async def failed_pages(database: QueueDatabase, queue: QueueDefinition) -> AsyncIterator[list[int]]:
@@ -60,7 +96,7 @@ async def failed_pages(database: QueueDatabase, queue: QueueDefinition) -> Async
 async def retry_failed(
     database: QueueDatabase, queue: QueueDefinition, numbers: list[int], *, fails_paused: bool = False
 ) -> list[QueuedTask]:
-    """Give those that are failed all their tries again, and return them as they were."""
+    """Give those that are failed all their attempts again, and return them as they were."""
     return await _change_failed(database, queue, numbers, [RETRY], fails_paused)
 
 
@@ -72,9 +108,9 @@ async def drop_failed(
 
 
 async def _change_failed(
-    database: QueueDatabase, queue: QueueDefinition, numbers: list[int], changes: list[str], fails_paused: bool
+    database: QueueDatabase, queue: QueueDefinition, numbers: list[int], changes: list[Sql], fails_paused: bool
 ) -> list[QueuedTask]:
-    """With ``fails_paused``, the transaction first fails those that are between two tries."""
+    """With ``fails_paused``, the transaction first fails those that wait for a retry."""
     values = {"queue": queue.id, "numbers": numbers}
     statements = [FAIL_PAUSED, STILL_FAILED, *changes] if fails_paused else [STILL_FAILED, *changes]
     _, *answers = await database.write(MAINTENANCE, *[(text, values) for text in statements])
@@ -121,9 +157,7 @@ async def drop_unmatched(database: QueueDatabase, scope: str, matches: Callable[
         ]
         if numbers:
             chosen = {"numbers": numbers}
-            _, dropped, _ = await database.write(
-                MAINTENANCE, (f"SELECT number {STILL_UNMATCHED}", chosen), (f"DELETE {STILL_UNMATCHED}", chosen)
-            )
+            _, dropped, _ = await database.write(MAINTENANCE, (STILL_UNMATCHED, chosen), (DROP_UNMATCHED, chosen))
             dropped_count += len(dropped)
     return dropped_count
 

@@ -1,7 +1,7 @@
-"""The summary of stored queues: their counts, and the messages that have had an error.
+"""Summaries of stored queues for operators: approximate counts, and the messages that have had an error.
 
-Rule: the cost does not grow with a backlog. A count reads only an index, and stops at QUEUE_COUNT_MAX. Each queue has
-a transaction of its own, so that the other users of the connection wait only briefly.
+The cost does not grow with a backlog: a count reads only an index, and stops at QUEUE_COUNT_MAX. Each queue has a
+transaction of its own, so that the other users of the connection wait only briefly. progress.py has the exact counts.
 """
 
 from __future__ import annotations
@@ -9,13 +9,16 @@ from __future__ import annotations
 import json
 from typing import NamedTuple
 
-from zmqcluster.stores.queues.database import JOIN_MESSAGE, QueueDatabase
+from zmqcluster.stores.queues.database import JOIN_MESSAGE, NOW_MS, Query, QueueDatabase, Sql
 from zmqcluster.stores.queues.records import FAILED, PAUSED, RUNNING, WAITING, QueueDefinition
 from zmqcluster.support.constants import QUEUE_COUNT_MAX
 
 __all__ = [
-    "TASKS",
-    "QueueCounts",
+    "NUMBERS_OF_ID",
+    "POSTGRES_TASKS",
+    "SQLITE_TASKS",
+    "WITH_ID",
+    "QueueSummary",
     "QueuedTask",
     "UnmatchedMessages",
     "all_queues",
@@ -29,36 +32,63 @@ __all__ = [
 
 SAMPLE_ROWS = 1_000  # the unmatched messages whose topics are read
 TOPICS_MAX = 10
+NEVER_MS = 2**62
 
 QUEUES = "SELECT scope, name, topics, is_ordered FROM zmqcluster_queues"
-FIRST = (
-    "SELECT number FROM zmqcluster_tasks WHERE queue = :queue AND state = :state ORDER BY due_ms, number LIMIT :count"
-)
-COUNT_AND_AGE = f"""
-SELECT total, (SELECT :now_ms - time_ms FROM zmqcluster_messages WHERE number = oldest)
-FROM (SELECT count(*) AS total, min(number) AS oldest FROM ({FIRST}) AS tasks) AS counted
+IN_ORDER = "ORDER BY due_ms, number LIMIT :count"
+FIRST = f"SELECT number FROM zmqcluster_tasks WHERE queue = :queue AND state = :state {IN_ORDER}"
+CLOCK = Sql(sqlite="SELECT :now_ms", postgres=f"SELECT {NOW_MS}")
+COUNT_AND_TIME = f"""
+SELECT total, first_due_ms, (SELECT time_ms FROM zmqcluster_messages WHERE number = oldest)
+FROM (
+    SELECT count(*) AS total, min(due_ms) AS first_due_ms, min(number) AS oldest FROM (
+        SELECT number, due_ms FROM zmqcluster_tasks
+        WHERE queue = :queue AND state = :state AND due_ms BETWEEN :from_ms AND :to_ms {IN_ORDER}
+    ) AS tasks
+) AS counted
 """
 UNMATCHED = "FROM zmqcluster_messages WHERE status = 'unmatched' ORDER BY expires_ms LIMIT :count"
 UNMATCHED_COUNT = f"SELECT count(*) FROM (SELECT 1 {UNMATCHED}) AS messages"
 UNMATCHED_TOPICS = f"SELECT DISTINCT scope, topic FROM (SELECT scope, topic {UNMATCHED}) AS messages"
-TASKS = f"""
-SELECT t.number, id, topic, publisher, time_ms, state, failed_count, error, holder
-FROM (SELECT * FROM zmqcluster_tasks WHERE +number = ANY({{numbers}}) AND +queue = :queue) AS t
+NUMBERS_OF_ID = "SELECT number FROM zmqcluster_messages WHERE id = :id"
+# The fields of a QueuedTask, of the tasks with these ``numbers``.
+SQLITE_TASKS = """
+SELECT t.number, id, topic, publisher, time_ms, state, failed_count, error, holder, due_ms <= :now_ms
+FROM (SELECT * FROM zmqcluster_tasks WHERE number IN (SELECT * FROM ({numbers})) AND +queue = :queue) AS t
+JOIN zmqcluster_messages m ON m.number = t.number + 0
+"""
+POSTGRES_TASKS = f"""
+SELECT t.number, id, topic, publisher, time_ms, state, failed_count, error, holder, due_ms <= {NOW_MS}
+FROM (SELECT * FROM zmqcluster_tasks WHERE +number = ANY(ARRAY({{numbers}})) AND +queue = :queue) AS t
 {JOIN_MESSAGE}
 """
-IN_STATE = TASKS.format(numbers=f"ARRAY({FIRST})")
-WITH_ERRORS = IN_STATE + "WHERE error <> ''"
-WITH_ID = TASKS.format(numbers="ARRAY(SELECT number FROM zmqcluster_messages WHERE id = :id)")
+IN_STATE = Sql(sqlite=SQLITE_TASKS.format(numbers=FIRST), postgres=POSTGRES_TASKS.format(numbers=FIRST))
+WITH_ID = Sql(sqlite=SQLITE_TASKS.format(numbers=NUMBERS_OF_ID), postgres=POSTGRES_TASKS.format(numbers=NUMBERS_OF_ID))
 CONTENT = "SELECT headers, value FROM zmqcluster_messages WHERE number = :number"
 
 
-class QueueCounts(NamedTuple):
-    """``waiting`` includes those between two tries. ``oldest_s`` is the age of the oldest that waits or runs."""
+class QueueSummary(NamedTuple):
+    """The figures of one queue. Their names are keys of ``queues --json``.
+
+    Attributes:
+        waiting: the backlog, which includes the messages that wait for a retry.
+        oldest_s: the age of the oldest message that waits or runs, counted from the end of its ``delay_s``.
+        delayed: the messages whose ``delay_s`` has not passed. They are no backlog, so no other figure includes them.
+    """
 
     waiting: int
     running: int
     failed: int
     oldest_s: float | None
+    delayed: int
+
+
+class TaskGroupCount(NamedTuple):
+    """The row of COUNT_AND_TIME. The times are None if ``total`` is 0."""
+
+    total: int
+    first_due_ms: int | None
+    first_enqueued_ms: int | None
 
 
 class UnmatchedMessages(NamedTuple):
@@ -73,7 +103,7 @@ class UnmatchedMessages(NamedTuple):
 
 
 class QueuedTask(NamedTuple):
-    """A message in one queue. ``error`` is that of its last failed try, usually a traceback."""
+    """A message in one queue. ``error`` is that of its last failed attempt, usually a traceback."""
 
     number: int
     id: str
@@ -84,6 +114,7 @@ class QueuedTask(NamedTuple):
     failed_count: int
     error: str
     holder: str  # of its last lease
+    is_due: int  # of a waiting or paused task: whether its delay or backoff has passed
 
     @property
     def error_line(self) -> str:
@@ -102,13 +133,19 @@ async def all_queues(database: QueueDatabase) -> list[QueueDefinition]:
     )
 
 
-async def count_queue(database: QueueDatabase, queue: QueueDefinition) -> QueueCounts:
-    values = {"queue": queue.id, "count": QUEUE_COUNT_MAX}
-    states = (WAITING, PAUSED, RUNNING, FAILED)
-    answers = await database.read(*[(COUNT_AND_AGE, values | {"state": state}) for state in states])
-    waiting, paused, running, failed = (count for [(count, _)] in answers)
-    ages_s = [max(0, age_ms) / 1000 for [(_, age_ms)] in answers[:-1] if age_ms is not None]
-    return QueueCounts(min(waiting + paused, QUEUE_COUNT_MAX), running, failed, max(ages_s, default=None))
+async def count_queue(database: QueueDatabase, queue: QueueDefinition) -> QueueSummary:
+    def group(state: str, from_ms: int = 0, to_ms: int = NEVER_MS) -> Query:
+        values = {"queue": queue.id, "state": state, "from_ms": from_ms, "to_ms": to_ms, "count": QUEUE_COUNT_MAX}
+        return COUNT_AND_TIME, values
+
+    [[(now_ms,)]] = await database.read((CLOCK, {}))
+    waiting_groups = group(WAITING, 0, 0), group(WAITING, 1, now_ms), group(WAITING, now_ms + 1)
+    answers = await database.read(*waiting_groups, group(PAUSED), group(RUNNING), group(FAILED))
+    undelayed, due, delayed, paused, running, failed = (TaskGroupCount(*row) for [row] in answers)
+    times_ms = [undelayed.first_enqueued_ms, due.first_due_ms, paused.first_enqueued_ms, running.first_enqueued_ms]
+    oldest_s = max((max(0, now_ms - each) / 1000 for each in times_ms if each is not None), default=None)
+    waiting_count = min(undelayed.total + due.total + paused.total, QUEUE_COUNT_MAX)
+    return QueueSummary(waiting_count, running.total, failed.total, oldest_s, delayed.total)
 
 
 async def count_unmatched(database: QueueDatabase) -> UnmatchedMessages:
@@ -121,8 +158,9 @@ async def count_unmatched(database: QueueDatabase) -> UnmatchedMessages:
 async def tasks_with_errors(database: QueueDatabase, queue: QueueDefinition, count_max: int) -> list[QueuedTask]:
     """Return the first failed tasks, and after them those that are being retried."""
     values = {"queue": queue.id, "count": count_max}
-    answers = await database.read(*[(WITH_ERRORS, values | {"state": state}) for state in (FAILED, PAUSED, RUNNING)])
-    return [QueuedTask(*row) for rows in answers for row in sorted(rows)][:count_max]
+    answers = await database.read(*[(IN_STATE, values | {"state": state}) for state in (FAILED, PAUSED, RUNNING)])
+    tasks = [QueuedTask(*row) for rows in answers for row in sorted(rows)]
+    return [task for task in tasks if task.error][:count_max]
 
 
 async def tasks_in_state(

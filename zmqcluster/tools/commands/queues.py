@@ -4,7 +4,7 @@ $ python -m zmqcluster queues --store docs.db
 SCOPE  QUEUE    WAITING  RUNNING  FAILED  OLDEST  ORDERED  TOPICS
 docs   workers  12       3        1       0m 04s  no       documents.*
 
-It uses only the store, which it neither creates nor migrates. Members find a change at their next poll.
+It uses only the store, which it neither creates nor migrates. Consumers find a change at their next poll.
 """
 
 from __future__ import annotations
@@ -16,13 +16,14 @@ from functools import partial
 from typing import Any
 
 from zmqcluster.bus.checks import checked_filters
+from zmqcluster.bus.stored_queues.control import finish_backfill
 from zmqcluster.bus.stored_queues.leases import node_of_holder
 from zmqcluster.errors import ConfigError, DecodeError, UsageError
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
 from zmqcluster.stores.open_store import COPIES
-from zmqcluster.stores.queues import repairs, summary
+from zmqcluster.stores.queues import cancelling, repairs, summary
 from zmqcluster.stores.queues.database import QueueDatabase
-from zmqcluster.stores.queues.records import FAILED, PAUSED, RUNNING, QueueDefinition
+from zmqcluster.stores.queues.records import FAILED, PAUSED, RUNNING, WAITING, QueueDefinition
 from zmqcluster.stores.queues.store import QueueStore
 from zmqcluster.stores.queues.summary import QueuedTask
 from zmqcluster.stores.store import Store
@@ -46,16 +47,19 @@ HEADER = ("SCOPE", "QUEUE", "WAITING", "RUNNING", "FAILED", "OLDEST", "ORDERED",
 
 def _configure(options: argparse.ArgumentParser) -> None:
     add_text = partial(options.add_argument, type=utf_8_text)
+    add_flag = partial(options.add_argument, action="store_const", const=True)
     add_text("--scope", help="the name of a Bus; default: all")
     add_text("--queue", help="the name of a stored queue; default: all")
     options.add_argument("--json", action="store_true", help="print a line of JSON for each queue or message")
     add_text("--show", metavar="ID", help="print a message with its value and its last traceback")
-    add_text("--retry", metavar="ID", help=f"give a failed message its tries again; '{ALL}' is each one of --queue")
+    add_text("--retry", metavar="ID", help=f"run a failed message again; '{ALL}' is each one of --queue")
     add_text("--drop", metavar="ID", help=f"remove a failed message from its queue; '{ALL}' is each one of --queue")
+    add_text("--cancel", metavar="ID", help="remove a message from --queue, unless it is running")
+    add_flag("--purge", help="remove all waiting and delayed messages from --queue")
     add_text("--drop-unmatched", metavar="PATTERN", help="delete these messages of --scope if no queue has them")
     add_text("--topic", action="append", help="replace the topics of --queue, for later messages; may be repeated")
     options.add_argument("--ordered", action=argparse.BooleanOptionalAction, help="change this setting of --queue")
-    options.add_argument("--delete", action="store_const", const=True, help="delete --queue with its messages")
+    add_flag("--delete", help="delete --queue; a consumer that starts creates it again, with all retained messages")
     options.add_argument("--store", help="as in zc.Bus(..., store=...); default: from the settings")
     options.set_defaults(node=None)
 
@@ -116,6 +120,7 @@ def _names(queues: list[QueueDefinition]) -> str:
 
 async def _list(database: QueueDatabase, options: Options) -> None:
     rows = []
+    delayed_lines = []
     error_lines = []
     running_lines = []
     errors_max = ERRORS_OF_EACH_MAX if options.queue is None else ERRORS_OF_ONE_MAX
@@ -126,6 +131,9 @@ async def _list(database: QueueDatabase, options: Options) -> None:
             fields = {"scope": queue.scope, "queue": queue.name, "topics": queue.topics, "ordered": queue.is_ordered}
             print(to_json({**fields, **counts._asdict(), "errors": [_fields(queue, task) for task in tasks]}))
         rows.append(_row(queue, counts))
+        if counts.delayed:
+            total = capped_count(counts.delayed, QUEUE_COUNT_MAX)
+            delayed_lines += ["", f"{_names([queue])} also has {total} delayed message(s), which are not due yet."]
         if tasks:
             error_lines += ["", f"The first errors of {_names([queue])}:", *(f"  {_line(task)}" for task in tasks)]
         if options.queue is not None and not options.json:
@@ -133,7 +141,7 @@ async def _list(database: QueueDatabase, options: Options) -> None:
     if not rows:
         print_remark("no such queue is stored")
     elif not options.json:
-        print_text(*columns(HEADER, rows), *running_lines, *error_lines)
+        print_text(*columns(HEADER, rows), *delayed_lines, *running_lines, *error_lines)
     if options.queue is None:
         _print_unmatched(await summary.count_unmatched(database), options)
     if error_lines:
@@ -147,7 +155,7 @@ async def _running_lines(database: QueueDatabase, queue: QueueDefinition) -> lis
     return ["", f"The running messages of {_names([queue])}, the oldest first:", *lines] if lines else []
 
 
-def _row(queue: QueueDefinition, counts: summary.QueueCounts) -> list[str]:
+def _row(queue: QueueDefinition, counts: summary.QueueSummary) -> list[str]:
     numbers = [capped_count(each, QUEUE_COUNT_MAX) for each in (counts.waiting, counts.running, counts.failed)]
     ordered = "yes" if queue.is_ordered else "no"
     topics = " ".join(queue.topics) or "(none: --delete has not finished)"
@@ -199,6 +207,8 @@ def _fields(queue: QueueDefinition, task: QueuedTask) -> dict[str, Any]:
 
 
 def _status(task: QueuedTask) -> str:
+    if task.state == WAITING and not task.is_due:
+        return "delayed"
     return "retrying" if task.state == PAUSED else task.state
 
 
@@ -228,7 +238,7 @@ async def _resolve(database: QueueDatabase, options: Options, *, drops: bool) ->
     if wanted == ALL:
         queue = await _named_queue(database, options)
         if await summary.tasks_in_state(database, queue, PAUSED, 1):
-            print_remark("messages that are still retrying are left as they are: each runs again after its pause")
+            print_remark("messages that are still retrying are left as they are: each runs again after its backoff")
         done_count = sum([await apply(queue, numbers) async for numbers in repairs.failed_pages(database, queue)])
     else:
         done_count = await apply(*await _failed_with_id(database, options, wanted, fails_paused))
@@ -255,8 +265,25 @@ def _progress(task: QueuedTask) -> str:
     if task.state == RUNNING:
         return f"it is running on {node_of_holder(task.holder)}. If it hangs, give consume a timeout_s, which fails it"
     if task.state == PAUSED:
-        return "it runs again after its pause. To retry or drop it now, add --queue"
-    return "it waits for a member"
+        return "it runs again after its backoff. To retry or drop it now, add --queue"
+    return "it waits for a consumer" if task.is_due else "it is delayed"
+
+
+async def _cancel(database: QueueDatabase, options: Options) -> None:
+    queue = await _named_queue(database, options)
+    await finish_backfill(database, queue)
+    cancelled_count = await cancelling.cancel(database, queue, options.cancel)
+    if not cancelled_count:
+        [(_, task), *_] = await _with_id(database, options, options.cancel)
+        raise UsageError(f"the message {task.id!r} was not cancelled: {_progress(task)}")
+    print_remark(f"{cancelled_count} message(s) cancelled")
+
+
+async def _purge(database: QueueDatabase, options: Options) -> None:
+    queue = await _named_queue(database, options)
+    await finish_backfill(database, queue)
+    purged_count = await cancelling.purge(database, queue)
+    print_remark(f"{purged_count} message(s) purged; running and failed messages are left as they are")
 
 
 async def _drop_unmatched(database: QueueDatabase, options: Options) -> None:
@@ -276,18 +303,25 @@ async def _change(database: QueueDatabase, options: Options) -> None:
 async def _delete(database: QueueDatabase, options: Options) -> None:
     queue = await _named_queue(database, options)
     deleted_count = await repairs.delete_queue(database, queue)
-    print_remark(f"the queue {_names([queue])} was deleted with {deleted_count} message(s)")
-    print_remark("this frees no space yet: a running member of any queue deletes messages after their keep_s")
+    print_remark(f"the queue {_names([queue])} was deleted. {deleted_count} message(s) were unfinished")
+    print_remark(
+        "the messages are still retained. A consumer that starts creates the queue again and runs all of them, "
+        "including those that were already handled, unless it has past_s=0. To empty a queue for good, use --purge "
+        "instead of --delete"
+    )
+    print_remark("this frees no space yet: a running consumer of any queue deletes messages after their keep_s")
 
 
 ACTIONS: dict[str, Callable[[QueueDatabase, Options], Awaitable[None]]] = {
     "show": _show,
     "retry": partial(_resolve, drops=False),
     "drop": partial(_resolve, drops=True),
+    "cancel": _cancel,
+    "purge": _purge,
     "drop_unmatched": _drop_unmatched,
     "topic": _change,
     "ordered": _change,
     "delete": _delete,
 }
 
-QUEUES = Command("list, change or delete stored queues; retry or drop failed messages", _configure, _perform)
+QUEUES = Command("list, change, purge or delete stored queues; retry, drop or cancel messages", _configure, _perform)

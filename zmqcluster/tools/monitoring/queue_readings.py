@@ -144,7 +144,7 @@ async def _count(store: QueueStore, *, shows_values: bool) -> StoreCounts:
         failed = await summary.tasks_with_errors(store.synced, queue, 1) if counts.failed else []
         line = failed[0].error_line if failed else ""
         error = brief(line) if shows_values else _class_of(line)
-        queues.append(CountedQueue(*queue, *counts, error))
+        queues.append(CountedQueue(*queue, counts.waiting, counts.running, counts.failed, counts.oldest_s, error))
     unmatched = await summary.count_unmatched(store.synced)
     return StoreCounts(store.identity, tuple(queues), unmatched.total, tuple(unmatched.topics))
 

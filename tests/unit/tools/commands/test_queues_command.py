@@ -131,8 +131,8 @@ def test_an_unclear_or_wrong_command_changes_nothing(operator: Operator) -> None
 def test_the_operator_learns_what_becomes_of_messages_that_are_not_failed(operator: Operator) -> None:
     assert operator.run("--queue workers") == 0 and "e  new.txt  on other" in operator.out
     assert operator.run("--drop e") == 1 and "running on other" in operator.err and "timeout_s" in operator.err
-    assert operator.run("--retry d") == 1 and "after its pause" in operator.err
-    assert operator.run("--queue workers --drop all") == 0 and "after its pause" in operator.err
+    assert operator.run("--retry d") == 1 and "after its backoff" in operator.err
+    assert operator.run("--queue workers --drop all") == 0 and "after its backoff" in operator.err
     assert operator.run("--queue audit --retry all") == 0 and operator.err == "1 message(s) retried\n"
 
 

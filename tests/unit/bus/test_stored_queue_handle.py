@@ -1,0 +1,144 @@
+"""``bus.stored_queue(name)`` and the commands that share its code, on both databases."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from queue import SimpleQueue
+
+import psycopg
+import pytest
+
+import zmqcluster as zc
+from tests.support.postgres_server import WITHIN_S, new_database
+from tests.support.stores.either_store import execute
+from zmqcluster.__main__ import main as command
+from zmqcluster.stores.queues import cancelling
+
+
+@pytest.fixture(params=["sqlite", "postgres"])
+def store(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
+    monkeypatch.setenv("ZMQCLUSTER_RUN_DIR", str(tmp_path))
+    monkeypatch.setattr(cancelling, "STEP_ROWS", 2)
+    return new_database() if request.param == "postgres" else str(tmp_path / "docs.db")
+
+
+@pytest.fixture
+def bus(store: str) -> Iterator[zc.Bus]:
+    """It has the queue "q" for all topics, without a consumer."""
+    with zc.Bus("docs", store=store) as bus:
+        bus.consume(">", print, queue="q").stop()
+        yield bus
+
+
+def enqueue(bus: zc.Bus, ids: str, **options: float) -> None:
+    for each in ids:
+        bus.enqueue("t", each, id=each, **options)
+
+
+def drained(bus: zc.Bus, name: str = "q") -> str:
+    ids: list[str] = []
+    consumer = bus.consume(">", lambda message: ids.append(message.id), queue=name)
+    bus.stored_queue(name).join(WITHIN_S)
+    consumer.stop()
+    return "".join(sorted(ids))
+
+
+@pytest.mark.always
+def test_each_method_meets_a_message_in_each_state(bus: zc.Bus, store: str, capsys: pytest.CaptureFixture[str]) -> None:
+    is_running = threading.Event()
+    may_return = threading.Event()
+
+    def work(message: zc.Message[str]) -> None:
+        if message.id in "fg":
+            raise ValueError
+        if message.id == "r":
+            is_running.set()
+            may_return.wait(WITHIN_S)
+
+    queue = bus.stored_queue("q")
+    enqueue(bus, "dfgrwxyz")
+    consumer = bus.consume(">", work, queue="q", retries=0)
+    assert is_running.wait(WITHIN_S)
+    assert queue.counts()._asdict() == {"waiting": 4, "delayed": 0, "running": 1, "failed": 2}
+    assert [queue.status(each) for each in "dfrw?"] == ["done", "failed", "running", "waiting", None]
+    assert [queue.retry(each) for each in "drw?"] == [False] * 4
+    assert [queue.cancel(each) for each in "dgrww?"] == [False, True, False, True, False, False]
+    assert command(["queues", "--store", store, "--queue", "q", "--cancel", "r"]) != 0
+    assert "it is running on" in capsys.readouterr().err
+    assert queue.purge() == 3
+    with pytest.raises(TimeoutError, match="'q' has not finished"):
+        queue.join(0)
+    may_return.set()
+    assert queue.join() == (0, 0, 0, 1)
+    consumer.stop()
+    assert queue.retry("f")
+    assert queue.status("f") == "waiting"
+    assert drained(bus) == "f"
+    assert drained(bus, "other") == "dfgrwxyz"
+
+
+def test_cancel_that_races_with_a_fetch_has_one_winner(bus: zc.Bus) -> None:
+    """Each message is cancelled when the consumer is about to fetch it."""
+    handled: list[str] = []
+    bus.consume(">", lambda message: handled.append(message.id), queue="q", concurrency=2)
+    queue = bus.stored_queue("q")
+
+    def enqueue_and_cancel(message_id: str) -> bool:
+        return queue.cancel(bus.enqueue("t", 0, id=message_id))
+
+    ids = [f"{number:03}" for number in range(200)]
+    with ThreadPoolExecutor(40) as threads:
+        outcomes = dict(zip(ids, threads.map(enqueue_and_cancel, ids), strict=True))
+    queue.join(WITHIN_S)
+    assert sorted(handled) == [each for each, is_cancelled in outcomes.items() if not is_cancelled]
+
+
+@pytest.mark.parametrize("store", ["postgres"], indirect=True)
+@pytest.mark.parametrize("is_fetched", [True, False])
+def test_cancel_awaits_the_outcome_of_an_open_fetch_and_blocks_nothing(
+    bus: zc.Bus, store: str, is_fetched: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    steps: SimpleQueue[object] = SimpleQueue()
+    monkeypatch.setattr(cancelling, "within_step", lambda rows: steps.put(rows) or rows)
+    enqueue(bus, "a")
+    with ThreadPoolExecutor() as threads, psycopg.connect(store) as fetch:
+        fetch.execute("UPDATE zmqcluster_tasks SET state = 'running'")
+        cancel = threads.submit(bus.stored_queue("q").cancel, "a")
+        for _ in range(2):
+            steps.get(timeout=WITHIN_S)
+        enqueue(bus, "b")
+        if not is_fetched:
+            fetch.rollback()
+    assert cancel.result() is not is_fetched
+
+
+@pytest.mark.parametrize("way", ["method", "command"])
+def test_messages_of_an_unfinished_backfill_do_not_come_back(bus: zc.Bus, store: str, way: str) -> None:
+    enqueue(bus, "abc")
+    execute(store, "DELETE FROM zmqcluster_tasks")
+    execute(store, "UPDATE zmqcluster_queues SET backfill_end = 3")
+    if way == "method":
+        assert bus.stored_queue("q").purge() == 3
+    else:
+        assert command(["queues", "--store", store, "--queue", "q", "--cancel", "b"]) == 0
+        assert bus.stored_queue("q").counts().waiting == 2
+        assert command(["queues", "--store", store, "--queue", "q", "--purge"]) == 0
+    assert drained(bus) == ""
+
+
+def test_delete_says_that_the_messages_come_back(bus: zc.Bus, store: str, capsys: pytest.CaptureFixture[str]) -> None:
+    enqueue(bus, "ab")
+    assert command(["queues", "--store", store, "--queue", "q", "--delete"]) == 0
+    remark = capsys.readouterr().err
+    assert "runs all of them" in remark and "--purge" in remark
+    assert drained(bus) == "ab"
+
+
+def test_missing_file_is_not_created(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("ZMQCLUSTER_RUN_DIR", str(tmp_path))
+    with zc.Bus("docs", store=str(tmp_path / "typo.db")) as bus, pytest.raises(zc.ConfigError, match="It has none"):
+        bus.stored_queue("q").counts()
+    assert not (tmp_path / "typo.db").exists()

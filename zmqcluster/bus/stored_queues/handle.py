@@ -1,0 +1,187 @@
+"""``StoredQueue`` and ``AsyncStoredQueue``: what ``bus.stored_queue(name)`` returns.
+
+They check their arguments in the caller's thread, and control.py does the work on the node's loop.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Any, TypeVar
+
+from zmqcluster.bus.awaits import MustAwait, refuse_await, require_await
+from zmqcluster.bus.checks import checked_name, checked_timeout
+from zmqcluster.bus.lifecycle.attachment import BusAttachment
+from zmqcluster.bus.lifecycle.lifetime import Lifetime
+from zmqcluster.bus.portal import PortalCall
+from zmqcluster.bus.stored_queues.control import QueueControl
+from zmqcluster.bus.stored_queues.enqueue import check_storable
+from zmqcluster.errors import UsageError
+from zmqcluster.stores.queues.progress import MessageStatus, QueueCounts
+
+__all__ = ["AsyncStoredQueue", "StoredQueue"]
+
+T = TypeVar("T")
+ControlMethod = Callable[..., Coroutine[Any, Any, T]]
+
+
+class StoredQueueHandle:
+    """What the blocking and the asynchronous class share."""
+
+    def __init__(self, lifetime: Lifetime, name: str) -> None:
+        self.name = checked_name(name, "the name of a queue")
+        check_storable(lifetime.scope, self.name)
+        self._lifetime = lifetime
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.name!r} in {self._lifetime.scope!r}>"
+
+    def _new_call(self, attachment: BusAttachment, method: ControlMethod[T], *arguments: object) -> PortalCall[T]:
+        if method is QueueControl.join and self._is_own_handler(attachment):
+            raise UsageError(f"a handler of the queue {self.name!r} cannot join it: it would wait for its own message")
+        return PortalCall(attachment.portal, partial(method, QueueControl(attachment, self.name), *arguments))
+
+    def _is_own_handler(self, attachment: BusAttachment) -> bool:
+        handlers = attachment.endpoint.handlers
+        calling = [] if handlers is None else handlers.calling()
+        return any(each.definition.name == self.name for each in calling if hasattr(each, "definition"))
+
+
+class StoredQueue(StoredQueueHandle):
+    """Inspects and controls one stored queue. ``Bus.stored_queue`` returns it.
+
+    Each method raises ``ConfigError`` if the queue does not exist, which is the case until its first ``consume``.
+    All except ``join`` raise ``NoConnectionError`` if the store is unreachable for 30 seconds, or does not confirm a
+    change. The change may then have been made, and it is safe to repeat the call.
+
+    Attributes:
+        name: The name of the queue.
+    """
+
+    def counts(self) -> QueueCounts:
+        """Count the waiting, delayed, running and failed messages of this queue.
+
+        The counts are exact, so the time that this takes grows with the backlog.
+
+        Returns:
+            A named tuple with the fields ``waiting``, ``delayed``, ``running`` and ``failed``.
+        """
+        refuse_await("queue.counts()")
+        return self._call(QueueControl.counts)
+
+    def join(self, timeout_s: float | None = None) -> QueueCounts:
+        """Wait until no message of this queue is waiting, delayed or running.
+
+        It also returns when a failed message has stopped an ordered queue. This program does not have to be a consumer.
+        If the store is unreachable, it logs a warning every 30 seconds and keeps waiting.
+
+        Args:
+            timeout_s: Maximum time to wait, in seconds. Defaults to no limit. With 0, the queue is checked once.
+                A store that does not answer can extend the wait by two seconds.
+        Returns:
+            The final counts. Their ``failed`` is the number of dead letters.
+        Raises:
+            TimeoutError: The queue has not finished in time. Its consumers continue.
+            UsageError: The caller is a handler of this queue, which would wait for itself.
+        """
+        refuse_await("queue.join()")
+        return self._call(QueueControl.join, checked_timeout(timeout_s))
+
+    def status(self, id: str) -> MessageStatus | None:
+        """Look up the state of one message in this queue.
+
+        Args:
+            id: The id that ``enqueue`` has returned. It selects the messages with that id in all topics.
+                The least finished of them decides.
+        Returns:
+            ``"delayed"``, ``"waiting"``, ``"running"`` or ``"failed"``. It is ``"done"`` if the message is still
+            retained and this queue has nothing left to do for it: it was acknowledged or removed, or the queue never
+            had it. It is None if the id is unknown, or the message is no longer retained.
+        """
+        refuse_await("queue.status(id)")
+        return self._call(QueueControl.status, _checked_id(id))
+
+    def cancel(self, id: str) -> bool:
+        """Remove a waiting, delayed or failed message from this queue. Other queues still get the message.
+
+        The id stays in use while the message is retained, so give a rescheduled message a new id.
+
+        Args:
+            id: The id that ``enqueue`` has returned. It selects the messages with that id in all topics.
+        Returns:
+            True if a message was removed. False if it is running, done or unknown.
+        """
+        refuse_await("queue.cancel(id)")
+        return self._call(QueueControl.cancel, _checked_id(id))
+
+    def retry(self, id: str) -> bool:
+        """Run a failed message again, with all its attempts. A message that waits for a retry also starts over now.
+
+        Args:
+            id: The id that ``enqueue`` has returned. It selects the messages with that id in all topics.
+        Returns:
+            True if a message was changed. False if it is running, done or unknown, or has had no attempt yet.
+        """
+        refuse_await("queue.retry(id)")
+        return self._call(QueueControl.retry, _checked_id(id))
+
+    def purge(self) -> int:
+        """Remove all waiting and delayed messages from this queue, as ``cancel`` does for one.
+
+        Running and failed messages stay. A large backlog is removed in many short transactions, during which
+        consumers can still fetch the remaining messages.
+
+        Returns:
+            The number of messages that were removed.
+        """
+        refuse_await("queue.purge()")
+        return self._call(QueueControl.purge)
+
+    def _call(self, method: ControlMethod[T], *arguments: object) -> T:
+        return self._new_call(self._lifetime.attachment(), method, *arguments).result()
+
+
+class AsyncStoredQueue(StoredQueueHandle):
+    """Inspects and controls one stored queue. ``AsyncBus.stored_queue`` returns it.
+
+    Await its methods. Their arguments, results and errors are those of ``StoredQueue``.
+    """
+
+    def counts(self) -> Coroutine[Any, Any, QueueCounts]:
+        """Count the waiting, delayed, running and failed messages of this queue. See ``StoredQueue.counts``."""
+        require_await("queue.counts()")
+        return MustAwait(self._call(QueueControl.counts), "queue.counts()")
+
+    def join(self, timeout_s: float | None = None) -> Coroutine[Any, Any, QueueCounts]:
+        """Wait until no message of this queue is waiting, delayed or running. See ``StoredQueue.join``."""
+        require_await("queue.join()")
+        return MustAwait(self._call(QueueControl.join, checked_timeout(timeout_s)), "queue.join()")
+
+    def status(self, id: str) -> Coroutine[Any, Any, MessageStatus | None]:
+        """Look up the state of one message in this queue. See ``StoredQueue.status``."""
+        require_await("queue.status(id)")
+        return MustAwait(self._call(QueueControl.status, _checked_id(id)), "queue.status(id)")
+
+    def cancel(self, id: str) -> Coroutine[Any, Any, bool]:
+        """Remove a waiting, delayed or failed message from this queue. See ``StoredQueue.cancel``."""
+        require_await("queue.cancel(id)")
+        return MustAwait(self._call(QueueControl.cancel, _checked_id(id)), "queue.cancel(id)")
+
+    def retry(self, id: str) -> Coroutine[Any, Any, bool]:
+        """Run a failed message again, with all its attempts. See ``StoredQueue.retry``."""
+        require_await("queue.retry(id)")
+        return MustAwait(self._call(QueueControl.retry, _checked_id(id)), "queue.retry(id)")
+
+    def purge(self) -> Coroutine[Any, Any, int]:
+        """Remove all waiting and delayed messages from this queue. See ``StoredQueue.purge``."""
+        require_await("queue.purge()")
+        return MustAwait(self._call(QueueControl.purge), "queue.purge()")
+
+    async def _call(self, method: ControlMethod[T], *arguments: object) -> T:
+        return await self._new_call(await self._lifetime.async_attachment(), method, *arguments).outcome()
+
+
+def _checked_id(message_id: object) -> str:
+    checked = checked_name(message_id, "the id of a message")
+    check_storable(checked)
+    return checked
