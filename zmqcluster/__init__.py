@@ -1,53 +1,55 @@
-"""zmqcluster is a ZeroMQ message bus without a broker, with registry, groups, supervision and durable workers on top.
+"""zmqcluster is a ZeroMQ message bus without a broker. A name registry, process groups, supervision and durable workers
+are built on the bus.
 
-After `import zmqcluster as zc`, most applications need only these names.
+Import the package with `import zmqcluster as zc`. Most applications need only the following names.
 
-Send messages between programs:
+To send messages between programs:
 
-- `zc.Bus` and `zc.AsyncBus` publish, subscribe, request and serve, from any program.
-- `zc.Message` is what a subscription yields: a `topic` and a `value`.
-- `bus.enqueue` stores work that must not be lost, and `bus.consume` gives it to the next free program.
+- `zc.Bus` and `zc.AsyncBus` give any program publish/subscribe and request/reply messaging.
+- `zc.Message` is what a subscriber receives. It has a `topic` and a `value`.
+- `bus.enqueue` saves a message in a database, and `bus.consume` handles such messages with at-least-once delivery.
 
-Run nodes:
+To run the nodes of a cluster:
 
-- `zc.run(main)` runs a node; `zc.running` does so in an `async with` block.
-- `zc.Local()`, `zc.Static` and `zc.DNS` are ways for nodes to find each other.
-- `zc.Supervisor` lists what a node runs, and restarts what crashes.
-- `zc.client(...)` connects a web server or a script to the nodes.
-- `zc.ClusterError` is the base class of errors such as a timeout.
+- `zc.run(main)` runs a node. `zc.running` runs a node for the duration of an `async with` block.
+- `zc.Local()`, `zc.Static` and `zc.DNS` are ways for nodes to discover each other.
+- `zc.Supervisor` starts a list of child processes, and restarts them when they crash.
+- `zc.client(...)` connects a web server or a script to the cluster.
+- `zc.ClusterError` is the base class of errors such as timeouts.
 
-Send messages inside supervised processes:
+To send messages between supervised processes:
 
-- `zc.GenServer` is the base class of a server, which handles one message at a time.
-- `@zc.call` marks a method of a server that replies, and `@zc.cast` one that does not.
-- `zc.PubSub` broadcasts to the processes that subscribe to a topic, on all nodes.
-- `@zc.message` declares a class of your own for such broadcasts.
-- `zc.ClusterRegistry` finds a server by its name, on any node.
-- `zc.Groups` keeps sets of servers. Its `pick` chooses one member, so that they share the work.
+- `zc.GenServer` is the base class for servers. A server holds state and handles one message at a time.
+- `@zc.call` marks a server method that returns a reply, and `@zc.cast` marks a one-way method.
+- `zc.PubSub` broadcasts a message to every process that subscribes to a topic, on all nodes.
+- `@zc.message` declares one of your classes for use in broadcasts.
+- `zc.ClusterRegistry` finds a server by name, on any node.
+- `zc.Groups` keeps named groups of servers. Its `pick` method chooses one server, to balance the load.
 
-Define durable workers:
+To define durable workers:
 
-- With `durable="orders"`, the annotated attributes of a `GenServer` are saved before each reply.
-- `zc.Workers(Order)` has one such worker for each key. `await orders["17"].pay(500)` starts it if necessary.
-- `zc.own_key()` returns the worker's key.
-- `zc.Log` and `zc.Table` are a list and a dict that can grow large. Clients can `follow()` a Log.
-- `zc.Index` finds workers by their attributes.
+- `durable="orders"` makes a `GenServer` save its annotated attributes before each reply.
+- `zc.Workers(Order)` provides one worker per key. `await orders["17"].pay(500)` calls a worker, and starts it first if
+  necessary.
+- `zc.own_key()` returns the key of the current worker.
+- `zc.Log` and `zc.Table` are a persistent list and dict that can grow large. Clients can `follow()` a Log.
+- `zc.Index` finds workers by the values of their attributes.
 
-Work in the background:
+To run background work:
 
-- `@zc.job` marks long work that resumes after a crash.
-- `zc.step` runs a function in a job, and saves its result.
-- `zc.sleep` and `zc.wait` pause a job for a time, or until a signal.
-- `zc.set_alarm` wakes a worker later.
-- `zc.Limit` bounds concurrency and rate in the whole cluster.
+- `@zc.job` marks a long-running method that resumes after a crash.
+- `zc.step` runs a function as part of a job, and saves the result.
+- `zc.sleep` pauses a job for a given time, and `zc.wait` pauses it until a signal arrives.
+- `zc.set_alarm` wakes a worker at a later time.
+- `zc.Limit` enforces concurrency and rate limits across the cluster.
 
-Make a message count exactly once:
+To make a message to a worker take effect exactly once:
 
-- `await order.pay.once(request_id)(500)` is safe to repeat.
-- `order.pay.on_commit(500)`, in another worker, is committed with that worker's state.
-- `await order.pay.enqueue(500)` stores the message for delivery.
+- `await order.pay.once(request_id)(500)` uses an idempotency key, so the call is safe to retry.
+- `order.pay.on_commit(500)`, called from another worker, commits the message together with the sender's state.
+- `await order.pay.enqueue(500)` saves the message in the database for later delivery.
 
-Each name has its own help, such as `help(zc.step)`.
+For details on any of these names, use Python's built-in help: for example, `help(zc.step)`.
 """
 
 from zmqcluster import errors, telemetry
