@@ -18,6 +18,7 @@ from zmqcluster.bus.awaits import Done, MustAwait, mark_async, require_asyncio, 
 from zmqcluster.bus.checks import WantedSubscribers, checked_service, checked_subscribers, checked_topic
 from zmqcluster.bus.endpoint import HISTORY_BYTES
 from zmqcluster.bus.handlers.background_calls import BackgroundCalls
+from zmqcluster.bus.handlers.binding import HandlerBinding
 from zmqcluster.bus.handlers.handler import AsyncHandler
 from zmqcluster.bus.handlers.message_handler import prepare_handler
 from zmqcluster.bus.handlers.program_watch import prepare_watch
@@ -29,9 +30,9 @@ from zmqcluster.bus.lifecycle.signals import call_at_signal, forget_at_signal
 from zmqcluster.bus.message import Message
 from zmqcluster.bus.portal import Portal, PortalCall, call_for_handle
 from zmqcluster.bus.publisher import BusPublisher
-from zmqcluster.bus.reruns import origin_of
 from zmqcluster.bus.services.requester import REQUEST_TIMEOUT_S, REQUESTER
 from zmqcluster.bus.services.servers import Server
+from zmqcluster.bus.services.start import prepare_service
 from zmqcluster.bus.services.streams import AsyncServiceStream
 from zmqcluster.bus.subscriptions.backlog import BACKLOG_MAX, REPLAY_S
 from zmqcluster.bus.subscriptions.block import OnLagged
@@ -66,10 +67,10 @@ class AsyncService:
         When awaited in the service's own function, ``stop`` does not wait for them.
         """
         require_await("service.stop()")
-        return self._stop()
+        return self._stop(self._server.is_calling())
 
-    async def _stop(self) -> None:
-        stop = self._server.leave if self._server.is_calling() else self._server.stop
+    async def _stop(self, is_called_inside: bool) -> None:
+        stop = self._server.leave if is_called_inside or self._server.is_calling() else self._server.stop
         await self._portal.outcome(self._portal.clean_up(stop))
 
 
@@ -224,12 +225,12 @@ class AsyncBus:
     ) -> Coroutine[Any, Any, AsyncHandler]:
         """As ``Bus.on``. An async function runs on the caller's event loop."""
         require_await("bus.on(topic, function)")
-        return MustAwait(self._on(topic, function, kind, options), "bus.on(topic, function)")
+        return MustAwait(self._on(topic, HandlerBinding("on", function), kind, options), "bus.on(topic, function)")
 
     async def _on(
-        self, topic: object, function: Callable[[Message[Any]], object], kind: Any, options: SubscriptionOptions
+        self, topic: object, binding: HandlerBinding, kind: Any, options: SubscriptionOptions
     ) -> AsyncHandler:
-        return await self._start_handler(prepare_handler(self.scope, topic, function, kind, options))
+        return await self._start_handler(prepare_handler(self.scope, topic, binding, kind, options))
 
     async def _start_handler(self, start: Callable[..., Coroutine[Any, Any, BackgroundCalls]]) -> AsyncHandler:
         attachment = await self._lifetime.attachment_to_receive()
@@ -303,8 +304,11 @@ class AsyncBus:
             from zmqcluster.bus.stored_queues.plan import MemberPlan
 
         require_await("bus.consume(topic, function, queue=...)")
+        binding = HandlerBinding("consume", function)
+        function = binding.for_consumer(self.scope, queue, timeout_s)
         plan = MemberPlan(self.scope, topic, function, kind, queue, ordered, concurrency, retries, timeout_s, past_s)
-        return MustAwait(self._start_handler(prepare_member(plan)), "bus.consume(topic, function, queue=...)")
+        start = binding.starting(prepare_member(plan))
+        return MustAwait(self._start_handler(start), "bus.consume(topic, function, queue=...)")
 
     @mark_async
     def stored_queue(self, name: str) -> AsyncStoredQueue:
@@ -320,21 +324,21 @@ class AsyncBus:
         """As ``Bus.serve``. An async function runs on the caller's event loop."""
         require_await("bus.serve(name, function)")
         name = checked_service(name, function, concurrency, cancellable)
-        return MustAwait(self._serve(name, function, concurrency, cancellable), "bus.serve(name, function)")
+        start = prepare_service(self.scope, name, HandlerBinding("serve", function), concurrency, cancellable)
+        return MustAwait(self._serve(function, start), "bus.serve(name, function)")
 
     async def _serve(
-        self, name: str, function: Callable[..., object], concurrency: int, cancellable: bool
+        self, function: Callable[..., object], start: Callable[..., Coroutine[Any, Any, Server]]
     ) -> AsyncService:
         attachment = await self._lifetime.attachment_to_receive()
         loop = None
         if asyncio.get_running_loop() is not attachment.portal.loop:
             loop = asyncio.get_running_loop()
-        origin = origin_of(self.scope, "serve", name, function)
         is_async = inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)
         may_lose_loop = is_async and not self._lifetime.blocks_count
 
         async def serve() -> Server:
-            server = await attachment.endpoint.serve(name, function, concurrency, origin, loop, cancellable)
+            server = await start(attachment, loop)
             if loop is not None and may_lose_loop:
                 stop_with_loop(attachment.portal, server, loop)
             return server
@@ -370,10 +374,12 @@ class AsyncBus:
     def watch_programs(self, function: Callable[[str, bool], object]) -> Coroutine[Any, Any, AsyncHandler]:
         """As ``Bus.watch_programs``. An async function runs on the caller's event loop."""
         require_await("bus.watch_programs(function)")
-        return MustAwait(self._watch_programs(function), "bus.watch_programs(function)")
+        return MustAwait(
+            self._watch_programs(HandlerBinding("watch_programs", function)), "bus.watch_programs(function)"
+        )
 
-    async def _watch_programs(self, function: Callable[[str, bool], object]) -> AsyncHandler:
-        return await self._start_handler(prepare_watch(self.scope, function))
+    async def _watch_programs(self, binding: HandlerBinding) -> AsyncHandler:
+        return await self._start_handler(prepare_watch(self.scope, binding))
 
     @mark_async
     def wait(self) -> Coroutine[Any, Any, None]:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 from zmqcluster.bus.awaits import refuse_await
 from zmqcluster.bus.checks import checked_service, checked_subscribers, checked_topic
 from zmqcluster.bus.endpoint import HISTORY_BYTES
+from zmqcluster.bus.handlers.binding import HandlerBinding
 from zmqcluster.bus.handlers.handler import Handler
 from zmqcluster.bus.handlers.message_handler import prepare_handler
 from zmqcluster.bus.handlers.program_watch import prepare_watch
@@ -22,9 +23,9 @@ from zmqcluster.bus.lifecycle.signals import call_at_signal, forget_at_signal
 from zmqcluster.bus.message import Message
 from zmqcluster.bus.portal import Portal, PortalCall, call_for_handle
 from zmqcluster.bus.publisher import BusPublisher
-from zmqcluster.bus.reruns import origin_of
 from zmqcluster.bus.services.requester import REQUEST_TIMEOUT_S, REQUESTER
 from zmqcluster.bus.services.servers import Server
+from zmqcluster.bus.services.start import prepare_service
 from zmqcluster.bus.services.streams import ServiceStream
 from zmqcluster.bus.subscriptions.backlog import BACKLOG_MAX, REPLAY_S
 from zmqcluster.bus.subscriptions.block import OnLagged
@@ -336,6 +337,8 @@ class Bus(GuardedBlock):
         Args:
             topic: A topic, a pattern such as ``"sensor.*"``, or a list of them.
             function: The handler, which is called with a ``Message``. Its first call may begin before ``on`` returns.
+                It can be a server's ``@call`` or ``@cast`` method, which then runs through that server's mailbox. A
+                handler that is a method of ``self`` ends when its server exits.
             kind: The type of the values, as for ``subscribe``. The default, None, accepts any value.
             **options: Any keyword arguments of ``subscribe``, such as ``queue`` or ``latest``.
         Returns:
@@ -344,7 +347,7 @@ class Bus(GuardedBlock):
             ConfigError: An argument is invalid.
         """
         refuse_await("bus.on(topic, function)")
-        start = prepare_handler(self.scope, topic, function, kind, options)
+        start = prepare_handler(self.scope, topic, HandlerBinding("on", function), kind, options)
         attachment = self._lifetime.attachment()
         return call_for_handle(attachment.portal, partial(start, attachment, None), Handler).result()
 
@@ -450,7 +453,9 @@ class Bus(GuardedBlock):
 
         Args:
             topic: The topic, pattern, or list of them whose messages the queue receives.
-            function: The handler, which is called with a ``Message``.
+            function: The handler, which is called with a ``Message``. It can be a server's ``@call`` method, of
+                ``self`` or of a handle. Each message then changes the state of a durable server exactly once. A
+                consumer with a method of ``self`` ends when that server exits.
             kind: The type of the values. A value that does not match the type fails the attempt. The default, None,
                 accepts any value.
             queue: The name of the queue. Consumers of one queue share its messages, and each queue gets its own copy.
@@ -476,9 +481,12 @@ class Bus(GuardedBlock):
             from zmqcluster.bus.stored_queues.plan import MemberPlan
 
         refuse_await("bus.consume(topic, function, queue=...)")
+        binding = HandlerBinding("consume", function)
+        function = binding.for_consumer(self.scope, queue, timeout_s)
         plan = MemberPlan(self.scope, topic, function, kind, queue, ordered, concurrency, retries, timeout_s, past_s)
+        start = binding.starting(prepare_member(plan))
         attachment = self._lifetime.attachment()
-        return call_for_handle(attachment.portal, partial(prepare_member(plan), attachment, None), Handler).result()
+        return call_for_handle(attachment.portal, partial(start, attachment, None), Handler).result()
 
     def stored_queue(self, name: str) -> StoredQueue:
         """Return an object that counts, waits for, cancels and retries the messages of a stored queue.
@@ -513,7 +521,8 @@ class Bus(GuardedBlock):
         Args:
             name: The name of the service: at most 256 characters, without wildcards.
             function: Called with the arguments of each ``request``; its result is the reply. A generator function
-                answers ``stream`` instead.
+                answers ``stream`` instead. It can be a server's ``@call`` or ``@stream`` method, of ``self`` or of a
+                handle. A service instance with a method of ``self`` ends when that server exits.
             concurrency: Maximum number of requests that this instance handles at the same time. Defaults to 1.
             cancellable: If True, cancel the function, which must be async, when its caller cancels, times out or is
                 disconnected. By default a request that has started runs to completion.
@@ -524,10 +533,9 @@ class Bus(GuardedBlock):
         """
         refuse_await("bus.serve(name, function)")
         name = checked_service(name, function, concurrency, cancellable)
+        start = prepare_service(self.scope, name, HandlerBinding("serve", function), concurrency, cancellable)
         attachment = self._lifetime.attachment()
-        origin = origin_of(self.scope, "serve", name, function)
-        serve = partial(attachment.endpoint.serve, name, function, concurrency, origin, None, cancellable)
-        return call_for_handle(attachment.portal, serve, Service).result()
+        return call_for_handle(attachment.portal, partial(start, attachment, None), Service).result()
 
     def request(self, name: str, *arguments: object, timeout_s: float | None = REQUEST_TIMEOUT_S) -> Any:
         """Send a request to one instance of a service, and wait for the reply.
@@ -611,14 +619,15 @@ class Bus(GuardedBlock):
         function runs in a thread, and an async function on the node's event loop.
 
         Args:
-            function: Called as ``function(name, is_running)``, with the program's name and a bool.
+            function: Called as ``function(name, is_running)``, with the program's name and a bool. It can be a
+                server's method, as for ``on``.
         Returns:
             The running handler. It runs until you call its ``stop`` method or the bus closes.
         Raises:
             ConfigError: ``function`` does not accept two arguments.
         """
         refuse_await("bus.watch_programs(function)")
-        start = prepare_watch(self.scope, function)
+        start = prepare_watch(self.scope, HandlerBinding("watch_programs", function))
         attachment = self._lifetime.attachment()
         return call_for_handle(attachment.portal, partial(start, attachment, None), Handler).result()
 

@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from typing import Protocol
 
 from zmqcluster.bus.handlers.handler import Handlers
+from zmqcluster.bus.handlers.server_method import ServerMethod
 from zmqcluster.bus.reruns import Origin, replace_earlier
 from zmqcluster.bus.scope import bus_scope_of
 from zmqcluster.bus.services.servers import Server, Services
@@ -103,9 +104,12 @@ class Endpoint:
         origin: Origin | None,
         loop: asyncio.AbstractEventLoop | None = None,
         cancellable: bool = False,
+        method: ServerMethod | None = None,
     ) -> Server:
         services = self.start_services()
-        server = await services.serve(name, function, concurrency=concurrency, loop=loop, cancellable=cancellable)
+        server = await services.serve(
+            name, function, concurrency=concurrency, loop=loop, cancellable=cancellable, method=method
+        )
         self.has_state = True
         if origin is not None:
             try:

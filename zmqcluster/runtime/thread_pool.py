@@ -124,6 +124,11 @@ class ThreadPool(ThreadPoolExecutor):
         self._wrapper = wrapper
         self.extension = ThreadPool(threads, self.threads_max)
 
+    @property
+    def has_wrapper(self) -> bool:
+        """Whether ``call_through`` does more than ``call_or_end_child``."""
+        return self._wrapper is not None
+
     def call_through(self, function: Callable[[], T]) -> T:
         """Call ``function`` in the calling thread, as a thread of the pool would."""
         if self._wrapper is None:

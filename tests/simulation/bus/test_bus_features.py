@@ -33,8 +33,10 @@ def retains_without_headers(bus, topic, value, *, retain, headers, publish=zc.As
     return publish(bus, topic, value, retain=retain, headers=None if retain else headers)
 
 
-async def calls_at_once(callback, *arguments, await_call=BusCallback.await_call):
-    await asyncio.wait([asyncio.create_task(await_call(callback, *arguments))], timeout=1)
+async def calls_at_once(callback, reader, function, _):
+    async for message in reader:
+        await asyncio.wait([asyncio.create_task(callback.await_call(function, message))], timeout=1)
+    return False
 
 
 def ends_at_an_exception(callback, error):
@@ -70,7 +72,7 @@ def counts_each_program_once(inquiries, question, own_attendees=Inquiries._own_a
     [
         ("topics", plan, "checked_filters", ignores_the_third_topic, "silent gap|not current"),
         ("headers", zc.AsyncBus, "publish", retains_without_headers, "wrong headers"),
-        ("handlers", BusCallback, "await_call", calls_at_once, "overlap"),
+        ("handlers", BusCallback, "await_for_each", calls_at_once, "overlap"),
         ("handlers", BusCallback, "_log_failure", ends_at_an_exception, "silent gap|not current"),
         ("handlers", MessageHandler, "stop", drops_its_backlog, "silent gap"),
         ("handlers", MessageHandler, "stop", does_not_wait, "late call"),

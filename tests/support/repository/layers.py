@@ -65,6 +65,7 @@ ROW_OF = {group: row for row, groups in enumerate(ROWS) for group in groups}
 SQL_STORES = (f"{PACKAGE}.stores.sqlite", f"{PACKAGE}.stores.postgres", "sqlite3", "psycopg")
 # The one import of durable workers from below: in a function of this file, which runs where a class says ``durable=``.
 DURABLE_DOOR = (f"{PACKAGE}/otp/server/durability.py", f"{DURABLE_PACKAGE}.assembly.durable_class")
+MESSAGE = f"{PACKAGE}.bus.message"  # it imports nothing of the package, and a server's node builds such messages
 HEALTH_ENDPOINT = f"{PACKAGE}.tools.monitoring.health"
 IMPURE = {"asyncio", "socket", "time", "random"}
 HOME_OF = {
@@ -123,6 +124,8 @@ def group_of(module: str) -> str:
     parts = module.split(".")
     if len(parts) == 1:
         return "__init__"
+    if module == MESSAGE:
+        return "values"
     if parts[1] in GROUPING_FOLDERS and len(parts) > 2:
         return parts[2]
     return "core" if parts[1] in CORE else parts[1]

@@ -1,8 +1,10 @@
 """Handlers of a Bus: functions of the program that it calls in the background, one call at a time.
 
-    message_handler.py    ``on``; program_watch.py has ``watch_programs``
-    handler.py            what both return, and the stop of all at a close
-    background_calls.py   how both stop; callbacks.py calls their functions
-    runner.py             runs a handler in a thread or task, also for ``serve`` and ``consume``
-    server_errors.py      how the call of a server's method has failed
+message_handler.py    ``on``; program_watch.py has ``watch_programs``
+handler.py            what both return, and the stop of all at a close
+background_calls.py   how both stop; callbacks.py calls their functions
+runner.py             runs a handler in a thread or task, also for ``serve`` and ``consume``
+binding.py            ties a handler to a server; ownership.py ends it when that server exits
+server_method.py      calls a server's method
+server_errors.py      how the call of a server's method has failed
 """

@@ -43,6 +43,8 @@ class BackgroundCalls(ABC):
         self._stop_s = stop_s
         self._stopping: asyncio.Task[None] | None = None
         self._on_stopped: list[Callable[[Any], object]] = []
+        self._targets: list[Callable[[], bool]] = []
+        self._is_bus_closing = False
 
     @abstractmethod
     async def begin(self) -> None:
@@ -88,6 +90,30 @@ class BackgroundCalls(ABC):
     def is_calling(self) -> bool:
         """In any thread: return whether the caller is its function, which cannot wait for its own end."""
         return self._callback.is_calling()
+
+    def add_targets(self, checks: list[Callable[[], bool]]) -> None:
+        """Each check tells whether the caller is a server whose method this handler calls."""
+        self._targets += checks
+
+    def needs_caller(self) -> bool:
+        """In any thread: return whether the caller is the handler or its server, which cannot wait for the stop."""
+        return self.is_calling() or self.is_caller_target()
+
+    def is_caller_target(self) -> bool:
+        return any(check() for check in self._targets)
+
+    def on_bus_closing(self) -> None:
+        self._is_bus_closing = True
+
+    @property
+    def is_ending(self) -> bool:
+        """Whether the handler must no longer wait for a server that is not running."""
+        return self._is_bus_closing or self._stopping is not None
+
+    def give_up(self) -> int:
+        """In a call that could not reach its server: make no further call. Return how many items are lost."""
+        self.stop_calling()
+        return 1 + len(self.waiting_work().items)
 
     def call_when_stopped(self, callback: Callable[[Self], object]) -> None:
         self._on_stopped.append(callback)

@@ -60,13 +60,15 @@ class Handlers:
         return list(self._running)
 
     def calling(self) -> list[BackgroundCalls]:
-        """In any thread: return the one whose function is the caller, if any."""
-        return [each for each in self.running() if each.is_calling()]
+        """In any thread: return the handlers whose function or server is the caller."""
+        return [each for each in self.running() if each.needs_caller()]
 
     async def stop(self, limit_s: float, *, keeps_own: bool = False) -> None:
         """With ``keeps_own``, they go on handling the messages of their own node, unless their time is over."""
         loop = asyncio.get_running_loop()
         until_s = loop.time() + limit_s
+        for each in self._running:
+            each.on_bus_closing()
         await asyncio.gather(*[each.refuse_other_nodes(limit_s) for each in self._running])
         await self._finish_chains(until_s)
         if keeps_own and loop.time() < until_s:
@@ -105,9 +107,9 @@ class BaseHandler:
         self._portal = portal
         self._calls = calls
 
-    def _start_stopping(self) -> Future[None] | None:
+    def _start_stopping(self, may_wait: bool) -> Future[None] | None:
         """Return what the caller has to wait for."""
-        if not self._calls.is_calling():
+        if may_wait:
             return self._portal.clean_up(self._calls.stop)
         self._calls.stop_calling()
         self._portal.clean_up(self._calls.stop)
@@ -124,9 +126,10 @@ class Handler(BaseHandler):
         the handler itself, ``stop`` returns immediately, and the current call is the last.
         """
         refuse_await("handler.stop()")
-        if not self._calls.is_calling():
+        may_wait = not self._calls.needs_caller()
+        if may_wait:
             self._portal.check_may_block()
-        stopping = self._start_stopping()
+        stopping = self._start_stopping(may_wait)
         if stopping is not None:
             self._portal.result(stopping)
 
@@ -142,9 +145,9 @@ class AsyncHandler(BaseHandler):
         the handler itself, ``stop`` returns immediately, and the current call is the last.
         """
         require_await("handler.stop()")
-        return self._stop()
+        return self._stop(self._calls.is_caller_target())
 
-    async def _stop(self) -> None:
-        stopping = self._start_stopping()
+    async def _stop(self, is_in_server: bool) -> None:
+        stopping = self._start_stopping(not (is_in_server or self._calls.is_calling()))
         if stopping is not None:
             await self._portal.outcome(stopping)

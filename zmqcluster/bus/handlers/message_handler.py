@@ -9,14 +9,14 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
-from contextvars import copy_context
 from functools import partial
 from typing import Any
 
 from zmqcluster.bus.checks import check_callback
 from zmqcluster.bus.handlers.background_calls import BackgroundCalls, WaitingWork
+from zmqcluster.bus.handlers.binding import HandlerBinding
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.message import Message
 from zmqcluster.bus.reruns import origin_of
@@ -25,6 +25,7 @@ from zmqcluster.bus.subscriptions.consumers import AckState
 from zmqcluster.bus.subscriptions.plan import SubscriptionOptions, SubscriptionPlan
 from zmqcluster.core import Reader, TaskReader, ThreadReader, current_tracer
 from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.runtime.forked_child import call_or_end_child
 from zmqcluster.runtime.totals import OF_HANDLERS, totals_of
 from zmqcluster.support.end_of_loop import outlast_end_of_loop
 
@@ -37,24 +38,31 @@ NO_READER = "%s has ended, because its event loop has: it gets no further messag
 
 
 def prepare_handler(
-    scope: str, topic: object, function: Callable[[Message[Any]], object], kind: Any, options: SubscriptionOptions
+    scope: str, topic: object, binding: HandlerBinding, kind: Any, options: SubscriptionOptions
 ) -> Callable[[BusAttachment, asyncio.AbstractEventLoop | None], Coroutine[Any, Any, MessageHandler]]:
     """Check the arguments of ``bus.on``, in its caller. The result starts the handler, on the node's loop."""
+    function = binding.for_notices()
+    if (on_lagged := options.get("on_lagged")) is not None:
+        options = {**options, "on_lagged": binding.for_gaps(on_lagged)}
     plan = SubscriptionPlan(scope, topic, kind, **options)
     check_callback(function, "on", ("message",))
     origin = origin_of(scope, "on", (plan.filters, plan.queue), function, warns_of_doubt=True)
+    is_of_worker = binding.method is not None and binding.method.is_worker
 
     async def start(attachment: BusAttachment, loop: asyncio.AbstractEventLoop | None) -> MessageHandler:
         handlers = attachment.endpoint.start_handlers(attachment.outbox.flush)
-        handler = MessageHandler(attachment, plan, function, loop)
+        handler = MessageHandler(attachment, plan, function, loop, is_of_worker)
         await handlers.start(handler, origin)
         return handler
 
-    return start
+    return binding.starting(start)
 
 
 class MessageHandler(BackgroundCalls):
-    """Calls ``function`` with each message."""
+    """Calls ``function`` with each message.
+
+    A plain ``on_lagged`` runs where the function does, but always in a thread if the function is a worker's method.
+    """
 
     def __init__(
         self,
@@ -62,6 +70,7 @@ class MessageHandler(BackgroundCalls):
         plan: SubscriptionPlan,
         function: Callable[[Message[Any]], Any],
         loop: asyncio.AbstractEventLoop | None,
+        is_of_worker: bool,
     ) -> None:
         name = f"the handler of {plan.topic!r}"
         super().__init__(attachment.scope, name, attachment.portal, loop, attachment.endpoint.stop_s)
@@ -70,6 +79,8 @@ class MessageHandler(BackgroundCalls):
         self._plan = plan
         self._topics = tuple(each.text for each in plan.filters)
         self._function = function
+        self._is_async = inspect.iscoroutinefunction(function)
+        self._is_of_worker = is_of_worker
         self._backlog = plan.new_backlog(self._callback)
         self._reader: Reader | None = None
         self._reading: Future[None] | None = None
@@ -79,11 +90,11 @@ class MessageHandler(BackgroundCalls):
         totals = totals_of(self._scheduler, OF_HANDLERS)
         totals.add(self._counts, *self._backlog.labels)
         self.call_when_stopped(lambda _: totals.end(self._counts))
-        callback = self._callback
-        if inspect.iscoroutinefunction(self._function) or self._scheduler.virtual:
-            self._reading = callback.task_context().run(asyncio.run_coroutine_threadsafe, self._read(), callback.loop)
+        runner = self._callback.runner
+        if self._is_async or self._scheduler.virtual:
+            self._reading = runner.start_task(self._read())
         else:
-            self._reading = callback.threads.submit(self._read_in_thread)
+            self._reading = runner.threads.submit(call_or_end_child, self._read_in_thread)
         self._reading.add_done_callback(lambda _: self._attachment.portal.call_soon(self._on_reading_ended))
         await self._subscriptions.subscribe(self._backlog)
 
@@ -101,24 +112,22 @@ class MessageHandler(BackgroundCalls):
         self._reader = reader_class(block, self._plan.decoder, Message)
         return self._reader
 
-    def _function_for(self, message: Message[Any]) -> Callable[[Message[Any]], object]:
+    def _call_traced(self, message: Message[Any]) -> object:
         """If the program traces, the function runs in a span that continues the trace of its message."""
         tracer = current_tracer()
         if tracer is None:
-            return self._function
+            return self._function(message)
         span = tracer.start_process(message.topic, self._topics, message.headers, self._backlog.queue)
-        return partial(span.call, self._function)
+        return span.call(self._function, message)
 
     def _read_in_thread(self) -> None:
-        call = self._callback.call_in_thread
-        for message in self._new_reader(ThreadReader, call):
-            call(self._function_for(message), message)
-            del message  # it may be large, and the next may be far off
+        reader = self._new_reader(ThreadReader, self._callback.call_in_thread)
+        self._callback.call_for_each(reader, self._function, self._call_traced)
 
     async def _read(self) -> None:
         """Messages share a task, which is replaced only when a call has cancelled it or changed its variables."""
-        call = self._callback.await_call if inspect.iscoroutinefunction(self._function) else self._callback.run
-        read_until_changed = partial(self._read_until_changed, self._new_reader(TaskReader, call), call)
+        call = self._callback.await_call if self._is_async and not self._is_of_worker else self._callback.run
+        read_until_changed = partial(self._read_until_changed, self._new_reader(TaskReader, call))
         has_more = True
         while has_more:
             reading = asyncio.create_task(read_until_changed(), context=self._callback.task_context())
@@ -145,16 +154,13 @@ class MessageHandler(BackgroundCalls):
             attachment.portal.call_soon(self.start_stopping)
         return True
 
-    async def _read_until_changed(self, reader: TaskReader, call: Callable[..., Awaitable[None]]) -> bool:
+    async def _read_until_changed(self, reader: TaskReader) -> bool:
         """Return whether further messages may follow."""
-        task = asyncio.current_task()
-        assert task is not None
-        variables = _variables()
-        async for message in reader:
-            await call(self._function_for(message), message)
+        if self._is_async:
+            return await self._callback.await_for_each(reader, self._function, self._call_traced)
+        async for message in reader:  # in virtual time, no thread can wait for messages
+            await self._callback.run(self._call_traced, message)
             del message
-            if task.cancelling() or _variables() != variables:
-                return True
         return False
 
     def _on_reading_ended(self) -> None:
@@ -195,6 +201,12 @@ class MessageHandler(BackgroundCalls):
             self._reader.end()
         self._backlog.close()
 
+    def give_up(self) -> int:
+        if self._reader is not None:
+            self._reader.put_back()
+        lost_count = super().give_up()
+        return lost_count if self._plan.queue is None else 0  # a queue group reports what it cannot hand over
+
     async def _drain(self, limit_s: float) -> None:
         loop = self._scheduler.loop
         until_s = loop.time() + limit_s
@@ -218,8 +230,3 @@ class MessageHandler(BackgroundCalls):
             self._subscriptions.unsubscribe_nowait(self._backlog, AckState.FAILED)
         if not self._callback.loop.is_closed():
             self._reading.cancel()
-
-
-def _variables() -> list[tuple[object, int]]:
-    """Values are compared by identity, because their ``==`` is the program's code."""
-    return [(variable, id(value)) for variable, value in copy_context().items()]

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 
 from zmqcluster.bus.checks import check_callback
 from zmqcluster.bus.handlers.background_calls import BackgroundCalls, WaitingWork
+from zmqcluster.bus.handlers.binding import HandlerBinding
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.reruns import origin_of
 from zmqcluster.runtime.broadcasts.attendance import Question
@@ -30,9 +31,10 @@ NO_LOOP = "%s has ended, because its event loop has: it gets no further calls"
 
 
 def prepare_watch(
-    scope: str, function: Callable[[str, bool], object]
+    scope: str, binding: HandlerBinding
 ) -> Callable[[BusAttachment, asyncio.AbstractEventLoop | None], Coroutine[Any, Any, ProgramWatch]]:
     """Check the argument of ``bus.watch_programs``, in its caller."""
+    function = binding.for_notices()
     check_callback(function, "watch_programs", ("name", "is_running"))
     origin = origin_of(scope, "watch_programs", None, function, warns_of_doubt=True)
 
@@ -42,7 +44,7 @@ def prepare_watch(
         await handlers.start(watch, origin)
         return watch
 
-    return start
+    return binding.starting(start)
 
 
 class ProgramChange(NamedTuple):

@@ -58,7 +58,7 @@ class HandlerRunner:
         return result
 
     async def run_in_thread(self, work: Callable[..., T], *arguments: object) -> T:
-        """On the node's loop: run ``work`` in one of ``threads``, and wait for its result."""
+        """Run ``work`` in one of ``threads``, and wait for its result."""
         return await result_of_thread(self.threads.submit(work, *arguments))
 
     def task_context(self) -> Context:
@@ -88,8 +88,8 @@ async def finished(result: Any) -> Any:
 
 
 async def result_of_thread(future: Future[T]) -> T:
-    """Wait for a thread on the node's loop, whose time may be virtual."""
-    if not current_scheduler().virtual:
+    """Wait for a thread on an event loop whose time may be virtual."""
+    if not getattr(asyncio.get_running_loop(), "is_virtual", False):
         return await asyncio.wrap_future(future)
     await wait_in_virtual_time(future)
     return future.result()

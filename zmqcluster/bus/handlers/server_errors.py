@@ -5,11 +5,15 @@ They are internal. The cause of each is the error of the call itself.
 
 from __future__ import annotations
 
-__all__ = ["HandlerNotStarted", "ServerFailure"]
+__all__ = ["HandlerNotStarted", "RequestExpired", "ServerFailure"]
 
 
 class HandlerNotStarted(Exception):
     """The server's method did not start, and never will. The request or stored message can safely go elsewhere."""
+
+
+class RequestExpired(Exception):
+    """The method has not replied within the timeout of the request that it handles."""
 
 
 class ServerFailure(Exception):

@@ -11,23 +11,21 @@ import inspect
 import logging
 import traceback
 from collections.abc import Awaitable, Callable
-from contextvars import Context, ContextVar
+from contextvars import ContextVar
 from functools import partial
 from inspect import Parameter, Signature
-from typing import Any, TypeVar
+from typing import Any
 
+from zmqcluster.bus.handlers.runner import HandlerRunner
 from zmqcluster.bus.services.function_kinds import may_be_async
 from zmqcluster.bus.values import Decoder
-from zmqcluster.core import THREAD_POOL, BaseDecoder, EncodedFunction, QueuedRequest, current_scheduler
-from zmqcluster.errors import ConfigError, DecodeError, EncodeError, RemoteError
+from zmqcluster.core import BaseDecoder, EncodedFunction, QueuedRequest, current_scheduler
+from zmqcluster.errors import CallTimeout, ConfigError, DecodeError, EncodeError, NoProcessError, RemoteError
 from zmqcluster.native.annotations import named_by, scope_of, signature
 from zmqcluster.runtime.remote.remote_errors import remote_error
-from zmqcluster.support.daemon_threads import DaemonThreads, wait_in_virtual_time
 from zmqcluster.values.hint import Hint
 
-__all__ = ["OUTCOMES", "RUNNING_FUNCTION", "Outcome", "ServiceFunction", "result_of_thread"]
-
-T = TypeVar("T")
+__all__ = ["OUTCOMES", "Failure", "Outcome", "ServiceFunction"]
 
 log = logging.getLogger("zmqcluster.bus")
 
@@ -38,8 +36,9 @@ NOT_CANCELLABLE = (
 
 RUNNING_FUNCTION: ContextVar[ServiceFunction | None] = ContextVar("zmqcluster.service", default=None)
 
-Outcome = bytes | RemoteError
-OUTCOMES = (bytes, RemoteError)
+Failure = RemoteError | NoProcessError | CallTimeout  # the last two are only for a server's method: see method.py
+Outcome = bytes | Failure
+OUTCOMES = (bytes, RemoteError, NoProcessError, CallTimeout)
 Run = Callable[[QueuedRequest, Awaitable[Any] | None], Awaitable[Outcome]]
 
 CORE_MODULES = ("zmqcluster._core", "zmqcluster.native.")
@@ -98,6 +97,7 @@ class ServiceFunction:
     """
 
     takes_streams = False
+    passes_request = False  # the function takes the request and a tuple of the arguments
 
     def __init__(
         self,
@@ -117,15 +117,16 @@ class ServiceFunction:
         self._function = function
         self.is_async = inspect.iscoroutinefunction(function)
         self._scheduler = current_scheduler()
-        self._loop = loop or self._scheduler.loop
-        self.threads = DaemonThreads(concurrency, "zmqcluster-service")
-        self.context = self._scheduler.context.copy()  # each request begins with these variables
-        self.context.run(RUNNING_FUNCTION.set, self)
+        self.runner = HandlerRunner(loop, concurrency, "zmqcluster-service")
+        self.runner.set_variable(RUNNING_FUNCTION, self)
+        self.context = self.runner.context  # each request begins with these variables
         self._errors = CallErrors(name, _signature_of(function), self.takes_streams)
-        self._encoded = EncodedFunction(name, function, *self._decoders(), self.failure, self._errors.misfit)
+        self._encoded = EncodedFunction(
+            name, function, *self._decoders(), self.failure, self._errors.misfit, self.passes_request
+        )
         self.runners: dict[object, object] = {}
         self.run: Run = self._run_indirectly
-        if self.is_async and self._loop is self._scheduler.loop:
+        if self.is_async and self.runner.is_on_node_loop:
             self.run = self._encoded.await_call
         self.cancellable_tasks: dict[QueuedRequest, asyncio.Task[Any] | None] = {}
         if is_cancellable:
@@ -147,17 +148,15 @@ class ServiceFunction:
         if not self.is_async and begun is None:
             return self._run_in_thread(request)
         calling = self._encoded.await_call(request, begun)
-        if self._loop is self._scheduler.loop:
+        if self.runner.is_on_node_loop:
             return calling
         coroutine = _awaited(calling)
         self.runners[asyncio.current_task()] = coroutine
-        context = Context()
-        context.run(RUNNING_FUNCTION.set, self)
         if self.is_cancellable:
-            return self._await_cancellable(coroutine, context)
-        return asyncio.wrap_future(context.run(asyncio.run_coroutine_threadsafe, coroutine, self._loop))
+            return self._await_cancellable(coroutine)
+        return asyncio.wrap_future(self.runner.start_task(coroutine))
 
-    async def _await_cancellable(self, calling: Awaitable[Outcome], context: Context) -> Outcome:
+    async def _await_cancellable(self, calling: Awaitable[Outcome]) -> Outcome:
         """Pass a cancellation on to the function's loop. The request counts as running until the function has ended."""
         task: concurrent.futures.Future[Any] = concurrent.futures.Future()
 
@@ -165,29 +164,24 @@ class ServiceFunction:
             task.set_result(asyncio.current_task())
             return await calling
 
-        outcome = asyncio.wrap_future(context.run(asyncio.run_coroutine_threadsafe, call(), self._loop))
+        outcome = asyncio.wrap_future(self.runner.start_task(call()))
         try:
             return await asyncio.shield(outcome)
         except asyncio.CancelledError:
             if self._is_closed:
                 outcome.cancel()
                 raise
-        task.add_done_callback(lambda _: self._loop.call_soon_threadsafe(task.result().cancel))
+        task.add_done_callback(lambda _: self.runner.loop.call_soon_threadsafe(task.result().cancel))
         return await outcome
 
     def call_in_thread(self, request: QueuedRequest) -> Outcome | Awaitable[Any]:
-        """Call a plain function, in one of ``threads``."""
-        run: Callable[..., Any] = self.context.copy().run
-        work: Callable[[], Outcome | Awaitable[Any]] = partial(run, self._encoded.call, request)
-        pool = self._scheduler.node_local.get(THREAD_POOL)
-        if pool is not None:
-            work = partial(pool.call_through, work)  # manages Django's connections
+        """Call a plain function, in one of the runner's threads."""
         try:
-            return work()
+            return self.runner.call_in_thread(self.context.copy(), self._encoded.call, request)
         except BaseException as error:
             return self.failure(error)
 
-    def failure(self, error: BaseException, arguments: tuple[bytes, ...] | None = None) -> RemoteError:
+    def failure(self, error: BaseException, arguments: tuple[bytes, ...] | None = None) -> Failure:
         """Return what the caller gets for ``error``. With ``arguments``, it is that of a call with these."""
         if arguments is not None:
             error = self._errors.explained(error, len(arguments))
@@ -199,11 +193,11 @@ class ServiceFunction:
     def close(self) -> None:
         """Let the threads end after their work."""
         self._is_closed = True
-        self.threads.shutdown()
+        self.runner.close()
 
     async def _run_in_thread(self, request: QueuedRequest) -> Outcome:
         """For a task. Usually the member gives a plain function's requests to its threads directly."""
-        result = await result_of_thread(self.threads.submit(self.call_in_thread, request))
+        result = await self.runner.run_in_thread(self.call_in_thread, request)
         return result if isinstance(result, OUTCOMES) else await self.run(request, result)
 
     def _decoders(self) -> tuple[list[BaseDecoder], Decoder]:
@@ -233,14 +227,6 @@ class ServiceFunction:
             return Decoder()
 
 
-async def result_of_thread(future: concurrent.futures.Future[T]) -> T:
-    """Wait on the node's loop, whose time may be virtual."""
-    if not current_scheduler().virtual:
-        return await asyncio.wrap_future(future)
-    await wait_in_virtual_time(future)
-    return future.result()
-
-
 async def _awaited(calling: Awaitable[Outcome]) -> Outcome:
     """The coroutine of a task. ``Task.print_stack`` fails for a compiled one, which has no line number."""
     return await calling
@@ -255,6 +241,6 @@ def _signature_of(function: Callable[..., Any]) -> inspect.Signature:
 
 def _defining(function: Callable[..., Any]) -> Any:
     """Return the function whose module has the names in the annotations."""
-    while isinstance(function, partial):
+    while isinstance(function, partial) and not hasattr(function, "__wrapped__"):
         function = function.func
     return inspect.unwrap(function)

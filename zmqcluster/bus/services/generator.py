@@ -15,11 +15,11 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
-from contextvars import Context
 from functools import partial
 from typing import Any, cast
 
-from zmqcluster.bus.services.function import RUNNING_FUNCTION, Outcome, ServiceFunction, result_of_thread
+from zmqcluster.bus.handlers.runner import result_of_thread
+from zmqcluster.bus.services.function import Outcome, ServiceFunction
 from zmqcluster.bus.services.function_kinds import is_generator
 from zmqcluster.bus.services.generator_steps import StreamThread, TaskSteps, ThreadSteps
 from zmqcluster.bus.values import encode_value
@@ -115,12 +115,11 @@ class ServiceGenerator(ServiceFunction):
             return ThreadSteps(generator, thread)
         thread.end()
         context = thread.context.copy()  # the thread may still be in it
-        if self._loop is not self._scheduler.loop:
-            context = Context()
-            context.run(RUNNING_FUNCTION.set, self)
+        if not self.runner.is_on_node_loop:
+            context = self.runner.task_context()
             if request.span is not None:
                 context.run(request.span.enter)
-        steps = TaskSteps(generator, self._loop, context)
+        steps = TaskSteps(generator, self.runner.loop, context)
         self.runners[asyncio.current_task()] = steps.coroutine
         return steps
 

@@ -18,7 +18,7 @@ from math import inf
 from queue import SimpleQueue
 from typing import Any, Self, TypeVar
 
-from zmqcluster.bus.services.function import result_of_thread
+from zmqcluster.bus.handlers.runner import result_of_thread
 from zmqcluster.bus.values import encode_value
 from zmqcluster.core import THREAD_POOL, ThreadReader, current_scheduler
 from zmqcluster.errors import FrameTooLarge

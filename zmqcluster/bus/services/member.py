@@ -37,7 +37,7 @@ from zmqcluster.core import (
     never_pause,
 )
 from zmqcluster.core import self as current_pid
-from zmqcluster.errors import NoProcessError, Refusal, UsageError
+from zmqcluster.errors import NoProcessError, Refusal, RemoteError, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.otp.server.system_server import SystemServer
@@ -89,6 +89,7 @@ class ServiceMember(SystemServer):
         self._replies: list[tuple[Call, Outcome]] = []  # of threads, until the loop takes them
         self._replies_lock = threading.Lock()
         self._has_ended = False
+        self._refuses_all = False
         self._cancelled: set[Call] = set()  # until their tasks have ended
         self._log = FailureLog(function.name, self._loop)
         node().monitor_nodes(current_pid(), node_type="all")
@@ -151,6 +152,11 @@ class ServiceMember(SystemServer):
         for caller in self._queue.clear():
             caller.fail(NoProcessError(self._function.name))
 
+    def refuse_all(self) -> None:
+        """As ``refuse_waiting``, also for the requests that are still on their way."""
+        self._refuses_all = True
+        self.refuse_waiting()
+
     def end_streams(self) -> bool:
         """End the streams, and return whether there are any. Each request stays open until its generator is closed."""
         has_streams = any(work.request is not None and work.request.is_stream for work in self._tasks.values())
@@ -172,6 +178,8 @@ class ServiceMember(SystemServer):
 
     def _start_waiting(self) -> None:
         """One task or thread gets a head start, because it may be enough for a quick function."""
+        if self._refuses_all:
+            self.refuse_waiting()
         has_started = self._start_next()
         if len(self._queue):
             self._offers.watch_queue()
@@ -192,7 +200,7 @@ class ServiceMember(SystemServer):
             self._start_task(request, None)
             return True
         try:
-            self._function.threads.start(partial(self._run_in_thread, request))
+            self._function.runner.threads.start(partial(self._run_in_thread, request))
         except RuntimeError as error:  # no thread can start
             self._fail(request, error)
         return True
@@ -282,6 +290,9 @@ class ServiceMember(SystemServer):
             return
         if isinstance(outcome, bytes):
             caller.reply(outcome)
+            return
+        if not isinstance(outcome, RemoteError):
+            caller.fail(outcome)
             return
         if caller in self._cancelled and outcome.kind == "CancelledError":
             self._queue.time_out(caller)

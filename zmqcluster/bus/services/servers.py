@@ -11,11 +11,13 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from zmqcluster.bus.handlers.server_method import ServerMethod
 from zmqcluster.bus.services.caller import RequestTallies, ServiceCaller
 from zmqcluster.bus.services.function import ServiceFunction
 from zmqcluster.bus.services.function_kinds import may_be_generator
 from zmqcluster.bus.services.generator import ServiceGenerator
 from zmqcluster.bus.services.member import ServiceMember
+from zmqcluster.bus.services.method import ServiceMethod
 from zmqcluster.cluster.groups.handle import KIND as GROUPS
 from zmqcluster.cluster.groups.handle import Groups, drain_member, drain_members, start_for_node
 from zmqcluster.cluster.pubsub.topics import KIND as PUBSUB
@@ -49,11 +51,20 @@ STREAMS_CUT_OFF = (
 class Server:
     """The handle of one member of a service."""
 
-    def __init__(self, scope: str, groups: Groups, function: ServiceFunction, member: Pid, stop_s: float) -> None:
+    def __init__(
+        self,
+        scope: str,
+        groups: Groups,
+        function: ServiceFunction,
+        member: Pid,
+        stop_s: float,
+        method: ServerMethod | None,
+    ) -> None:
         self.name = function.name
         self._scope = scope
         self._groups = groups
         self._function = function
+        self._method = method
         self._member = member
         self._stop_s = stop_s
         self._on_stopped: list[Callable[[Server], object]] = []
@@ -65,8 +76,8 @@ class Server:
         self._on_stopped.append(callback)
 
     def is_calling(self) -> bool:
-        """In any thread: return whether the caller is its function, which cannot wait for its own end."""
-        return self._function.is_calling()
+        """In any thread: return whether the caller is the handler or its server, which cannot wait for the stop."""
+        return self._function.is_calling() or (self._method is not None and self._method.is_running_process())
 
     def member(self) -> ServiceMember | None:
         """In any thread: return what has its counts, unless that has ended."""
@@ -83,6 +94,11 @@ class Server:
         """``stop`` for its own function. It returns when the member has left its group, so the reply follows that."""
         self._start_stopping(self._stop_s)
         await asyncio.sleep(0)  # the task's first step
+
+    def stop_calling(self) -> None:
+        """Hand all requests that have not started back to their callers."""
+        if (member := self.member()) is not None:
+            member.refuse_all()
 
     def abandon(self) -> None:
         """Begin to stop, because whoever has started it will not get its handle."""
@@ -193,13 +209,18 @@ class Services:
         concurrency: int = 1,
         loop: asyncio.AbstractEventLoop | None = None,
         cancellable: bool = False,
+        method: ServerMethod | None = None,
     ) -> Server:
         """Add a member to the service ``name``. An async function runs on ``loop``, by default on the node's."""
-        served_class = ServiceGenerator if may_be_generator(function) else ServiceFunction
-        served = served_class(name, function, concurrency, loop, cancellable)
+        served: ServiceFunction
+        if method is not None and method.kind == "call":
+            served = ServiceMethod(name, function, concurrency, loop, cancellable, method)
+        else:
+            served_class = ServiceGenerator if may_be_generator(function) else ServiceFunction
+            served = served_class(name, function, concurrency, loop, cancellable)
         await start_for_node(self._groups)
         member = await start_server(ServiceMember, (served, self._groups), {})
-        server = Server(self._scope, self._groups, served, member, self._stop_s)
+        server = Server(self._scope, self._groups, served, member, self._stop_s, method)
         self._servers[server] = None
         server.call_when_stopped(self._servers.pop)
         self._add_to_totals(server)

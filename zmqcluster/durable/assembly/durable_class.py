@@ -15,7 +15,7 @@ from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any, ClassVar, get_origin
 
-from zmqcluster.core import new_pair
+from zmqcluster.core import current_scheduler, end_callback_keys, new_pair
 from zmqcluster.durable.alarms.alarms import Alarms
 from zmqcluster.durable.alarms.saved_timers import SavedTimers
 from zmqcluster.durable.assembly.writer_process import start_writer
@@ -41,11 +41,13 @@ from zmqcluster.durable.server.server_state import (
 from zmqcluster.durable.server.settled_state import SettledState
 from zmqcluster.durable.state.fields import DurableFields, claim_kind, warn_of_annotations_in_init
 from zmqcluster.durable.state.state_writer import StateWriter, current_writer
+from zmqcluster.durable.workers.waker import WAKERS
 from zmqcluster.errors import ConfigError, StateUnreachable
 from zmqcluster.native.annotations import Scope, annotations_of, named_by, scope_of
 from zmqcluster.native.declarations import declare
 from zmqcluster.otp.server.callback_arguments import Alarm
 from zmqcluster.otp.server.durability import DurableHandlers, StateReceiver
+from zmqcluster.otp.server.handler_calls import OWNS_HANDLERS
 from zmqcluster.otp.server.near_misses import DURABLE_SETTINGS, SETTINGS
 from zmqcluster.stores.store import Key, Saved
 
@@ -204,7 +206,10 @@ class DurableClass(DurableFields):
         return changing_code(server)
 
     def may_sleep(self, server: Any) -> bool:
-        return not server._saved.is_busy
+        return not server._saved.is_busy and OWNS_HANDLERS not in end_callback_keys(server._saved.pid)
+
+    def has_workers(self) -> bool:
+        return self.kind in current_scheduler().node_local.get(WAKERS, {})
 
     # --- draining a server that moves to another node
 

@@ -13,6 +13,9 @@ key comes again with other arguments, the step may have changed the order of its
 and another doubled. The call with the next number is then refused. With any key, operators see such a call: see
 mail/skipped_calls.py.
 
+A Bus adds a key to each stored message that it passes to a method. The method has not asked for that key, so it may
+still return an action or call ``saved()``.
+
 Replies are stored as rows (reply_rows.py), or in the state (kept_replies.py) if the store has no rows. They are stored
 in both ways in a store that could not be migrated to format 2: release 0.1.0 can still open it, and reads no rows.
 """
@@ -25,7 +28,16 @@ from collections.abc import Coroutine
 from functools import partial
 from typing import Any, NamedTuple
 
-from zmqcluster.core import CastMethod, Continue, NoReply, Reply, ServerAction, Stop, failure_code, failure_error
+from zmqcluster.core import (
+    HANDLER_PREFIX,
+    CastMethod,
+    Continue,
+    NoReply,
+    Reply,
+    ServerAction,
+    failure_code,
+    failure_error,
+)
 from zmqcluster.core import self as current_pid
 from zmqcluster.durable.once.kept_replies import (
     MISSING,
@@ -44,6 +56,7 @@ from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.errors import CallTimeout, ConfigError, NoSuchMethod, Refusal, UsageError
 from zmqcluster.native.notes import Undecoded
+from zmqcluster.otp.server.handler_calls import STORED_KEY, unpacked_arguments, with_reply
 from zmqcluster.stores.row_store import Stage
 
 __all__ = ["STEP_RETRY", "TOO_LATE", "TRY", "call_once", "refuse_misfit"]
@@ -68,6 +81,10 @@ DEFERRED = (
     "call is repeated, as after a failover, it raises UsageError instead of running twice. Return the reply, or send "
     "it as a signal to zc.wait; if the method only waits, make it read_only=True"
 )
+CHANGED_AND_RAISED = (
+    "%s %r: %s() has changed the state and then raised %s for a stored message. The change is committed, and every "
+    "retry of the message repeats it. Raise before any change, or set `roll_back_refusals = True` in the class"
+)
 NO_REPLY_ROWS = RowsOfKey()
 NO_TABLES = "%s %r has stored its replies as rows, and %r has no rows"
 
@@ -91,7 +108,11 @@ def call_once(calls: dict[str, Any], server: Any, name: str, key: str, /, *argum
     """Call a method, unless it has replied to a call with this key already. The result may be a coroutine."""
     state: SavedState = server._saved
     stamp, is_retry = keywords.pop(TRY, (0, False))
-    hashed = hash_of_arguments(arguments, keywords) or -full_hash_of_arguments(arguments, keywords)
+    if name.startswith(HANDLER_PREFIX):
+        name, arguments = name.removeprefix(HANDLER_PREFIX), unpacked_arguments(arguments)
+        hashed = 0  # the arguments are not compared, because a redelivered message has another ``tries``
+    else:
+        hashed = hash_of_arguments(arguments, keywords) or -full_hash_of_arguments(arguments, keywords)
     call = OnceCall(name, key, hashed, stamp)
     found = KeptReplies(state.extra_fields).find(name, key)
     run = partial(_run, calls, server, call, arguments, keywords)
@@ -238,7 +259,9 @@ def refuse_misfit(server: Any, function: Any, error: TypeError) -> None:
 
 
 def _keep_reply(state: SavedState, call: OnceCall, reply: Any, is_letter: bool) -> Any:
-    if not isinstance(reply, ServerAction):
+    if call.key.startswith(STORED_KEY):
+        reply = _keep_stored(state, call, reply)
+    elif not isinstance(reply, ServerAction):
         _keep(state, call, reply)
     elif call.key.startswith(STEP_KEY):
         reply = _keep_action(state, call, reply, is_letter)
@@ -257,7 +280,7 @@ def _keep_action(state: SavedState, call: OnceCall, action: Any, is_letter: bool
         _keep(state, call, None)
     elif isinstance(getattr(state.fields.cls, call.method), CastMethod):  # the server's own job waits for this cast
         _keep(state, call, None)
-        return _with_reply(action)
+        return with_reply(action)
     elif isinstance(action, Reply):
         _keep(state, call, action.value)
     elif getattr(action, "has_reply", False):
@@ -270,19 +293,22 @@ def _keep_action(state: SavedState, call: OnceCall, action: Any, is_letter: bool
     return action
 
 
-def _with_reply(action: ServerAction) -> ServerAction:
-    """Return the action of a cast with the reply None added."""
-    if isinstance(action, Stop):
-        return Stop(action.reason, reply=None)
-    if isinstance(action, Continue):
-        return Continue(action.value, reply=None)
-    return Reply(None, timeout_s=action.timeout_s) if isinstance(action, NoReply) else action
+def _keep_stored(state: SavedState, call: OnceCall, reply: Any) -> Any:
+    """Record that a stored message is handled. A deferred reply may still become a failure, so it records nothing."""
+    is_deferred = isinstance(reply, NoReply) or (isinstance(reply, Continue) and not reply.has_reply)
+    if is_deferred:
+        return reply
+    _keep(state, call, None)
+    return with_reply(reply) if isinstance(reply, ServerAction) else None
 
 
 def _keep_refusal(server: Any, call: OnceCall, refusal: Refusal) -> None:
     """Store a refusal that followed a change: the program may repeat the call, but an automatic retry must not."""
     state: SavedState = server._saved
     if state.has_changed(server):
+        counts_again = call.key.startswith(STORED_KEY) and not state.fields.roll_back_refusals
+        if counts_again and _may_log(state, call, CHANGED_AND_RAISED):
+            log.warning(CHANGED_AND_RAISED, *state.store_key, call.method, type(refusal.error).__name__)
         refused = failure_code(refusal.error, True, is_declared=refusal.is_declared)
         _keep(state, call._replace(key=call.key + REFUSED), refused)
     state.resume_settling()

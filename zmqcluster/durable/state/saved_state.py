@@ -16,7 +16,7 @@ import math
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from zmqcluster.core import CommitTracker, UndroppableMessage, current_scheduler, dictionary, put_first
+from zmqcluster.core import CommitTracker, UndroppableMessage, caller, current_scheduler, dictionary, put_first
 from zmqcluster.core import self as current_pid
 from zmqcluster.durable.commit.committer import Committer
 from zmqcluster.durable.commit.pending_rows import PendingRows
@@ -24,6 +24,7 @@ from zmqcluster.durable.state.agenda import Agenda, Feature
 from zmqcluster.durable.state.state_format import ALARMS, JOBS, TIMEOUTS, next_wake_ms
 from zmqcluster.errors import NotInProcess, ProcessExit, ServerExited, UsageError
 from zmqcluster.exits import Shutdown
+from zmqcluster.otp.server.handler_calls import STORED_KEY
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.stores.store import Key
 
@@ -161,6 +162,8 @@ class SavedState(CommitTracker):
         """Commit the current state, or check its revision. If it is stale the server exits, even if it traps exits."""
         if self.rows is not None and self.rows.created is not None:
             raise UsageError("saved() would commit half of a code_change: its change is committed when it has returned")
+        if self.is_in_once and _handles_stored_message():
+            self.resume_settling()  # this part is committed without the message's key, so it may be repeated
         if self.is_in_once:
             raise UsageError(
                 "saved() would commit a once() call without its reply, or a part of a message of on_commit() or "
@@ -203,6 +206,15 @@ def own_server() -> Any:
     """Return the running server, or the server of a dry run; None if there is neither."""
     server = current_scheduler().server_of(current_pid())
     return dictionary().get(DRY_RUN) if server is None else server
+
+
+def _handles_stored_message() -> bool:
+    """Return whether the running handler's idempotency key is one that a Bus has added."""
+    try:
+        call = caller()
+    except UsageError:  # it handles a letter
+        return False
+    return call.method == "@once" and bool(call.request[1].startswith(STORED_KEY))
 
 
 def own_state(function: str) -> SavedState:

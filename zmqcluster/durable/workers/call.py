@@ -88,6 +88,7 @@ from zmqcluster.errors import (
     ConnectionFailed,
     DecodeError,
     LinkBusy,
+    LocalProtocolError,
     MailboxFull,
     NoConnectionError,
     NoProcessError,
@@ -104,6 +105,7 @@ from zmqcluster.exits import Crashed
 from zmqcluster.ids import Pid
 from zmqcluster.native.error_copies import RefusedCopy
 from zmqcluster.otp import erpc
+from zmqcluster.otp.server.handler_calls import CallNotSent, MethodTarget
 from zmqcluster.otp.streams.method import BoundStream, StreamMethod
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import let_others_run
@@ -170,6 +172,10 @@ class WorkerCall:
         to = self.called_worker
         return Enqueue(to, getattr(self._starter.server, method.name), 0.0, method.once_key, method.timeout_s)
 
+    def _bus_target(self) -> MethodTarget:
+        starter = self._starter
+        return MethodTarget("call", starter.server, self._method.name, self._method, partial(_call_for_bus, starter))
+
     async def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
         """Call the method. If the worker has stopped, start it and retry, unless the call could then run twice."""
         return await call_worker(request_of(self, arguments, keywords))
@@ -198,6 +204,27 @@ async def call_worker(request: WorkerRequest) -> Any:
                 raise
 
 
+async def _call_for_bus(starter: WorkerStarter, method: BoundCall[..., Any], arguments: tuple[Any, ...]) -> Any:
+    """As ``call_worker``, for a handler of a Bus. Raises CallNotSent if no try has reached the worker.
+
+    Such a call often has no timeout, and the method itself may be what ends the worker. So its retries are limited.
+    """
+    request = request_of(WorkerCall(starter, method), arguments, {})
+    retries = None if request.find_worker() else CallRetries(request)
+    interrupted_count = 0
+    while True:
+        try:
+            return await (request if retries is None else await retries.send())
+        except ClusterError as error:
+            retries = retries or CallRetries(request)
+            interrupted_count += isinstance(error, ServerExited | NoConnectionError)
+            if interrupted_count < BUS_INTERRUPTIONS_MAX and await retries.may_retry(error):
+                continue
+            if retries.was_never_sent and not isinstance(error, LocalProtocolError):
+                raise CallNotSent from error
+            raise
+
+
 def _is_other_release(request: WorkerRequest, error: Exception) -> bool:
     """Whether the worker's node lacks the method, a parameter or a class that this node has."""
     name = request.method.name
@@ -214,6 +241,7 @@ call_worker.__qualname__ = "WorkerCall.__call__"  # in warnings, and see jobs/tr
 speed_up_calls(WorkerCall, call_worker, WorkerVia, STEP)
 
 
+BUS_INTERRUPTIONS_MAX = 3
 ENDED_PAUSE_S = 0.05
 REFUSAL_DELAY_S = 0.001  # a caller that retries without a pause must not hold the loop
 LAST_REFUSED: NodeKey[int] = NodeKey("workers.last_refused")  # the id of a task or process
@@ -257,6 +285,11 @@ class CallRetries:
     def node(self) -> str | None:
         """The node of the last try."""
         return None if self._place is None else node_at(self._place)
+
+    @property
+    def was_never_sent(self) -> bool:
+        """Whether the last try failed before it reached the worker, and no earlier try may have run."""
+        return not self._is_called and self._unsure is None
 
     async def send(self) -> Any:
         """Send the call when the worker runs and its turn has come. Return what the caller awaits for the reply."""
@@ -555,6 +588,11 @@ class WorkerCast(partial[None]):
     def called_worker(self) -> Key:
         _, handle = self.args
         return Key(handle._starter.kind, handle._key)
+
+    def _bus_target(self) -> MethodTarget:
+        method, handle = self.args
+        as_call: WorkerCall = _binder(CallMethod(method.function))(handle)
+        return as_call._bus_target()._replace(kind="cast")
 
     @property
     def on_commit(self) -> OnCommit:

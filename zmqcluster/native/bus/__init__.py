@@ -33,6 +33,7 @@ bus/ and runtime/broadcasts/ are plain Python, and decide all that is rare.
     last_messages.pxi     keeps a retained or replayed message from following a newer one
     decoder.pxi           decodes a payload, and checks its type
     reader.pxi            the iterators of a subscription
+    handler_calls.pxi     calls the handler of ``on`` with each message
 
 The bytes on a connection are written by connection/broadcast_links.pxi, and read by incoming_broadcasts.pxi.
 

@@ -204,6 +204,18 @@ cdef int ask_for_next(BaseBacklog backlog) except -1:
     return 0
 
 
+cdef int put_back_unacked(BaseBacklog backlog, Delivery delivery) except -1:
+    """Undo the last ``take`` of a queue group's only reader, unless that message has been reported as a gap."""
+    with backlog.lock:
+        if backlog.unacked.used:
+            steal(ring_pop(&backlog.unacked))
+            ring_push_front(&backlog.items, delivery)
+            backlog.size_bytes += backlog_bytes_of(delivery)
+            backlog.messages_count += 1
+            backlog.live_count += not delivery.is_retained
+    return 0
+
+
 cdef int forget_wake(BaseBacklog backlog, object wake) except -1:
     backlog.lock.acquire()
     try:

@@ -18,6 +18,7 @@ cdef class Reader:
     cdef BaseBacklog backlog
     cdef BaseDecoder decoder
     cdef bint has_ended
+    cdef Delivery unacked               # in a queue group: the message that was read last, until the next read
     cdef object message_class
     cdef Py_ssize_t topic_offset, value_offset, publisher_offset, retained_offset, number_offset, time_offset
     cdef Py_ssize_t headers_offset
@@ -41,6 +42,12 @@ cdef class Reader:
         """Its block has ended."""
         self.has_ended = True
 
+    def put_back(self):
+        """In a queue group: make the last message unread again, so that it is handed over with the other ones."""
+        if self.unacked is not None:
+            put_back_unacked(self.backlog, self.unacked)
+            self.unacked = None
+
 
 cdef inline bint is_message(Reader reader, object item) noexcept:
     return type(item) is reader.message_class
@@ -55,6 +62,8 @@ cdef object take_message(Reader reader, object wake):
         return END_OF_MESSAGES
     cdef bint was_closed = reader.backlog.is_closed
     item = take_item(reader.backlog, wake)
+    if reader.backlog.queue is not None:
+        reader.unacked = <Delivery>item if type(item) is Delivery else None
     if type(item) is Delivery:
         return message_of(reader, <Delivery>item)
     if item is not None:

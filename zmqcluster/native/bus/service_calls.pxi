@@ -3,6 +3,9 @@
 # Invariant: whatever decoding, the function or encoding raises, also SystemExit or CancelledError, becomes an outcome.
 # Rule: a request's span stays the current one. A thread drops its context afterwards, and a task ends.
 
+import concurrent.futures
+
+cdef type CONCURRENT_FUTURE = concurrent.futures.Future
 cdef double SERVICE_TASK_S_MAX = 0.001  # an older task takes no further request, so that the loop sends the replies
 
 
@@ -14,6 +17,7 @@ cdef class EncodedFunction:
         decoders: one for each of the first arguments. The others go to ``further_decoder``.
         failure: takes the exception and the encoded arguments.
         misfit: returns the error to raise, for the position of an argument and its DecodeError.
+        takes_request: an async function gets the QueuedRequest and the tuple of the arguments.
     """
     cdef str name
     cdef object function
@@ -21,21 +25,25 @@ cdef class EncodedFunction:
     cdef BaseDecoder further_decoder
     cdef object failure
     cdef object misfit
+    cdef bint takes_request
 
     def __cinit__(self, str name not None, function, list decoders not None, BaseDecoder further_decoder not None,
-                  failure, misfit):
+                  failure, misfit, bint takes_request):
         self.name = name
         self.function = function
         self.decoders = decoders
         self.further_decoder = further_decoder
         self.failure = failure
         self.misfit = misfit
+        self.takes_request = takes_request
 
     def call(self, QueuedRequest request not None):
         """Return the outcome of a plain function, or the awaitable that it has returned."""
         try:
             self.enter_span(request)
             result = self.function(*self.decoded(request, request.arguments))
+            if PyObject_TypeCheck(result, <PyTypeObject*>CONCURRENT_FUTURE):
+                result = result.result()
             if may_be_awaitable(result) and inspect.isawaitable(result):
                 return result
             outcome = encode_declaring(result)
@@ -50,8 +58,13 @@ cdef class EncodedFunction:
         try:
             self.enter_span(request)
             if begun is None:
-                begun = self.function(*self.decoded(request, request.arguments))
-            outcome = encode_declaring(await begun)
+                values = self.decoded(request, request.arguments)
+                begun = self.function(request, values) if self.takes_request else self.function(*values)
+                values = None
+            result = await begun
+            if PyObject_TypeCheck(result, <PyTypeObject*>CONCURRENT_FUTURE):
+                result = await asyncio.wrap_future(result)
+            outcome = encode_declaring(result)
         except BaseException as error:
             end_span(request.span, None if request.is_abandoned and type(error) is CancelledError else error)
             return self.failure(error, request.arguments)

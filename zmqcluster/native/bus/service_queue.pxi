@@ -37,6 +37,11 @@ cdef class QueuedRequest:
     cdef readonly object thread         # the ident of the one that calls a plain function, for tools/monitoring/traffic
     cdef readonly double busy_since_s   # for the same: ``began_s``, or when the current step of a stream began
 
+    @property
+    def time_left_s(self):
+        """The seconds from its beginning until its deadline, or None."""
+        return None if self.deadline_s == INFINITY else self.deadline_s - self.began_s
+
     def has_caller(self):
         """In any thread: return whether its caller has neither withdrawn it nor been lost."""
         return not (self.is_withdrawn or is_cancelled_or_lost(self.caller))
@@ -253,23 +258,12 @@ cdef class ServiceQueue(Runnable):
         with self.lock:
             return list(self.running)
 
-    def newest_running(self):
-        """Return the running request that has begun last, or None."""
-        with self.lock:
-            return next(reversed(self.running), None)
-
     def longest_wait_s(self):
         """Return for how long the oldest request has waited, or 0 if it lacks no task or thread."""
         with self.lock:
             if len(self.running) < self.concurrency or len(self.waiting) == 0:
                 return 0.0
             return clock_s(self.scheduler) - (<QueuedRequest>self.waiting[0]).arrived_s
-
-    def senders(self):
-        """Return the nodes whose requests run or wait. None stands for this one."""
-        cdef QueuedRequest request
-        with self.lock:
-            return {request.sender for request in [*self.running, *self.waiting]}
 
     def load(self):
         """Return the answer to a probe: the requests that run or wait, the concurrency, and the duration of one."""

@@ -45,6 +45,7 @@ cdef class Call(Runnable):
     cdef uint8_t unawaited          # it was sent, and nobody has asked for its outcome yet
     cdef uint8_t was_given_up       # it has timed out while somebody awaited it: see deadlines.pxi
     cdef uint8_t is_kept            # it runs even after its deadline
+    cdef uint8_t is_of_bus          # a handler of a Bus on this node has sent it: see as_unhandled
     cdef readonly bint is_refused   # its error is that of a Refusal, and says nothing about the server itself
     cdef public bint _asyncio_future_blocking
 

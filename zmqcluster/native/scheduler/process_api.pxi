@@ -71,6 +71,14 @@ def current_scheduler():
     return require_scheduler("current_scheduler()")
 
 
+def is_in_init():
+    """Whether the running process is a server that has not begun to handle messages."""
+    if not is_in_process() or running.behaviour is None or running.phase != SLOW_PATH:
+        return False
+    message = running.current_message
+    return message is None or (type(message) is Call and (<Call>message).is_promise != 0)
+
+
 def call_outside(function):
     """Call ``function`` as plain code of the loop, also from a process. All other processes may run meanwhile.
 

@@ -4,6 +4,8 @@
 
 from zmqcluster.native.declared_errors import declare, refusing
 
+HANDLER_PREFIX = "@handle "         # of the hidden calls in otp/server/handler_calls.py
+
 
 cdef object coroutine_marker():
     """Return what inspect.markcoroutinefunction, which is new in Python 3.12, sets on a function."""
@@ -24,6 +26,7 @@ cdef class BoundCall:
     cdef uint32_t number
     cdef readonly bint read_only
     cdef readonly str once_key      # the idempotency key, or None
+    cdef readonly object server_class   # of the handle; None after ``CallMethod.bind``
 
     def __call__(self, *arguments, **keywords):
         """Send the request; await the reply. Raises ServerExited, NoProcessError, NoConnectionError, CallTimeout."""
@@ -37,30 +40,42 @@ cdef class BoundCall:
 
     def within(self, timeout_s):
         """Return the same method with another timeout in seconds; None waits forever."""
-        return bound_call(self.dest, self.name, timeout_s, self.number, self.read_only, self.once_key)
+        return self._with(self.dest, self.name, timeout_s, self.once_key)
 
     def once(self, str key not None):
         """Return the same method with an idempotency key: a durable server runs it once, and stores the reply.
 
         A caller that got no reply can safely retry with the same ``key``. A server stores such replies for a day.
         """
-        return bound_call(self.dest, self.name, self.timeout_s, self.number, self.read_only, key)
+        return self._with(self.dest, self.name, self.timeout_s, key)
+
+    cpdef BoundCall _with(self, dest, str name, timeout_s, str once_key):
+        cdef BoundCall bound = bound_call(dest, name, timeout_s, self.number, self.read_only, once_key)
+        bound.server_class = self.server_class
+        return bound
+
+    def _send_for_bus(self, tuple arguments not None):
+        """Send a call that fails with NoProcessError if a server of this node exits before it takes the call."""
+        cdef Call call = self.send(arguments, None)
+        call.is_of_bus = 1
+        return call
 
     @property
     def on_commit(self):
-        raise only_of_workers(self.name, "on_commit")
+        raise only_of_workers(self.dest, self.name, "on_commit")
 
     @property
     def enqueue(self):
-        raise only_of_workers(self.name, "enqueue")
+        raise only_of_workers(self.dest, self.name, "enqueue")
 
 
 @cython.final
 @cython.freelist(64)
 cdef class BoundCast:
     """A cast method of one server."""
-    cdef object dest
-    cdef str name
+    cdef readonly object dest
+    cdef readonly str name
+    cdef readonly object server_class
 
     def __call__(self, *arguments, **keywords):
         """Send the request. There is no reply and no error, even if the server does not exist."""
@@ -71,14 +86,16 @@ cdef class BoundCast:
 
     @property
     def on_commit(self):
-        raise only_of_workers(self.name, "on_commit")
+        raise only_of_workers(self.dest, self.name, "on_commit")
 
     @property
     def enqueue(self):
-        raise only_of_workers(self.name, "enqueue")
+        raise only_of_workers(self.dest, self.name, "enqueue")
 
 
-cdef object only_of_workers(str method, str attribute):
+cdef object only_of_workers(object dest, str method, str attribute):
+    if isinstance(dest, ADDRESSED):
+        dest.dest                   # for a method of ``self``, this raises the error with the better advice
     return AttributeError(f"{method}.{attribute} needs a worker, which has an inbox and is started for its messages, "
                           f"and this is a plain server: write zc.Workers(TheClass)[key].{method}.{attribute}(...)")
 
@@ -126,10 +143,23 @@ def new_handle(type cls not None, dest):
     return handle
 
 
+cdef bint has_own_dest(object server) except -1:
+    """Whether a subclass has replaced the property ``dest`` by one that works without a handle."""
+    try:
+        return isinstance(getattr(type(server), "dest", None), property) and server.dest is not None
+    except UsageError:
+        return False
+
+
 cdef inline object dest_of(object handle):
-    """The destination of a client handle. The state of a server has none: then the error of ``dest`` says so."""
+    """The destination of a client handle. The state of a server has none, and stands for itself.
+
+    A Bus therefore accepts ``self.method``. A call of that method fails, and the error of ``dest`` says why.
+    """
     cdef PyObject* found = slot_of_server(handle, DEST_OFFSET)
-    return handle.dest if found == NULL else <object>found
+    if found != NULL:
+        return <object>found
+    return handle if isinstance(handle, ADDRESSED) and not has_own_dest(handle) else handle.dest
 
 
 @cython.final
@@ -157,7 +187,10 @@ cdef class CallMethod:
     def __get__(self, handle, owner):
         if handle is None:
             return self
-        return bound_call(dest_of(handle), self.name, DEFAULT_TIMEOUT_S, self.number, self.read_only, None)
+        cdef BoundCall bound = bound_call(
+            dest_of(handle), self.name, DEFAULT_TIMEOUT, self.number, self.read_only, None)
+        bound.server_class = type(handle)
+        return bound
 
     def bind(self, dest):
         """Return the method of the server at ``dest``, as its handle would."""
@@ -182,7 +215,11 @@ cdef class CastMethod:
         return self.function
 
     def __get__(self, handle, owner):
-        return self if handle is None else bound_cast(dest_of(handle), self.name)
+        if handle is None:
+            return self
+        cdef BoundCast bound = bound_cast(dest_of(handle), self.name)
+        bound.server_class = type(handle)
+        return bound
 
     def bind(self, dest):
         """Return the method of the server at ``dest``, as its handle would."""

@@ -18,6 +18,7 @@ from collections.abc import Callable
 from typing import Any
 
 from zmqcluster.core import (
+    HANDLER_PREFIX,
     Behaviour,
     Call,
     CallMethod,
@@ -36,6 +37,7 @@ from zmqcluster.exits import BadReturn
 from zmqcluster.native.brief_text import brief_call
 from zmqcluster.otp.server.crash_report import report_crash
 from zmqcluster.otp.server.durability import Durability, DurableHandlers
+from zmqcluster.otp.server.handler_calls import hidden_calls
 from zmqcluster.otp.server.maybe_await import maybe_await
 from zmqcluster.otp.server.system_calls import SYSTEM_CALLS
 from zmqcluster.runtime.scheduler_hooks import reason_of
@@ -49,7 +51,8 @@ def behaviour_of(cls: type[Any]) -> Behaviour:
     """The table of handlers of a server class."""
     calls, casts = _typed_methods(cls)
     read_only = [name for name in calls if getattr(cls, name).read_only]
-    handlers = DurableHandlers(calls, cls.handle_call, cls.handle_info)
+    read_only += [HANDLER_PREFIX + name for name in read_only]
+    handlers = DurableHandlers(calls | hidden_calls(calls, casts), cls.handle_call, cls.handle_info)
     declared = list(calls.values())  # the calls that run code of the program
     durable: Durability | None = cls._durable
     if durable is not None:

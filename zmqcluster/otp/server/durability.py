@@ -151,7 +151,11 @@ class Durability(Protocol):
         ...
 
     def may_sleep(self, server: Any) -> bool:
-        """Return whether an idle server may stop until its next call: it has no letters or jobs to work on."""
+        """Return whether an idle server may stop until its next call: it has no letters, jobs or Bus handlers."""
+        ...
+
+    def has_workers(self) -> bool:
+        """Return whether this node runs the class under ``Workers``."""
         ...
 
     def begin_to_end(self, server: Any, message: Any, reason: Any) -> Any:

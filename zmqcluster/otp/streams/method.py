@@ -7,12 +7,13 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial, wraps
 from typing import Any, Concatenate, Generic, NoReturn, ParamSpec, Protocol, TypeVar, overload
 
-from zmqcluster.core import CallMethod, current_scheduler
+from zmqcluster.core import BoundCall, CallMethod, current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, NoSuchMethod, Refusal, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.native.declared_errors import declare
 from zmqcluster.otp.gen_server import GenServer
+from zmqcluster.otp.server.handler_calls import MethodTarget
 from zmqcluster.otp.streams.open_streams import count_stream
 from zmqcluster.otp.streams.reading import Reading
 from zmqcluster.otp.streams.server_view import is_view, view_of
@@ -74,6 +75,16 @@ class BoundStream(Generic[P, T_co]):
             raise ConfigError(f"a timeout is None or a number of seconds of at least 0, not {timeout_s!r}")
         return BoundStream(self._name, self._opener.within(timeout_s), timeout_s)
 
+    def _bus_target(self) -> MethodTarget:
+        opener: Any = self._opener
+        if type(opener) is BoundCall:
+            return MethodTarget("stream", opener.server_class, self._name, opener)
+        of_worker: MethodTarget = opener._bus_target()
+        return of_worker._replace(kind="stream", name=self._name)
+
+    def _with_opener(self, opener: Opener) -> BoundStream[P, T_co]:
+        return BoundStream(self._name, opener, self._timeout_s)
+
     def __aiter__(self) -> NoReturn:
         raise UsageError(f"{self._name} is a method: write `async for item in server.{self._name}(...)`")
 
@@ -109,7 +120,7 @@ class StreamMethod(Generic[P, T_co]):
             return self
         if is_view(handle) and getattr(type(handle), self.name) is not self:
             return partial(self.function, handle)  # by ``super()``: a new stream would run the subclass's method again
-        return BoundStream(self.name, self.opening.bind(handle.dest))
+        return BoundStream(self.name, self.opening.__get__(handle, owner))
 
     def __call__(self, *_: object, **__: object) -> NoReturn:
         raise UsageError(f"{self.function.__qualname__} needs a server: call it on what start(...) or at(...) returns")

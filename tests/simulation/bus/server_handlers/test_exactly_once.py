@@ -1,0 +1,127 @@
+"""Each stored message changes the state of a durable server exactly once."""
+
+import asyncio
+
+import pytest
+
+import zmqcluster as zc
+from zmqcluster.bus.handlers.server_method import _idempotency_key
+
+
+class Ledger(zc.GenServer, durable="exactly_once.ledgers"):
+    total: int = 0
+
+    @zc.call(raises=KeyError)
+    async def book(self, payment: zc.Message[str]):
+        self.total += 1
+        if payment.value == "saved":
+            await zc.saved()
+        if payment.value == "refuse" and payment.tries == 1:
+            raise KeyError
+        if payment.value == "crash" and payment.tries == 1:
+            raise ZeroDivisionError
+        if payment.value == "defer":
+            asyncio.get_running_loop().call_later(1, zc.reply, zc.caller(), None)
+        return {"stop": zc.Stop(), "reply": zc.Reply(1), "defer": zc.NoReply()}.get(payment.value)
+
+    @zc.call
+    def leave(self, payment):
+        zc.exit(zc.Shutdown("at every message"))
+
+    @zc.call(read_only=True)
+    def read(self, payment=None):
+        return self.total
+
+
+class CarefulLedger(Ledger, durable="exactly_once.careful"):
+    roll_back_refusals = True
+
+
+ledgers = zc.Workers(Ledger)
+
+
+def consume(world, method, name="b", topic="t", queue="q", **options):
+    return world.run(name, world.buses[name].consume, topic, method, queue=queue, **options)
+
+
+def test_redelivery_after_a_lost_acknowledgement_changes_nothing(world, caplog):
+    ledger = world.run("c", lambda: Ledger.start(name="main"))
+    world.run("c", zc.sys.suspend, ledger)
+    consume(world, ledger.book)
+    world.enqueue("x")
+    world.pass_s(1)
+    world.cluster.stall("b")
+    world.run("c", zc.sys.resume, ledger)
+    assert world.run("c", ledger.read) == 1
+    world.cluster.crash("b")
+    assert list(world.store.tasks()) == ["x"]
+    consume(world, ledger.book, "a")
+    world.pass_s(40)
+    assert (world.store.tasks(), world.run("c", ledger.read)) == ({}, 1)
+    assert "other arguments" not in caplog.text
+
+
+@pytest.mark.parametrize("shards", [None, 4])
+@pytest.mark.parametrize("fault", ["crash", "stop"])
+@pytest.mark.parametrize("victim", "bc")
+def test_total_is_exact_after_the_loss_of_a_busy_node(world, shards, fault, victim):
+    workers = zc.Workers(Ledger, shards=shards)
+    world.enqueue(*map(str, range(100)))
+    for name in "bc":
+        world.supervise(name, workers)
+    world.run("b", workers["main"].read.within(30))
+    for name in "bc":
+        consume(world, workers["main"].book, name, concurrency=4)
+    world.cluster.eventually(lambda: len(world.store.tasks()) < 60, 5_000, step_ms=1)
+    assert world.store.tasks()
+    getattr(world.cluster, fault)(victim)
+    world.cluster.eventually(lambda: not world.store.tasks(), 90_000)
+    assert world.run("bc".replace(victim, ""), workers["main"].read) == 100
+
+
+def test_key_is_stable_and_differs_for_every_other_message():
+    def key(scope="s", queue="q", topic="t", message_id="1", time_s=1.001, tries=1):
+        message = zc.Message(topic, None)
+        message.id, message.time_s, message.tries = message_id, time_s, tries
+        return _idempotency_key(scope, queue, message)
+
+    assert key() == key(tries=2) == "@stored 9097047cb89f9569a93a8ec4ca86e980"
+    assert len({key(), key(scope="x"), key(queue="x"), key(topic="x"), key(message_id="x"), key(time_s=1.002)}) == 6
+
+
+@pytest.mark.parametrize("value", ["plain", "saved", "stop", "reply", "defer", "crash"])
+def test_method_may_do_what_any_call_does(world, value):
+    world.supervise("b", ledgers)
+    consume(world, ledgers["main"].book, retries=int(value == "crash"))
+    world.enqueue(value)
+    world.pass_s(5)
+    assert (world.store.tasks(), world.run("b", ledgers["main"].read)) == ({}, 1)
+
+
+def test_read_only_method_and_explicit_key_keep_their_meaning(world):
+    world.supervise("b", ledgers)
+    consume(world, ledgers["main"].read)
+    consume(world, ledgers["main"].book.once("the only one"), queue="r")
+    world.enqueue("x", "y")
+    world.pass_s(5)
+    assert world.store.tasks() == world.store.tasks(queue="r") == {}
+    assert world.run("b", ledgers["main"].read) == 1
+
+
+@pytest.mark.filterwarnings("ignore:.*has changed its state and then refused")
+@pytest.mark.parametrize(("server", "total"), [(Ledger, 2), (CarefulLedger, 1)])
+def test_change_before_a_declared_exception_is_rolled_back_or_warned_of(world, caplog, server, total):
+    ledger = world.run("b", lambda: server.start(name="main"))
+    consume(world, ledger.book)
+    world.enqueue("refuse")
+    world.pass_s(5)
+    assert world.run("b", ledger.read) == total
+    assert ("every retry of the message repeats it" in caplog.text) == (total == 2)
+
+
+def test_message_that_always_ends_its_worker_becomes_a_dead_letter(world):
+    world.supervise("b", ledgers)
+    consume(world, ledgers["main"].leave, retries=1)
+    world.enqueue("x")
+    world.pass_s(30)
+    assert world.store.tasks() == {"x": "failed"}

@@ -1,0 +1,179 @@
+"""A server's decorated method as the handler of ``on``, ``serve``, ``consume`` and ``watch_programs``."""
+
+from functools import partial
+
+import pytest
+
+import zmqcluster as zc
+from tests.support.bus.server_world import TILL, Payment, Till, tills
+
+FORMS = ["self", "pid", "name", "remote pid", "remote name", "worker", "remote worker", "worker's self"]
+each_form = pytest.mark.parametrize("form", FORMS)
+main_forms = pytest.mark.parametrize("form", ["self", "remote name", "worker"])
+
+
+@each_form
+def test_method_gets_the_same_message_as_a_function(world, caplog, form):
+    async def register(till, bus):
+        for handler in (till.take, till.note, world.messages.append):
+            await bus.on("t", handler, Payment)
+        for queue, handler in {"q": till.take, "r": world.messages.append}.items():
+            await bus.consume("stored", handler, Payment, queue=queue)
+
+    world.register(form, register)
+    for send, topic, count in [(world.buses["a"].publish, "t", 3), (world.buses["a"].enqueue, "stored", 2)]:
+        world.messages.clear()
+        world.run("a", send, topic, {"cents": 5}, headers={"tenant": "x"})
+        world.pass_s(3)
+        got = [(each, each.headers, each.number, each.time_s, each.id, each.tries) for each in world.messages]
+        assert got == [got[0]] * count
+        assert got[0][:2] == (zc.Message(topic, Payment(5), world.name_of("a")), {"tenant": "x"})
+    assert world.store.tasks() == {}
+    assert caplog.text == ""
+
+
+@each_form
+def test_requests_streams_and_programs_reach_the_method(world, form):
+    async def register(till, bus):
+        await bus.serve("s", till.double)
+        await bus.serve("count", till.count)
+        await bus.watch_programs(till.on_program)
+
+    async def read():
+        async with world.buses["a"].stream("count", {"cents": 3}) as items:
+            return [item async for item in items]
+
+    world.register(form, register)
+    lives_count = len(world.servers)
+    assert world.request({"cents": 4}) == 8
+    assert world.run("a", read) == [0, 1, 2]
+    assert sorted(world.seen) == [("a", True), ("b", True), ("c", True)]
+    with pytest.raises(zc.RemoteError, match=r"argument 1 \(payment\)"):
+        world.request("four")
+    with pytest.raises(zc.RemoteError, match="TypeError"):
+        world.request()
+    assert len(world.servers) == lives_count
+
+
+@pytest.mark.parametrize("till", [Till.at("till"), tills["k"], Till()], ids=["name", "worker", "self"])
+def test_unsuitable_method_is_refused_at_registration(world, till):
+    bus = world.buses["b"]
+    for register, problem in [
+        (lambda: bus.serve("s", till.note), "has @zc.cast"),
+        (lambda: bus.consume("t", till.note, queue="q"), "has @zc.cast"),
+        (lambda: bus.consume("t", till.count, queue="q"), "has @zc.stream"),
+        (lambda: bus.on("t", till.count), "has @zc.stream"),
+        (lambda: bus.on("t", till.on_program), "other parameters"),
+        (lambda: bus.watch_programs(till.take), "other parameters"),
+        (lambda: bus.on("t", Till.take), "needs a server"),
+        (lambda: bus.on("t", Till().take), "does not run on the node"),
+        (lambda: bus.on("t", partial(Till().on_program, "x")), "not a partial"),
+    ]:
+        with pytest.raises(zc.ConfigError, match=problem):
+            world.run("b", register)
+
+
+@main_forms
+def test_unread_messages_stay_in_the_backlog_and_have_no_timeout(world, form):
+    world.register(form, lambda till, bus: bus.on("t", till.note, latest=True))
+    world.publish(20.0, "old", "older", "new", every_ms=6_000)
+    world.pass_s(1)
+    assert world.values() == [20.0, "new"]
+
+
+@main_forms
+def test_on_lagged_can_be_a_method(world, form):
+    world.register(form, lambda till, bus: bus.on("t", till.note, backlog_max=1, on_lagged=till.on_gap))
+    world.publish(1.0, "lost", "kept", every_ms=100)
+    world.pass_s(2)
+    assert world.values() == [1.0, "slow", "kept"]
+
+
+@main_forms
+@pytest.mark.parametrize(("within_s", "timeout_s", "left_s"), [(None, 40, 40), (None, None, None), (5.0, 40, 5)])
+def test_timeout_is_that_of_the_request_unless_within_sets_one(world, form, within_s, timeout_s, left_s):
+    world.register(form, lambda till, bus: bus.serve("s", till.time_left.within(5.0) if within_s else till.time_left))
+    assert world.request(timeout_s=timeout_s) == pytest.approx(left_s, abs=0.1)
+
+
+@pytest.mark.parametrize("caller", "ab")
+def test_request_that_expires_in_the_mailbox_does_not_run(world, caplog, caller):
+    till = world.register("self", lambda till, bus: bus.serve("s", till.answer))
+    world.cluster.spawn("b", till.answer, 3.0)
+    with pytest.raises(zc.CallTimeout):
+        world.run(caller, world.buses[caller].request, "s", "late", timeout_s=1)
+    world.pass_s(5)
+    assert world.values() == [3.0]
+    assert "a request failed" not in caplog.text
+
+
+@main_forms
+def test_declared_exception_fails_the_request_and_any_other_crashes_the_server(world, form):
+    world.register(form, lambda till, bus: bus.serve("s", till.answer))
+    with pytest.raises(zc.RemoteError, match="KeyError"):
+        world.request("refuse")
+    assert world.request("life") == 0
+    with pytest.raises(zc.RemoteError, match="ZeroDivisionError"):
+        world.request("crash")
+    assert world.request("life") == 1
+
+
+def test_request_is_not_repeated_if_the_method_passes_on_a_missing_process(world):
+    class Relay(zc.GenServer):
+        @zc.call(raises=zc.NoProcessError)
+        async def relay(self):
+            world.seen.append("ran")
+            await Till.at("nobody").time_left()
+
+    relay = world.run("c", Relay.start)
+    world.run("b", world.buses["b"].serve, "s", relay.relay)
+    with pytest.raises(zc.RemoteError, match="nobody"):
+        world.request()
+    assert world.seen == ["ran"]
+
+
+@pytest.mark.parametrize(("till", "child"), [(Till.at("till"), TILL), (tills["k"], tills)], ids=["name", "worker"])
+def test_messages_wait_for_a_server_that_starts_later(world, caplog, till, child):
+    world.run("b", world.buses["b"].on, "t", till.note)
+    world.publish("first", "second")
+    world.pass_s(5)
+    assert caplog.text.count("Till.note could not be called") == 1
+    world.supervise("b", child)
+    assert world.values() == ["first", "second"]
+
+
+def test_requests_go_to_another_instance_while_the_server_is_missing(world):
+    world.supervise("c", TILL)
+    for name in "bc":
+        world.run(name, world.buses[name].serve, "s", Till.at("till").answer)
+    world.pass_s(1)
+    assert [world.request(number) for number in range(10)] == [0] * 10
+
+
+@pytest.mark.parametrize("till", [Till.at("till"), tills["k"]], ids=["name", "worker"])
+def test_close_does_not_wait_for_a_missing_server(world, caplog, till):
+    world.run("b", world.buses["b"].on, "t", till.note)
+    world.publish("first", "second", every_ms=5_000)
+    began_s = world.now_s()
+    world.run("b", world.buses["b"].close)
+    assert world.now_s() - began_s < 2
+    assert "without delivering its 2 remaining messages" in caplog.text
+
+
+@pytest.mark.parametrize("form", ["self", "name", "worker"])
+@pytest.mark.parametrize("verb", ["on", "serve", "consume"])
+def test_stop_inside_the_server_does_not_wait_for_its_mailbox(world, form, verb):
+    options = {"queue": "q"} if verb == "consume" else {}
+    method = "answer" if verb == "serve" else "take"
+    till = world.register(form, lambda till, bus: getattr(bus, verb)("s", getattr(till, method), **options))
+
+    async def send():
+        await getattr(world.buses["a"], "request" if verb == "serve" else "enqueue")("s", "in the mailbox")
+
+    world.cluster.spawn("a", send)
+    world.run("b", till.stop_after.within(1.5), 1)
+    world.pass_s(1)
+    world.enqueue("too late", topic="s")
+    with pytest.raises(zc.NoMember):
+        world.request("too late")
+    assert world.values() == ["in the mailbox"]

@@ -1,0 +1,205 @@
+"""``HandlerBinding``: what ties the handler of ``on``, ``serve``, ``consume`` or ``watch_programs`` to a server.
+
+A server's decorated method becomes an ordinary async function, so subscriptions and consumers need not know servers.
+Any other handler stays as it is. The binding also tells ownership.py when the registration has to end.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from functools import partial
+from types import MethodType
+from typing import Any, TypeVar
+
+from zmqcluster.bus.handlers.background_calls import BackgroundCalls
+from zmqcluster.bus.handlers.ownership import InitRegistration, Registration, end_with_server, warn_once
+from zmqcluster.bus.handlers.server_errors import HandlerNotStarted, ServerFailure
+from zmqcluster.bus.handlers.server_method import CALL_ERRORS, ServerMethod, is_server_state, server_method_of
+from zmqcluster.bus.lifecycle.attachment import BusAttachment
+from zmqcluster.bus.message import Message
+from zmqcluster.core import CallMethod, CastMethod, current_scheduler, is_in_init
+from zmqcluster.core import self as current_pid
+from zmqcluster.errors import ConfigError, ServerExited, UsageError
+from zmqcluster.ids import Pid
+from zmqcluster.support.node_log import RateLimit
+
+__all__ = ["HandlerBinding", "Start"]
+
+log = logging.getLogger("zmqcluster.bus")
+
+R = TypeVar("R", bound=Registration)
+Start = Callable[[BusAttachment, asyncio.AbstractEventLoop | None], Coroutine[Any, Any, R]]
+
+RETRY_S_MIN = 0.002  # between two calls to a server that is not running. The pause doubles
+RETRY_S_MAX = 0.5
+
+# For each use of a method: the decorators that it may have, and its parameters.
+USES = {
+    "on": (("call", "cast"), ("message",)),
+    "on_lagged": (("call", "cast"), ("gap",)),
+    "watch_programs": (("call", "cast"), ("name", "is_running")),
+    "consume": (("call",), ("message",)),
+    "serve": (("call", "stream"), None),
+}
+UNDECORATED = (
+    "%s is a handler of a Bus, but has no decorator. It therefore runs concurrently with the server's calls, and a "
+    "durable server does not commit its changes. Add @zc.call to the method, which fixes both"
+)
+WAITING = "A handler of a Bus is waiting for its server, and keeps trying. %s"
+DROPPED = "A handler of a Bus stops without delivering its %d remaining messages. %s"
+
+
+class HandlerBinding:
+    """Create it synchronously in the caller of ``verb``, where the running server is known.
+
+    Attributes:
+        method: The server's method, or None for any other handler.
+    Raises:
+        ConfigError: The handler is a server's method that does not suit ``verb``.
+    """
+
+    def __init__(self, verb: str, function: Callable[..., Any]) -> None:
+        self._verb = verb
+        self._function = function
+        self._methods: list[ServerMethod] = []
+        self.method = self._add_method(verb, function)
+        self._calls: BackgroundCalls | None = None
+        self._warnings = RateLimit()
+        self._pid: Pid | None = None
+        self._caller_loop: asyncio.AbstractEventLoop | None = None  # if the caller has a node
+        with suppress(UsageError):  # the caller has no node, or is no process
+            self._caller_loop = current_scheduler().loop
+            self._pid = current_pid()
+        inner = _without_partials(function)
+        bound_to = inner.__self__ if isinstance(inner, MethodType) else None
+        self._name = self.method.name if self.method else getattr(inner, "__qualname__", type(inner).__qualname__)
+        self._is_undecorated = is_server_state(bound_to)
+        self._of_init = None
+        if self._pid is not None and is_in_init() and (self.method is None or self.method.owner is None):
+            self._of_init = InitRegistration(self._pid, self._name, bound_to)
+
+    def _add_method(self, use: str, function: Callable[..., Any]) -> ServerMethod | None:
+        inner = _without_partials(function)
+        if isinstance(inner, CallMethod | CastMethod):
+            raise ConfigError(f"{inner.function.__qualname__} needs a server: pass the method of self or of a handle")
+        method = server_method_of(inner)
+        if method is None or (inner is not function and method.owner is None):
+            return None
+        if inner is not function:
+            raise ConfigError(f"{use} takes {method.name} itself, not a partial. Keep further values in attributes")
+        kinds, parameters = USES[use]
+        if method.kind not in kinds:
+            wanted = " or ".join(f"@zc.{each}" for each in kinds)
+            raise ConfigError(f"{use} takes a method with {wanted}, but {method.name} has @zc.{method.kind}")
+        if parameters is not None and not method.accepts(len(parameters)):
+            example = f"def handle(self, {', '.join(parameters)}):"
+            raise ConfigError(f"{use} takes a method such as `{example}`, but {method.name} has other parameters")
+        self._methods.append(method)
+        return method
+
+    def starting(self, start: Start[R]) -> Start[R]:
+        """Wrap the function that starts the registration on the node's loop."""
+
+        async def start_bound(attachment: BusAttachment, loop: asyncio.AbstractEventLoop | None) -> R:
+            for method in self._methods:
+                method.attach(current_scheduler(), self._pid)
+            may_use_loop = self.method is None or loop is self._caller_loop  # only a node's loop can send calls
+            registration = await start(attachment, loop if may_use_loop else None)
+            self._on_started(registration, attachment)
+            return registration
+
+        return start_bound
+
+    def _on_started(self, registration: Registration, attachment: BusAttachment) -> None:
+        if isinstance(registration, BackgroundCalls):
+            self._calls = registration
+            registration.add_targets([method.is_running_process for method in self._methods])
+        for method in self._methods:
+            if method.owner is not None:
+                end_with_server(method.dest, registration, attachment.portal)
+        if self._is_undecorated:
+            warn_once(UNDECORATED, self._name)
+        if self._of_init is not None:
+            self._of_init.on_started(registration, attachment.portal, (attachment.scope, self._verb))
+
+    # --- the function that stands for the handler
+
+    def for_consumer(self, scope: str, queue: str, timeout_s: float | None) -> Callable[..., Any]:
+        method = self.method
+        if method is None:
+            return self._function
+
+        async def consume(message: Message[Any]) -> None:
+            await method.consume(message, scope, queue, timeout_s)
+
+        return _named(consume, method)
+
+    def for_service(self) -> Callable[..., Any]:
+        """For a ``@call`` method, the result takes the request too: see bus/services/method.py."""
+        method = self.method
+        if method is None:
+            return self._function
+        function = partial(method.items if method.kind == "stream" else method.answer)
+        method.lend_annotations(function)
+        return function
+
+    def for_notices(self) -> Callable[..., Any]:
+        """For ``on`` and ``watch_programs``."""
+        return self._function if self.method is None else self._notifier(self.method)
+
+    def for_gaps(self, on_lagged: Callable[..., Any]) -> Callable[..., Any]:
+        method = self._add_method("on_lagged", on_lagged)
+        return on_lagged if method is None else self._notifier(method)
+
+    def _notifier(self, method: ServerMethod) -> Callable[..., Any]:
+        async def notify(*arguments: object) -> None:
+            pause_s = RETRY_S_MIN
+            while True:
+                sent = None
+                try:
+                    sent = method.send_notice(arguments)
+                    await sent
+                    return
+                except CALL_ERRORS as error:
+                    problem = method.explained(error, sent)
+                if not self._should_retry(method, problem, is_lasting=pause_s == RETRY_S_MAX):
+                    return
+                await asyncio.sleep(pause_s)
+                pause_s = min(2 * pause_s, RETRY_S_MAX)
+
+        return _named(notify, method)
+
+    def _should_retry(self, method: ServerMethod, problem: Exception, *, is_lasting: bool) -> bool:
+        """Decide what follows a failed call of ``on`` or ``watch_programs``. Raises a problem that is to be logged."""
+        is_owned = method.owner is not None
+        if is_owned and isinstance(problem, ServerFailure) and isinstance(problem.__cause__, ServerExited):
+            return False  # the registration ends, and a crash has its own report
+        if not isinstance(problem, HandlerNotStarted):
+            raise problem
+        if self._calls is not None and self._calls.is_ending:
+            dropped_count = self._calls.give_up()
+            if dropped_count and not is_owned:
+                log.warning(DROPPED, dropped_count, problem)
+            return False
+        if (is_lasting or method.has_wrong_node) and self._warnings.allows(WAITING, _now_ms()):
+            log.warning(WAITING, problem)
+        return True
+
+
+def _now_ms() -> int:
+    return int(asyncio.get_running_loop().time() * 1000)
+
+
+def _without_partials(function: Any) -> Any:
+    while type(function) is partial:
+        function = function.func
+    return function
+
+
+def _named(function: Callable[..., Any], method: ServerMethod) -> Callable[..., Any]:
+    """A notebook's cell replaces the earlier handler of this name: see bus/reruns.py."""
+    function.__qualname__ = f"<{method.name}>"
+    return function

@@ -1,0 +1,150 @@
+"""Ends a server's registrations when that server exits. A *registration* is a running handler, service or consumer.
+
+a decorated method of ``self``               ends at every exit, and keeps a durable worker awake
+an undecorated method, registered in init    ends at a crash or a move, or when the next instance registers it
+anything else that was registered in init    keeps running, with a warning after a crash or a move
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Hashable
+from functools import partial
+from typing import Any, Protocol, Self
+
+from zmqcluster.bus.portal import Portal
+from zmqcluster.core import at_end, current_scheduler
+from zmqcluster.exits import Normal, Shutdown
+from zmqcluster.ids import Pid
+from zmqcluster.otp.server.handler_calls import OWNS_HANDLERS
+from zmqcluster.runtime.lifecycle.first_process import is_stopping
+from zmqcluster.support.node_local import NodeKey
+
+__all__ = ["InitRegistration", "Registration", "end_with_server", "warn_once"]
+
+log = logging.getLogger("zmqcluster.bus")
+
+# With these reasons, a cluster supervisor or a shard stops a server that continues elsewhere.
+MOVES = [
+    Shutdown(each)
+    for each in ("redistributed", "leaving", "duplicate", "replaced", "no quorum", "its shard has stopped")
+]
+LEFT_BEHIND = (
+    "%s has crashed or moved, but the handler %s, which its init has registered, keeps running beside that of the next "
+    "instance. Register a @zc.call method of self, which ends with its server"
+)
+
+
+class Registration(Protocol):
+    name: str
+
+    def call_when_stopped(self, callback: Callable[[Self], object]) -> None: ...
+
+    def stop_calling(self) -> None: ...
+
+    def abandon(self) -> None: ...
+
+
+Registrations = dict[Registration, Portal]
+
+OWNED: NodeKey[dict[Pid, Registrations]] = NodeKey("bus.owned_registrations")
+OF_STOPPED_SERVERS: NodeKey[dict[Hashable, Registrations]] = NodeKey("bus.registrations_of_stopped_servers")
+WARNED: NodeKey[set[tuple[str, ...]]] = NodeKey("bus.handler_warnings")
+
+
+def warn_once(text: str, *arguments: str) -> None:
+    warned = current_scheduler().node_local.setdefault(WARNED, set())
+    if (text, *arguments) not in warned:
+        warned.add((text, *arguments))
+        log.warning(text, *arguments)
+
+
+def end_with_server(pid: Pid, registration: Registration, portal: Portal) -> None:
+    """On the node's loop: end ``registration`` when the server exits, or now if the server has already exited."""
+    owned = current_scheduler().node_local.setdefault(OWNED, {})
+
+    def on_stopped(_: object) -> None:
+        if _remove(owned, pid, registration):
+            at_end(pid, OWNS_HANDLERS, None)
+
+    owned.setdefault(pid, {})[registration] = portal
+    registration.call_when_stopped(on_stopped)
+    if not at_end(pid, OWNS_HANDLERS, partial(_end_all, owned)):
+        _end_all(owned, pid)
+
+
+def _end_all(table: dict[Any, Registrations], key: Hashable) -> None:
+    for registration, portal in table.pop(key, {}).items():
+        _end(registration, portal)
+
+
+def _end(registration: Registration, portal: Portal) -> None:
+    """The server may be exiting because its node has ended. Then no task may start any more."""
+
+    def abandon() -> None:
+        if portal.error is None:
+            registration.abandon()
+
+    if portal.error is None:
+        registration.stop_calling()
+        portal.call_soon(abandon)
+
+
+def _remove(table: dict[Any, Registrations], key: Hashable, registration: Registration) -> bool:
+    """Return whether ``registration`` was the last one under ``key``."""
+    if table.get(key, {}).pop(registration, None) is None or table[key]:
+        return False
+    del table[key]
+    return True
+
+
+class InitRegistration:
+    """A registration that a server's ``init`` makes with anything but a decorated method of ``self``.
+
+    Create it in ``init``. The Bus may use another node or thread than the server.
+    """
+
+    def __init__(self, pid: Pid, handler_name: str, bound_to: object) -> None:
+        scheduler = current_scheduler()
+        server: Any = scheduler.server_of(pid)
+        store_key = None if server._durable is None else server._saved.store_key
+        names = tuple((scheduler.describe(pid) or {}).get("names", ()))
+        self._identity: Hashable = (type(server), store_key, names, handler_name)  # the same for the next instance
+        self._server_name = type(server).__qualname__
+        self._handler_name = handler_name
+        self._is_own_method = bound_to is server
+        self._running: tuple[Registration, Portal] | None = None
+        self._process: Any = asyncio.current_task()
+        self._process.add_done_callback(self._on_process_done)
+
+    def on_started(self, registration: Registration, portal: Portal, subject: Hashable) -> None:
+        """On the loop of the Bus's node."""
+        self._identity = (self._identity, subject, registration.name)
+        self._of_stopped = current_scheduler().node_local.setdefault(OF_STOPPED_SERVERS, {})
+        _end_all(self._of_stopped, self._identity)
+        self._running = (registration, portal)
+        registration.call_when_stopped(self._on_stopped)
+        if self._process.done():
+            self._on_server_exit()
+
+    def _on_stopped(self, registration: Registration) -> None:
+        self._running = None
+        _remove(self._of_stopped, self._identity, registration)
+
+    def _on_process_done(self, _: object) -> None:
+        if (running := self._running) is not None:
+            running[1].call_soon(self._on_server_exit)
+
+    def _on_server_exit(self) -> None:
+        if self._running is None or self._running[1].error is not None:
+            return
+        registration, portal = self._running
+        reason = self._process.result()
+        has_crashed_or_moved = not isinstance(reason, Normal | Shutdown) or reason in MOVES
+        if self._is_own_method and has_crashed_or_moved:
+            _end(registration, portal)
+        elif self._is_own_method:
+            self._of_stopped.setdefault(self._identity, {})[registration] = portal
+        elif has_crashed_or_moved and not is_stopping():
+            warn_once(LEFT_BEHIND, self._server_name, self._handler_name)

@@ -1,0 +1,268 @@
+"""``ServerMethod``: calls a server's decorated method for a Bus, and finds out what became of a call that failed.
+
+    the method raised a declared exception ──> that exception
+    the method certainly did not start     ──> HandlerNotStarted
+    the server exited, or was unreachable  ──> ServerFailure
+
+The server's side is in otp/server/handler_calls.py. A request is an ordinary call, which every release understands.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import inspect
+import json
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import aclosing
+from typing import Any
+
+from zmqcluster.bus.handlers.server_errors import HandlerNotStarted, RequestExpired, ServerFailure
+from zmqcluster.bus.message import Message
+from zmqcluster.core import (
+    DEFAULT_TIMEOUT_S,
+    HANDLER_PREFIX,
+    Addressed,
+    BoundCall,
+    BoundCast,
+    Call,
+    CallMethod,
+    Scheduler,
+    current_scheduler,
+)
+from zmqcluster.core import self as current_pid
+from zmqcluster.errors import (
+    CallTimeout,
+    ClusterError,
+    ConfigError,
+    LinkBusy,
+    MailboxFull,
+    NoConnectionError,
+    NoProcessError,
+    NoSuchMethod,
+    NotSaved,
+    Overloaded,
+    ServerExited,
+    UsageError,
+)
+from zmqcluster.exits import is_expected
+from zmqcluster.ids import Pid
+from zmqcluster.native.annotations import signature
+from zmqcluster.otp.server.handler_calls import STORED_KEY, CallNotSent, MethodTarget, packed_gap, packed_message
+from zmqcluster.runtime.subscribers import Lagged
+
+__all__ = ["CALL_ERRORS", "ServerMethod", "is_server_state", "server_method_of"]
+
+CRASH_PAUSE_S = 2.0  # a supervisor allows three restarts in 5 s by default
+CALL_ERRORS = (ClusterError, CallNotSent)
+NOT_SENT = (NoProcessError, NoConnectionError, LinkBusy, MailboxFull, Overloaded, UsageError)
+NOT_TAKEN = (LinkBusy, MailboxFull, NotSaved)
+
+OWN_NODE = (
+    "The Bus runs on a node of its own, {}, which does not have this program's servers. Use the Bus inside zc.run, and "
+    "pass settings such as store= or topologies= to zc.run instead of the Bus"
+)
+USE_RAISES = "To reject a message without a crash, declare the exception with @zc.call(raises=...)"
+
+
+def is_server_state(value: object) -> bool:
+    """Return whether ``value`` is the ``self`` of a server, as opposed to a handle."""
+    return isinstance(value, Addressed) and not hasattr(value, "_dest")
+
+
+def server_method_of(function: Any) -> ServerMethod | None:
+    """Return None unless ``function`` is a decorated method of ``self``, of a handle or of a worker."""
+    if type(function) is BoundCall:
+        target = MethodTarget("call", function.server_class, function.name, function)
+    elif type(function) is BoundCast and function.server_class is not None:
+        as_call: CallMethod[..., Any] = CallMethod(getattr(function.server_class, function.name).function)
+        target = MethodTarget("cast", function.server_class, function.name, as_call.bind(function.dest))
+    elif hasattr(type(function), "_bus_target"):
+        target = function._bus_target()
+    else:
+        return None
+    return None if target.server_class is None else ServerMethod(function, target)
+
+
+class ServerMethod:
+    """One method of one server. Create it in any thread, and call ``attach`` on the node's loop before any other use.
+
+    Attributes:
+        name: For errors and the log, as in "Ledger.book".
+        owner: The server's state if this is a method of ``self``, otherwise None.
+        has_wrong_node: Whether the Bus has a node of its own, on which the server's name means nothing.
+        send_notice: Sends the arguments of ``on`` or ``watch_programs``. Its errors are for ``explained``.
+    """
+
+    def __init__(self, bound: Any, target: MethodTarget) -> None:
+        declared = getattr(target.server_class, target.name)
+        self.kind = target.kind
+        self.name = f"{target.server_class.__qualname__}.{target.name}"
+        self.owner = target.call.dest if is_server_state(target.call.dest) else None
+        self.is_worker = target.call_worker is not None
+        self.has_wrong_node = False
+        self.send_notice: Callable[[tuple[Any, ...]], Awaitable[Any]] = self._send_packed
+        self._bound = bound
+        self._function = declared.function
+        self._raises = getattr(declared, "raises", ())
+        self._durable = target.server_class._durable
+        self._call = target.call
+        self._send = target.call_worker or BoundCall._send_for_bus
+        self._has_own_timeout = target.call.timeout_s is not DEFAULT_TIMEOUT_S  # ``within(5.0)`` is another object
+        self._hidden_name = HANDLER_PREFIX + target.name
+
+    @property
+    def dest(self) -> Any:
+        return self._call.dest
+
+    def attach(self, scheduler: Scheduler, registering_pid: Pid | None) -> None:
+        """Find the pid of ``self``, and choose how to send. Raises ConfigError if ``self`` is not on this node."""
+        call = self._call
+        dest = call.dest if self.owner is None else self._pid_of_owner(scheduler, registering_pid)
+        timeout_s = call.timeout_s if self._has_own_timeout else None
+        self._call = call._with(dest, call.name, timeout_s, call.once_key)
+        self._hidden_call = call._with(dest, self._hidden_name, timeout_s, call.once_key)
+        self._plain_call = self._call if self.kind == "call" else self._hidden_call
+        self.has_wrong_node = _is_of_bus(scheduler) and not isinstance(dest, Pid | tuple)
+        is_local = type(dest) is str or (type(dest) is Pid and dest.node == scheduler.node)
+        if is_local and self._durable is None and not scheduler.copy_messages:  # nothing will encode a Message
+            self.send_notice = self._plain_call._send_for_bus
+        if self.kind == "stream" and self.owner is not None:
+            self._bound = self._bound._with_opener(call._with(dest, call.name, call.timeout_s, None))
+
+    def _pid_of_owner(self, scheduler: Scheduler, registering_pid: Pid | None) -> Pid:
+        if registering_pid is not None and scheduler.server_of(registering_pid) is self.owner:
+            return registering_pid
+        for pid in scheduler.pids():  # a task or thread of the server registers the method
+            if scheduler.server_of(pid) is self.owner:
+                return pid
+        problem = f"{self.name} cannot be a handler, because its server does not run on the node of this Bus"
+        raise ConfigError(f"{problem}. {OWN_NODE.format(scheduler.node)}" if _is_of_bus(scheduler) else problem)
+
+    def signature(self) -> inspect.Signature:
+        """Return the method's signature without ``self``."""
+        whole = signature(self._function)
+        parameters = list(whole.parameters.values())
+        has_self = bool(parameters) and parameters[0].kind is not inspect.Parameter.VAR_POSITIONAL
+        return whole.replace(parameters=parameters[has_self:])
+
+    def accepts(self, arguments_count: int) -> bool:
+        try:
+            signature(self._function, follow_wrapped=False).bind(None, *range(arguments_count))
+        except TypeError:
+            return False
+        return True
+
+    def lend_annotations(self, function: Any) -> None:
+        """Let a service decode the arguments of ``function`` as those of the method."""
+        function.__signature__ = self.signature()
+        function.__wrapped__ = self._function
+
+    def is_running_process(self) -> bool:
+        """In any thread: return whether the caller is the server, which must not wait for its own mailbox."""
+        try:
+            pid = current_pid()
+            if not self.is_worker:
+                return bool(_local_pid(self.dest) == pid)
+        except UsageError:  # the caller is no process, or the registry of the name is not running
+            return False
+        state = getattr(current_scheduler().server_of(pid), "_saved", None)
+        return state is not None and tuple(state.store_key) == (self.dest.scope, self.dest.key)
+
+    # --- calls
+
+    def _send_packed(self, arguments: tuple[Any, ...]) -> Awaitable[Any]:
+        if type(arguments[0]) is Message:
+            return self._send(self._hidden_call, (packed_message(arguments[0]),))
+        if type(arguments[0]) is Lagged:
+            return self._send(self._hidden_call, (packed_gap(arguments[0]),))
+        return self._send(self._plain_call, arguments)
+
+    async def answer(self, request: Any, arguments: tuple[Any, ...]) -> Any:
+        """Return the method's result for a service's QueuedRequest, within the time that the request has left."""
+        call = self._call if self._has_own_timeout else self._call.within(request.time_left_s)
+        sent = None
+        try:
+            sent = self._send(call, arguments)
+            return await sent
+        except CALL_ERRORS as error:
+            if type(error) is CallTimeout and not self._has_own_timeout and error.timeout_s == call.timeout_s:
+                raise RequestExpired from error
+            raise self.explained(error, sent)  # noqa: B904 - the result has its cause
+
+    async def items(self, *arguments: Any) -> AsyncIterator[Any]:
+        """Yield the items of a ``@stream`` method."""
+        async with aclosing(self._bound(*arguments)) as items:
+            async for item in items:
+                yield item
+
+    async def consume(self, message: Message[Any], scope: str, queue: str, timeout_s: float | None) -> None:
+        """Return when the method has handled a stored message, and a durable server has committed the change."""
+        call = self._hidden_call if self._has_own_timeout else self._hidden_call.within(timeout_s)
+        if self._durable is not None and call.once_key is None and not call.read_only:
+            call = call.once(_idempotency_key(scope, queue, message))
+        sent = None
+        try:
+            sent = self._send(call, (packed_message(message),))
+            await sent
+        except CALL_ERRORS as error:
+            raise self.explained(error, sent)  # noqa: B904 - the result has its cause
+
+    # --- errors
+
+    def explained(self, error: Exception, sent: object) -> Exception:
+        """Return the exception to raise for the error of a call. ``sent`` is None if the sending itself has failed."""
+        cause = error.__cause__ if isinstance(error, CallNotSent) else error
+        explained: Exception
+        if type(sent) is Call and sent.is_refused:
+            return error
+        if self._has_not_started(error, sent):
+            explained = HandlerNotStarted(f"{self.name} could not be called: {cause}{self._advice(cause)}")
+        elif isinstance(error, ServerExited) and not is_expected(error.reason):
+            is_worker = self.is_worker or (self._durable is not None and self._durable.has_workers())
+            text = f"the server has crashed during {self.name}: {error}. {USE_RAISES}"
+            explained = ServerFailure(text, 0.0 if is_worker else CRASH_PAUSE_S)
+        elif isinstance(error, ServerExited | NoConnectionError | CallTimeout):
+            explained = ServerFailure(f"{self.name} has not replied: {error}")
+        else:
+            return error
+        explained.__cause__ = cause
+        return explained
+
+    def _has_not_started(self, error: Exception, sent: object) -> bool:
+        """A method may pass on the error of a call that it has made itself, so the class of the error is not enough."""
+        if sent is None:
+            return isinstance(error, NOT_SENT)
+        if isinstance(error, CallNotSent | Overloaded):
+            return True
+        if isinstance(error, NoProcessError):
+            return type(sent) is Call and error.dest in (self.dest, sent.destination())
+        if isinstance(error, NoSuchMethod):  # during a deploy, the server's node may still run another version
+            return error.method in (self._call.name, self._hidden_name)
+        return isinstance(error, NOT_TAKEN) and not isinstance(error, self._raises)
+
+    def _advice(self, cause: object) -> str:
+        scheduler = current_scheduler()
+        if self.has_wrong_node or (_is_of_bus(scheduler) and isinstance(cause, NoConnectionError)):
+            return f". {OWN_NODE.format(scheduler.node)}"
+        if isinstance(cause, NoSuchMethod):
+            return ". The server's program must have this method, and zmqcluster 0.8 or later"
+        return ""
+
+
+def _is_of_bus(scheduler: Scheduler) -> bool:
+    return bool(getattr(scheduler.owner, "is_of_bus", False))
+
+
+def _local_pid(dest: Any) -> Any:
+    scheduler = current_scheduler()
+    if type(dest) is tuple:
+        return scheduler.whereis(dest[0]) if dest[1] == scheduler.node else None
+    if isinstance(dest, str):
+        return scheduler.whereis(dest)
+    return dest.whereis() if hasattr(dest, "whereis") else dest
+
+
+def _idempotency_key(scope: str, queue: str, message: Message[Any]) -> str:
+    """The result is a stored format. The time distinguishes a later message that reuses an expired id."""
+    identity = json.dumps([scope, queue, message.topic, message.id, round((message.time_s or 0) * 1000)])
+    return STORED_KEY + hashlib.sha256(identity.encode()).hexdigest()[:32]

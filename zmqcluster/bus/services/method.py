@@ -1,0 +1,56 @@
+"""``ServiceMethod``: a service whose handler is a server's ``@call`` method. See bus/handlers/server_method.py.
+
+A request whose method did not start fails with NoProcessError, so its caller tries another server of the service.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from typing import Any
+
+from zmqcluster.bus.handlers.server_errors import HandlerNotStarted, RequestExpired, ServerFailure
+from zmqcluster.bus.handlers.server_method import ServerMethod
+from zmqcluster.bus.services.function import Failure, ServiceFunction
+from zmqcluster.errors import CallTimeout, NoProcessError, Overloaded, StartFailed, UsageError
+from zmqcluster.runtime.lifecycle.first_process import is_stopping
+from zmqcluster.support.node_log import RateLimit
+
+__all__ = ["ServiceMethod"]
+
+log = logging.getLogger("zmqcluster.bus")
+
+HANDED_BACK = "the service %r hands its requests back to their callers, which retry until their timeouts. %s"
+
+
+class ServiceMethod(ServiceFunction):
+    passes_request = True
+
+    def __init__(
+        self,
+        name: str,
+        function: Callable[..., Any],
+        concurrency: int,
+        loop: asyncio.AbstractEventLoop | None,
+        is_cancellable: bool,
+        method: ServerMethod,
+    ) -> None:
+        super().__init__(name, function, concurrency, loop, is_cancellable)
+        self._method = method
+        self._warnings = RateLimit()
+
+    def failure(self, error: BaseException, arguments: tuple[bytes, ...] | None = None) -> Failure:
+        if isinstance(error, RequestExpired):
+            return CallTimeout(self.name, 0.0)
+        if not isinstance(error, HandlerNotStarted | ServerFailure):
+            return super().failure(error, arguments)
+        cause = error.__cause__ or error
+        if isinstance(error, ServerFailure) or isinstance(cause, StartFailed | Overloaded):
+            return super().failure(cause)
+        if self._method.has_wrong_node or (isinstance(cause, UsageError) and not is_stopping()):
+            return super().failure(UsageError(str(error)))
+        is_expected = self._method.owner is not None or is_stopping()
+        if not is_expected and self._warnings.allows(HANDED_BACK, int(self.runner.clock() * 1000)):
+            log.warning(HANDED_BACK, self.name, error)
+        return NoProcessError(self.name)

@@ -1,0 +1,168 @@
+# Calls the handler of ``on`` or ``watch_programs``: once, or for each message of a subscription.
+#
+# Invariant: whatever a handler raises, also SystemExit, is logged, and does not end the loop over the messages.
+
+from posix.unistd cimport getpid
+
+cdef object RUNNING_CALL = contextvars.ContextVar("zmqcluster.callback", default=None)
+
+
+cdef class BaseCallback:
+    """The part of ``BusCallback`` that runs for every message. See bus/handlers/callbacks.py.
+
+    The subclass defines ``_log_failure``, ``_finish_in_thread`` and ``_watch_future``.
+
+    Args:
+        runner: The handler's HandlerRunner.
+        running_class: The named tuple of a call's start time and its thread or task.
+    """
+    cdef readonly object runner
+    cdef readonly object clock
+    cdef readonly object running        # None between two calls
+    cdef readonly object longest_s      # of the calls that have ended; None before the first
+    cdef type running_class
+    cdef object context
+    cdef dict node_local
+
+    def __init__(self, Scheduler scheduler not None, runner, type running_class not None):
+        require_named_tuple(running_class)
+        self.runner = runner
+        self.clock = runner.clock
+        self.context = runner.context
+        self.node_local = scheduler.node_local
+        self.running_class = running_class
+
+    def is_calling(self):
+        """In any thread: return whether the caller is part of the running call. A task of an earlier call is not."""
+        call = get_value(RUNNING_CALL)
+        return call is not None and call is self.running
+
+    cdef inline object begin_call(self, object began_s, object thread_or_task):
+        cdef PyObject* fields[2]
+        fields[0] = <PyObject*>began_s
+        fields[1] = <PyObject*>thread_or_task
+        self.running = new_named_tuple(self.running_class, fields, 2)
+        return self.running
+
+    cpdef on_call_ended(self, double began_s):
+        cdef double duration_s = <double>self.clock() - began_s
+        self.running = None
+        if self.longest_s is None or duration_s > <double>self.longest_s:
+            self.longest_s = duration_s
+
+    # --- in one of the runner's threads
+
+    def call_in_thread(self, function, *arguments):
+        """Call ``function``, and wait for the awaitable that it may return."""
+        began_s = self.clock()
+        context = PyContext_Copy(self.context)
+        try:
+            context.run(RUNNING_CALL.set, self.begin_call(began_s, threading.get_ident()))
+            self._finish_in_thread(self.runner.call_in_thread(context, function, *arguments))
+        except BaseException as error:
+            self._log_failure(error)
+        finally:
+            BaseCallback.on_call_ended(self, began_s)
+
+    def call_for_each(self, ThreadReader reader not None, function, traced):
+        """Call ``function`` with each message. While the program traces, ``traced`` is called instead.
+
+        This is ``call_in_thread`` without interpreted frames. In a child that the function has forked, the loop ends
+        with the function's outcome, and the caller must end that child.
+        """
+        thread = threading.get_ident()
+        cdef long process_id = getpid()
+        pool = self.node_local.get(THREAD_POOL)
+        while True:
+            message = result = context = None       # these may be large, and the next message may be far off
+            try:
+                message = reader.read(FOREVER)
+            except StopIteration:
+                return
+            if tracer is not None or (pool is not None and pool.has_wrapper):
+                self.call_in_thread(traced, message)
+                continue
+            began_s = self.clock()
+            context = PyContext_Copy(self.context)
+            try:
+                PyContext_Enter(context)
+                try:
+                    RUNNING_CALL.set(self.begin_call(began_s, thread))
+                    result = function(message)
+                finally:
+                    PyContext_Exit(context)
+                if getpid() != process_id:
+                    return
+                if result is not None:
+                    self._finish_in_thread(result)
+            except BaseException as error:
+                if getpid() != process_id:
+                    raise
+                self._log_failure(error)
+            finally:
+                BaseCallback.on_call_ended(self, began_s)
+
+    # --- in a task on the runner's loop. The cancellation of that task is raised
+
+    async def await_call(self, function, *arguments):
+        """Call ``function``, and await its result."""
+        task = asyncio.current_task()
+        began_s = self.clock()
+        RUNNING_CALL.set(self.begin_call(began_s, task))
+        try:
+            result = function(*arguments)
+            self._watch_future(await result if inspect.isawaitable(result) else result)
+        except BaseException as error:
+            self.on_task_error(task, error)
+        finally:
+            BaseCallback.on_call_ended(self, began_s)
+
+    async def await_for_each(self, TaskReader reader not None, function, traced):
+        """As ``call_for_each``, for an async function.
+
+        Return False after the last message, or True as soon as a call has cancelled the task or changed its variables.
+        """
+        task = asyncio.current_task()
+        cancelling = task.cancelling
+        cdef list variables = [each for each in PyContext_CopyCurrent().items() if each[0] is not RUNNING_CALL]
+        while True:
+            message = reader.take_in_turn()
+            if not is_message(reader, message):
+                try:
+                    message = await reader._read_after(message, FOREVER)
+                except StopAsyncIteration:
+                    return False
+            began_s = self.clock()
+            RUNNING_CALL.set(self.begin_call(began_s, task))
+            try:
+                result = (function if tracer is None else traced)(message)
+                if PyCoro_CheckExact(result) or inspect.isawaitable(result):
+                    result = await result
+                if result is not None:
+                    self._watch_future(result)
+            except BaseException as error:
+                self.on_task_error(task, error)
+            finally:
+                BaseCallback.on_call_ended(self, began_s)
+            message = result = None
+            if cancelling() or have_variables_changed(variables):
+                return True
+
+    cdef int on_task_error(self, object task, object error) except -1:
+        if isinstance(error, (GeneratorExit, KeyboardInterrupt)):
+            raise error
+        if isinstance(error, CancelledError) and task is not None and task.cancelling():
+            raise error
+        self._log_failure(error)
+        return 0
+
+
+cdef bint have_variables_changed(list variables) except -1:
+    """Compare the current context with its earlier items, by identity, because ``==`` is the program's code."""
+    context = PyContext_CopyCurrent()
+    if len(context) != len(variables) + 1:          # RUNNING_CALL is not among them
+        return True
+    for variable, value in variables:
+        if get_value(variable) is not value:
+            return True
+    return False
