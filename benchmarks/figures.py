@@ -1,6 +1,7 @@
 """Write the recorded figures into the pages that quote them: ``python -m benchmarks.figures``, as ``--record`` does.
 
 It writes all of RESULTS.md, draws the README's chart, and replaces the README's table and the chart's alt text.
+descriptions.toml has the sections of RESULTS.md and the wording of its rows.
 A peer that was measured in several ways is quoted with its best figure.
 With ``--check`` nothing is written, and the exit code is 1 if a file differs.
 """
@@ -12,6 +13,7 @@ import re
 import runpy
 import statistics
 import sys
+import tomllib
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -52,60 +54,73 @@ HEADLINES = {  # name: the class and the load that it measures, and the format o
     "workers.failover_ms": ("`Workers`: from a `kill -9` to the next answer", "{} ms"),
 }
 QUOTED = CHARTED.keys() | HEADLINES.keys()
-PEERS = {  # title: its baselines, each with what the README says about its method
-    "Restate": {"restate": ""},
-    "DBOS": {"dbos": ""},
-    "Celery": {"celery": "on Redis"},
-    "Procrastinate": {"procrastinate": ""},
-    "Erlang": {"beam": "", "beam_tls": ""},
-    "Zenoh": {"zenoh": ""},
-    "pyzmq": {
-        "zmq_asyncio": "with asyncio",
-        "zmq_blocking": "blocking",
-        "zmq_blocking_batched": "in batches",
-        "raw_echo": "blocking, without encoding",
-        "pyzmq": "",
-    },
-    "NATS": {"nats": ""},
-    "JetStream": {"jetstream": ""},
-    "Redis": {"redis": ""},
-}
+DESCRIPTIONS = tomllib.loads((ROOT / "benchmarks/descriptions.toml").read_text(encoding="utf-8"))
+PEERS: dict[str, dict[str, str]] = DESCRIPTIONS["peers"]
+PRODUCTS: dict[str, dict[str, dict[str, str]]] = DESCRIPTIONS["products"]
+TITLES = {request: title for tables in PRODUCTS.values() for each in tables.values() for request, title in each.items()}
+MEASURES = {name: measure for measure in plan.MEASURES for name in measure.figures()}
+TIE_FACTOR = 1.1  # a smaller difference is within the noise of most rows
 COST_MAX = 1.05  # see releases.py
 CUT_OVERRUN_S_MAX = 0.2  # a cut that lasted longer than it should by more than this is marked
 RESULTS_PAGE = """\
-# Recorded figures
+# Benchmark results
 
-`python -m benchmarks.figures` writes this page from [latest.json](latest.json), [cuts.json](cuts.json) and
-[releases.json](releases.json). The first two also have the versions of the peers.
-[The benchmarks](README.md) explain the rows.
+These are the recorded results of zmqcluster's benchmarks. [The benchmarks](README.md) describes each workload and how
+each peer was tuned. To measure on your own machine, run `make bench`.
 
-## Against earlier releases
+## Summary
 
-Each figure is our time or size over that of the release, so above 1 is worse. Each release runs with its own defaults.
-The table has only releases that were measured by turns in one run, because separate runs differ too much.
+{totals}
+A difference of less than 10 % counts as a tie. Each row of the tables below counts once for each peer, so a workload
+that reports CPU time and two latencies counts three times. The workloads are our own choice: look for the rows that
+resemble yours.
 
-{releases}
+{summary}
+zmqcluster also has targets of its own. {limits} [The misses](#missed-goals-and-floors) are listed below.
+
+## All rows
+
+{runs}
+
+- **Compare figures only within a row.** The contenders of a row ran alternately, and the host's speed varies over time.
+- ↑ means that a higher figure is better, and ↓ that a lower one is. All figures in a row have the same unit.
+- The words after a peer's figure say how zmqcluster compares with that peer. Our losses are in bold.
+- A peer that was measured in several ways is shown at its best. An empty cell means that the peer is not part of that
+  measurement, and **no figure** that a contender failed or was not installed.
+- The column *for reference* has baselines that do not count in the summary, such as a theoretical limit, another
+  configuration of zmqcluster, or a peer with weaker guarantees. *Host calibration* is the speed of calls through an
+  `asyncio.Queue`, in calls per second or as the time of 1,000 calls.
+- Each figure is the median of the number of rounds in the last column.
+
+{products}
 ## Network cuts
 
-Each cell has the messages that were lost, what the subscriber was told of them, and the time from the end of the cut
-until it had caught up. Duplicates and messages out of order are named where there were any. A count includes what is
-lost after the cut, until the connection works again.
+Each cell shows how many messages a network outage lost, what the subscriber was told about the loss, and how long the
+subscriber took to catch up after the outage. Duplicates and reordered messages are listed if there were any. The count
+includes messages that were lost after the outage, before the connection worked again.
 
 The figures are from one run of `make bench-cuts`. The times depend on when the next retransmission or connection
 attempt happens to fall, so a difference of a second or two means nothing.
 [The method](README.md#network-cuts) has the settings of each contender.
 
 {cuts}
-## All rows
+## Against earlier releases
 
-{runs}
+Each figure is the time or size of the newer version divided by that of the older one, so a figure above 1 is a
+regression. Each release runs with its own defaults. The table lists only releases that were measured alternately in one
+run, because separate runs differ too much.
 
-The ratio is zmqcluster over its baseline. A host's speed varies, so compare figures only within a row.
-A [floor](README.md#floors-and-goals) guards against regression, and a goal is an ambition; each miss is marked in bold.
-A row has **no figure** if a contender has failed or was not installed. The last column has the number of rounds, and
-the time that they took with their set-up, which all figures of one measurement share.
+{releases}
+## Missed goals and floors
 
-{rows}"""
+A goal is an ambition, and a floor guards against regressions. [Both](README.md#floors-and-goals) limit the ratio of
+zmqcluster's figure to that of a baseline. [plan.py](plan.py) lists all goals, and
+[floors.json](floors.json) all floors.
+
+{misses}
+`python -m benchmarks.figures` generates this page from [latest.json](latest.json), [cuts.json](cuts.json) and
+[releases.json](releases.json). The first two also record the versions of the peers.
+"""
 
 
 def rounded(value: float) -> str:
@@ -124,11 +139,63 @@ def table(*lines: list[str]) -> str:
     return "".join([header, "|---" * len(lines[0]) + "|\n", *rows])
 
 
+def is_rate(name: str) -> bool:
+    return bool(plan.KINDS[name] == plan.RATE)
+
+
+def advantage(row: Row) -> float:
+    """Return how many times better zmqcluster is than the row's baseline. Below 1, the baseline is better."""
+    ratio: float = max(row["value"] / row["baseline"], sys.float_info.epsilon)  # our figure can be zero
+    return ratio if is_rate(row["name"]) else 1 / ratio
+
+
+def is_win(row: Row) -> bool:
+    return advantage(row) >= TIE_FACTOR
+
+
+def is_loss(row: Row) -> bool:
+    return advantage(row) <= 1 / TIE_FACTOR
+
+
+def comparison(row: Row) -> str:
+    """Return how zmqcluster compares with the row's baseline, such as "1.8x better"."""
+    if not is_win(row) and not is_loss(row):
+        return "about equal"
+    side = "better" if is_win(row) else "worse"
+    return f"{rounded(max(advantage(row), 1 / advantage(row)))}x {side}" if row["value"] > 0 else side
+
+
+def figure_title(name: str) -> str:
+    """Return what distinguishes a figure from the others of its measurement, such as "median latency", if anything."""
+    endings = [ending for ending in DESCRIPTIONS["figures"] if name.endswith((f"_{ending}", f".{ending}"))]
+    return DESCRIPTIONS["figures"][max(endings, key=len)] if endings and MEASURES[name].names else ""
+
+
+def description(name: str) -> str:
+    return ": ".join(filter(None, [TITLES.get(MEASURES[name].request), figure_title(name)]))
+
+
+def heading(request: str) -> str:
+    """Return the product and the description of a measurement, or its name while it has no description."""
+    for product, tables in PRODUCTS.items():
+        if any(request in each for each in tables.values()):
+            return f"{product}: {TITLES[request]}"
+    return request
+
+
+def baseline_title(name: str, baseline: str) -> str:
+    for peer, methods in PEERS.items():
+        if baseline in methods:
+            return f"{peer} {methods[baseline]}".strip()
+    titles: dict[str, str] = DESCRIPTIONS["references"]
+    keys = (f"{name}.{baseline}", f"{name.partition('.')[0]}.{baseline}", baseline)
+    return next((titles[key] for key in keys if key in titles), baseline)
+
+
 def best_of_peer(peer: str, rows: list[Row]) -> Row | None:
     """Return the row with the best figure of ``peer`` among the rows of one name, or None if it was not measured."""
     measured = [row for row in rows if row["baseline_name"] in PEERS[peer]]
-    best = max if rows[0]["unit"].endswith("/s") else min  # a rate, or else a time
-    return best(measured, key=lambda row: row["baseline"], default=None)
+    return min(measured, key=advantage, default=None)
 
 
 def quoted_peers(rows: list[Row], form: str) -> Iterator[str]:
@@ -156,7 +223,7 @@ def panel_of(name: str, rows: list[Row]) -> Any:
         if peers := {peer: row["baseline"] for peer, row in best_rows.items() if row}:
             figures = {chart.OURS: own[0]["value"], **peers}
     bars = [chart.Bar(contender, value, rounded(value)) for contender, value in figures.items()]
-    return chart.Panel(*CHARTED[name], plan.KINDS[name] == plan.RATE, bars)
+    return chart.Panel(*CHARTED[name], is_rate(name), bars)
 
 
 def chart_and_alt_text(rows: list[Row]) -> tuple[str, str]:
@@ -185,34 +252,112 @@ def runs_text(rows: list[Row]) -> str:
             host += f" and took {run['took_s'] / 60:.1f} minutes"
         rows_by_run.setdefault(host, []).append(row)
     return "\n".join(
-        f"{len(own)} of the {len(rows)} recorded rows were measured {host}." for host, own in rows_by_run.items()
+        f"{len(own)} of the {len(rows)} recorded ratios were measured {host}." for host, own in rows_by_run.items()
     )
 
 
-def limit_cell(limits: Limits, name: str, baseline: str, row: Row | None) -> str:
-    if (name, baseline) not in limits:
-        return ""
-    bound = "≥" if plan.KINDS[name] == plan.RATE else "≤"
-    is_missed = row is not None and not plan.holds(limits, name, baseline, row["ratio"])
-    return f"{bound} {limits[name, baseline]:.3g}{' **missed**' if is_missed else ''}"
+def names_of(requests: Iterable[str]) -> list[str]:
+    return [name for request in requests for name, measure in MEASURES.items() if measure.request == request]
 
 
-def detail_line(name: str, baseline: str, row: Row | None, floors: Limits) -> list[str]:
-    limits = [limit_cell(each, name, baseline, row) for each in (floors, plan.GOALS)]
-    if row is None:
-        return [f"`{name}`", "**no figure**", baseline, "", *limits, ""]
-    ours = f"{rounded(row['value'])} {row['unit']}"
-    rounds = f"{row['runs']} in {row['took_s']:.0f} s" if "took_s" in row else str(row["runs"])
-    return [f"`{name}`", ours, f"{baseline}: {shown_baseline(row)}", f"{row['ratio']:.3g}", *limits, rounds]
+def rows_named(name: str, rows: list[Row]) -> list[Row]:
+    return [row for row in rows if row["name"] == name]
 
 
-def detail_table(rows: list[Row]) -> str:
-    """Return a line for each figure and baseline of the plan, also where none was recorded."""
-    recorded = {(row["name"], row["baseline_name"]): row for row in rows}
-    pairs = [(name, baseline) for each in plan.MEASURES for name in each.figures() for baseline in each.baselines]
-    header = ["row", "zmqcluster", "baseline", "ratio", "floor", "goal", "rounds"]
-    floors = plan.recorded_floors()  # floors.py may just have written them
-    return table(header, *(detail_line(*pair, recorded.get(pair), floors) for pair in pairs))
+def peer_rows(peer: str, names: Iterable[str], rows: list[Row]) -> list[Row]:
+    """Return the peer's best row for each of these figures that has one."""
+    return [best for name in names if (best := best_of_peer(peer, rows_named(name, rows)))]
+
+
+def score(rows: list[Row]) -> tuple[int, int, int]:
+    """Return the numbers of our wins, ties and losses."""
+    wins_count, losses_count = sum(map(is_win, rows)), sum(map(is_loss, rows))
+    return wins_count, len(rows) - wins_count - losses_count, losses_count
+
+
+def totals_text(rows: list[Row]) -> str:
+    compared = [row for peer in PEERS for row in peer_rows(peer, MEASURES, rows)]
+    text = "Of {} comparisons with other products, zmqcluster wins {}, ties {} and loses {}."
+    return text.format(len(compared), *score(compared)) if compared else "No other product was measured."
+
+
+def summary_table(rows: list[Row]) -> str:
+    lines = [["product", "against", "wins", "ties", "losses", "largest win", "largest loss"]]
+    for product, tables in PRODUCTS.items():
+        names = names_of(request for requests in tables.values() for request in requests)
+        link = f"[{product}](#{product.lower().replace(' ', '-')})"
+        for peer in PEERS:
+            if own := peer_rows(peer, names, rows):
+                win = max(filter(is_win, own), key=advantage, default=None)
+                loss = min(filter(is_loss, own), key=advantage, default=None)
+                extremes = [f"{description(row['name'])} ({comparison(row)})" if row else "" for row in (win, loss)]
+                lines.append([link, peer, *map(str, score(own)), *extremes])
+    return table(*lines)
+
+
+def has_peer(name: str, peer: str) -> bool:
+    return not PEERS[peer].keys().isdisjoint(MEASURES[name].baselines)
+
+
+def peer_cell(peer: str, rows: list[Row]) -> str:
+    best = best_of_peer(peer, rows)
+    if best is None:
+        return "**no figure**"
+    figure = f"{shown_baseline(best)} {PEERS[peer][best['baseline_name']]}".strip()
+    verdict = f"we are {comparison(best)}"
+    return f"{figure} (**{verdict}**)" if is_loss(best) else f"{figure} ({verdict})"
+
+
+def reference_cell(name: str, rows: list[Row]) -> str:
+    figures = {row["baseline_name"]: shown_baseline(row) for row in rows}
+    references = [each for each in MEASURES[name].baselines if not any(each in peer for peer in PEERS.values())]
+    return "; ".join(f"{baseline_title(name, each)}: {figures.get(each, '**no figure**')}" for each in references)
+
+
+def measurement_table(names: list[str], rows: list[Row]) -> str:
+    """Return a line for each figure, also if none was recorded. Columns that would be empty are left out."""
+    lines = [["measurement", "zmqcluster", *PEERS, "for reference", "rounds"]]
+    for name in names:
+        own = rows_named(name, rows)
+        unit = f"{re.sub('^us$', 'µs', MEASURES[name].unit_of(name))} {'↑' if is_rate(name) else '↓'}"
+        ours, rounds = (f"{rounded(own[0]['value'])} {unit}", str(own[0]["runs"])) if own else ("**no figure**", "")
+        peers = [peer_cell(peer, own) if has_peer(name, peer) else "" for peer in PEERS]
+        lines.append([f"{description(name)} (`{name}`)", ours, *peers, reference_cell(name, own), rounds])
+    columns = [column for column in zip(*lines, strict=True) if any(column[1:])]
+    return table(*map(list, zip(*columns, strict=True)))
+
+
+def product_sections(rows: list[Row]) -> str:
+    parts = []
+    for product, tables in PRODUCTS.items():
+        parts.append(f"### {product}\n")
+        parts += [f"#### {title}\n\n{measurement_table(names_of(each), rows)}" for title, each in tables.items()]
+    return "\n".join(parts)
+
+
+def judged(limits: Limits, rows: list[Row]) -> list[Row]:
+    return [row for row in rows if (row["name"], row["baseline_name"]) in limits]
+
+
+def missed(limits: Limits, rows: list[Row]) -> list[Row]:
+    own = judged(limits, rows)
+    return [row for row in own if not plan.holds(limits, row["name"], row["baseline_name"], row["ratio"])]
+
+
+def limits_text(limits: dict[str, Limits], rows: list[Row]) -> str:
+    counts = [f"{len(missed(each, rows))} of {len(judged(each, rows))} {kind}s" for kind, each in limits.items()]
+    return f"It misses {' and '.join(counts)}."
+
+
+def miss_table(limits: dict[str, Limits], rows: list[Row]) -> str:
+    lines = [["measurement", "baseline", "ratio", "missed"]]
+    for kind, each in limits.items():
+        for row in missed(each, rows):
+            name, baseline = row["name"], row["baseline_name"]
+            limit = f"{kind}: {'at least' if is_rate(name) else 'at most'} {each[name, baseline]:.3g}"
+            ratio = f"{row['ratio']:.3g}"
+            lines.append([f"{description(name)} (`{name}`)", baseline_title(name, baseline), ratio, limit])
+    return table(*lines)
 
 
 def release_table(releases: dict[str, dict[str, Row]]) -> str:
@@ -266,8 +411,16 @@ def updated_pages() -> dict[Path, str]:
     readme = (ROOT / "README.md").read_text(encoding="utf-8")
     readme = replaced(readme, rf"^!\[.*\]\({CHART_FILE}\)$", f"![{alt_text}]({CHART_FILE})")
     readme = replaced(readme, r"^\| \| zmqcluster .*\n(?:\|.*\n)+", headline_table(rows))
+    limits = {"floor": plan.recorded_floors(), "goal": plan.GOALS}  # floors.py may just have written the floors
     results = RESULTS_PAGE.format(
-        releases=release_table(releases), cuts=cut_table(cuts), runs=runs_text(rows), rows=detail_table(rows)
+        totals=totals_text(rows),
+        summary=summary_table(rows),
+        limits=limits_text(limits, rows),
+        runs=runs_text(rows),
+        products=product_sections(rows),
+        cuts=cut_table(cuts),
+        releases=release_table(releases),
+        misses=miss_table(limits, rows),
     )
     return {ROOT / "README.md": readme, ROOT / "benchmarks/RESULTS.md": results, ROOT / CHART_FILE: picture}
 

@@ -84,7 +84,7 @@ def main(arguments: list[str]) -> int:
     for number in range(1, options.runs + 1):
         print(f"run {number} of {options.runs} of {options.checkout}")
         rows, summary = run.measure_run(measures, pace, options.timeout, subject=options.checkout)
-        print(summary)
+        print(summary.text(with_limits=True))
         if summary.failed:
             return 1
         for row in rows:
@@ -137,7 +137,7 @@ def add_new_rows(measures: list[Measure], options: argparse.Namespace) -> int:
     if options.record:
         run.record(measures, rows)
     set_floors(ratios, is_recorded=options.record)
-    print(summary)
+    print(summary.text(with_limits=True))
     return 1 if summary.failed else 0
 
 

@@ -399,20 +399,20 @@ MAIN_BUS_ROWS = (
 )
 GROUPS = {"main_bus": {f"bus.{name}" for name in MAIN_BUS_ROWS}}  # further words for --only, with their requests
 
-HEADLINES = {  # the requests that `make bench` measures, in this order, each with what it tells the user
-    "bus.bursts": "a Bus on one host: bursts of 500 dataclasses",
-    "bus.flood": "a Bus on one host: a flood of dataclasses between two plain scripts",
-    "bus.steady": "a Bus on one host: 500 single messages a second",
-    "bus.frames": "a Bus on one host: frames of 6 MB",
-    "bus.request_100": "a Bus on one host: the requests of 100 callers",
-    "local.call": "calls to a process of the same node",
-    "link.one_way": "messages to another node",
-    "link.call": "a single call to another node",
-    "durable.sqlite": "committed changes of 1,000 workers, on SQLite",
-    "workers.call": "calls to a worker by its key",
-    "workers.failover_ms": "from a kill -9 of its node to a worker's next answer",
-    "commit.transfers_2_sqlite": "exactly-once transfers between two workers, on SQLite",
-}
+HEADLINES = (  # the requests that `make bench` measures, in this order
+    "bus.bursts",
+    "bus.flood",
+    "bus.steady",
+    "bus.frames",
+    "bus.request_100",
+    "local.call",
+    "link.one_way",
+    "link.call",
+    "durable.sqlite",
+    "workers.call",
+    "workers.failover_ms",
+    "commit.transfers_2_sqlite",
+)
 KINDS = {name: each.kind_of(name) for each in MEASURES for name in each.figures()}
 
 # Floors and goals are ratios to a baseline: the least for a rate, the greatest for a time or a size.

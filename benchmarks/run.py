@@ -33,7 +33,18 @@ from pathlib import Path
 from typing import Any
 
 import zmqcluster as zc
-from benchmarks.figures import QUOTED, rounded, shown_baseline, write_pages
+from benchmarks.figures import (
+    QUOTED,
+    baseline_title,
+    comparison,
+    figure_title,
+    heading,
+    is_rate,
+    rounded,
+    shown_baseline,
+    totals_text,
+    write_pages,
+)
 from benchmarks.harness import beam, releases
 from benchmarks.harness.contender_process import ContenderError, ContenderProcess
 from benchmarks.harness.former_names import FormerContender, has_former_names, present_row
@@ -407,27 +418,26 @@ class Summary:
         values = zip(rounds[OURS][figure], rounds[baseline][figure], strict=True)
         self.round_ratios[figure, baseline] = [ours / theirs for ours, theirs in values]
 
-    def __str__(self) -> str:
-        parts = [self.goals.lines("goals are met"), self.floors.lines("floors hold")]
+    def text(self, *, with_limits: bool) -> str:
+        parts = [self.goals.lines("goals are met"), self.floors.lines("floors hold")] if with_limits else []
         parts += [["left out, because the baseline failed", *self.left_out]] if self.left_out else []
         parts += [["zmqcluster FAILED in", *self.failed]] if self.failed else []
         return "\n".join(map("\n  ".join, parts))
 
 
-def print_line(name: str, value: str, unit: str, baseline: str = "", *ratios: str, mark: str = "") -> None:
-    columns = "".join(f"{ratio:>8}" for ratio in ratios)
-    print(f"{name:36}{value:>11} {unit:14}{baseline:>32}{columns}  {mark}".rstrip(), flush=True)
-
-
-def print_row(row: Row) -> None:
-    pair = (row["name"], row["baseline_name"])
-    limits = [f"{each[pair]:.3g}" if pair in each else "" for each in (FLOORS, GOALS)]
-    if verdict(FLOORS, row) is False:
-        mark = "MISSES ITS FLOOR"
-    else:
-        mark = "misses its goal" if verdict(GOALS, row) is False else ""
-    baseline = f"{row['baseline_name']} {shown_baseline(row):>11}"
-    print_line(row["name"], rounded(row["value"]), row["unit"], baseline, f"{row['ratio']:.3g}", *limits, mark=mark)
+def print_figure(name: str, value: float, unit: str, rows: list[Row]) -> None:
+    """Print our figure, and below it that of each baseline, with the side that is better."""
+    direction = f"{'higher' if is_rate(name) else 'lower'} is better"
+    print(f"{name} ({', '.join(filter(None, [figure_title(name), direction]))})")
+    print(f"  {OURS:33}{rounded(value):>11} {unit}{'' if rows else '  no baseline'}")
+    for row in rows:
+        baseline = row["baseline_name"]
+        if baseline == "goal":
+            continue
+        line = f"  {baseline_title(name, baseline):33}{shown_baseline(row):>11}"
+        if baseline != "queue_calls":  # which does other work, so neither side is better
+            line += f" {unit}  zmqcluster is {comparison(row)} (ratio {row['ratio']:.3g})"
+        print(line)
 
 
 def versions_here() -> dict[str, str]:
@@ -498,7 +508,7 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--only", nargs="+", help="measure the rows that begin with one of these, or main_bus")
     parser.add_argument("--record", action="store_true", help="write the measured rows, and the tables that quote them")
     parser.add_argument("--rounds", type=positive_count, help="of each row; by default 3 or 5")
-    parser.add_argument("--check", action="store_true", help="exit 1 where a floor does not hold; goals do not count")
+    parser.add_argument("--check", action="store_true", help="list missed goals and floors; exit 1 for a floor")
     parser.add_argument("--against", type=built_checkout, metavar="FOLDER", help="compare with another checkout alone")
     add_timeout(parser)
     options = parser.parse_args(arguments)
@@ -512,8 +522,10 @@ def main(arguments: list[str]) -> int:
     rows, summary = measure_run(measures, pace_of(options, is_headlines), options.timeout, other=options.against)
     if is_headlines:
         print("\nThese are the headline rows. `make bench-all` measures all, and benchmarks/README.md explains them.")
-    print(summary)
-    if summary.floors.missed:
+    if options.against is None:
+        print(totals_text(rows))
+    print(summary.text(with_limits=options.check))
+    if options.check and summary.floors.missed:
         print("A busy machine misses floors too. To be sure, compare these rows with a release: see --against.")
     if options.record:
         if options.against is None:
@@ -583,7 +595,7 @@ def measure_each(
         with Contenders(family, baselines) as contenders:
             contenders.start(name for each in own if not each.fresh for name in (OURS, *baselines.names_of(each)))
             for measure in own:
-                title = HEADLINES.get(measure.request, measure.request)
+                title = heading(measure.request)
                 print(f"\n[{next(numbers)}/{len(measures)}, {time.monotonic() - began_s:.0f} s] {title}", flush=True)
                 names = [OURS, *baselines.names_of(measure)]
                 if measure.fresh:
@@ -596,8 +608,7 @@ def measure_all(
     measures: list[Measure], baselines: Baselines, pace: Pace, versions: dict[str, str]
 ) -> tuple[list[Row], Summary]:
     """Measure and print the rows. Each gets the time that its measure took, with the set-up, and that of the run."""
-    print("A ratio is zmqcluster over its baseline: higher is better for a rate, lower for a time or a size.")
-    print_line("", "zmqcluster", "", "baseline", "ratio", "floor", "goal")
+    print("Each ratio is zmqcluster's figure divided by the other figure.")
     rows: list[Row] = []
     summary = Summary()
     began = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime())
@@ -620,13 +631,12 @@ def measure_all(
 
 def reported_rows(measure: Measure, rounds: Rounds, versions: dict[str, str], summary: Summary) -> list[Row]:
     """Print and judge the rows. A figure without any baseline is printed, but has no ratio to judge or to record."""
-    if rounds.keys() == {OURS}:
-        for figure, values in rounds[OURS].items():
-            print_line(figure, rounded(statistics.median(values)), measure.unit_of(figure), "no baseline")
     rows = rows_of(measure, rounds, versions)
+    for figure, values in rounds[OURS].items():
+        own = [row for row in rows if row["name"] == figure]
+        print_figure(figure, statistics.median(values), measure.unit_of(figure), own)
     for row in rows:
         summary.add(row, rounds)
-        print_row(row)
     return rows
 
 

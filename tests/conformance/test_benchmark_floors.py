@@ -75,7 +75,7 @@ def test_planted_slowdown_misses_the_floors_of_rates_times_and_sizes(copy: Path)
     ("arguments", "variables", "exit_code", "is_missed"),
     [
         pytest.param(["--check"], {"SLOWDOWN": "1.5"}, 1, True, id="slower"),
-        pytest.param([], {"SLOWDOWN": "1.5"}, 0, True, id="slower_without_check"),
+        pytest.param([], {"SLOWDOWN": "1.5"}, 0, False, id="slower_without_check"),
         pytest.param(["--check"], {"SLOWDOWN": "0.1"}, 0, False, id="faster"),
         pytest.param(["--check"], {"SLOWDOWN": "3", "SLOW_ANSWERS": "6"}, 0, False, id="slow_moment"),
     ],
@@ -85,7 +85,7 @@ def test_only_a_lasting_slowdown_fails_the_check(
 ) -> None:
     ended = python(copy, *SCRIPTED, "run", *arguments, **variables)
     assert (ended.returncode, ended.stderr) == (exit_code, "")
-    assert ("MISSES ITS FLOOR" in ended.stdout) == is_missed
+    assert ("floors hold, but not" in ended.stdout) == is_missed
 
 
 def test_headline_rows_show_progress_and_name_the_baselines_that_are_absent(copy: Path) -> None:
@@ -94,7 +94,7 @@ def test_headline_rows_show_progress_and_name_the_baselines_that_are_absent(copy
     steps = re.findall(r"(?m)^\[(\d+)/(\d+),", ended.stdout)
     assert 8 <= len(steps) <= 12
     assert steps == [(str(number + 1), str(len(steps))) for number in range(len(steps))]
-    assert "a Bus" in re.findall(r"(?m)^\[1/.*", ended.stdout)[0]
+    assert "The Bus: " in re.findall(r"(?m)^\[1/.*", ended.stdout)[0]
     assert "the rows against nats are left out" in ended.stdout
     assert "the rows against zenoh are left out (make bench-peers)" in ended.stdout
     assert "restate" not in ended.stdout and "initdb" not in ended.stdout
@@ -107,11 +107,14 @@ def test_each_main_shape_is_compared_with_pyzmq_without_the_optional_peers(copy:
     assert [" pyzmq " in row for row in rows] == [True] * 14, ended.stdout + ended.stderr
 
 
-def test_row_shows_ratio_floor_and_goal_or_only_its_figure_without_a_baseline(copy: Path) -> None:
-    ended = python(copy, *SCRIPTED, "run", "--only", "local.call", "mesh", ABSENT="beam", SLOWDOWN="100")
-    floor = floors_in(copy)["local.call", "asyncio_queue"]
-    assert re.search(rf"(?m)^local.call .* asyncio_queue +\S+ +0\.\d+ +{floor:g} +10  MISSES ITS FLOOR$", ended.stdout)
-    assert re.search(r"(?m)^mesh.20_ms +100 ms +no baseline$", ended.stdout)
+@pytest.mark.parametrize(("slowdown", "side", "score"), [("100", "worse", "loses 2"), ("0.01", "better", "wins 2")])
+def test_run_says_which_side_is_better_for_rates_and_sizes(copy: Path, slowdown: str, side: str, score: str) -> None:
+    rows = ("local.spawn", "local.memory_server", "mesh", "routing.listeners")
+    ended = python(copy, *SCRIPTED, "run", "--only", *rows, ABSENT="beam", SLOWDOWN=slowdown)
+    assert re.findall(r"(?m)^  asyncio.Queue .* zmqcluster is \S+x (\w+)", ended.stdout) == [side, side]
+    assert re.search(r"mesh.20_ms \(lower is better\)\n  zmqcluster +\S+ ms  no baseline\n", ended.stdout)
+    assert score in ended.stdout
+    assert not re.search("floor|goal", ended.stdout, re.IGNORECASE)
 
 
 def test_record_writes_the_measured_rows_and_their_tables_and_keeps_the_others(copy: Path) -> None:
@@ -122,7 +125,8 @@ def test_record_writes_the_measured_rows_and_their_tables_and_keeps_the_others(c
     assert [new["name"] for old, new in zip(before, after, strict=True) if old != new] == ["genserver.call_100"]
     floor = floors_in(copy)["genserver.call_100", "beam_tls"]
     table = (copy / "benchmarks/RESULTS.md").read_text(encoding="utf-8")
-    assert f"| ≥ {floor:g} **missed** | ≥ 4 **missed** |" in table
+    assert f"| floor: at least {floor:g} |" in table
+    assert re.search(r"`genserver.call_100`\) \| \S+ calls/s ↑ \| \S+ \(\*\*we are \d+x worse\*\*\)", table)
 
 
 def test_quick_run_is_not_recorded(copy: Path) -> None:
@@ -138,11 +142,10 @@ def test_whole_run_replaces_all_figures_and_shows_those_that_have_failed(copy: P
     assert "The run took" in ended.stdout and "zmqcluster FAILED in\n  bus.steady\n" in ended.stdout
     assert changed_files(copy) == {"README.md", CHART, "benchmarks/RESULTS.md", "benchmarks/latest.json"}
     results = (copy / "benchmarks/RESULTS.md").read_text(encoding="utf-8")
-    assert re.search(r"\n\n(\d+) of the \1 recorded rows .* took [\d.]+ minutes\.\n\n", results)
-    absent = re.findall(r"(?m)^\| `(\S+)` \| \*\*no figure\*\* \| (\w+)", results)
-    failed = {name for name, baseline in absent if baseline != "casty"}
+    assert re.search(r"\n\n(\d+) of the \1 recorded ratios .* took [\d.]+ minutes\.\n\n", results)
+    failed = set(re.findall(r"`(\S+)`\) \| \*\*no figure", results)) - {"workers.call_task"}  # whose only peer is casty
     assert failed == {"bus.steady_cpu_us", "bus.steady_p50_us", "bus.steady_p99_us"}
-    assert ("local.call", "casty") in absent
+    assert re.search(r"`local.call`\) \| \d.* \*\*no figure", results)
     assert "Steady single messages" in (copy / CHART).read_text(encoding="utf-8").partition("Not measured")[2]
 
 
@@ -158,7 +161,7 @@ def test_floors_are_set_anew_for_the_rows_of_a_release_only_with_record(copy: Pa
     assert changed_files(copy) == set()
 
     ended = python(copy, *SCRIPTED, "floors", release, "--record", SLOWDOWN="10")
-    assert changed_files(copy) == {"benchmarks/RESULTS.md", "benchmarks/floors.json"}, ended.stderr
+    assert changed_files(copy) - {"benchmarks/RESULTS.md"} == {"benchmarks/floors.json"}, ended.stderr
     before = floors_in(ROOT)
     changed = {name for (name, baseline), floor in floors_in(copy).items() if floor != before[name, baseline]}
     assert changed == {"local.call", "detect.kill9_ms", "jobs.repair"}
@@ -177,16 +180,13 @@ def test_one_run_gives_new_rows_their_figures_and_floors_also_if_another_row_fai
     ended = python(copy, *SCRIPTED, *arguments, ABSENT="zenoh", FAILING="bus.idle", SLOWDOWN="1.2", SLOW_ANSWERS="2")
     assert (ended.returncode, ended.stderr) == (1, "")
     table = (copy / "benchmarks/RESULTS.md").read_text(encoding="utf-8")
-    assert re.findall(r"(?m)^(\| `bus(?!.*(?:pyzmq|no figure)).*) 5 in \d+ s \|$", table) == [
-        "| `bus.request_100_rate` | 1 requests/s | nats: 1 | 1 | ≥ 0.625 | ≥ 6 **missed** |",
-        "| `bus.request_100_rate` | 1 requests/s | no_bus: 1 | 1 | ≥ 0.625 | |",
-        "| `bus.request_100_cpu_us` | 1 us | nats: 1 | 1 | ≤ 1.6 | |",
-        "| `bus.request_100_cpu_us` | 1 us | no_bus: 1 | 1 | ≤ 1.6 | |",
-        "| `bus.request_100_p50_us` | 1 us | nats: 1 | 1 | ≤ 1.6 | |",
-        "| `bus.request_100_p50_us` | 1 us | no_bus: 1 | 1 | ≤ 1.6 | |",
-        "| `bus.request_100_p99_us` | 1 us | nats: 1 | 1 | | |",
-        "| `bus.request_100_p99_us` | 1 us | no_bus: 1 | 1 | | |",
-    ]
+    recorded = re.findall(r"(?m)`bus.request_100_(\w+)`\) \| 1 .* \| 5 \|$", table)
+    assert recorded == ["rate", "cpu_us", "p50_us", "p99_us"]
+    assert {name: floor for (name, baseline), floor in floors_in(copy).items() if baseline == "nats"} == {
+        "bus.request_100_rate": 0.625,
+        "bus.request_100_cpu_us": 1.6,
+        "bus.request_100_p50_us": 1.6,
+    }
 
 
 def test_new_rows_of_another_checkout_are_refused(copy: Path, release: str) -> None:

@@ -42,15 +42,16 @@ def survivors(folder: Path) -> list[str]:
 
 
 def rows_of(ended: subprocess.CompletedProcess[str], name: str) -> list[str]:
-    return [line for line in ended.stdout.splitlines() if line.startswith(f"{name} ")]
+    """Return the printed lines of a figure: ours, and one for each baseline."""
+    return ended.stdout.partition(f"\n{name} (")[2].partition("\ntook ")[0].splitlines()[1:]
 
 
-def test_one_row_then_it_is_printed_with_its_baselines_and_the_floors_are_summed_up() -> None:
+def test_one_row_then_it_is_printed_with_its_baselines_and_the_comparisons_are_summed_up() -> None:
     ended = python("-m", "benchmarks.run", "--only", "local.ping_pong", "--rounds", "1")
     assert ended.returncode == 0, ended.stderr
     rows = rows_of(ended, "local.ping_pong")
-    assert "asyncio_queue" in rows[0] and "bare_loop" in rows[-1]
-    assert f"of {len(rows)} floors hold" in ended.stdout and "of 2 goals are met" in ended.stdout
+    assert "asyncio.Queue" in rows[1] and "the interpreter's limit" in rows[-1]
+    assert f"Of {len(rows) - 2} comparisons with other products" in ended.stdout
 
 
 @on_linux
@@ -69,7 +70,7 @@ def test_baseline_that_fails_is_left_out_and_leaves_no_process(fault: str, reaso
     assert ended.returncode == 0, ended.stderr
     assert f"local.burst: bare_loop is left out: it {reason}" in ended.stdout
     assert [row.endswith("no baseline") for row in rows_of(ended, "local.burst")] == [True]
-    assert "0 of 0 floors hold\nleft out, because the baseline failed\n  local.burst against bare_loop" in ended.stdout
+    assert "\nleft out, because the baseline failed\n  local.burst against bare_loop" in ended.stdout
     assert survivors(tmp_path) == []
 
 
@@ -103,7 +104,7 @@ def test_erlang_that_does_not_compile_is_left_out(tmp_path: Path) -> None:
     ended = python("-m", "benchmarks.run", "--only", "local.spawn", "--rounds", "1", PATH=str(tmp_path))
     assert ended.returncode == 0, ended.stderr
     assert "the rows against beam are left out" in ended.stdout and "too old" in ended.stdout
-    assert ["asyncio_queue" in row for row in rows_of(ended, "local.spawn")] == [True]
+    assert [row.split()[0] for row in rows_of(ended, "local.spawn")] == ["zmqcluster", "asyncio.Queue"]
 
 
 LOST_ERLANG_PEER = """

@@ -35,6 +35,17 @@ def test_a_peer_is_quoted_with_its_highest_rate_and_its_shortest_time() -> None:
     assert "| pyzmq 50 µs (blocking, without encoding); NATS 80 µs |" in headlines
 
 
+def test_each_figure_and_baseline_has_its_own_description() -> None:
+    figures = runpy.run_path(str(ROOT / "benchmarks/figures.py"))
+    measures = figures["MEASURES"]
+    advice = "complete benchmarks/descriptions.toml"
+    assert figures["TITLES"].keys() == {each.request for each in measures.values()}, advice
+    descriptions = [figures["description"](name) for name in measures]
+    assert [each for each in descriptions if descriptions.count(each) > 1] == [], advice
+    described = set(figures["DESCRIPTIONS"]["references"]).union(*figures["PEERS"].values())
+    assert {baseline for each in measures.values() for baseline in each.baselines} - described == set(), advice
+
+
 def test_figures_are_labelled_with_each_version_that_recorded_one() -> None:
     headline_table = runpy.run_path(str(ROOT / "benchmarks/figures.py"))["headline_table"]
     rows = measured("bus.flood_rate", "messages/s", nats=10, beam=20)
