@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import re
 import threading
 from collections import defaultdict, deque
@@ -37,6 +36,7 @@ from zmqcluster.errors import ClusterError, ConfigError, NoConnectionError, NoMe
 from zmqcluster.network.wire.msgpack_codec import pack_plain, unpack_trusted
 from zmqcluster.program.host.futures import SharedFuture, settle
 from zmqcluster.program.host.node_host import HOST
+from zmqcluster.support.forks import reset_in_child
 
 __all__ = ["ChannelLayer"]
 
@@ -478,4 +478,4 @@ def _after_fork() -> None:
 
 
 _layers: WeakSet[ChannelLayer] = WeakSet()
-os.register_at_fork(after_in_child=_after_fork)
+reset_in_child(_after_fork)

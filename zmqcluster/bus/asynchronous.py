@@ -41,9 +41,9 @@ from zmqcluster.bus.subscriptions.subscribers import wait_for_subscribers
 from zmqcluster.bus.subscriptions.subscription import AsyncSubscription
 from zmqcluster.core import TaskWaiter
 from zmqcluster.errors import UsageError
-from zmqcluster.network.transport.fork_cleanup import fork_lock
 from zmqcluster.program.lifespan import AsgiApplication, with_lifespan
 from zmqcluster.support.constants import ENQUEUE_KEEP_S, ENQUEUE_TIMEOUT_S
+from zmqcluster.support.forks import fork_lock
 
 if TYPE_CHECKING:
     from zmqcluster.bus.stored_queues.handle import AsyncStoredQueue

@@ -34,9 +34,9 @@ from zmqcluster.bus.subscriptions.subscribers import wait_for_subscribers
 from zmqcluster.bus.subscriptions.subscription import Subscription
 from zmqcluster.core import ThreadWaiter
 from zmqcluster.errors import ConfigError, UsageError
-from zmqcluster.network.transport.fork_cleanup import fork_lock
 from zmqcluster.program.lifespan import AsgiApplication, with_lifespan
 from zmqcluster.support.constants import ENQUEUE_KEEP_S, ENQUEUE_TIMEOUT_S
+from zmqcluster.support.forks import fork_lock
 from zmqcluster.support.interrupts import GuardedBlock, run_to_end
 
 if TYPE_CHECKING:

@@ -20,7 +20,7 @@ from functools import partial
 from typing import NoReturn, TypeVar
 
 from zmqcluster.errors import UsageError
-from zmqcluster.network.transport.fork_cleanup import on_fork
+from zmqcluster.support.forks import on_fork
 from zmqcluster.support.system.descriptors import empty_selectors, inheritable_selectors
 
 __all__ = ["BACK_IN_LOOP", "call_or_end_child", "end_child_of_loop", "forbid_loop", "new_runner"]

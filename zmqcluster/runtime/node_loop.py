@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import signal
 import threading
 from asyncio import AbstractEventLoop
@@ -15,6 +14,7 @@ from zmqcluster.core import reset_after_fork
 from zmqcluster.errors import NameInUse, UsageError
 from zmqcluster.runtime.forked_child import forbid_loop
 from zmqcluster.runtime.introspection import is_importing_main
+from zmqcluster.support.forks import reset_in_child
 from zmqcluster.support.node_local import NodeKey
 
 __all__ = [
@@ -131,4 +131,4 @@ def _after_fork() -> None:
     reset_after_fork()
 
 
-os.register_at_fork(after_in_child=_after_fork)
+reset_in_child(_after_fork)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import os
 import sys
 import threading
 import traceback
@@ -13,11 +12,12 @@ from types import FrameType
 from typing import Any
 
 from zmqcluster.runtime.introspection import frames_of, running_frame
+from zmqcluster.support.forks import ForkStage, guard_forks
 
 __all__ = ["calls_in", "calls_of"]
 
 _reading = threading.RLock()  # or the first of two readers would end the pause of the second
-os.register_at_fork(before=_reading.acquire, after_in_parent=_reading.release, after_in_child=_reading.release)
+guard_forks(ForkStage.STACKS, lambda: _reading)
 
 
 def calls_of(thread: int) -> list[tuple[FrameType, int]]:

@@ -6,15 +6,14 @@ finds its node in a context variable, so ``Background.run`` has to set that for 
 
 from __future__ import annotations
 
-import os
-
 from zmqcluster.core import Scheduler, at_end, current_scheduler
 from zmqcluster.core import self as current_pid
+from zmqcluster.support.forks import reset_in_child
 
 __all__ = ["WORKERS_NODES", "enter_node", "list_workers_node"]
 
 WORKERS_NODES: dict[str, Scheduler] = {}  # by kind
-os.register_at_fork(after_in_child=WORKERS_NODES.clear)
+reset_in_child(WORKERS_NODES.clear)
 
 
 def list_workers_node(kind: str) -> None:

@@ -13,6 +13,7 @@ text_encoding.py   the encoding of files that people have saved
 
 daemon_threads.py  threads that do not keep a program alive
 end_of_loop.py     tasks that outlast the end of ``asyncio.run``
+forks.py           the hooks of ``os.fork``, and the order of their locks
 host_lookup.py     name resolution that does not block the event loop
 interrupts.py      cleanup that Ctrl-C cannot skip
 private_names.py   reads the private names of other libraries

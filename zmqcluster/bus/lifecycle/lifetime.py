@@ -8,8 +8,6 @@ Rule: under its lock nobody logs or waits. A handler of logging may want that lo
 from __future__ import annotations
 
 import logging
-import os
-import sys
 import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -28,6 +26,7 @@ from zmqcluster.program.host.host_thread import check_not_finalizing
 from zmqcluster.program.host.node_host import HOST
 from zmqcluster.program.settings import complete
 from zmqcluster.runtime.current_test import current_test
+from zmqcluster.support.forks import after_resets, check_fork, forked_by, reset_in_child
 
 __all__ = ["Lifetime"]
 
@@ -123,6 +122,7 @@ class Lifetime:
 
     def started(self, *, will_block: bool) -> BusAttachment:
         """Return the attachment that is open or starting, after beginning a start if necessary."""
+        check_fork()
         attachment = self.current
         if attachment is not None and attachment.is_open and not attachment.portal.has_lost_loop:
             return attachment
@@ -260,11 +260,10 @@ def _after_fork() -> None:
     for each in _lifetimes:
         each.after_fork()
     # Only a web worker is expected to take over from its parent. The children of a Pool, even a worker's, are not.
-    forking = sys._getframe().f_back
-    if forking is not None and forking.f_code.co_qualname == "Arbiter.spawn_worker":
+    if forked_by() == "Arbiter.spawn_worker":
         for endpoint in inherited:
             if names := endpoint.function_names():
-                log.warning(PRELOADED, endpoint.scope, ", ".join(names))
+                after_resets(partial(log.warning, PRELOADED, endpoint.scope, ", ".join(names)))
 
 
-os.register_at_fork(after_in_child=_after_fork)
+reset_in_child(_after_fork)

@@ -9,11 +9,10 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import logging
-import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from contextlib import suppress
-from functools import cache, partial
+from contextlib import contextmanager, suppress
+from functools import partial
 
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.own_node import BusOptions, dial_round_s, has_addresses, own_node, unreached_addresses
@@ -29,6 +28,7 @@ from zmqcluster.runtime.broadcasts.stopping import BusRules
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime
 from zmqcluster.runtime.node import Node
+from zmqcluster.support.forks import ForkStage, guard_forks, precede_other_hooks, reset_in_child
 
 __all__ = ["SHARED_NODES", "SharedNode"]
 
@@ -41,7 +41,7 @@ NOT_CLOSED = (
 FORK_WAIT_S_MAX = 10.0  # the start may need a lock of the thread that forks
 
 SHARED_NODES: list[SharedNode] = []  # the host's lock guards it, and the attachments of each
-os.register_at_fork(after_in_child=SHARED_NODES.clear)
+reset_in_child(SHARED_NODES.clear)
 
 
 class SharedNode:
@@ -88,7 +88,7 @@ class SharedNode:
 
     def start(self, attachment: BusAttachment, earlier: list[SharedNode]) -> None:
         """Start it after the ``earlier`` ones have stopped, which may have its name. Otherwise as ``add``."""
-        _delay_forks()
+        precede_other_hooks()
         self._earlier = earlier
         HOST.start(self._lease, self.loop_of_program)
         self.add(attachment)
@@ -206,15 +206,13 @@ class SharedNode:
                 log.warning(NOT_CLOSED, attachment.scope)
 
 
-@cache
-def _delay_forks() -> None:
-    """The latest hook runs first. This one must precede those that take locks, so an import would be too early."""
-    os.register_at_fork(before=_wait_for_starts)
-
-
-def _wait_for_starts() -> None:
+@contextmanager
+def _no_start_under_way() -> Iterator[None]:
     """A handler of logging does not wait for the start. A child would inherit the imports of that start half done."""
-    if HOST.is_own_thread():
-        return
-    in_thread = [each for each in list(SHARED_NODES) if each.loop_of_program is None]
-    concurrent.futures.wait([opened for each in in_thread for opened in each.openings()], FORK_WAIT_S_MAX)
+    if not HOST.is_own_thread():
+        in_thread = [each for each in list(SHARED_NODES) if each.loop_of_program is None]
+        concurrent.futures.wait([opened for each in in_thread for opened in each.openings()], FORK_WAIT_S_MAX)
+    yield
+
+
+guard_forks(ForkStage.STARTS, _no_start_under_way)

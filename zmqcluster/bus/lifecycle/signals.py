@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import signal
 import threading
 from collections.abc import Callable
 from types import FrameType
 from typing import Any
+
+from zmqcluster.support.forks import reset_in_child
 
 __all__ = ["call_at_signal", "forget_at_signal"]
 
@@ -62,4 +63,4 @@ def _after_fork() -> None:
     _callbacks.clear()
 
 
-os.register_at_fork(after_in_child=_after_fork)
+reset_in_child(_after_fork)

@@ -12,7 +12,6 @@ Single operations on a list or dict are atomic, so there is no lock that a fork 
 from __future__ import annotations
 
 import logging
-import os
 import threading
 import weakref
 from collections.abc import Callable
@@ -20,6 +19,8 @@ from contextlib import suppress
 from typing import Any, TypeVar
 
 from django.core.cache import BaseCache, caches
+
+from zmqcluster.support.forks import reset_in_child
 
 __all__ = ["call_with_caches", "client_of_thread", "holds_caches", "release_all_caches", "release_caches"]
 
@@ -129,4 +130,4 @@ def _forget_sets() -> None:
     _closed.clear()
 
 
-os.register_at_fork(after_in_child=_forget_sets)
+reset_in_child(_forget_sets)

@@ -9,7 +9,7 @@
     listener/         accepts connections, and bounds them
     security/         cookies, keys and authentication
     addresses.py      resolves names, endpoints and ports
-    fork_cleanup.py   closes the descriptors that a forked child has inherited
+    inherited_sockets.py  closes the sockets that a forked child has inherited
 
     run_directory.py  the directories in which the nodes of one host and user meet
     name_lock.py      the lock there that gives a node's name one holder

@@ -21,7 +21,6 @@ from pathlib import Path
 
 from zmqcluster.errors import ConfigError, NameInUse
 from zmqcluster.network.transport.addresses import tcp_address
-from zmqcluster.network.transport.fork_cleanup import fork_lock, on_fork
 from zmqcluster.network.transport.run_directory import (
     BLOCKED_SUFFIX,
     FRAMES_SUFFIX,
@@ -29,6 +28,7 @@ from zmqcluster.network.transport.run_directory import (
     LOCK_SUFFIX,
     socket_path,
 )
+from zmqcluster.support.forks import fork_lock, on_fork
 
 __all__ = [
     "NameLock",

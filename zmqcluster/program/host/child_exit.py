@@ -33,6 +33,7 @@ from functools import cache, partial
 from typing import Any, NoReturn
 
 from zmqcluster.integrations.django.private_names import is_live_server
+from zmqcluster.support.forks import reset_in_child
 from zmqcluster.support.system.processes import process_status
 from zmqcluster.support.system.threads import Thread
 
@@ -217,4 +218,4 @@ def _after_fork() -> None:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
-os.register_at_fork(after_in_child=_after_fork)
+reset_in_child(_after_fork)

@@ -22,7 +22,6 @@ from __future__ import annotations
 import asyncio
 import atexit
 import concurrent.futures
-import os
 import threading
 import time
 from concurrent.futures import Future
@@ -38,6 +37,7 @@ from zmqcluster.program.host.stopped_nodes import StoppedNodes
 from zmqcluster.runtime.current_test import BACKGROUNDS
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.node_loop import loop_of_nodes
+from zmqcluster.support.forks import on_fork, reset_in_child
 
 __all__ = ["HOST", "SECOND_NODE", "NodeHost"]
 
@@ -62,14 +62,13 @@ class NodeHost:
         self._inherited: list[Lease] = []  # if a child collected these, their tasks would stop the parent's nodes
         self._reset()
         BACKGROUNDS.add(self)
-        os.register_at_fork(after_in_child=self._reset)
+        reset_in_child(self._reset)
 
     def _reset(self) -> None:
         self.lock = threading.RLock()  # a signal handler may stop a node while its thread holds this
         self.has_exit_begun = False
         self.is_exiting = False
         self.has_exited = False
-        self._inherited += self._leases
         self._leases = {}
         self._stopped = StoppedNodes()
         self._thread: HostThread | None = None
@@ -134,6 +133,8 @@ class NodeHost:
             has_background = any(not each.is_of_bus for each in self._leases)
             if has_background and not lease.is_of_bus:
                 raise UsageError(SECOND_NODE)
+            forget_fork = on_fork(partial(self._inherited.append, lease))
+            lease.ended.add_done_callback(lambda _: forget_fork())
             thread = None
             if loop is not None:
                 lease.begin_on(loop)

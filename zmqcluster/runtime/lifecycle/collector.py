@@ -27,7 +27,7 @@ import time
 from collections.abc import Iterator
 
 from zmqcluster.core import release_freed_memory
-from zmqcluster.network.transport.fork_cleanup import on_fork
+from zmqcluster.support.forks import on_fork
 from zmqcluster.support.system.memory import ResidentMemory, resident_bytes
 from zmqcluster.support.system.threads import Thread
 

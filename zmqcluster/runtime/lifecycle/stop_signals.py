@@ -18,7 +18,6 @@ import contextlib
 import logging
 import os
 import signal
-import threading
 from collections import Counter
 from collections.abc import Iterator
 from types import FrameType
@@ -28,14 +27,13 @@ from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, stop_program
 from zmqcluster.runtime.loop_watchdog import is_idle
+from zmqcluster.support.forks import ForkStage, guard_forks
 
 __all__ = ["StopSignals", "restored_handlers"]
 
 log = logging.getLogger("zmqcluster.node")
 
 SIGNALS = (signal.SIGTERM, signal.SIGINT)
-
-_forking = threading.local()  # ``blocked``: the signals that this thread has blocked for its fork
 
 
 @contextlib.contextmanager
@@ -130,21 +128,23 @@ def _handled_signals() -> set[signal.Signals]:
     return {each for each in SIGNALS if isinstance(getattr(signal.getsignal(each), "__self__", None), StopSignals)}
 
 
-def _block_for_fork() -> None:
-    if handled := _handled_signals():
-        _forking.blocked = handled - signal.pthread_sigmask(signal.SIG_BLOCK, handled)
-
-
-def _unblock_after_fork() -> None:
-    if blocked := vars(_forking).pop("blocked", None):
+@contextlib.contextmanager
+def _blocked_for_fork() -> Iterator[None]:
+    parent = os.getpid()
+    handled = _handled_signals()
+    blocked = handled - signal.pthread_sigmask(signal.SIG_BLOCK, handled)
+    try:
+        yield
+    finally:
+        if os.getpid() != parent:
+            _restore_defaults()
         signal.pthread_sigmask(signal.SIG_UNBLOCK, blocked)
 
 
-def _reset_in_child() -> None:
+def _restore_defaults() -> None:
     for number in _handled_signals():
         signal.set_wakeup_fd(-1)
         signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
-    _unblock_after_fork()
 
 
-os.register_at_fork(before=_block_for_fork, after_in_parent=_unblock_after_fork, after_in_child=_reset_in_child)
+guard_forks(ForkStage.SIGNALS, _blocked_for_fork)

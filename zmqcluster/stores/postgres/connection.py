@@ -20,10 +20,10 @@ from psycopg import pq
 from psycopg.conninfo import make_conninfo
 from psycopg.pq.abc import PGresult
 
-from zmqcluster.network.transport.fork_cleanup import close_on_fork, fork_lock
 from zmqcluster.stores.postgres import row_security
 from zmqcluster.stores.postgres.failures import Rejected, Unfinished, error_for
 from zmqcluster.stores.postgres.values import Row, Value, bytes_in, encode, rows_in, type_of
+from zmqcluster.support.forks import close_on_fork, fork_lock
 
 __all__ = ["ROWS_PER_TURN", "Connection", "Rejected", "Statement"]
 

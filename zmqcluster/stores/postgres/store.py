@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, TypeVar
 
 from zmqcluster.core import new_pair
 from zmqcluster.errors import ConfigError
-from zmqcluster.network.transport.fork_cleanup import fork_lock
 from zmqcluster.stores.last_commit import LastCommit
 from zmqcluster.stores.mail_insert import MailLocation
 from zmqcluster.stores.migrations import MIGRATIONS
@@ -56,6 +55,7 @@ from zmqcluster.stores.sql_rows import (
 from zmqcluster.stores.sql_store import RowLocked, Schema, SqlStore
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack, Saved
 from zmqcluster.support.constants import STATE_BYTES_MAX
+from zmqcluster.support.forks import fork_lock
 
 if TYPE_CHECKING:
     from zmqcluster.stores.queues.database import QueueDatabase

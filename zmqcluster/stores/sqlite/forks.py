@@ -9,12 +9,13 @@ A thread uses a connection only with ``NO_FORK``, or with a lock of a ``StoreThr
 
 from __future__ import annotations
 
-import os
 import threading
-from contextlib import ExitStack
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from weakref import WeakSet
 
 from zmqcluster.stores.sqlite.file import disconnect_all
+from zmqcluster.support.forks import ForkStage, guard_forks
 
 __all__ = ["NO_FORK", "StoreThreadLocks"]
 
@@ -22,7 +23,6 @@ NO_FORK = threading.Lock()  # for stored queues. They take it after the lock of 
 
 _stores: WeakSet[StoreThreadLocks] = WeakSet()
 _stores_lock = threading.Lock()
-_forking = threading.local()
 
 
 class StoreThreadLocks:
@@ -39,20 +39,15 @@ class StoreThreadLocks:
                 _stores.add(self)
 
 
-def _before_fork() -> None:
-    held = _forking.held = ExitStack()
-    held.enter_context(_stores_lock)
-    for store in _stores:
-        held.enter_context(store.long_query)  # first, because it begins with a request
-        held.enter_context(store.request)
-    held.enter_context(NO_FORK)
-    disconnect_all()
+@contextmanager
+def _disconnected() -> Iterator[None]:
+    with _stores_lock, ExitStack() as held:
+        for store in _stores:
+            held.enter_context(store.long_query)  # first, because it begins with a request
+            held.enter_context(store.request)
+        held.enter_context(NO_FORK)
+        disconnect_all()
+        yield
 
 
-def _after_fork() -> None:
-    if hasattr(_forking, "held"):  # another thread may have imported this module during the fork
-        _forking.held.close()
-
-
-# The latest hook runs first. So this one precedes that of fork_cleanup.py, whose lock a request may need.
-os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_after_fork)
+guard_forks(ForkStage.SQLITE, _disconnected)

@@ -18,7 +18,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from zmqcluster.network.transport.fork_cleanup import close_on_fork, fork_lock
+from zmqcluster.support.forks import close_on_fork, fork_lock
 from zmqcluster.support.system.files import flush_to_disk
 
 __all__ = ["IS_HELD", "LOCK_S_MAX", "LockFile", "LogBase", "wait_for_lock"]

@@ -19,8 +19,8 @@ import struct
 from pathlib import Path
 from typing import NamedTuple
 
-from zmqcluster.network.transport.fork_cleanup import fork_lock
 from zmqcluster.stores.sqlite.lock import wait_for_lock
+from zmqcluster.support.forks import fork_lock, reset_in_child
 from zmqcluster.support.system.files import HAS_LASTING_LOCKS, flush_to_disk, set_lasting_lock
 
 __all__ = ["FileId", "LogIndex", "Pin", "beside", "file_id", "read_index"]
@@ -146,4 +146,4 @@ def _close_inherited() -> None:
         os.close(_unused.popitem()[0])
 
 
-os.register_at_fork(after_in_child=_close_inherited)
+reset_in_child(_close_inherited)

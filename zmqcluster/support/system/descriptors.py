@@ -9,7 +9,14 @@ import sys
 from collections.abc import Iterable
 from glob import glob
 
-__all__ = ["PEER_HAS_CLOSED", "empty_selectors", "highest_fd_limit", "inheritable_selectors", "open_fds"]
+__all__ = [
+    "PEER_HAS_CLOSED",
+    "empty_selectors",
+    "highest_fd_limit",
+    "inheritable_selectors",
+    "open_fds",
+    "replace_by_null",
+]
 
 OPEN_MAX = 10_240  # the highest soft limit of macOS, whose hard limit is infinite. Source: setrlimit(2) there
 PEER_HAS_CLOSED: int = getattr(select, "POLLRDHUP", select.POLLHUP)  # the event of ``poll``, for a connection
@@ -29,6 +36,15 @@ def open_fds() -> list[int]:
             poller.register(fd, 0)
         closed = {fd for fd, events in poller.poll(0) if events & select.POLLNVAL}
         return [fd for fd in range(soft) if fd not in closed]
+
+
+def replace_by_null(fds: list[int]) -> None:
+    """Close descriptors but keep their numbers in use, because a Python object may still close those numbers later."""
+    if fds:
+        null = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
+        for fd in fds:
+            os.dup2(null, fd, inheritable=False)
+        os.close(null)
 
 
 def highest_fd_limit() -> int:

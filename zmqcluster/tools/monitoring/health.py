@@ -27,10 +27,10 @@ from typing import Any
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.network.transport.addresses import parse_listen_address
-from zmqcluster.network.transport.fork_cleanup import close_on_fork
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.phase import Phase, phase_of
 from zmqcluster.runtime.node import Node
+from zmqcluster.support.forks import close_on_fork
 from zmqcluster.support.system.threads import Thread, ensure_stack_size
 
 __all__ = ["health_service"]

@@ -12,8 +12,9 @@ import pytest
 
 from tests.support.runtime.forked_child import fork_after_next_call
 from zmqcluster.network.transport.addresses import tcp_endpoint
-from zmqcluster.network.transport.fork_cleanup import InheritedSockets, on_fork
+from zmqcluster.network.transport.inherited_sockets import InheritedSockets
 from zmqcluster.network.transport.name_lock import NameLock
+from zmqcluster.support.forks import on_fork
 from zmqcluster.support.system.descriptors import open_fds
 
 

@@ -9,7 +9,6 @@
 
 from __future__ import annotations
 
-import os
 from asyncio import AbstractEventLoop
 from contextvars import copy_context
 from functools import partial
@@ -19,6 +18,7 @@ from zmqcluster.core import Scheduler, current_scheduler
 from zmqcluster.errors import UsageError
 from zmqcluster.runtime.current_test import CurrentTest, current_test
 from zmqcluster.runtime.lazy_nodes import LAZY_NODES, LazyNode
+from zmqcluster.support.forks import reset_in_child
 
 __all__ = ["LAZY_NODES", "SCHEDULERS", "LazyNode", "is_on_node", "lazy_node", "running_loop"]
 
@@ -29,7 +29,7 @@ NO_NODE = (
 
 
 SCHEDULERS: WeakValueDictionary[str, Scheduler] = WeakValueDictionary()  # by kind
-os.register_at_fork(after_in_child=SCHEDULERS.clear)
+reset_in_child(SCHEDULERS.clear)
 
 
 def is_on_node() -> bool:

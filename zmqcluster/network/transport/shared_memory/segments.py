@@ -7,7 +7,7 @@ import resource
 import sys
 
 from zmqcluster.native.long_payload import Segment
-from zmqcluster.network.transport.fork_cleanup import close_on_fork
+from zmqcluster.support.forks import close_on_fork
 from zmqcluster.support.system.memory import HAS_ANONYMOUS_FILES, create_anonymous_file, open_anonymous_file
 
 __all__ = ["IS_SUPPORTED", "SEGMENT_BYTES", "create_segment", "open_segment"]

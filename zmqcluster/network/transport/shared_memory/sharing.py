@@ -14,6 +14,7 @@ from weakref import ref
 from zmqcluster.native.long_payload import LongPayload, ReadLock, Segment
 from zmqcluster.network.transport.shared_memory.arena import LOCKS_PER_SLOT, Arena, first_lock_of
 from zmqcluster.network.transport.shared_memory.segments import open_segment
+from zmqcluster.support.forks import reset_in_child
 
 __all__ = ["PROCESS", "Sharing"]
 
@@ -88,7 +89,7 @@ class ProcessMemory:
 
 
 PROCESS = ProcessMemory()
-os.register_at_fork(after_in_child=PROCESS.reset)
+reset_in_child(PROCESS.reset)
 
 
 class Sharing:

@@ -31,7 +31,7 @@ from zmqcluster.network.transport.addresses import (
     parse_listen_address,
     resolve,
 )
-from zmqcluster.network.transport.fork_cleanup import InheritedSockets, on_fork
+from zmqcluster.network.transport.inherited_sockets import InheritedSockets
 from zmqcluster.network.transport.interface import Dial, DialEvent, Endpoints, TransportHandler
 from zmqcluster.network.transport.listener.connection_guard import ACCEPT_EVENTS
 from zmqcluster.network.transport.listener.fd_limit import (
@@ -75,6 +75,7 @@ from zmqcluster.network.transport.zeromq.sockets import (
     limit_unacked,
 )
 from zmqcluster.support.constants import DEFAULT_PORT
+from zmqcluster.support.forks import on_fork
 
 if TYPE_CHECKING:
     from zmqcluster.network.transport.direct_ipc.dial import DirectDial

@@ -1,0 +1,195 @@
+"""Fork safety. This module has all of the package's hooks for ``os.fork``, and decides their order.
+
+A forked child has a copy of its parent's memory and descriptors, but only the thread that forked. A fork therefore goes
+through these steps:
+
+1. Before the fork, the forking thread enters one *guard* for each ``ForkStage``, in the order of that enum.
+2. After the fork, both processes leave the guards in reverse order.
+3. The child closes the descriptors of ``close_on_fork``.
+4. The child calls the callbacks of ``on_fork``, which release what the parent's running nodes own.
+5. The child calls the functions of ``reset_in_child``, which make each module forget the parent's nodes.
+
+A program that forks in C, as uWSGI does, *bypasses* Python's hooks. If a node was running, the child has that node's
+state without its threads, and would lose messages silently. ``check_fork`` raises an error there.
+"""
+
+from __future__ import annotations
+
+import logging  # its own hook takes a lock, and must be registered first so that it runs after our guards
+import os
+import sys
+import threading
+from collections.abc import Callable
+from contextlib import AbstractContextManager, ExitStack, suppress
+from enum import IntEnum
+from functools import cache, partial
+from typing import Protocol
+from weakref import ref
+
+from zmqcluster.errors import UsageError
+from zmqcluster.support.interrupts import run_to_end
+from zmqcluster.support.system.descriptors import replace_by_null
+
+__all__ = [
+    "ForkStage",
+    "after_resets",
+    "check_fork",
+    "close_on_fork",
+    "fork_lock",
+    "forked_by",
+    "guard_forks",
+    "on_fork",
+    "precede_other_hooks",
+    "reset_in_child",
+]
+
+log = logging.getLogger("zmqcluster.node")
+
+BYPASSED = (
+    "this process was forked without Python's fork hooks while its parent was running a node, so it cannot use "
+    "zmqcluster, and nothing was sent. Start uWSGI with --lazy-apps, or do not use a Bus or a client before the fork"
+)
+
+
+class ForkStage(IntEnum):
+    """The order of locks. A thread that holds the lock of one stage must never wait for that of an earlier stage."""
+
+    STARTS = 1  # waits for the nodes that are starting, which need the locks below: bus/lifecycle/
+    SQLITE = 2  # waits for running transactions, and closes the connections: stores/sqlite/forks.py
+    DESCRIPTORS = 3  # ``fork_lock``
+    STACKS = 4  # no thread has paused the garbage collector to read a stack: runtime/thread_stack.py
+    SIGNALS = 5  # blocks SIGTERM and SIGINT, so it comes after all waits: runtime/lifecycle/stop_signals.py
+
+
+class HasDescriptor(Protocol):
+    def fileno(self) -> int:
+        """Once it is closed, return -1 as a socket does, or raise ValueError as a file does."""
+        ...
+
+
+# Hold this lock while a descriptor is open but not yet registered here, and during an import in a function. A child
+# would otherwise keep that descriptor, or wait forever for the half-done import.
+fork_lock = threading.RLock()
+
+_guards: dict[ForkStage, Callable[[], AbstractContextManager[object]]] = {ForkStage.DESCRIPTORS: lambda: fork_lock}
+_entered: dict[int, ExitStack] = {}  # the guards, by the thread that is forking
+_holders: set[ref[HasDescriptor]] = set()
+_callbacks: dict[object, Callable[[], object]] = {}
+_resets: list[Callable[[], object]] = []
+_postponed: list[Callable[[], object]] = []
+_known_fork = os.getpid()
+_forked_by = ""
+_is_unusable = False
+
+
+def guard_forks(stage: ForkStage, guard: Callable[[], AbstractContextManager[object]]) -> None:
+    """Run each fork inside ``with guard():``. A stage has one guard."""
+    _guards[stage] = guard
+
+
+@cache
+def precede_other_hooks() -> None:
+    """Enter the guards before the hooks of the libraries imported so far, whose locks a starting node may need."""
+    os.register_at_fork(before=_before_fork)  # the latest hook runs first
+
+
+def close_on_fork(holder: HasDescriptor) -> None:
+    """Have each forked child close the descriptor that ``holder`` has at that moment."""
+    _holders.add(ref(holder, _holders.discard))  # the callback of a WeakSet is Python code, where Ctrl-C would be lost
+
+
+def on_fork(callback: Callable[[], object]) -> Callable[[], object]:
+    """Call ``callback`` in each child that is forked while a node runs. Call the result when that node has stopped."""
+    check_fork()
+    key = object()
+    _callbacks[key] = callback
+    return partial(_callbacks.pop, key, None)
+
+
+def reset_in_child(reset: Callable[[], object]) -> None:
+    """Call ``reset`` in every forked child, and in its children. It must not depend on the order of these calls."""
+    _resets.append(reset)
+
+
+def after_resets(step: Callable[[], object]) -> None:
+    """In a reset: postpone a step that runs the program's code, such as logging, until all modules are reset."""
+    _postponed.append(step)
+
+
+def forked_by() -> str:
+    """Return the qualified name of the function that forked this process, or "" if that is unknown."""
+    return _forked_by
+
+
+def check_fork() -> None:
+    """Raise UsageError if a fork has bypassed Python's hooks while a node was running."""
+    _notice_bypass()
+    if _is_unusable:
+        raise UsageError(BYPASSED)
+
+
+def _notice_bypass() -> None:
+    global _known_fork, _is_unusable
+    if _known_fork != os.getpid() and threading.get_ident() not in _entered:
+        _is_unusable = _is_unusable or bool(_callbacks)
+        _known_fork = os.getpid()
+        if _is_unusable:
+            _forget_parent()  # or the exit would wait for the parent's nodes
+
+
+def _before_fork() -> None:
+    if threading.get_ident() not in _entered:
+        _notice_bypass()
+        entered = _entered[threading.get_ident()] = ExitStack()
+
+        def enter(stage: ForkStage) -> None:
+            if stage in _guards:  # an earlier stage may have waited for its import
+                entered.enter_context(_guards[stage]())
+
+        _call_all([partial(enter, stage) for stage in ForkStage])
+
+
+def _leave_guards() -> None:
+    if threading.get_ident() in _entered:
+        _entered[threading.get_ident()].close()
+        del _entered[threading.get_ident()]
+
+
+def _after_fork_in_child() -> None:
+    global _known_fork, _forked_by
+    _known_fork = os.getpid()
+    caller = sys._getframe().f_back
+    _forked_by = "" if caller is None else caller.f_code.co_qualname
+    _call_all([_leave_guards, _entered.clear, _forget_parent])
+
+
+def _forget_parent() -> None:
+    steps = [_close_holders, *_callbacks.values(), *_resets]  # holders first: a callback lowers the descriptor limit
+    _callbacks.clear()
+    _call_all(steps)
+    while _postponed:
+        _postponed.pop(0)()
+
+
+def _close_holders() -> None:
+    fds: list[int] = []
+    for reference in _holders.copy():
+        if (holder := reference()) is not None:
+            with suppress(ValueError):
+                fds.append(holder.fileno())
+    _holders.clear()
+    replace_by_null([fd for fd in fds if fd >= 0])
+
+
+def _call_all(steps: list[Callable[[], object]]) -> None:
+    """Call the steps in order, also after one has raised: a hook cannot stop the fork. Python prints the exception."""
+    with ExitStack() as stack:
+        for step in reversed(steps):
+            stack.callback(step)
+
+
+os.register_at_fork(
+    before=_before_fork,
+    after_in_parent=partial(run_to_end, _leave_guards),  # a Ctrl-C during the fork is raised in this hook
+    after_in_child=partial(run_to_end, _after_fork_in_child),
+)
