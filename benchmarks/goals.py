@@ -37,6 +37,7 @@ FIXED_GOALS = {
     "overload.starts_10x": 0.8,
     "overload.starts_10x_shards": 0.8,
     **dict.fromkeys(AGES, 100.0),
+    **{f"queues.{store}_many_memory": 1.25 for store in STORES},  # a chunk in flight, and the list that grows
     "routing.listeners": 10.0,
     "routing.subscriptions": 1.3,
     "strong.idle_messages": 10.0,

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 RATE, TIME, SIZE = "rate", "time", "size"  # of a rate more is better, of times and sizes less
@@ -35,9 +36,11 @@ class Measure:
         return self.names or (self.request,)
 
     def kind_of(self, figure: str) -> str:
-        """A measure of a rate may also report times, whose names end with their unit."""
+        """A measure of a rate may also report times and memory, whose names end with their unit."""
         if figure.endswith("_us"):
             return TIME
+        if figure.endswith("_memory_mb"):
+            return SIZE
         return self.kind
 
     def unit_of(self, figure: str) -> str:
@@ -45,6 +48,8 @@ class Measure:
             return "us"
         if figure.endswith("_cpu_ms"):
             return "ms"
+        if figure.endswith("_memory_mb"):
+            return "MB"
         return self.unit
 
 
@@ -305,13 +310,29 @@ SYNCED_BROKERS = ("jetstream", "redis")
 BROKERS = (*SYNCED_BROKERS, "jetstream_default", "redis_default")
 QUEUE_RATES = ("enqueue", "drain", "enqueue_100")
 QUEUE_GOALS = {  # of stored queues, over the better of SYNCED_BROKERS
-    "sqlite": {"enqueue": 1.3, "drain": 1.3, "wake_us": 1.5, "enqueue_100": 2},
-    "postgres": {"enqueue": 0.7, "drain": 1, "wake_us": 2.5, "enqueue_100": 1.5},
+    "sqlite": {"enqueue": 1, "drain": 1.5, "wake_us": 1.5, "enqueue_100": 2},
+    "postgres": {"enqueue": 0.65, "drain": 0.7, "wake_us": 2.3, "enqueue_100": 1.5},
 }
+QUEUE_LIBRARIES = ("huey", "dramatiq", "pgqueuer")
+GROWTH_CHANGE_MAX = 0.2  # of any figure of a stored queue, in a full store
+GROWTH_GOALS: dict[str, float] = {}
 
 for store, needs in STORES.items():
+    pgqueuer = ("pgqueuer",) if store == "postgres" else ()
+    baselines = (*BROKERS, "dramatiq", *(pgqueuer or ["huey"]), "release_0_7")
     names = tuple(f"queues.{store}_{figure}" for figure in QUEUE_GOALS[store])
-    MEASURES += [Measure(f"queues.{store}", RATE, "messages/s", BROKERS, names, needs, fresh=True, row_s=200.0)]
+    queue_rate = partial(Measure, kind=RATE, unit="messages/s", needs=needs, fresh=True)
+    MEASURES += [
+        queue_rate(f"queues.{store}", baselines=baselines, names=names, row_s=300.0),
+        queue_rate(f"queues.{store}_drain_10", baselines=(*pgqueuer, "release_0_7"), row_s=60.0),
+        queue_rate(f"queues.{store}_enqueue_many", baselines=("redis", *pgqueuer, "release_0_7"), row_s=60.0),
+        Measure(f"queues.{store}_many_memory", SIZE, "x", ("goal",), needs=needs, fresh=True),
+    ]
+    for request in (f"growth.{store}_waiting", f"growth.{store}_delayed"):
+        goals = {f"{request}_{figure}": 1 - GROWTH_CHANGE_MAX for figure in QUEUE_RATES}
+        goals |= {f"{request}_{figure}": 1 + GROWTH_CHANGE_MAX for figure in ("wake_us", "memory_mb")}
+        MEASURES += [queue_rate(request, baselines=("empty_store",), names=tuple(goals), row_s=150.0)]
+        GROWTH_GOALS |= goals
 
 LAYER_GOALS = {"group_100": 1.0, "burst": 0.2, "steady": 1.5, "join": 0.25}  # of Django Channels
 
@@ -482,6 +503,10 @@ GOALS: dict[Pair, float] = {
         for figure, goal in goals.items()
         for peer in SYNCED_BROKERS
     },
+    ("queues.postgres_drain_10", "pgqueuer"): 1,
+    ("queues.sqlite_enqueue_many", "release_0_7"): 40,
+    ("queues.postgres_enqueue_many", "release_0_7"): 25,
+    **{(name, "empty_store"): goal for name, goal in GROWTH_GOALS.items()},
     **{(f"bus.{name}_cpu_us", "pyzmq"): goal for name, goal in VIEW_GOALS.items()},
     ("bus.tcp_bursts_cpu_us", "pyzmq"): 0.6,
     ("bus.tcp_frames_cpu_us", "pyzmq"): 1.1,

@@ -48,7 +48,7 @@ from benchmarks.figures import (
 from benchmarks.harness import beam, releases
 from benchmarks.harness.contender_process import ContenderError, ContenderProcess
 from benchmarks.harness.former_names import FormerContender, has_former_names, present_row
-from benchmarks.plan import BROKERS, FLOORS, GOALS, GROUPS, HEADLINES, MEASURES, Measure, Pair, holds
+from benchmarks.plan import BROKERS, FLOORS, GOALS, GROUPS, HEADLINES, MEASURES, QUEUE_LIBRARIES, Measure, Pair, holds
 from tests.support.postgres_server import postgres_program
 
 OURS = "zmqcluster"
@@ -61,6 +61,7 @@ CONFIRMING_ROUNDS_COUNT = 15
 ANSWER_S_MAX = 60.0
 # For slow answers
 TIMEOUT_FACTORS = {"bus": 5, "collector": 5, "index": 5, "jobs": 5, "limits": 10, "queues": 5, "routing": 3, "tasks": 3}
+TIMEOUT_FACTORS["growth"] = TIMEOUT_FACTORS["queues"]
 OUTPUT = Path(__file__).parent / "latest.json"
 PACKAGES = (
     *("pyzmq", "msgpack", "uvloop", "msgspec", "pydantic"),
@@ -92,7 +93,9 @@ MODULES = {
     **{("bus", name): f"benchmarks.bus.bus_{name}" for name in ("zenoh", "pyzmq", "nats", "iceoryx2")},
     ("bus", "no_bus"): "benchmarks.bus.no_bus",
     ("queues", OURS): "benchmarks.queues.queues_ours",
-    **{("queues", name): f"benchmarks.queues.queues_{name}" for name in BROKERS},
+    **{("queues", name): f"benchmarks.queues.queues_{name}" for name in (*BROKERS, *QUEUE_LIBRARIES, "release_0_7")},
+    ("growth", OURS): "benchmarks.queues.growth_ours",
+    ("growth", "empty_store"): "benchmarks.queues.growth_empty",
     ("channels", OURS): "benchmarks.channels.channels_ours",
     ("channels", "redis"): "benchmarks.channels.channels_redis",
     ("routing", OURS): "benchmarks.routing.routing_ours",
@@ -167,6 +170,9 @@ PEERS = {  # optional baselines: the interpreter of each, and a file that is the
     "restate": (RESTATE_PYTHON, RESTATE_PYTHON.parents[1] / "node_modules/@restatedev"),
     "celery": (QUEUES_PYTHON, QUEUES_PYTHON.with_name("celery")),
     "procrastinate": (QUEUES_PYTHON, QUEUES_PYTHON.with_name("procrastinate")),
+    "huey": (QUEUES_PYTHON, QUEUES_PYTHON.with_name("huey_consumer")),
+    "dramatiq": (QUEUES_PYTHON, QUEUES_PYTHON.with_name("dramatiq")),
+    "pgqueuer": (QUEUES_PYTHON, QUEUES_PYTHON.with_name("pgq")),
     "nats": (Path(sys.executable), Path(sys.executable).with_name("nats-server")),
 }
 PEERS |= dict.fromkeys(("jetstream", "jetstream_default"), PEERS["nats"])
@@ -179,6 +185,7 @@ SYSTEM_PEERS: dict[str, tuple[Callable[[], object], str]] = {  # likewise, of ba
     "zenoh": (lambda: importlib.util.find_spec("zenoh"), "make bench-peers"),
     "iceoryx2": (lambda: importlib.util.find_spec("iceoryx2"), "make bench-peers"),
     "released": (lambda: os.environ.get("BENCH_RELEASED"), "set BENCH_RELEASED to a built checkout of 0.5.0"),
+    "release_0_7": (lambda: os.environ.get("PYTHON_0_7"), "set PYTHON_0_7 to a Python that has zmqcluster 0.7.0"),
     "redis": (
         lambda: shutil.which("redis-server") and importlib.util.find_spec("hiredis"),
         "make bench-peers, and on Debian: apt-get install redis-server",
@@ -190,6 +197,7 @@ SYSTEM_PEERS: dict[str, tuple[Callable[[], object], str]] = {  # likewise, of ba
     ),
 }
 SYSTEM_PEERS["redis_default"] = SYSTEM_PEERS["redis"]
+SYSTEM_PEERS["dramatiq"] = SYSTEM_PEERS["celery"]
 Row = dict[str, Any]
 Rounds = dict[str, dict[str, list[float]]]  # contender -> figure -> one value per round
 

@@ -1,10 +1,12 @@
-"""Measure stored queues in a full store over an empty one, and the CPU time of idle members over that of idle Buses.
+"""Measure stored queues in a full store over an empty one, and the CPU time of idle consumers over that of idle Buses.
 
     waiting   a million messages wait in the queue whose rates are measured
+    delayed   a million messages are due in a day, half of them in each of the measured queues
     failed    100,000 messages have failed in each of the measured queues
     queues    the scope has 100 queues on other topics
 
-Each round fills a new store by SQL. It needs Linux, records nothing, and exits with 1 if a goal is missed.
+Each round fills a new store by SQL. It needs Linux, and exits with 1 if a goal is missed. This command records nothing:
+the first two cases are also the rows ``growth.*`` of the plan, which ``--only growth --record`` records.
 """
 
 from __future__ import annotations
@@ -16,11 +18,13 @@ import sqlite3
 import statistics
 import sys
 import time
+from collections.abc import Callable
 from contextlib import closing
+from functools import partial
 
 from benchmarks import run
-from benchmarks.harness.contender import Figures, scaled
-from benchmarks.plan import QUEUE_RATES, STORES
+from benchmarks.harness.contender import Figures, scaled, serve
+from benchmarks.plan import GROWTH_CHANGE_MAX, QUEUE_RATES, STORES
 from benchmarks.queues.programs_ours import SCOPE
 from benchmarks.queues.queues_ours import new_trial
 from benchmarks.queues.roles import new_payload
@@ -30,27 +34,28 @@ from tests.support.process_usage import cpu_time_s
 from zmqcluster.bus.values import encode_value
 from zmqcluster.stores.queues.records import FAILED, WAITING, queue_id
 
-FILLINGS = ("waiting", "failed", "queues")
-CHANGE_MAX = 0.2
+FILLINGS = ("waiting", "delayed", "failed", "queues")
 IDLE_RATIO_MAX = 2.0
-IDLE_S = 1.0 if os.environ.get("BENCH_QUICK") == "1" else 30.0  # six polls of each member
+IDLE_S = 1.0 if os.environ.get("BENCH_QUICK") == "1" else 30.0  # six polls of each consumer
 DAY_MS = 86_400_000
 
 
-def add_messages(store: str, queue: str, state: str, count: int) -> str:
+def add_messages(store: str, queue: str, state: str, count: int, *, is_delayed: bool = False) -> str:
     """Return the SQL. The ids are as long as those of ``enqueue``, and sort before them as older ones do."""
     encoded = encode_value(new_payload()).hex()
     value = f"x'{encoded}'" if store == "sqlite" else f"decode('{encoded}', 'hex')"
     now_ms = time.time_ns() // 1_000_000
+    due_ms = now_ms + DAY_MS if is_delayed else 0
     error = "a line of a traceback\n" * 20 if state == FAILED else ""
     return f"""
         WITH RECURSIVE numbers (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM numbers WHERE n < {count})
         INSERT INTO zmqcluster_messages (scope, topic, id, publisher, time_ms, expires_ms, status, headers, value)
-        SELECT '{SCOPE}', '{queue}', '{"0" * 24}' || (10000000 + n), 'filler@127.0.0.1', {now_ms}, {now_ms + DAY_MS},
-            'matched', '', {value}
+        SELECT '{SCOPE}', '{queue}', '{"0" * 24}' || (10000000 + n), 'filler@127.0.0.1',
+            {due_ms or now_ms}, {now_ms + 2 * DAY_MS}, 'matched', '', {value}
         FROM numbers;
-        INSERT INTO zmqcluster_tasks (number, queue, state, error)
-        SELECT number, {queue_id(SCOPE, queue)}, '{state}', '{error}' FROM zmqcluster_messages WHERE topic = '{queue}';
+        INSERT INTO zmqcluster_tasks (number, queue, state, due_ms, error)
+        SELECT number, {queue_id(SCOPE, queue)}, '{state}', {due_ms}, '{error}'
+        FROM zmqcluster_messages WHERE topic = '{queue}';
     """
 
 
@@ -63,9 +68,11 @@ def add_queue(name: str) -> str:
 
 
 def fill(store: str, address: str, filling: str) -> None:
+    both_queues = BUSY_QUEUE, IDLE_QUEUE
     statements = {
         "waiting": [add_messages(store, BUSY_QUEUE, WAITING, scaled(1_000_000))],
-        "failed": [add_messages(store, queue, FAILED, scaled(100_000)) for queue in (BUSY_QUEUE, IDLE_QUEUE)],
+        "delayed": [add_messages(store, queue, WAITING, scaled(500_000), is_delayed=True) for queue in both_queues],
+        "failed": [add_messages(store, queue, FAILED, scaled(100_000)) for queue in both_queues],
         "queues": [add_queue(f"other{number}") for number in range(100)],
     }[filling]
     if store == "sqlite":
@@ -83,6 +90,15 @@ def measure_filled(store: str, filling: str) -> Figures:
         return trial.figures(with_memory=True)
 
 
+def serve_fillings(measure: Callable[[str, str], Figures]) -> None:
+    """Be a contender of the rows ``growth.*``. ``measure`` gets the names of the store and of the filling."""
+
+    def figures(store: str, filling: str) -> Figures:
+        return {f"growth.{store}_{filling}_{name}": value for name, value in measure(store, filling).items()}
+
+    serve({f"growth.{store}_{each}": partial(figures, store, each) for store in STORES for each in FILLINGS})
+
+
 def compare_fillings(store: str, fillings: list[str], rounds_count: int) -> list[bool]:
     """Print the medians, and return for each whether it meets its goal."""
     rounds = [{each: measure_filled(store, each) for each in ("empty", *fillings)} for _ in range(rounds_count)]
@@ -92,26 +108,26 @@ def compare_fillings(store: str, fillings: list[str], rounds_count: int) -> list
             full = statistics.median(each[filling][name] for each in rounds)
             empty = statistics.median(each["empty"][name] for each in rounds)
             loss = 1 - full / empty if name in QUEUE_RATES else full / empty - 1
-            verdicts.append(loss <= CHANGE_MAX)
+            verdicts.append(loss <= GROWTH_CHANGE_MAX)
             print_ratio(f"{store}, {filling}: {name}", full, empty, verdicts[-1])
     return verdicts
 
 
 def idle_us_per_s(trial: Trial, job: str) -> float:
-    with trial.members(job, IDLE_QUEUE) as members:
+    with trial.consumers(job, IDLE_QUEUE) as consumers:
         time.sleep(5 * SETTLE_S)
-        before_s = statistics.mean(cpu_time_s(each.pid) for each in members.programs)
+        before_s = statistics.mean(cpu_time_s(each.pid) for each in consumers.programs)
         time.sleep(IDLE_S)
-        after_s = statistics.mean(cpu_time_s(each.pid) for each in members.programs)
+        after_s = statistics.mean(cpu_time_s(each.pid) for each in consumers.programs)
     return (after_s - before_s) / IDLE_S * 1e6
 
 
 def compare_idle(store: str) -> bool:
     with new_trial(store) as trial:
-        member = idle_us_per_s(trial, "consume")
+        consumer = idle_us_per_s(trial, "consume")
         bus = idle_us_per_s(trial, "wait")
-    is_met = member <= IDLE_RATIO_MAX * bus
-    print_ratio(f"{store}, idle: us of CPU a second", member, bus, is_met)
+    is_met = consumer <= IDLE_RATIO_MAX * bus
+    print_ratio(f"{store}, idle: us of CPU a second", consumer, bus, is_met)
     return is_met
 
 

@@ -5,24 +5,19 @@ from __future__ import annotations
 import os
 import secrets
 import tempfile
-from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, nullcontext
 
-from benchmarks.queues.trial import Trial, serve_trials
-from tests.support.postgres_server import Server
+from benchmarks.queues.servers import running_postgres
+from benchmarks.queues.trial import RUNNER, Trial, serve_trials
 
 
 @contextmanager
-def new_trial(store: str) -> Iterator[Trial]:
-    """PostgreSQL ends with the trial, so that its vacuum does not slow the next contender."""
-    with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
+def new_trial(store: str, runner: Sequence[str] = RUNNER) -> Iterator[Trial]:
+    with tempfile.TemporaryDirectory() as folder:
         os.environ.update(ZMQCLUSTER_COOKIE=secrets.token_hex(16), ZMQCLUSTER_RUN_DIR=folder)
-        address = f"{folder}/queues.db"
-        if store == "postgres":
-            server = stack.enter_context(closing(Server()))
-            server.start()
-            address = server.url
-        yield Trial("benchmarks.queues.programs_ours", address)
+        with running_postgres() if store == "postgres" else nullcontext(f"{folder}/queues.db") as address:
+            yield Trial("benchmarks.queues.programs_ours", address, runner)
 
 
 if __name__ == "__main__":

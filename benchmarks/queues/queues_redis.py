@@ -1,15 +1,13 @@
 """Baseline redis: a consumer group of Redis Streams, with ``appendfsync always``, over a Unix socket.
 
-The programs use bare connections of redis-py with hiredis. A member sends an acknowledgement together with its next
+The programs use bare connections of redis-py with hiredis. A consumer sends an acknowledgement together with its next
 read, and concurrent tasks share one pipeline, and so one sync.
 """
 
 from __future__ import annotations
 
-import asyncio
 import os
 import sys
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -17,23 +15,16 @@ import redis
 import redis.asyncio
 from hiredis import pack_command
 
-from benchmarks.harness.peer import free_ports
-from benchmarks.messages.loads import run_on_best_loop, running_broker
-from benchmarks.messages.with_redis import SERVER
+from benchmarks.messages.loads import run_on_best_loop
 from benchmarks.queues import roles
+from benchmarks.queues.servers import running_redis
 from benchmarks.queues.trial import Trial, serve_trials
 
 
 @contextmanager
 def new_trial(*, is_synced: bool) -> Iterator[Trial]:
-    port = free_ports(1)[0]
-    with tempfile.TemporaryDirectory() as folder:
-        path = f"{folder}/redis.socket"
-        command = [*SERVER, "--port", str(port), "--unixsocket", path, "--dir", folder, "--appendonly", "yes"]
-        if is_synced:
-            command += ["--appendfsync", "always"]
-        with running_broker(command, port):
-            yield Trial("benchmarks.queues.queues_redis", path)
+    with running_redis(is_synced=is_synced) as path:
+        yield Trial("benchmarks.queues.queues_redis", path)
 
 
 def add_command(queue: str, payload: bytes) -> bytes:
@@ -42,26 +33,13 @@ def add_command(queue: str, payload: bytes) -> bytes:
 
 async def enqueue_together(path: str, queue: str) -> None:
     connection = redis.asyncio.UnixDomainSocketConnection(path=path, protocol=2, socket_timeout=None)
-    loop = asyncio.get_running_loop()
-    waiting: asyncio.Queue[tuple[bytes, asyncio.Future[object]]] = asyncio.Queue()
 
-    def enqueue(payload: bytes) -> asyncio.Future[object]:
-        answer = loop.create_future()
-        waiting.put_nowait((add_command(queue, payload), answer))
-        return answer
+    async def enqueue_batch(payloads: list[bytes]) -> None:
+        await connection.send_packed_command(b"".join(add_command(queue, each) for each in payloads))
+        for _ in payloads:
+            await connection.read_response()
 
-    async def send_batches() -> None:
-        while True:
-            batch = [await waiting.get()]
-            batch += [waiting.get_nowait() for _ in range(waiting.qsize())]
-            await connection.send_packed_command(b"".join(command for command, _ in batch))
-            for _, answer in batch:
-                answer.set_result(await connection.read_response())
-
-    async with asyncio.TaskGroup() as tasks:
-        sending = tasks.create_task(send_batches())
-        await roles.enqueue_together(enqueue)
-        sending.cancel()
+    await roles.enqueue_in_shared_batches(enqueue_batch)
     await connection.disconnect()
 
 
@@ -86,6 +64,11 @@ def run(job: str, path: str, queue: str) -> None:
         connection.read_response()
     elif job == "consume":
         consume(connection, queue)
+    elif job == "enqueue_many":
+        for batch in roles.batches():
+            connection.send_packed_command([b"".join(add_command(queue, each) for each in batch)])
+            for _ in batch:
+                connection.read_response()
     else:
         for payload in roles.payloads(job):
             connection.send_packed_command([add_command(queue, payload)])
