@@ -166,7 +166,7 @@ ours.row(ours.broadcasts, "topic")(requests())
 
 def test_pubsub_row_gives_no_figure_once_a_message_is_missing(tmp_path: Path) -> None:
     ended = python("-c", LOSSY_PUBLISHER, TMPDIR=str(tmp_path))
-    assert len(rows_of(ended, "pubsub.broadcast")) == 1, ended.stderr
+    assert ended.stdout.count("pubsub.broadcast ") == 1, ended.stderr
     assert ended.returncode != 0 and "a batch has 1000 messages, but 999 came" in ended.stderr
 
 
@@ -241,7 +241,7 @@ from benchmarks.plan import FLOORS, GOALS, HEADLINES, MEASURES
 units = {(name, baseline): each.unit for each in MEASURES for name in each.figures() for baseline in each.baselines}
 assert FLOORS.keys() <= units.keys(), FLOORS.keys() - units.keys()
 assert GOALS.keys() <= units.keys(), GOALS.keys() - units.keys()
-assert HEADLINES.keys() <= {each.request for each in MEASURES}
+assert set(HEADLINES) <= {each.request for each in MEASURES}
 assert {pair for pair in units if pair[1] == "queue_calls"} <= FLOORS.keys() | GOALS.keys()
 assert {name for name, baseline in units if baseline == "goal"} == FIXED_GOALS.keys()
 timeless = ("x", "leases", "grants", "MB")
