@@ -47,6 +47,9 @@ from zmqcluster.support.forks import fork_lock
 
 if TYPE_CHECKING:
     from zmqcluster.bus.stored_queues.handle import AsyncStoredQueue
+    from zmqcluster.otp.child_spec import ChildSpec
+else:
+    ChildSpec = Any  # for ``get_type_hints``: a script without a supervisor does not import that module
 
 __all__ = ["AsyncBus", "AsyncService", "attachment_of", "use_across_loops"]
 
@@ -118,6 +121,17 @@ class AsyncBus:
         finally:
             await self._lifetime.until_closed(self._lifetime.end_block(), may_raise=False)
 
+    def child_spec(self) -> ChildSpec:
+        """Make the bus a child of a supervisor, as in ``zc.Supervisor.start_link([bus, Pricer])``.
+
+        The bus uses the node of that supervisor. It opens before the later children start, and closes after they have
+        stopped. If the bus has node settings that differ from those of that node, its start fails with ``ConfigError``.
+        """
+        with fork_lock:  # a child would wait forever for an import that is half done
+            from zmqcluster.bus.lifecycle.supervised import child_spec_of
+
+        return child_spec_of(self._lifetime)
+
     def wrap(self, application: AsgiApplication) -> AsgiApplication:
         """As ``Bus.wrap``."""
         return with_lifespan(application, self._lifetime.closing)
@@ -138,7 +152,7 @@ class AsyncBus:
     def unretain(self, topic: str) -> Done:
         """As ``Bus.unretain``. It never waits, and needs no ``await``."""
         topic = checked_topic(topic)
-        attachment = self._lifetime.current
+        attachment = self._lifetime.running()
         if attachment is not None and attachment.is_open:
             attachment.portal.outbox.put(attachment.endpoint.unretain, (topic,), confirm=True)
         return Done()
@@ -335,7 +349,7 @@ class AsyncBus:
         if asyncio.get_running_loop() is not attachment.portal.loop:
             loop = asyncio.get_running_loop()
         is_async = inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)
-        may_lose_loop = is_async and not self._lifetime.blocks_count
+        may_lose_loop = is_async and not self._lifetime.has_block
 
         async def serve() -> Server:
             server = await start(attachment, loop)
@@ -394,7 +408,7 @@ class AsyncBus:
         waiter = TaskWaiter()
         try:
             call_at_signal(waiter.wake_soon)
-            attachment = await self._lifetime.async_attachment()
+            attachment = await self._lifetime.async_attachment(only_sends=False)
             try:
                 attachment.portal.call_at_end(waiter.wake)
                 await waiter.wait(inf, attachment.portal.check_of_wait())

@@ -44,7 +44,7 @@ class Portal:
         loop: None until the node's thread has made it.
         context: that of the node, once it is open.
         outbox: what waits for the loop, in order. It takes messages even before there is a loop.
-        requests: those whose callers wait.
+        requests: those whose callers wait. The value is the caller, if that may be a process.
         error: once it has ended, what a further use raises.
     """
 
@@ -52,7 +52,7 @@ class Portal:
         self.loop: asyncio.AbstractEventLoop | None = None
         self.context = Context()
         self.outbox = Outbox()
-        self.requests: dict[PendingRequest, None] = {}
+        self.requests: dict[PendingRequest, object] = {}
         self.error: Exception | None = None
         self._scope = scope
         self._check = check

@@ -101,10 +101,12 @@ class BusPublisher(BasePublisher):
 
     def publish_slow_path(self, message: Delivery) -> None:
         """The Bus is not open, or its outbox is full, or the value is retained."""
-        attachment = self._lifetime.current
+        attachment = self._lifetime.running()
         log_call = current_log_call()
         if log_call is not None:
             self._publish_record(log_call, message)
+        elif self._lifetime.is_open_only_to_caller() and asyncio._get_running_loop() is not None:
+            publish_or_drop(self._lifetime.started(will_block=False), message)
         elif attachment is not None and attachment.is_stopped_by_wait():
             publish_or_drop(attachment, message)
         else:
@@ -122,7 +124,7 @@ class BusPublisher(BasePublisher):
             if attachment is None and (log_call.is_of_node or HOST.is_exiting or HOST.has_exited):
                 raise UsageError(CLOSED)
             if attachment is None:
-                attachment = self._lifetime.started(will_block=False)
+                attachment = self._lifetime.started(will_block=False, only_sends=False)
             publish_or_drop(attachment, message)
         except ClusterError:
             if not log_call.use_last_resort():

@@ -14,7 +14,7 @@ from typing import Any, NoReturn, TypeVar, cast
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.testing.fault_plan import Fault, faults_of, kill_seeds
 from zmqcluster.testing.fault_run import FaultRun, FaultTest, without_logs
-from zmqcluster.testing.scenario_run import check_scenario
+from zmqcluster.testing.scenario_run import check_scenario, has_workers
 from zmqcluster.testing.simulation import replay_line
 
 __all__ = ["check_faults"]
@@ -55,11 +55,13 @@ def check_faults(
     Call it in a plain ``def`` test, without the fixtures ``node`` and ``cluster``.
 
     Args:
-        scenario: an async function that resets your fakes and calls workers. It gets an empty store, and runs on a
-            client that is never killed.
-        children: the ``Workers`` that it uses, or their Supervisor class, and other children that each node runs.
+        scenario: an async function that resets your fakes, and calls workers or uses a Bus. It gets an empty store, and
+            runs on a client that is never killed.
+        children: the ``Workers`` that it uses, or their Supervisor class, and other children that each node runs, such
+            as an ``AsyncBus`` and servers. A program need not have ``Workers``.
         invariant: a function, async or not, that asserts or returns a bool. It may take the scenario's result. It runs
-            when the faults are over, and casts, letters, jobs and alarms that do not repeat have been handled.
+            when the faults are over, and casts, letters, jobs, stored messages and alarms that do not repeat have been
+            handled.
         seeds: the number of runs with random faults, or their seeds.
         always: a plain function that is checked after each commit. It may take ``states[kind][key][attribute]``.
         setup: is called before the nodes of each run start. It may take the ``FaultRun``, and return a context manager.
@@ -74,7 +76,7 @@ def check_faults(
         AssertionError: a run has failed; the message has the faults that it needs, and the command that replays it.
     """
     __tracebackhide__ = True
-    check_scenario("check_faults", scenario, children, within_s)
+    check_scenario("check_faults", scenario, children, within_s, needs_workers=False)
     if type(nodes) is not int or not 2 <= nodes <= len(ascii_lowercase):
         raise ConfigError(f"nodes is a number from 2 to {len(ascii_lowercase)}, not {nodes!r}")
     hosts = list(ascii_lowercase[:nodes])
@@ -87,10 +89,10 @@ def check_faults(
         if plain.awaited_alarms and plain.culprit == "the invariant":
             plain.error.add_note(AFTER_ALARM.format(plain.awaited_alarms[-1]))
         raise plain.error
-    if not plain.commits_count:
+    if not plain.commits_count and has_workers(children):
         raise AssertionError(NO_COMMIT)
     kills = kill_seeds(plain.commits_count) if kill_at_commits else []
-    _search(test, replayed or kills + chosen, plain.commits_count)
+    _search(test, replayed or kills + chosen, plain)
     return cast("T", plain.result)
 
 
@@ -108,11 +110,11 @@ def _run_without_faults(test: FaultTest) -> FaultRun:
     return run
 
 
-def _search(test: FaultTest, seeds: Sequence[int], commits_count: int) -> None:
+def _search(test: FaultTest, seeds: Sequence[int], plain: FaultRun) -> None:
     __tracebackhide__ = True
     interruptions, faults_count = [], 0
     for seed in seeds:
-        run = _run_quietly(test, seed, faults_of(seed, test.hosts, commits_count))
+        run = _run_quietly(test, seed, faults_of(seed, test.hosts, plain.commits_count, plain.scenario_s))
         if run.error is not None:
             _report(test, seed, run)
         faults_count += len(run.faults.begun)

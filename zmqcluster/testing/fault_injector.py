@@ -38,6 +38,7 @@ class FaultInjector:
         begun: the faults that have begun, with a line for the report.
         active: those that have not been undone yet, without clocks and losses, which last for the whole run.
         commits_count: since ``begin``.
+        queue_commits_count: those of them that have changed a stored queue.
     """
 
     def __init__(self, run: ScenarioRun, planned: Sequence[Fault]) -> None:
@@ -45,6 +46,7 @@ class FaultInjector:
         self.begun: list[tuple[Fault, str]] = []
         self.active: list[Fault] = []
         self.commits_count = 0
+        self.queue_commits_count = 0
         self._run, self._simulation, self._store, self._loop = run, run.simulation, run.store, run.simulation.loop
         self._waiting: dict[Iterator[Wait], Callable[[], object]] = {}
         self._woken: asyncio.Future[None] = self._loop.create_future()
@@ -69,6 +71,7 @@ class FaultInjector:
     def begin(self) -> None:
         self._began_s = self._loop.time()
         self._store.on_commit.insert(0, self._on_commit)
+        self._store._include_queues(self._on_commit)
         for fault in self.planned:
             self._waiting[self._inject(fault)] = lambda: True
         self._continue()
@@ -108,7 +111,8 @@ class FaultInjector:
     def _on_commit(self, commit: Commit) -> None:
         if _is_of_idle_node(commit):
             return
-        self.commits_count += bool(commit.changes)
+        self.commits_count += bool(commit.changes) or commit.is_of_queues
+        self.queue_commits_count += commit.is_of_queues
         self._writer = commit.node
         if any(is_due() for is_due in self._waiting.values()):
             self._wake()
@@ -168,7 +172,7 @@ class FaultInjector:
                 return False
             keys = [f"{each.key.kind}[{each.key.name!r}]" for each in commit.changes]
             shown = ", ".join(keys[:SHOWN_KEYS_MAX]) + (" and others" if keys[SHOWN_KEYS_MAX:] else "")
-            self._report(fault, text.format(commit.node, shown))
+            self._report(fault, text.format(commit.node, "a stored queue" if commit.is_of_queues else shown))
             self.active.append(fault)
             self._wake()
             return True

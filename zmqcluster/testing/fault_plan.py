@@ -1,6 +1,7 @@
 """The faults of a seed of ``check_faults``. They are drawn before the run, so that any of them can be left out.
 
 A fault begins at a commit, not at a time, so it meets work in progress however long the scenario sleeps.
+Only a scenario without any commit gets its faults at random times.
 The negative seeds are the single kills: -1 before the first commit, -2 after it, -3 before the second, and so on.
 """
 
@@ -33,6 +34,11 @@ WEIGHTS = {  # of the kinds, which are methods of FaultInjector
     "partial_outage": 1,
 }
 KINDS = [kind for kind, weight in WEIGHTS.items() for _ in range(weight)]
+NEED_COMMITS = {
+    *("kill_before_commit", "kill_after_commit", "stop_after_lost_answer", "lost_answer", "late_commit"),
+    *("outage", "partial_outage", "join"),
+}
+TIMED_KINDS = [kind for kind in KINDS if kind not in NEED_COMMITS]
 FURTHER_FAULTS_MAX = 2
 DELAYS_S = (0.0, 0.0, 0.005, 0.02, 0.05, 0.2, 1.0)
 DURATIONS_S = (0.05, 0.7, 1.5, 1.5, 2.5, 4.0, 6.0)  # unnoticed, taken for down, longer than the timeout of a call
@@ -67,8 +73,18 @@ def kill_seeds(commits_count: int) -> list[int]:
     return [-2 * commit - side for commit in commits for side in (1, 2)]
 
 
-def faults_of(seed: int, hosts: Sequence[str], commits_count: int) -> list[Fault]:
-    """Return the faults for a scenario that has ``commits_count`` commits without any."""
+def _kinds_of(seed: int, kinds: list[str], chance: random.Random) -> list[str]:
+    block, position = divmod(seed, len(kinds))  # each block of seeds has every kind
+    first = random.Random(block).sample(kinds, len(kinds))[position]
+    return [first, *chance.choices(kinds, k=chance.randint(0, FURTHER_FAULTS_MAX))]
+
+
+def _durations_s(kind: str) -> tuple[float, ...]:
+    return DOWNTIMES_S if kind.startswith(("kill", "stop", "blackout")) else DURATIONS_S
+
+
+def faults_of(seed: int, hosts: Sequence[str], commits_count: int, scenario_s: float = 0.0) -> list[Fault]:
+    """Return the faults for a scenario that, without any, has ``commits_count`` commits and takes ``scenario_s``."""
     if seed < 0:
         commit, is_after = divmod(-seed - 1, 2)
         return [Fault("kill_after_commit" if is_after else "kill_before_commit", commit, 0.7, tuple(hosts))]
@@ -77,17 +93,19 @@ def faults_of(seed: int, hosts: Sequence[str], commits_count: int) -> list[Fault
     def nodes() -> tuple[str, ...]:
         return tuple(chance.sample(hosts, len(hosts)))
 
+    if not commits_count:
+        return [
+            Fault(kind, 0, chance.choice(_durations_s(kind)), nodes(), delay_s=chance.random() * scenario_s)
+            for kind in _kinds_of(seed, TIMED_KINDS, chance)
+        ]
     faults = []
     if chance.random() < CLOCK_SHARE:
         faults.append(Fault("clock", 0, chance.choice(OFFSETS_S), nodes()))
     if share := chance.choice(LOSS_SHARES):
         faults.append(Fault("lossy_store", 0, share, nodes()))
-    block, position = divmod(seed, len(KINDS))  # each block of seeds has every kind
-    first = random.Random(block).sample(KINDS, len(KINDS))[position]
-    for kind in [first, *chance.choices(KINDS, k=chance.randint(0, FURTHER_FAULTS_MAX))]:
+    for kind in _kinds_of(seed, KINDS, chance):
         if kind == "join" and any(each.kind == kind for each in faults):
             continue  # a second absent node could be the last one
-        durations_s = DOWNTIMES_S if kind.startswith(("kill", "stop", "blackout")) else DURATIONS_S
-        commit, duration_s = int(chance.random() * commits_count), chance.choice(durations_s)
+        commit, duration_s = int(chance.random() * commits_count), chance.choice(_durations_s(kind))
         faults.append(Fault(kind, commit, duration_s, nodes(), chance.choice(DELAYS_S), chance.random() < 0.6))
     return faults

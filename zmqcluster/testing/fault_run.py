@@ -79,6 +79,7 @@ class FaultRun(ScenarioRun):
         self.interruption: BaseException | None = None
         self.culprit = "the run"
         self.commits_count = 0  # before the invariant
+        self.scenario_s = 0.0  # the virtual time that the scenario has taken
         self.awaited_alarms: list[str] = []
         self._test = test
         self._states: dict[str, dict[str, dict[str, Any]]] = {kind: {} for kind in self._kinds}
@@ -108,7 +109,9 @@ class FaultRun(ScenarioRun):
             self.store.on_commit.append(partial(self._check_commit, check))
         self._start_nodes(self.faults.prepare())
         self.faults.begin()
+        began_s = self._loop.time()
         result, error = self._call("the scenario", test.scenario, retries=test.retry_calls)
+        self.scenario_s = self._loop.time() - began_s
         if error is not None and not (self.faults.begun and _is_unavailable(error)):
             self._fail("the scenario", error)
             return
@@ -129,8 +132,9 @@ class FaultRun(ScenarioRun):
             self.culprit, self.error = culprit, error
 
     def _run_step(self) -> None:
+        queue_commits_count = self.faults.queue_commits_count
         self.faults.run_s(STEP_S)
-        if self.faults.active:
+        if self.faults.active or self.faults.queue_commits_count != queue_commits_count:
             self._busy_s = self._loop.time()
 
     def _settle(self) -> None:
@@ -161,6 +165,8 @@ class FaultRun(ScenarioRun):
     def _pending(self) -> dict[object, str]:
         ignored = self._test.ignore_alarms
         pending = self._unfinished_jobs(ignored) | self._work.letters() | self._work.alarms(ignored)
+        for each in self.store._unfinished_messages():
+            pending[each.queue, each.id] = f"a message in the stored queue {each.queue!r}"
         for name in self.simulation.responsive:
             if any(self.simulation.at(name, current_send_queue).casts_counts.values()):
                 pending[name] = f"a cast from {name}"

@@ -26,7 +26,7 @@ from zmqcluster.testing.simulated_store import SimulatedStore
 from zmqcluster.testing.simulation import Simulation
 from zmqcluster.testing.stored_work import StoredWork
 
-__all__ = ["CALLER", "NEVER_MS", "STEP_S", "NotDone", "ScenarioRun", "check_scenario", "leaves_of"]
+__all__ = ["CALLER", "NEVER_MS", "STEP_S", "NotDone", "ScenarioRun", "check_scenario", "has_workers", "leaves_of"]
 
 CALLER = "test"
 NEVER_MS = 10**13
@@ -172,6 +172,7 @@ class ScenarioRun:
             self._busy_s = now_s
         self._sleeps_s = {each for each in timers_s if each > now_s + LONG_SLEEP_S or each in self._sleeps_s}
         waits_s = [(each - clock_ms) / 1000 for each in self._work.due_times_ms()]
+        waits_s += [each.due_ms / 1000 - now_s for each in self.store._unfinished_messages()]
         waits_s += [each - now_s for each in self._sleeps_s]
         if self._polls_count < POLLS_MAX and self._work.awaits_signal():
             waits_s += [0.0] if now_s < self._sending_s else [each - now_s for each in timers_s]
@@ -183,11 +184,17 @@ class ScenarioRun:
         return self._loop.now_ms + 1000 * max(self.simulation.clocks.values())
 
 
-def check_scenario(check: str, scenario: object, children: Sequence[Any], within_s: float) -> None:
+def has_workers(children: Sequence[Any]) -> bool:
+    return any(isinstance(each, Workers) for each in leaves_of(children))
+
+
+def check_scenario(
+    check: str, scenario: object, children: Sequence[Any], within_s: float, *, needs_workers: bool = True
+) -> None:
     """Check the arguments that both functions take; ``check`` is the name of the one that was called."""
     if asyncio.iscoroutine(scenario):
         scenario.close()
-    if not callable(scenario) or not any(isinstance(each, Workers) for each in leaves_of(children)):
+    if not callable(scenario) or not children or (needs_workers and not has_workers(children)):
         raise ConfigError(f"{check} takes an async function and the Workers that it uses: {check}(buy, orders)")
     if not is_duration(within_s):
         raise ConfigError(f"within_s is a number of seconds, not {within_s!r}")

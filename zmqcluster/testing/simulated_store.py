@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
+from contextlib import closing
 from contextvars import Context
 from dataclasses import dataclass, field
 from functools import partial
@@ -22,6 +23,7 @@ from zmqcluster.stores.index_store import Hit, IndexedState, IndexRange, Repair
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowChange, RowRange, Stage, StoredRow
 from zmqcluster.stores.store import Change, Key, Saved
+from zmqcluster.testing.queue_tables import UnfinishedMessage, copy_of, progress_of, unfinished_messages
 from zmqcluster.testing.simulated_network import short_name
 from zmqcluster.testing.trace import Trace
 from zmqcluster.testing.virtual_loop import CELL
@@ -43,6 +45,7 @@ class Commit:
     node: str
     changes: list[Change]
     accepted: list[bool] = field(default_factory=list)  # for each change, once the commit is applied
+    is_of_queues: bool = False  # it changes stored queues, and no worker
 
 
 @dataclass(slots=True, eq=False)
@@ -82,6 +85,7 @@ class SimulatedStore(MemoryStore):
         self._reconnects_s: dict[str, float] = {}  # by node
         self._commit_numbers = count()
         self._last_commits: dict[tuple[Key, str], int] = {}  # by key and writer
+        self._on_queue_commit: Callable[[Commit], object] | None = None
         self._trace: Trace | None = None
         self._kill: Callable[[str], object] | None = None
 
@@ -95,6 +99,13 @@ class SimulatedStore(MemoryStore):
     def _lose_requests(self, share: float) -> None:
         """Make ``share`` the ``loss_share`` from now on."""
         self.loss_share = share
+
+    def _include_queues(self, observer: Callable[[Commit], object]) -> None:
+        """From now on, ``fail_commit`` also hits the commits of stored queues, and ``observer`` is told of these."""
+        self._on_queue_commit = observer
+
+    def _unfinished_messages(self) -> list[UnfinishedMessage]:
+        return [] if self._queues is None else unfinished_messages(self._queues)
 
     def fail_commit(
         self,
@@ -129,21 +140,25 @@ class SimulatedStore(MemoryStore):
         if reconnect_s := self._reconnects_s.pop(commit.node, 0.0):
             await asyncio.sleep(reconnect_s)
         await self._travel()
+        return await self._commit(commit, partial(self._apply, commit))
+
+    async def _commit(self, commit: Commit, apply: Callable[[], Awaitable[T]]) -> T:
         fault = self._fault_of(commit)
         if fault is None:
-            return await self._answer("commit", partial(self._apply, commit))
-        self._reconnects_s[commit.node] = fault.reconnect_s
+            return await self._answer("commit", apply)
+        if not commit.is_of_queues:
+            self._reconnects_s[commit.node] = fault.reconnect_s
         if fault.failure == "late":
-            self._execute_late("commit", partial(self._apply, commit), fault.delay_s)
+            self._execute_late("commit", apply, fault.delay_s)
         if fault.failure != "kill before":
-            await self._apply(commit)
+            await apply()
         if fault.failure == "lost answer":
             await self._lose_answer("commit", fault.delay_s)
         assert self._kill is not None
         self._note(f"{fault.failure} commit")
         loop = asyncio.get_running_loop()
         loop.call_soon(self._kill, commit.node, context=Context())
-        never: asyncio.Future[list[bool]] = loop.create_future()
+        never: asyncio.Future[T] = loop.create_future()
         return await never
 
     def _fault_of(self, commit: Commit) -> CommitFault | None:
@@ -192,8 +207,32 @@ class SimulatedStore(MemoryStore):
 
     async def run_on_queues(self, transact: Callable[[Any], T]) -> T:
         run: Callable[..., Any] = super().run_on_queues
-        result: T = await self._request(partial(run, transact))
-        return result
+        observer = self._on_queue_commit
+        if observer is None:
+            result: T = await self._request(partial(run, transact))
+            return result
+        await self._travel()
+        commit = Commit(-1, _caller(), [], is_of_queues=True)
+
+        def observed(database: Any) -> T:
+            before = progress_of(database)
+            answer = transact(database)
+            if progress_of(database) != before:
+                observer(commit)
+            return answer
+
+        apply: Callable[[], Awaitable[T]] = partial(run, observed)
+        if self._faults and self._would_make_progress(transact):
+            return await self._commit(commit, apply)
+        return await self._answer("run_on_queues", apply)
+
+    def _would_make_progress(self, transact: Callable[[Any], object]) -> bool:
+        """Try a transaction on a copy, so that no fault is spent on a read or on the renewal of a lease."""
+        if self._queues is None:
+            return False
+        with closing(copy_of(self._queues)) as copy:
+            transact(copy)
+            return progress_of(copy) != progress_of(self._queues)
 
     async def change_stage(self, old: Stage, new: Stage) -> Stage:
         return await self._request(partial(super().change_stage, old, new))

@@ -102,7 +102,7 @@ def test_one_deadline_covers_services_queues_and_the_outbox(world, caplog, monke
     world.cluster.run_ms(100)
     monkeypatch.setattr(Topics, "publish", refuse)
     for number in range(3):
-        publish_or_drop(bus._lifetime.current, Delivery("t", zc.encode(number)))
+        publish_or_drop(world.cluster.at("a", bus._lifetime.running), Delivery("t", zc.encode(number)))
 
     async def close():
         with pytest.raises(zc.NoConnectionError, match="slow subscriber"):

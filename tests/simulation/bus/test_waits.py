@@ -43,7 +43,7 @@ def test_watcher_ends_with_the_last_request(pair):
     with pytest.raises(zc.NoMember):
         pair.run("a", pair.buses["a"].request, "nobody", timeout_s=1)
     pair.cluster.run_ms(1)
-    assert not pair.buses["a"]._lifetime.current.endpoint.services.caller._watchers
+    assert not pair.cluster.at("a", pair.buses["a"]._lifetime.running).endpoint.services.caller._watchers
 
 
 def test_progress_of_a_full_link_wakes_its_publisher_without_a_review(pair, monkeypatch):

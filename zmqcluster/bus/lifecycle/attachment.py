@@ -1,7 +1,9 @@
 """``BusAttachment``: one Bus on one node, from its start to its end. Callers reach that node through its Portal.
 
-    starting ──> open ──┬── close: see closing.py; then the node stops, if no other Bus uses it ──┬──> ended
-                        └── the node or its loop ends ────────────────────────────────────────────┘
+    STARTING ──> OPEN ──> CLOSING ──> CLOSED      see closing.py; then the node stops, if no other Bus uses it
+       │          └──> LOST                       the node or its event loop has ended
+       └──> FAILED                                the start has raised an exception
+    any state ──> INHERITED                       in a forked child
 
 It starts when node_choice.py assigns it a node, and is open when it has its ``Endpoint`` there. An attachment
 that has ended is never opened again: its Bus gets a new one.
@@ -18,6 +20,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextvars import Context
+from enum import Enum, auto
 from functools import partial
 from typing import Protocol, TypeVar
 
@@ -56,6 +59,24 @@ GIVES_WAY = (
 )
 
 
+class AttachmentState(Enum):
+    STARTING = auto()
+    OPEN = auto()
+    CLOSING = auto()  # its handlers and services are finishing, and can still use the Bus
+    CLOSED = auto()
+    LOST = auto()
+    FAILED = auto()
+    INHERITED = auto()
+
+
+USABLE_STATES = (AttachmentState.OPEN, AttachmentState.CLOSING)
+END_OF_STATE = {
+    AttachmentState.STARTING: AttachmentState.FAILED,
+    AttachmentState.OPEN: AttachmentState.LOST,
+    AttachmentState.CLOSING: AttachmentState.CLOSED,
+}
+
+
 class OwnNode(Protocol):
     """A node that Buses have started: see shared_node.py."""
 
@@ -92,12 +113,9 @@ class BusAttachment:
         self.outbox = self.portal.outbox
         self.opened: Future[None] = SharedFuture()
         self.closed: Future[list[str]] = SharedFuture()
-        self.is_open = False
-        self.was_opened = False
-        self.is_inherited = False
+        self.state = AttachmentState.STARTING
         self.is_interrupted = False
         self.may_move = False
-        self._is_redundant = False
         self.start_request: Callable[[PendingRequest], None] = self._start_first_request
         self.request_route: RequestRoute | None = None
         self.failure: Exception | None = None
@@ -108,8 +126,29 @@ class BusAttachment:
         self._closing: asyncio.Task[list[str]] | None = None
 
     @property
+    def is_open(self) -> bool:
+        """Whether ``endpoint`` can be used. That includes the first steps of the close."""
+        return self.state in USABLE_STATES
+
+    @property
+    def was_opened(self) -> bool:
+        return self.state not in (AttachmentState.STARTING, AttachmentState.FAILED)
+
+    @property
+    def is_closing(self) -> bool:
+        """Whether its close has begun. That remains true after the close."""
+        return self.state in (AttachmentState.CLOSING, AttachmentState.CLOSED)
+
+    @property
     def has_ended(self) -> bool:
-        return self.portal.error is not None
+        return self.state not in END_OF_STATE
+
+    @property
+    def is_inherited(self) -> bool:
+        return self.state is AttachmentState.INHERITED
+
+    def uses_other_node_than(self, scheduler: Scheduler) -> bool:
+        return self._scheduler is not scheduler
 
     # --- the start
 
@@ -149,7 +188,7 @@ class BusAttachment:
         self.portal.call_soon(self._open, scheduler)
 
     def _open(self, scheduler: Scheduler) -> None:
-        if self.was_opened:
+        if self.state is not AttachmentState.STARTING:
             return
         try:
             self._watch(scheduler)
@@ -159,8 +198,8 @@ class BusAttachment:
             self._leave_node()
             self.close()
             return
-        self.was_opened = True
-        self.is_open = not self.has_ended
+        if not self.has_ended:  # another thread may have given up on the start
+            self.state = AttachmentState.OPEN
         self.portal.open(self.endpoint.topics)
         settle(self.opened)
 
@@ -183,7 +222,7 @@ class BusAttachment:
 
     def fail(self, error: BaseException) -> None:
         """End it, because its start has failed or its node has gone."""
-        if not self.has_ended:
+        if self.portal.error is None:
             self.failure = error if isinstance(error, Exception) else self.portal.node_ended()
             self._end()
 
@@ -199,12 +238,19 @@ class BusAttachment:
 
     # --- the close
 
-    def close(self) -> None:
-        """Begin to close, and settle ``closed`` later. Idempotent."""
+    def close(self, failure: Exception | None = None, *, waits_for_peers: bool = True) -> None:
+        """Begin to close, and settle ``closed`` later. Idempotent.
+
+        Args:
+            failure: why it closes, if the program has not asked for that. Its readers raise this at the end.
+            waits_for_peers: False if another Bus on its node is going to wait for the delivery of its messages.
+        """
+        if failure is not None and not (self.has_ended or self.is_closing):
+            self.failure = failure
         if self.is_open and self.endpoint.handlers is not None:
             for handler in self.endpoint.handlers.calling():
                 handler.stop_calling()
-        begin = partial(self._begin_close, current_consumer(), time.monotonic())
+        begin = partial(self._begin_close, current_consumer(), time.monotonic(), waits_for_peers)
 
         def on_opened(_: object) -> None:
             if self._scheduler is None or (self.has_ended and self._own_node is None):
@@ -221,7 +267,7 @@ class BusAttachment:
             portal.call_soon(self._after_drop)
 
     def _after_drop(self) -> None:
-        if self.is_open and not self.is_closing:
+        if self.state is AttachmentState.OPEN:
             self.outbox.put(self._close_if_redundant)  # behind its messages
 
     def _close_if_redundant(self) -> None:
@@ -240,45 +286,41 @@ class BusAttachment:
         if other is not self:
             older, newer = sorted((other, self), key=lambda each: each.outbox.opened_s)
             kept[kind] = older
-            newer._is_redundant = True
-            newer.close()
+            newer.close(waits_for_peers=False)
 
     @property
     def is_node_cancelled(self) -> bool:
         """Whether its close is about to begin, as at the end of ``asyncio.run``: see ``SharedNode._run``."""
         return self._own_node is not None and self._own_node.is_cancelled
 
-    @property
-    def is_closing(self) -> bool:
-        return self._closing is not None
-
     def close_for_node(self) -> None:
-        """``close``, which the program has not asked for. So its readers raise at the end."""
-        if not self.has_ended and self._closing is None:
-            self.failure = self.portal.node_ended()
-            gives_way = self.may_move and self.is_open and not HOST.is_exiting
-            if gives_way and (names := self.endpoint.function_names()):
-                log.warning(GIVES_WAY, self.scope, ", ".join(names))
-        self.close()
+        """Close it because its own node stops."""
+        gives_way = self.may_move and self.state is AttachmentState.OPEN and not HOST.is_exiting
+        if gives_way and (names := self.endpoint.function_names()):
+            log.warning(GIVES_WAY, self.scope, ", ".join(names))
+        self.close(self.portal.node_ended())
 
-    def _begin_close(self, closer: Consumer, asked_s: float) -> None:
+    def _begin_close(self, closer: Consumer, asked_s: float, waits_for_peers: bool) -> None:
+        """An attachment that has ended comes here too, because it still has to release its own node."""
         if self._closing is not None:
             return
+        if self.state is AttachmentState.OPEN:
+            self.state = AttachmentState.CLOSING
         waited_s = 0.0 if self.portal.is_virtual else time.monotonic() - asked_s
         deadline = ShutdownTime(max(0.0, self.shutdown_s - waited_s))
         deadline.begin()
-        self._closing = asyncio.create_task(self._close(closer, deadline))
+        self._closing = asyncio.create_task(self._close(closer, deadline, waits_for_peers))
         self._closing.add_done_callback(partial(self._on_closed, deadline))
 
-    async def _close(self, closer: Consumer, deadline: ShutdownTime) -> list[str]:
+    async def _close(self, closer: Consumer, deadline: ShutdownTime, waits_for_peers: bool) -> list[str]:
         if not self.is_open:
             return []
         self.outbox.flush()
-        await finish_work(self.endpoint, closer, self.failure, deadline)  # first, because that work may still publish
+        await finish_work(self.endpoint, self.portal, closer, self.failure, deadline)  # that work may still publish
         is_sent = await send_outbox(self.endpoint, self.outbox, self.failure or UsageError(CLOSED), deadline)
         await self.endpoint.close(self.failure)
         unreached = [] if is_sent else ["a slow subscriber"]
-        if self._own_node is not None and not self._is_redundant:
+        if self._own_node is not None and waits_for_peers:
             self._end()
             unreached += await self._own_node.deliver(self, deadline)
         return unreached
@@ -352,7 +394,7 @@ class BusAttachment:
         if self.portal.has_lost_loop:
             self.fail(self.portal.node_ended())
             settle(self.closed, [])
-        elif self._scheduler is not None and self._scheduler.has_left and self._closing is None:
+        elif self._scheduler is not None and self._scheduler.has_left and not self.is_closing:
             self.fail(self.portal.node_ended())
 
     def _on_node_end(self, _: object = None) -> None:
@@ -361,11 +403,11 @@ class BusAttachment:
         self.fail(self.portal.node_ended())
 
     def _end(self) -> None:
-        if self.has_ended:
+        if self.portal.error is not None:  # not the state, so that a call that Ctrl-C has interrupted can be repeated
             return
         error = self.failure or UsageError(CLOSED)
         was_open = self.is_open
-        self.is_open = False
+        self.state = END_OF_STATE.get(self.state, self.state)
         unsent_count = sum(self.outbox.abandon(error).values())
         if was_open:
             self.endpoint.subscriptions.close_backlogs(self.failure)
@@ -376,8 +418,7 @@ class BusAttachment:
 
     def disown(self) -> None:
         """In a forked child."""
-        self.is_open = False
-        self.is_inherited = True
+        self.state = AttachmentState.INHERITED
         self.portal.disown(UsageError(INHERITED))
 
 

@@ -4,18 +4,27 @@
 
 Each of the first two steps gets ``DRAIN_SHARE`` of the time that is left, as at the stop of a node, so that the last
 replies can still be sent.
+
+Servers may use a Bus until they have stopped. Their new calls go to another attachment (see lifetime.py), and the first
+step also waits for the requests that they have already made.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Coroutine
 from math import inf
 from typing import Any
 
 from zmqcluster.bus.endpoint import Endpoint
+from zmqcluster.bus.lifecycle.callers import is_program_stopping, is_server
 from zmqcluster.bus.outbox import Outbox
+from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.subscriptions.consumers import Consumer
+from zmqcluster.core import current_scheduler
+from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.runtime.lifecycle.first_process import FINISH_S_MAX
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, REPORT_S, ShutdownTime, log_waiting
 
 __all__ = ["finish_work", "send_outbox"]
@@ -23,15 +32,30 @@ __all__ = ["finish_work", "send_outbox"]
 log = logging.getLogger("zmqcluster.bus")
 
 
-async def finish_work(endpoint: Endpoint, closer: Consumer, failure: Exception | None, deadline: ShutdownTime) -> None:
+async def finish_work(
+    endpoint: Endpoint, portal: Portal, closer: Consumer, failure: Exception | None, deadline: ShutdownTime
+) -> None:
     """Stop the handlers, the servers and the members of queues. With a ``failure``, the readers of those raise it."""
     limit_s = DRAIN_SHARE * deadline.left_s
     drains = endpoint.subscriptions.drain_for_bus_close(closer, failure, limit_s)
-    if handlers := endpoint.stop_handlers(limit_s):  # before the services, because a handler may make requests
-        await _wait_for(asyncio.gather(*handlers), endpoint, limit_s)
+    callers = [*endpoint.stop_handlers(limit_s), *_requests_of_servers(portal, limit_s)]
+    if callers:  # before the services, which may have to answer them
+        await _wait_for(asyncio.gather(*callers), endpoint, limit_s)
         limit_s = DRAIN_SHARE * deadline.left_s
     await _wait_for(asyncio.gather(endpoint.close_services(limit_s), *drains), endpoint, limit_s)
     await endpoint.close_stored_queues(DRAIN_SHARE * deadline.left_s)  # last, because all of these may enqueue
+
+
+def _requests_of_servers(portal: Portal, limit_s: float) -> list[Coroutine[Any, Any, bool]]:
+    """Return a wait for each kind of open request that may come from a server: see ``is_server_calling``."""
+    requests = portal.requests.copy()
+    of_servers = {request for request, caller in requests.items() if is_server(caller)}
+    waits = []
+    if of_servers:
+        waits.append(wait_until(lambda: of_servers.isdisjoint(portal.requests.copy()), limit_s))
+    if requests and is_program_stopping(current_scheduler()):  # these may be of tasks that nobody needs any more
+        waits.append(wait_until(lambda: requests.keys().isdisjoint(portal.requests.copy()), min(limit_s, FINISH_S_MAX)))
+    return waits
 
 
 async def _wait_for(finished: asyncio.Future[Any], endpoint: Endpoint, limit_s: float) -> None:

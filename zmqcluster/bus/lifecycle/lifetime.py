@@ -2,6 +2,11 @@
 of its last block. Each such run is one ``BusAttachment`` to a node.
 
 A forked child opens an attachment of its own. So does a Bus without a block whose node has ended, such as a test's.
+Each node of a simulation stands for a program, and has a separate ``Usage`` of the Bus.
+
+Servers may outlive the block of ``main``. After a close they get a further attachment, which only sends, and which ends
+with its node.
+
 Rule: under its lock nobody logs or waits. A handler of logging may want that lock while it holds its own.
 """
 
@@ -14,19 +19,22 @@ from contextlib import asynccontextmanager
 from copy import copy
 from functools import partial
 from typing import NoReturn
-from weakref import WeakSet
+from weakref import WeakKeyDictionary, WeakSet
 
 from zmqcluster.bus.awaits import require_asyncio, shield_if_cancelled
 from zmqcluster.bus.checks import check_history_bytes, check_scope, checked_timeout
 from zmqcluster.bus.lifecycle.attachment import CLOSED, BusAttachment
+from zmqcluster.bus.lifecycle.callers import is_server_calling, simulated_node
 from zmqcluster.bus.lifecycle.node_choice import NodeChoice
 from zmqcluster.bus.lifecycle.own_node import BusOptions
-from zmqcluster.errors import NoConnectionError, UsageError
+from zmqcluster.core import Scheduler
+from zmqcluster.errors import ConfigError, NoConnectionError, UsageError
 from zmqcluster.program.host.host_thread import check_not_finalizing
 from zmqcluster.program.host.node_host import HOST
 from zmqcluster.program.settings import complete
 from zmqcluster.runtime.current_test import current_test
 from zmqcluster.support.forks import after_resets, check_fork, forked_by, reset_in_child
+from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["Lifetime"]
 
@@ -41,13 +49,77 @@ PRELOADED = (
     "Start that in the hook post_worker_init, or leave out --preload"
 )
 INTERRUPTED = "this signal handler has interrupted the start of the bus, so it cannot wait: only publish or close there"
+ON_OTHER_NODE = (
+    "AsyncBus({!r}) cannot be the child of a supervisor, because it is already open on a node of its own: "
+    "start the supervisor before you use the Bus"
+)
+
+USAGES: NodeKey[WeakKeyDictionary[Lifetime, Usage]] = NodeKey("bus.usages")  # of a simulated node
 
 
-class Lifetime:
+class Usage:
+    """The state of a Bus in one program. The lock of its ``Lifetime`` guards the changes.
+
+    Attributes:
+        current: its latest attachment, until the close of that has finished.
+        node: the node of its supervisor, or its simulated node.
+        blocks_count: the number of ``with`` blocks and supervisors that keep it open.
+    """
+
+    def __init__(self, node: Scheduler | None = None) -> None:
+        self.current: BusAttachment | None = None
+        self.node = node
+        self.blocks_count = 0
+        self._is_closed = False
+        self._test = current_test()  # in which it was closed
+        self._of_servers: Usage | None = None
+
+    @property
+    def is_closed(self) -> bool:
+        """A close lasts only until the end of its test, because a module's Bus serves many tests."""
+        return self._is_closed and self._test is current_test()
+
+    def mark_closed(self) -> BusAttachment | None:
+        self._is_closed = True
+        self._test = current_test()
+        return self.current
+
+    def running_attachment(self) -> BusAttachment | None:
+        attachment = self.current
+        if attachment is None:
+            return None
+        attachment.check()
+        return None if attachment.has_ended else attachment
+
+    def required_node(self) -> Scheduler | None:
+        """A real program may go on after its node has stopped, but a simulated node never gets a successor."""
+        if self.node is not None and self.node.has_left and self.node is not simulated_node():
+            self.node = None
+        return self.node
+
+    def of_servers(self) -> Usage:
+        """Return the usage through which servers send while this one is closed."""
+        if self._of_servers is None:
+            self._of_servers = Usage()
+        self._of_servers.node = self.node
+        return self._of_servers
+
+    def attachments(self) -> list[BusAttachment]:
+        usages = [self] if self._of_servers is None else [self, self._of_servers]
+        return [each.current for each in usages if each.current is not None]
+
+
+def _is_usable(attachment: BusAttachment) -> bool:
+    return attachment.is_open and not attachment.portal.has_lost_loop
+
+
+class Lifetime(Usage):
+    """It is itself the usage of the real program, so that the core finds ``current`` without a call."""
+
     def __init__(
         self, scope: str, options: BusOptions, shutdown_s: float | None, history_bytes: int, *, is_blocking: bool
     ) -> None:
-        self.current: BusAttachment | None = None
+        super().__init__()
         check_scope(scope)
         checked_timeout(shutdown_s, "shutdown_s")
         check_history_bytes(history_bytes)
@@ -58,15 +130,12 @@ class Lifetime:
         self._history_bytes = history_bytes
         self._is_tool = False
         self._lock = threading.RLock()
-        self.blocks_count = 0
-        self._is_closed = False
-        self._test = current_test()  # in which it was closed
         _lifetimes.add(self)
 
     def __del__(self) -> None:
         """The program has dropped its Bus, and each subscription, request and stream of it."""
-        if self.current is not None:
-            self.current.on_dropped()
+        for attachment in self.attachments():
+            attachment.on_dropped()
 
     def __reduce__(self) -> NoReturn:
         raise TypeError(f"a Bus cannot be pickled: write zc.Bus({self.scope!r}) in the other process, or in a module")
@@ -82,6 +151,16 @@ class Lifetime:
     def prefer_thread(self) -> None:
         self._node_choice.prefer_thread()
 
+    def _usage(self) -> Usage:
+        """Return the usage of the caller's program."""
+        scheduler = simulated_node()
+        if scheduler is None:
+            return self
+        usages = scheduler.node_local.setdefault(USAGES, WeakKeyDictionary())
+        if self not in usages:
+            usages[self] = Usage(scheduler)
+        return usages[self]
+
     def attachment(self) -> BusAttachment:
         """Return the open attachment, after its start if necessary."""
         attachment = self.started(will_block=True)
@@ -93,9 +172,9 @@ class Lifetime:
             self._check_start(attachment)
         return attachment
 
-    async def async_attachment(self) -> BusAttachment:
+    async def async_attachment(self, *, only_sends: bool = True) -> BusAttachment:
         require_asyncio()
-        attachment = self.started(will_block=False)
+        attachment = self.started(will_block=False, only_sends=only_sends)
         if not attachment.is_open:
             await attachment.portal.until_done(attachment.opened)
             self._check_start(attachment)
@@ -104,60 +183,73 @@ class Lifetime:
     async def attachment_to_receive(self) -> BusAttachment:
         """``async_attachment`` for a subscription, a handler or a service, which would end if the node gave way."""
         self._node_choice.expect_receiving()
-        return await self.async_attachment()
+        return await self.async_attachment(only_sends=False)
+
+    @property
+    def has_block(self) -> bool:
+        return self._usage().blocks_count > 0
 
     @property
     def has_closed(self) -> bool:
         """Whether it is closed, and that has finished."""
-        attachment = self.current
-        return self._is_closed and self._test is current_test() and (attachment is None or attachment.has_ended)
+        usage = self._usage()
+        attachment = usage.current
+        return usage.is_closed and (attachment is None or attachment.has_ended)
+
+    def is_open_only_to_caller(self) -> bool:
+        """Return whether the Bus is closed, but the caller is a server."""
+        return self._usage().is_closed and is_server_calling()
 
     def running(self) -> BusAttachment | None:
         """Return the attachment that is open or starting, if any."""
-        attachment = self.current
-        if attachment is None:
-            return None
-        attachment.check()
-        return None if attachment.has_ended else attachment
+        return self._usage().running_attachment()
 
-    def started(self, *, will_block: bool) -> BusAttachment:
+    def started(self, *, will_block: bool, only_sends: bool = True) -> BusAttachment:
         """Return the attachment that is open or starting, after beginning a start if necessary."""
         check_fork()
         attachment = self.current
-        if attachment is not None and attachment.is_open and not attachment.portal.has_lost_loop:
+        if attachment is not None and not self._is_closed and _is_usable(attachment):
+            return attachment
+        usage = self._usage()
+        is_of_servers = only_sends and usage.is_closed and is_server_calling()
+        if is_of_servers:
+            usage = usage.of_servers()
+        attachment = usage.current
+        if attachment is not None and _is_usable(attachment):
             return attachment
         HOST.end_daemon_thread()
         check_not_finalizing()
-        self.running()
-        return self._new_attachment().assign_node(partial(self._start, will_block=will_block))
+        usage.running_attachment()
+        new = self._new_attachment(is_listed=not (self._is_tool or is_of_servers))
+        return new.assign_node(partial(self._start, usage, will_block=will_block))
 
-    def _start(self, new: BusAttachment, *, will_block: bool) -> BusAttachment:
+    def _start(self, usage: Usage, new: BusAttachment, *, will_block: bool) -> BusAttachment:
         """Return ``new``, unless another attachment is open or starting."""
         with self._lock:
-            ended = self.current
-            if self._is_closed and self._test is current_test():
+            ended = usage.current
+            if usage.is_closed:
                 raise UsageError(CLOSED)
             if ended is not None and ended.portal.error is None:
                 return ended
-            if ended is not None and ended.portal.error is not None and self.blocks_count and ended.was_opened:
+            if ended is not None and ended.portal.error is not None and usage.blocks_count and ended.was_opened:
                 has_given_way = ended.may_move and not HOST.is_exiting
                 if not has_given_way:
                     raise copy(ended.portal.error)
-            was_closed = self._is_closed
-            self._is_closed = False
-            self.current = new
-            has_block = self.blocks_count > 0
-        self._node_choice.assign_node(new, has_block=has_block, will_block=will_block)
+            was_closed = usage._is_closed
+            usage._is_closed = False
+            usage.current = new
+            has_block = usage.blocks_count > 0
+        self._node_choice.assign_node(new, usage.required_node(), has_block=has_block, will_block=will_block)
         if not was_closed:
             self._warn_of_lost_state(ended)
         return new
 
-    def _new_attachment(self) -> BusAttachment:
+    def _new_attachment(self, *, is_listed: bool) -> BusAttachment:
         shutdown_s = self._shutdown_s
         if shutdown_s is None:
             _, settings = complete({})
             shutdown_s = settings.shutdown_s
-        return BusAttachment(self.scope, shutdown_s, self._history_bytes, self._name, is_tool=self._is_tool)
+        return BusAttachment(self.scope, shutdown_s, self._history_bytes, self._name, is_tool=not is_listed)
 
     def _warn_of_lost_state(self, ended: BusAttachment | None) -> None:
         if ended is not None and ended.was_opened and ended.endpoint.has_state and ended.failure is not None:
@@ -171,18 +263,20 @@ class Lifetime:
 
     def begin_block(self) -> None:
         """If it is interrupted, the block does not count."""
-        self.running()
+        usage = self._usage()
+        usage.running_attachment()
         lost = None
         is_counted = False
         try:
             with self._lock:
-                if self.current is not None and not self.blocks_count and (self._is_closed or self.current.has_ended):
-                    if not self._is_closed:
-                        lost = self.current
-                    self.current.outbox.retire()
-                    self.current = None
-                self._is_closed = False
-                self.blocks_count += 1
+                earlier = usage.current
+                if earlier is not None and not usage.blocks_count and (usage._is_closed or earlier.has_ended):
+                    if not usage._is_closed:
+                        lost = earlier
+                    earlier.outbox.retire()
+                    usage.current = None
+                usage._is_closed = False
+                usage.blocks_count += 1
                 is_counted = True
             self._warn_of_lost_state(lost)
         except BaseException:
@@ -190,35 +284,48 @@ class Lifetime:
                 self.end_block()
             raise
 
-    def end_block(self) -> BusAttachment | None:
+    def begin_supervised_block(self, scheduler: Scheduler) -> None:
+        """``begin_block`` for the child of a supervisor. The Bus uses this node for as long as that node runs.
+
+        Raises:
+            ConfigError: the Bus has other settings than this node, or is already open on another node.
+        """
+        self._node_choice.check_supervisor_node(scheduler)
+        usage = self._usage()
+        attachment = usage.running_attachment()
+        if attachment is not None and not usage.is_closed and attachment.uses_other_node_than(scheduler):
+            raise ConfigError(ON_OTHER_NODE.format(self.scope))
+        usage.node = scheduler
+        self.begin_block()
+
+    def end_block(self, failure: Exception | None = None) -> BusAttachment | None:
         """As ``begin_close``, if this was the last block. If it is interrupted, the block still counts."""
+        usage = self._usage()
+        if not usage.blocks_count:  # the block began on a simulated node, and ends outside, as the simulation closes
+            return None
         is_counted = True
         try:
             with self._lock:
-                self.blocks_count -= 1
+                usage.blocks_count -= 1
                 is_counted = False
-                attachment = None if self.blocks_count else self._mark_closed()
+                attachment = None if usage.blocks_count else usage.mark_closed()
             if attachment is not None:
-                attachment.close()
+                attachment.close(failure)
         except BaseException:
             if not is_counted:
                 with self._lock:
-                    self.blocks_count += 1
+                    usage.blocks_count += 1
             raise
         return attachment
 
     def begin_close(self) -> BusAttachment | None:
         """Return the attachment to wait for. Until its services have drained, it can still be used. Idempotent."""
+        usage = self._usage()
         with self._lock:
-            attachment = self._mark_closed()
+            attachment = usage.mark_closed()
         if attachment is not None:
             attachment.close()
         return attachment
-
-    def _mark_closed(self) -> BusAttachment | None:
-        self._is_closed = True
-        self._test = current_test()
-        return self.current
 
     @asynccontextmanager
     async def closing(self) -> AsyncIterator[None]:
@@ -237,9 +344,10 @@ class Lifetime:
             self.finish_close(attachment, may_raise=may_raise)
 
     def finish_close(self, attachment: BusAttachment, *, may_raise: bool) -> None:
+        usage = self._usage()
         with self._lock:
-            if self.current is attachment:
-                self.current = None
+            if usage.current is attachment:
+                usage.current = None
         HOST.wait_if_idle(attachment.shutdown_s)
         unreached = attachment.closed.result()
         if unreached and may_raise:
@@ -247,9 +355,11 @@ class Lifetime:
 
     def after_fork(self) -> None:
         self._lock = threading.RLock()
-        if self.current is not None:
-            self.current.disown()
-            self.current = None
+        for attachment in self.attachments():
+            attachment.disown()
+        self.current = None
+        self.node = None
+        self._of_servers = None
 
 
 _lifetimes: WeakSet[Lifetime] = WeakSet()

@@ -1,9 +1,10 @@
 """``NodeChoice``: which node a Bus uses each time that it starts. It takes the first of these that applies:
 
-1. The node of the running test, unless the settings of the Bus ask for another cluster.
-2. The node that its caller already has, if the Bus has no arguments for a node. A simulation ignores such arguments.
-3. The node that another Bus with equal arguments has started.
-4. A new node. In a test of Django, it meets only the Buses of that run of tests.
+1. The node of its supervisor, or the simulated node of its caller. A simulation ignores the arguments for a node.
+2. The node of the running test, unless the settings of the Bus ask for another cluster.
+3. The node that its caller already has, if the Bus has no arguments for a node.
+4. The node that another Bus with equal arguments has started.
+5. A new node. In a test of Django, it meets only the Buses of that run of tests.
 
 All nodes of an OS process share one event loop, so a new node joins the loop of the others. The first node runs on the
 caller's loop for an AsyncBus, and for a blocking Bus in a background thread, which ``HOST`` owns.
@@ -17,23 +18,23 @@ import asyncio
 import logging
 import threading
 from collections import deque
-from contextvars import copy_context
 from functools import partial
 from typing import cast
 
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
-from zmqcluster.bus.lifecycle.own_node import BusOptions, check_options, comparable
+from zmqcluster.bus.lifecycle.callers import scheduler_in_context, scheduler_of_caller
+from zmqcluster.bus.lifecycle.own_node import BusOptions, check_options, comparable, differing_options
 from zmqcluster.bus.lifecycle.shared_node import SHARED_NODES, SharedNode
 from zmqcluster.bus.portal import OWN_LOOP
 from zmqcluster.core import Scheduler, current_scheduler
-from zmqcluster.errors import SeveralNodes, UsageError
+from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.integrations.django.private_names import pid_of_tests, thread_waiting_for
 from zmqcluster.network.discovery.local import LocalBuses
 from zmqcluster.program.host.node_host import HOST
 from zmqcluster.program.node_arguments import NodeArguments
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.current_test import CurrentTest, current_test
-from zmqcluster.runtime.node_loop import loop_of_nodes, nodes_on
+from zmqcluster.runtime.node_loop import nodes_on
 from zmqcluster.support.interrupts import run_to_end
 
 __all__ = ["NodeChoice"]
@@ -44,6 +45,15 @@ OWN_LOOPS_MAX = 2  # a program often has one loop for its setup, and one for its
 NO_NETWORK = (
     "Bus(%r) uses the node of its caller, which has no name, so it reaches no other program: "
     "write zc.run(main, name='app@127.0.0.1', topologies=[zc.Local()]), or give these arguments to zc.Background"
+)
+SECOND_NODE = (
+    "Bus(%r) starts a second node in this program, because it has the arguments %s. That node does not have the "
+    "cluster, the store or the servers of the program's node. To use one node, move those arguments to zc.run, "
+    "zc.running or zc.Background"
+)
+OTHER_SETTINGS = (
+    "AsyncBus({scope!r}) is the child of a supervisor, and therefore uses the node {node}, but its arguments {names} "
+    "differ from the settings of that node: move them to zc.run"
 )
 
 
@@ -61,6 +71,7 @@ class NodeChoice:
         self._prefers_thread = False
         self._receives = False
         self._has_outlived_loop = False
+        self._has_warned_of_second_node = False
         self._loops: deque[asyncio.AbstractEventLoop] = deque(maxlen=OWN_LOOPS_MAX)  # of its nodes without a block
 
     def announce_base64(self) -> None:
@@ -72,9 +83,20 @@ class NodeChoice:
     def expect_receiving(self) -> None:
         self._receives = True
 
-    def assign_node(self, attachment: BusAttachment, *, has_block: bool, will_block: bool) -> None:
+    def check_supervisor_node(self, scheduler: Scheduler) -> None:
+        """Raise ConfigError if the Bus has settings that this node does not have. Tests ignore those settings."""
+        if scheduler.virtual:
+            return
+        if names := differing_options(cast(BusOptions, self._given.options), scheduler.owner):
+            raise ConfigError(OTHER_SETTINGS.format(scope=self._scope, node=scheduler.node, names=_as_arguments(names)))
+
+    def assign_node(
+        self, attachment: BusAttachment, required: Scheduler | None, *, has_block: bool, will_block: bool
+    ) -> None:
         """Give a starting Bus its node, and begin to open it there. ``has_block`` says that ``with`` has started it.
 
+        Args:
+            required: the node of its supervisor, or the simulated node of its caller.
         Raises:
             UsageError: the caller ``will_block`` for the start, and would thereby stop the node's loop.
         """
@@ -84,12 +106,14 @@ class NodeChoice:
             return
         has_arguments = any(each is not None for each in self._given.options.values())
         is_simulated = getattr(asyncio._get_running_loop(), "is_virtual", False)
-        scheduler = None
-        if is_simulated or not (has_arguments or current_test()):
-            scheduler = _scheduler_of_caller()
-        # A Bus whose node has given way must not lose its peers by that.
-        if scheduler is None or (self._has_outlived_loop and _lacks_network(scheduler)):
+        scheduler = required
+        if scheduler is None and (is_simulated or not (has_arguments or current_test())):
+            scheduler = scheduler_of_caller()
+            if scheduler is not None and self._has_outlived_loop and _lacks_network(scheduler):
+                scheduler = None  # a Bus whose node has given way must not lose its peers by that
+        if scheduler is None:
             self._assign_shared_node(attachment, has_block, will_block)
+            self._warn_of_second_node()
             return
         if will_block:
             _check_may_block_for(scheduler.loop)
@@ -101,6 +125,17 @@ class NodeChoice:
         run_to_end(attachment.open_on, scheduler)
         if _lacks_network(scheduler):
             log.warning(NO_NETWORK, self._scope)
+
+    def _warn_of_second_node(self) -> None:
+        names = [name for name, value in self._given.options.items() if value is not None]
+        if not names or self._has_warned_of_second_node or current_test() is not None:
+            return
+        loop = asyncio._get_running_loop()
+        if (scheduler := scheduler_in_context()) is not None:
+            loop = scheduler.loop
+        if loop is not None and any(not (each.is_of_bus or each.is_client()) for each in nodes_on(loop)):
+            self._has_warned_of_second_node = True
+            log.warning(SECOND_NODE, self._scope, _as_arguments(names))
 
     def _assign_shared_node(self, attachment: BusAttachment, has_block: bool, will_block: bool) -> None:
         """Join the node of a Bus with equal arguments, or start one."""
@@ -143,7 +178,7 @@ class NodeChoice:
 
     def _assign_test_node(self, attachment: BusAttachment, test: CurrentTest, has_block: bool) -> None:
         """Use the test's node. A Bus that no ``with`` block will close is closed at the end of the test."""
-        scheduler = _scheduler_in_context()
+        scheduler = scheduler_in_context()
         if scheduler is None or self._is_blocking or not test.is_on_loop():
             loop = test.loop_with(NodeChoice, partial(test.client, ()))  # from now on, a blocking wait runs the loop
             scheduler = scheduler or asyncio.run_coroutine_threadsafe(_current_scheduler(), loop).result()
@@ -151,10 +186,14 @@ class NodeChoice:
 
         async def close() -> None:
             attachment.close()
-            await attachment.until_closed()
+            await attachment.portal.until_done(attachment.closed, attachment.shutdown_s)  # its node may be killed
 
         if not has_block:
             test.call_at_end(close)
+
+
+def _as_arguments(names: list[str]) -> str:
+    return ", ".join(f"{name}=" for name in names)
 
 
 def _lacks_network(scheduler: Scheduler) -> bool:
@@ -188,23 +227,3 @@ def _check_may_block_for(loop: asyncio.AbstractEventLoop | None) -> None:
 
 async def _current_scheduler() -> Scheduler:
     return current_scheduler()
-
-
-def _scheduler_in_context() -> Scheduler | None:
-    """Return the node of a process, or of a task or a thread that a process has started."""
-    for each in copy_context().values():
-        if type(each) is Scheduler and not each.has_left and each.owner in nodes_on(each.loop):
-            return each
-    return None
-
-
-def _scheduler_of_caller() -> Scheduler | None:
-    """A web request or a plain thread has no node in its context, and gets the one that the program has started."""
-    scheduler = _scheduler_in_context()
-    loop = loop_of_nodes()
-    if scheduler is not None or loop is None:
-        return scheduler
-    nodes = [each for each in nodes_on(loop) if not each.is_of_bus]
-    if len(nodes) > 1:
-        raise SeveralNodes("a Bus", ", ".join(each.name for each in nodes))
-    return next((each.scheduler for each in nodes), None)

@@ -6,6 +6,7 @@ client: it hosts no workers, and is answered on the connections that it opens, s
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Mapping
 from difflib import get_close_matches
@@ -27,7 +28,14 @@ from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_options import OPTIONS, NodeOptions
 
 __all__ = [
-    "BusOptions", "check_options", "comparable", "dial_round_s", "has_addresses", "own_node", "unreached_addresses",
+    "BusOptions",
+    "check_options",
+    "comparable",
+    "dial_round_s",
+    "differing_options",
+    "has_addresses",
+    "own_node",
+    "unreached_addresses",
 ]
 
 LABEL = re.compile(r"[A-Za-z0-9_.-]{1,40}")
@@ -144,6 +152,27 @@ def unreached_addresses(node: Node) -> list[str]:
     if any(each.knows(peer) for each in lists for peer in met):
         return []
     return sorted({name for each in lists for name in each.unreached(set())})
+
+
+def differing_options(given: BusOptions, node: Node) -> list[str]:
+    """Return the names of the arguments that are not the settings of a running node."""
+    settings: dict[str, object] = {**node._options, "timing": node.timing}
+    return [
+        name
+        for name, value in given.items()
+        if value is not None and _as_setting(name, value) != _as_setting(name, settings.get(name))
+    ]
+
+
+def _as_setting(name: str, value: object) -> object:
+    if name == "topologies" and isinstance(value, list | tuple):
+        return [_arguments_of(each) for each in value if not isinstance(each, AnnounceOnly)]  # ``zc.run`` adds that
+    return comparable(os.fspath(value) if isinstance(value, os.PathLike) else value)
+
+
+def _arguments_of(topology: object) -> object:
+    """The attributes of a topology change when it starts, so they cannot be compared."""
+    return (type(topology), comparable(topology._given)) if isinstance(topology, Discovery) else topology
 
 
 def comparable(value: object, depth: int = 0) -> object:

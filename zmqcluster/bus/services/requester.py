@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 from zmqcluster.bus.awaits import AWAIT_CHECKS, MISSING, MissingAwait
@@ -25,6 +26,7 @@ class Requester(BaseRequester):
         queued = None
         try:
             queued = self.put_in_outbox(request, attachment, waiter.wake)
+            attachment.portal.requests[request] = asyncio.current_task()  # a close waits for the requests of servers
             await waiter.wait(self.limit_s(request), attachment.portal.check_of_wait())
         finally:
             self.withdraw(request, attachment.portal, queued)

@@ -20,7 +20,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence, Set
 from difflib import get_close_matches
 from random import Random
-from typing import Protocol, TypedDict, Unpack
+from typing import Protocol, Self, TypedDict, Unpack
 
 from zmqcluster import telemetry
 from zmqcluster.errors import ConfigError
@@ -93,6 +93,12 @@ class Discovery(ABC):
     expects_peers = True  # whether a node that never finds one says so in its log and metrics
     interval_s = 5.0
     _may_miss_nodes = True  # whether a partition can hide nodes from ``find``
+    _given: object  # the arguments of its constructor, by which a Bus compares its topologies with those of a node
+
+    def __new__(cls, *arguments: object, **options: object) -> Self:
+        topology = super().__new__(cls)
+        topology._given = (arguments, options)
+        return topology
 
     def __init__(self, **options: Unpack[DiscoveryOptions]) -> None:
         self._check(options)

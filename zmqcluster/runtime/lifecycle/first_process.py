@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Callable
+from contextvars import ContextVar
 from typing import Any
 
 from zmqcluster.core import (
@@ -40,6 +41,7 @@ __all__ = [
     "CLOSED",
     "FAILURE",
     "ON_OWN_END",
+    "STARTED_BY_MAIN",
     "Main",
     "close_at_end",
     "end_last",
@@ -63,6 +65,7 @@ ON_OWN_END: NodeKey[Callable[[], None]] = NodeKey("runtime.own_end")  # called i
 LAST: NodeKey[list[Pid]] = NodeKey("runtime.last")  # the processes of ``end_last``
 CLOSED: NodeKey[list[Pid]] = NodeKey("runtime.closed")  # the processes of ``close_at_end``
 FINISHED: NodeKey[list[Callable[[], bool]]] = NodeKey("runtime.finished")  # the functions of ``finish_before_stop``
+STARTED_BY_MAIN = ContextVar("zmqcluster.main", default=False)  # True in ``main``, and in its tasks and threads
 FINISH_S_MAX = 5.0  # the same as the shutdown time of a supervised child
 
 
@@ -128,6 +131,7 @@ async def _run_main(
     program_scope: WorkScope | None,
 ) -> None:
     set_label(qualified_name(main))
+    STARTED_BY_MAIN.set(True)
     if program_scope is not None:
         program_scope.activate()  # Sentry reports an exception of ``main`` in that scope, when it ends the program
     try:

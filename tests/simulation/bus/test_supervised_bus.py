@@ -1,0 +1,230 @@
+"""A Bus of a module, which the nodes of a simulation use as a supervisor's child or in a block."""
+
+import asyncio
+
+import pytest
+
+import zmqcluster as zc
+from zmqcluster.testing import Simulation, check_faults
+
+bus = zc.AsyncBus("shop")
+heard = []
+
+
+class Clerk(zc.GenServer):
+    async def init(self):
+        zc.trap_exits()
+        await bus.serve("node", self.node)
+        await bus.on("news", self.hear)
+
+    @zc.call
+    def node(self):
+        return zc.self().node[0]
+
+    @zc.cast
+    def hear(self, message):
+        heard.append((zc.self().node[0], message.value))
+
+    @zc.cast
+    def crash(self):
+        raise ZeroDivisionError
+
+    async def terminate(self, reason):
+        await bus.publish("news", "goodbye")
+
+
+class Shop(zc.Supervisor):
+    children = [bus, Clerk]
+
+
+@pytest.fixture
+def pair():
+    heard.clear()
+    with Simulation(1, ["a", "b"]) as simulation:
+        yield simulation
+
+
+def start(pair, **mains):
+    for name, main in mains.items():
+        pair.start(name, main)
+    pair.run_ms(2_000)
+
+
+def test_each_node_has_its_own_attachment(pair):
+    start(pair, a=Shop, b=Shop)
+    pair.crash("a")
+    pair.run_ms(10_000)
+    assert pair.run_on("b", lambda: bus.request("node")) == "b"
+    pair.restart("a")
+    pair.run_ms(2_000)
+
+    async def publish_in_task():
+        await asyncio.create_task(bus.publish("news", "back"))
+
+    pair.run_on("a", publish_in_task)
+    pair.run_ms(100)
+    assert sorted(heard) == [("a", "back"), ("b", "back")]
+
+
+def test_child_closes_after_the_later_children(pair):
+    start(pair, a=Shop, b=Shop)
+    pair.stop("a")
+    pair.run_ms(100)
+    assert heard == [("b", "goodbye")]
+
+
+def test_bus_is_closed_after_its_supervisor_has_stopped(pair):
+    async def main():
+        supervisor = await zc.Supervisor.start_link([bus])
+        async with bus:
+            pass
+        await bus.publish("news", "the child keeps it open")
+        await zc.stop(supervisor)
+        with pytest.raises(zc.UsageError, match="closed"):
+            await bus.publish("news", "late")
+
+    pair.start("a")
+    pair.run_on("a", main)
+
+
+def test_wait_does_not_hide_a_supervisor_that_gives_up(pair):
+    async def main():
+        await zc.Supervisor.start_link([bus, zc.ChildSpec("clerk", Clerk, name="clerk")], max_restarts=0)
+        Clerk.at("clerk").crash()
+        await bus.wait()
+
+    pair.start("a")
+    with pytest.raises(zc.NoConnectionError, match="its supervisor has stopped it"):
+        pair.run_on("a", main)
+
+
+def test_killed_child_is_restarted_and_still_closes(pair):
+    async def main():
+        supervisor = await zc.Supervisor.start_link([bus, Clerk], strategy="rest_for_one")
+        zc.exit((await supervisor.which_children())[0].pid, zc.Kill())
+        await asyncio.sleep(1)
+        assert await bus.request("node") == "a"
+        await zc.stop(supervisor)
+        with pytest.raises(zc.UsageError, match="closed"):
+            await bus.request("node")
+
+    pair.start("a")
+    pair.run_on("a", main)
+
+
+# --- a server that outlives the block of main
+
+
+class Cashier(zc.GenServer):
+    def init(self):
+        zc.trap_exits()
+
+    @zc.call
+    async def sell(self, in_task):
+        async def work():
+            first = await bus.request("slow")  # the block is left meanwhile
+            await bus.publish("news", "sold")
+            await bus.enqueue("sales", 1)
+            return [first, await bus.request("slow")]
+
+        return await (asyncio.create_task(work()) if in_task else work())
+
+    @zc.call(raises=zc.UsageError)
+    async def listen(self):
+        await bus.on("news", print)
+
+
+async def run_partner():
+    async def slow():
+        await asyncio.sleep(1)
+        return "done"
+
+    await bus.serve("slow", slow)
+    await bus.on("news", lambda message: heard.append(message.value))
+    await bus.consume("sales", lambda message: heard.append(message.value), queue="sales")
+
+
+@pytest.mark.parametrize("in_task", [False, True])
+def test_call_in_progress_uses_the_bus_during_a_graceful_stop(pair, in_task):
+    async def main():
+        await zc.Supervisor.start_link([zc.ChildSpec("cashier", Cashier, name="cashier")])
+        async with bus:
+            await bus.wait()
+
+    async def sell():
+        asyncio.get_running_loop().call_later(0.5, lambda: pair.stop("a", wait=False))
+        return await Cashier.at(("cashier", pair.full_name("a"))).sell(in_task)
+
+    start(pair, a=main, b=run_partner)
+    assert pair.run_on("b", sell) == ["done", "done"]
+    assert heard == ["sold", 1]
+
+
+def test_closed_bus_only_sends_and_only_for_servers(pair):
+    async def main():
+        cashier = await Cashier.start_link()
+        async with bus:
+            pass
+        assert await cashier.sell(False) == ["done", "done"]
+        with pytest.raises(zc.UsageError, match="closed"):
+            await cashier.listen()
+        with pytest.raises(zc.UsageError, match="closed"):
+            await bus.publish("news", "of main")
+        with pytest.raises(zc.UsageError, match="closed"):
+            await asyncio.create_task(bus.publish("news", "of a task"))
+
+    start(pair, a=None, b=run_partner)
+    pair.run_on("a", main)
+    assert heard == ["sold", 1]
+
+
+async def test_fixture_cluster_survives_a_killed_node_that_has_used_the_bus(cluster):
+    async with bus.subscribe("news") as news:
+        for name in "bc":
+            cluster.run_on(name, lambda: bus.publish("news", zc.self().node[0]))
+            assert (await news.get(5)).value == name
+            cluster.crash(name)
+
+
+# --- check_faults
+
+
+class Packer(zc.GenServer):
+    """It runs only on the nodes that can be killed."""
+
+    async def init(self):
+        if not zc.node().is_client():
+            await bus.consume("orders", self.pack, queue="packers")
+
+    @zc.call
+    async def pack(self, message):
+        heard.append(message.value)
+        await asyncio.sleep(0.1)
+
+
+async def order():
+    heard.clear()
+    await bus.enqueue("orders", "vase")
+
+
+def test_check_faults_waits_for_stored_queues_without_workers():
+    check_faults(order, bus, Packer, invariant=lambda: set(heard) == {"vase"}, seeds=2, nodes=2)
+
+
+def test_check_faults_kills_a_consumer_before_its_acknowledgement():
+    with pytest.raises(AssertionError, match="killed before its commit of a stored queue"):
+        check_faults(order, bus, Packer, invariant=lambda: heard == ["vase"], seeds=1, nodes=2)
+
+
+def test_check_faults_hits_a_scenario_without_commits():
+    async def announce():
+        heard.clear()
+        for number in range(20):
+            await bus.publish("news", number)
+            await asyncio.sleep(0.1)
+
+    def is_heard_by_all():
+        return sum(value != "goodbye" for _, value in heard) == 3 * 20
+
+    with pytest.raises(AssertionError, match=r"the invariant fails(?s:.*)after these faults"):
+        check_faults(announce, Shop, invariant=is_heard_by_all, nodes=2)
