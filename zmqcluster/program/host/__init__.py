@@ -8,7 +8,6 @@
     lease.py          one node on a loop, from its start until it is released
     host_thread.py    the thread and its event loop
     blocked_loop.py   a wait for a stop, which gives up on a loop that is blocked
-    stopped_nodes.py  frees stopped nodes when they take much memory
     child_exit.py     the end of a child process, which runs no handlers of ``atexit``
     futures.py        the future that a caller shares with the loop
 """

@@ -14,7 +14,6 @@ from weakref import WeakSet
 from zmqcluster.errors import UsageError
 from zmqcluster.program.host.futures import SharedFuture, settle
 from zmqcluster.program.host.lease import Lease
-from zmqcluster.program.host.stopped_nodes import StoppedNodes
 from zmqcluster.runtime.forked_child import new_runner
 from zmqcluster.runtime.lifecycle.run_node import fastest_loop
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, end_tasks_and_threads
@@ -47,12 +46,11 @@ class HostThread:
         watchers: they are told of that. Only this thread adds one.
     """
 
-    def __init__(self, stopped: StoppedNodes) -> None:
+    def __init__(self) -> None:
         self.loop: asyncio.AbstractEventLoop | None = None
         self.is_ending = False
         self.ended: Future[None] = SharedFuture()
         self.watchers: WeakSet[LoopWatcher] = WeakSet()
-        self._stopped = stopped
         self._has_loop: Future[None] = SharedFuture()
         self._unused = asyncio.Event()
         self._time: ShutdownTime | None = None
@@ -71,7 +69,6 @@ class HostThread:
         def on_loop_made(_: object) -> None:
             assert self.loop is not None
             with suppress(RuntimeError):  # the loop is closed, and ``ended`` is about to say so
-                self.loop.call_soon_threadsafe(self._stopped.before_start, lease, context=Context())
                 lease.begin_on(self.loop)
 
         self._has_loop.add_done_callback(on_loop_made)

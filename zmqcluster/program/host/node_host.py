@@ -33,7 +33,6 @@ from zmqcluster.program.host.child_exit import call_at_child_exit, deferred_sigt
 from zmqcluster.program.host.futures import settle
 from zmqcluster.program.host.host_thread import HostThread, LoopWatcher, check_threads
 from zmqcluster.program.host.lease import Lease
-from zmqcluster.program.host.stopped_nodes import StoppedNodes
 from zmqcluster.runtime.current_test import BACKGROUNDS
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.node_loop import loop_of_nodes
@@ -70,7 +69,6 @@ class NodeHost:
         self.is_exiting = False
         self.has_exited = False
         self._leases = {}
-        self._stopped = StoppedNodes()
         self._thread: HostThread | None = None
         self._ending: HostThread | None = None  # the latest one that has lost its last lease
 
@@ -146,7 +144,7 @@ class NodeHost:
 
     def _running_thread(self) -> HostThread:
         if self._thread is None or self._thread.is_ending:
-            thread = HostThread(self._stopped)
+            thread = HostThread()
             thread.ended.add_done_callback(partial(self._on_thread_ended, thread))
             thread.start()
             self._thread = thread
